@@ -14,11 +14,11 @@ use crate::node::Node;
 pub(crate) async fn run(node: Arc<Node>) {
     let watching = async {
         let (mut ticker, mut told) = (clock::ticker(node.lease / 8), false);
-        // The entry that waits for a majority, and since when.
+        // The entry that waits for a majority, and since when. What it waited under another leader is not held against this one.
         let mut waits: Option<(u64, clock::Instant)> = None;
         loop {
             ticker.tick().await;
-            waits = node.uncommitted().map(|entry| match waits {
+            waits = node.uncommitted().filter(|_| node.leads()).map(|entry| match waits {
                 Some((before, since)) if before == entry => (entry, since),
                 _ => (entry, clock::now()),
             });

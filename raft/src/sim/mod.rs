@@ -25,7 +25,7 @@ use pintle_base::clock;
 
 use crate::refusal::Refused;
 use crate::simulated::Weather;
-use run::{Report, crashes, random, simulate, simulate_members};
+use run::{Cluster, Report, crashes, random, simulate, simulate_members};
 
 /// Seeds of each of the tests below, which run beside each other.
 const SEEDS: u64 = 8;
@@ -213,33 +213,21 @@ fn nobody_stands_for_election_while_the_leader_lives() {
 /// Its heartbeats go on, but nothing that it leads is acknowledged.
 #[test]
 fn a_leader_whose_disk_hangs_is_followed_by_another() {
-    log();
-    for seed in 0..SEEDS {
-        let report = simulate(seed, |cluster| async move {
-            let second = Duration::from_secs(1);
-            let old = cluster.leader_within(second * 30, |_| true).await.expect("a leader");
-            let at = |id: u64| cluster.member(id).running().expect("it runs");
-            assert!(cluster.append(&at(old), "before".to_owned(), second * 10).await);
-            clock::sleep(second).await;
-            let began = clock::now();
-            cluster.member(old).disk.slow(Some(second * 600));
-            let follower = at(cluster.others(old).next().expect("a follower"));
-            let mut number = 0;
-            while !cluster.append(&follower, format!("meanwhile/{number}"), second).await {
-                number += 1;
-                assert!(began.elapsed() < second * 10, "seed {seed}: nobody else leads");
-            }
-            cluster.restart(old, second, false).await;
-            cluster.member(old).disk.slow(None);
-            cluster.settle().await
-        });
-        assert_eq!(report.violations, [""; 0], "seed {seed}");
-    }
+    let hang = |cluster: &Cluster, leader| cluster.member(leader).disk.slow(Some(Duration::from_secs(600)));
+    another_leads_after(hang, async |cluster, leader| {
+        cluster.restart(leader, Duration::from_secs(1), false).await;
+        cluster.member(leader).disk.slow(None);
+    });
 }
 
 /// Its heartbeats arrive, its entries do not: a router loses large packets.
 #[test]
 fn a_leader_whose_entries_do_not_arrive_is_followed_by_another() {
+    another_leads_after(|cluster, leader| cluster.net.withhold_entries(leader), async |cluster, _| cluster.net.heal());
+}
+
+/// Harms the leader, and demands that a follower can write again before that is healed.
+fn another_leads_after(harm: fn(&Cluster, u64), heal: impl AsyncFn(&Cluster, u64) + Copy) {
     log();
     for seed in 0..SEEDS {
         let report = simulate(seed, |cluster| async move {
@@ -249,14 +237,14 @@ fn a_leader_whose_entries_do_not_arrive_is_followed_by_another() {
             assert!(cluster.append(&at(old), "before".to_owned(), second * 10).await);
             clock::sleep(second).await;
             let began = clock::now();
-            cluster.net.withhold_entries(old);
+            harm(&cluster, old);
             let follower = at(cluster.others(old).next().expect("a follower"));
             let mut number = 0;
             while !cluster.append(&follower, format!("meanwhile/{number}"), second).await {
                 number += 1;
                 assert!(began.elapsed() < second * 10, "seed {seed}: nobody else leads");
             }
-            cluster.net.heal();
+            heal(&cluster, old).await;
             cluster.settle().await
         });
         assert_eq!(report.violations, [""; 0], "seed {seed}");
