@@ -1,4 +1,4 @@
-//! Disks of their own for members: file systems in files, whose power can be cut, which can be filled and which can hang.
+//! Disks of their own for members: file systems in files, whose power can be cut, which can be filled, and which can hang and fail.
 //!
 //! A killed process loses nothing that it wrote, because the kernel still writes for it. A cut loses what was not synced, as in a machine room.
 //! Needs root, loop devices, `mkfs.ext4` and perl (for one ioctl).
@@ -13,9 +13,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pintle_base::clock;
 
-/// FS_IOC_SHUTDOWN, without writing the journal: from now on nothing reaches the disk, and everything fails.
-const SHUTDOWN: &str = r#"use Fcntl; for my $at (@ARGV) { sysopen(my $dir, $at, O_RDONLY) or die "$at: $!\n";
-my $now = pack("L", 2); defined(ioctl($dir, 0x8004587d, $now)) or die "shut down $at: $!\n"; }"#;
+/// FS_IOC_SHUTDOWN, with its flag and the disks as arguments: from now on nothing reaches the disk, and everything fails.
+const SHUTDOWN: &str = r#"use Fcntl; my $flag = shift; for my $at (@ARGV) { sysopen(my $dir, $at, O_RDONLY) or die "$at: $!\n";
+my $now = pack("L", $flag); defined(ioctl($dir, 0x8004587d, $now)) or die "shut down $at: $!\n"; }"#;
+/// Its flags: everything is written first, or nothing.
+const FLUSHED: &str = "0";
+const AT_ONCE: &str = "2";
 
 const BYTES: u64 = 512 << 20;
 /// Written before a cut and not synced.
@@ -61,7 +64,22 @@ impl Disk {
         for disk in disks {
             fs::write(disk.unsynced(), [b'x'; UNSYNCED]).context("write without syncing")?;
         }
-        must(Command::new("perl").args(["-e", SHUTDOWN]).args(disks.iter().map(|disk| &disk.at)))
+        must(Command::new("perl").args(["-e", SHUTDOWN, AT_ONCE]).args(disks.iter().map(|disk| &disk.at)))
+    }
+
+    /// From now on every access fails, until [`Self::power_up`]. Nothing that was written is lost. Returns the error of a write.
+    ///
+    /// # Errors
+    /// If a write does not fail.
+    pub fn fail(&self) -> Result<std::io::Error> {
+        must(Command::new("perl").args(["-e", SHUTDOWN, FLUSHED]).arg(&self.at))?;
+        self.failure().context("a write to it does not fail")
+    }
+
+    /// The error of a write to a disk that has failed. Waits while the disk hangs.
+    pub fn failure(&self) -> Option<std::io::Error> {
+        let error = fs::write(self.at.join("probe"), "x").err();
+        error.filter(|error| error.raw_os_error() == Some(nix::errno::Errno::EIO as i32))
     }
 
     /// Gives the power back to a disk that nobody uses.

@@ -2,20 +2,23 @@
 //!
 //! Always holds: a fault is "confirmed" only with evidence from outside the harness: the kernel's word on a process, or what links counted.
 
+mod schedule;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 use pintle_base::clock;
+use rand::Rng;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
 
 use crate::clocks;
 use crate::disks::Disk;
 use crate::links::Weather;
 use crate::nodes::{Able, Nodes};
 use crate::wire::{Client, Member};
+pub use schedule::{PAIRS, Schedule};
 
 /// A process that was told to end may take this long.
 const END: Duration = Duration::from_secs(30);
@@ -37,6 +40,8 @@ const STORM: Weather = Weather {
 };
 /// Heartbeats have smaller packets, most entries have larger ones.
 const LARGE: usize = 300;
+/// How often slow disks stand still, each time for as long as it takes to see that they do.
+const STUTTERS: u32 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Whom {
@@ -57,6 +62,10 @@ enum Act {
     },
     /// Followers do not reach each other, only the leader.
     Bridge,
+    /// The largest minority that has the leader is cut off from the others.
+    Split,
+    /// Each member reaches a majority, and no two reach the same one.
+    Ring,
     /// Cut and mended again and again.
     Flap,
     Slow,
@@ -70,6 +79,10 @@ enum Act {
     FillDisk,
     /// Whatever is to be written waits.
     HangDisk,
+    /// Writes wait for a moment, again and again.
+    SlowDisk,
+    /// Reads and writes end with an error, while the member runs on.
+    FailDisk,
     /// An hour ahead.
     JumpClock,
     /// Restarted, one after the other, as for an upgrade.
@@ -97,7 +110,7 @@ const fn fault(name: &'static str, what: &'static str, whom: Whom, act: Act, mem
 /// For which members need clocks of their own.
 pub const JUMP: &str = "jump-clock-leader";
 
-pub static FAULTS: [Fault; 22] = [
+pub static FAULTS: [Fault; 26] = [
     fault("kill-leader", "the leader killed", Whom::Leader, Act::Kill, 1),
     fault("terminate-leader", "the leader terminated", Whom::Leader, Act::Terminate, 1),
     fault("pause-leader", "the leader paused", Whom::Leader, Act::Pause, 1),
@@ -119,65 +132,12 @@ pub static FAULTS: [Fault; 22] = [
     fault("cut-power-leader", "the power of the leader cut (as root)", Whom::Leader, Act::CutPower, 1),
     fault("fill-disk-leader", "the disk of the leader full (as root)", Whom::Leader, Act::FillDisk, 3),
     fault("hang-disk-leader", "the disk of the leader hanging (as root)", Whom::Leader, Act::HangDisk, 3),
+    fault("fail-disk-leader", "the disk of the leader failing (as root)", Whom::Leader, Act::FailDisk, 3),
+    fault("slow-disks", "slow disks (as root)", Whom::All, Act::SlowDisk, 3),
+    fault("split", "the leader in a minority that is cut off", Whom::Leader, Act::Split, 5),
+    fault("ring", "each member reaching another majority", Whom::All, Act::Ring, 5),
     fault(JUMP, "the clock of the leader an hour ahead, and back (if named)", Whom::Leader, Act::JumpClock, 1),
 ];
-
-/// Which faults come in which order, from a seed: each of `faults` once before any comes again.
-pub struct Schedule {
-    random: SmallRng,
-    faults: Vec<&'static Fault>,
-    left: Vec<&'static Fault>,
-    again: bool,
-    /// What is not possible here, and what it needs.
-    skipped: Vec<(&'static Fault, String)>,
-}
-
-impl Schedule {
-    /// # Errors
-    /// If there is no such fault.
-    pub fn new(seed: u64, able: Able, names: &[String]) -> Result<Self> {
-        let known = FAULTS.iter().map(|fault| fault.name).collect::<Vec<_>>().join(", ");
-        for name in names {
-            let fault = FAULTS.iter().find(|fault| fault.name == name);
-            let fault = fault.with_context(|| format!("there is no fault {name}; there are {known}"))?;
-            if let Some(why) = fault.hindrance(able) {
-                bail!("{name} needs {why}");
-            }
-        }
-        let chosen = |fault: &&Fault| names.is_empty() || names.iter().any(|name| fault.name == name);
-        // Members elsewhere are somebody's: nobody takes their majority away unless asked to.
-        // The clock that a member is given costs it time, whenever it looks.
-        let is_usual =
-            |fault: &&Fault| !names.is_empty() || fault.act != Act::JumpClock && (able.own || !fault.ends_all());
-        let possible = FAULTS.iter().filter(|fault| fault.hindrance(able).is_none());
-        let faults = possible.filter(is_usual).filter(chosen).collect();
-        let missing = |fault: &'static Fault| Some((fault, fault.hindrance(able)?));
-        let skipped = if names.is_empty() { FAULTS.iter().filter_map(missing).collect() } else { Vec::new() };
-        Ok(Self { random: SmallRng::seed_from_u64(seed), faults, left: Vec::new(), again: false, skipped })
-    }
-
-    pub fn faults(&self) -> &[&'static Fault] {
-        &self.faults
-    }
-
-    pub fn skipped(&self) -> &[(&'static Fault, String)] {
-        &self.skipped
-    }
-
-    /// The next fault, and how long it lasts.
-    pub fn next_fault(&mut self) -> Option<(&'static Fault, Duration)> {
-        if self.left.is_empty() {
-            // The first round is that of the table: what matters most is seen in the shortest run.
-            self.left = self.faults.iter().rev().copied().collect();
-            if std::mem::replace(&mut self.again, true) {
-                self.left.shuffle(&mut self.random);
-            }
-        }
-        let (fault, lasts) = (self.left.pop()?, Duration::from_millis(self.random.random_range(2000..5000)));
-        // What is measured then is how soon a whole cluster is back.
-        Some((fault, if fault.ends_all() { Duration::ZERO } else { lasts }))
-    }
-}
 
 /// What was done.
 pub struct Made {
@@ -210,6 +170,21 @@ impl Fault {
         self.whom == Whom::All && matches!(self.act, Act::Kill | Act::CutPower)
     }
 
+    /// Whether it can be the first of a pair: it lasts, and leaves a leader for the second.
+    fn comes_first(&self) -> bool {
+        matches!(
+            (self.whom, self.act),
+            (_, Act::Slow | Act::Storm | Act::Bridge) | (Whom::Follower, Act::Kill | Act::Cut { .. })
+        )
+    }
+
+    /// Whether it can be the second of a pair: it is made without the help of the members.
+    fn comes_second(&self) -> bool {
+        use Act::{Cut, CutPower, FailDisk, HangDisk, Kill, Pause, Terminate};
+        self.whom != Whom::Follower
+            && matches!(self.act, Kill | Terminate | Pause | Cut { .. } | CutPower | HangDisk | FailDisk)
+    }
+
     /// What is missing for it.
     fn hindrance(&self, able: Able) -> Option<String> {
         let process = || "members that this program has started".to_owned();
@@ -221,7 +196,7 @@ impl Fault {
             _ if !able.own => Some(process()),
             Act::JumpClock if !able.clocks => Some("a C compiler, and members that are no Go programs".to_owned()),
             Act::Storm | Act::DropLarge if !able.hosts => Some("root, /dev/net/tun and ip".to_owned()),
-            Act::CutPower | Act::FillDisk | Act::HangDisk if !able.disks => {
+            Act::CutPower | Act::FillDisk | Act::HangDisk | Act::SlowDisk | Act::FailDisk if !able.disks => {
                 Some("root, loop devices, mkfs.ext4 and perl".to_owned())
             }
             _ => None,
@@ -230,7 +205,7 @@ impl Fault {
 
     /// Whether a member may end by itself meanwhile, as it should if its disk fails.
     pub fn may_end(&self) -> bool {
-        matches!(self.act, Act::CutPower | Act::FillDisk | Act::HangDisk)
+        matches!(self.act, Act::CutPower | Act::FillDisk | Act::HangDisk | Act::FailDisk)
     }
 
     /// Makes it, and waits until it is seen to have taken effect.
@@ -243,7 +218,7 @@ impl Fault {
         let members = match self.whom {
             Whom::Leader => vec![leader],
             Whom::Follower => vec![*others.choose(random).context("there is no follower")?],
-            Whom::All => (0..nodes.count()).collect(),
+            Whom::All => (0..nodes.count()).filter(|member| !nodes.is_down(*member)).collect(),
         };
         let evidence = match self.act {
             Act::Kill => end(nodes, &members, Signal::SIGKILL).await?,
@@ -257,6 +232,12 @@ impl Fault {
             Act::Bridge => {
                 let pairs = others.iter().flat_map(|from| others.iter().map(|to| (*from, *to)));
                 cut(nodes, pairs.filter(|(from, to)| from != to).collect()).await?
+            }
+            Act::Split | Act::Ring => {
+                let mut order = others.clone();
+                order.shuffle(random);
+                order.insert(0, leader);
+                cut(nodes, ways_between(&order, if self.act == Act::Split { is_across } else { is_far })).await?
             }
             Act::Flap => {
                 let ways: Vec<_> = others.iter().flat_map(|other| [(*other, leader), (leader, *other)]).collect();
@@ -289,6 +270,8 @@ impl Fault {
                 nodes.disk(members[0])?.hang().await?;
                 "a write to it waits".to_owned()
             }
+            Act::SlowDisk => stutter(nodes, &members, random).await?,
+            Act::FailDisk => format!("a write to it fails: {}", nodes.disk(members[0])?.fail()?),
             // It goes back when the fault is over.
             Act::JumpClock => nodes.set_clock(members[0], clocks::HOUR).await?,
             Act::Roll => roll(nodes, &others, leader).await?,
@@ -301,6 +284,33 @@ impl Fault {
 
 fn others_of(nodes: &Nodes, member: usize) -> Vec<usize> {
     (0..nodes.count()).filter(|other| *other != member).collect()
+}
+
+/// The ways between members whose places in `order` are `apart`, which is also told how many there are.
+fn ways_between(order: &[usize], apart: fn(usize, usize, usize) -> bool) -> Vec<(usize, usize)> {
+    let count = order.len();
+    let places = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+    places.filter(|(from, to)| apart(*from, *to, count)).map(|(from, to)| (order[from], order[to])).collect()
+}
+
+/// One is in the minority at the beginning, the other is not.
+fn is_across(from: usize, to: usize, count: usize) -> bool {
+    (from < (count - 1) / 2) != (to < (count - 1) / 2)
+}
+
+/// In a ring, they are further apart than the neighbours that a member needs for a majority.
+fn is_far(from: usize, to: usize, count: usize) -> bool {
+    from.abs_diff(to).min(count - from.abs_diff(to)) > (count / 2).div_ceil(2)
+}
+
+async fn stutter(nodes: &Nodes, members: &[usize], random: &mut SmallRng) -> Result<String> {
+    let disks = members.iter().map(|member| nodes.disk(*member)).collect::<Result<Vec<_>>>()?;
+    for _ in 0..STUTTERS {
+        futures::future::try_join_all(disks.iter().map(|disk| disk.hang())).await?;
+        disks.iter().for_each(|disk| disk.free());
+        clock::sleep(Duration::from_millis(random.random_range(20..200))).await;
+    }
+    Ok(format!("{STUTTERS} times a write to each of them waited"))
 }
 
 async fn end(nodes: &mut Nodes, members: &[usize], signal: Signal) -> Result<String> {
@@ -438,31 +448,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_fault_comes_before_any_comes_again() {
-        let able =
-            |members| Able { members, ends: true, signals: true, own: true, hosts: true, disks: true, clocks: true };
-        let mut schedule = Schedule::new(5, able(3), &[]).expect("a schedule");
-        let draw = |schedule: &mut Schedule| {
-            let mut names: Vec<_> = (1..FAULTS.len()).filter_map(|_| Some(schedule.next_fault()?.0.name)).collect();
-            names.sort_unstable();
-            names
-        };
-        let mut all: Vec<_> =
-            FAULTS.iter().filter(|fault| fault.act != Act::JumpClock).map(|fault| fault.name).collect();
-        all.sort_unstable();
-        assert_eq!([draw(&mut schedule), draw(&mut schedule)], [all.clone(), all]);
-        let alone = Schedule::new(5, able(1), &[]).expect("a schedule");
-        assert!(alone.faults().iter().all(|fault| fault.members == 1) && alone.faults().len() == 6);
-        let elsewhere = Schedule::new(5, Able { members: 3, ends: true, ..Able::default() }, &[]).expect("a schedule");
-        let names: Vec<_> = elsewhere.faults().iter().map(|fault| fault.name).collect();
-        assert_eq!(names, ["kill-leader", "kill-follower", "move-leader"]);
-        // All members at once are not killed there, though that is possible.
-        assert_eq!(elsewhere.skipped().len(), FAULTS.len() - names.len() - 1);
-        let error = |names: &[&str], members| {
-            let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-            Schedule::new(5, able(members), &names).err().map(|error| error.to_string()).unwrap_or_default()
-        };
-        assert!(error(&["kill"], 3).starts_with("there is no fault kill; there are kill-leader,"));
-        assert_eq!(error(&["bridge"], 1), "bridge needs 3 members");
+    fn partitions_leave_the_majorities_that_they_promise() {
+        for count in 5..=7 {
+            let order: Vec<usize> = (0..count).collect();
+            let reached =
+                |apart, member| count - ways_between(&order, apart).iter().filter(|way| way.0 == member).count();
+            assert!(reached(is_across, 0) > 1 && reached(is_across, 0) * 2 < count, "{count}");
+            assert!(reached(is_across, count - 1) * 2 > count, "{count}");
+            assert!(order.iter().all(|member| (count / 2 + 1..count).contains(&reached(is_far, *member))), "{count}");
+        }
     }
 }

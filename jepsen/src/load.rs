@@ -96,9 +96,14 @@ pub fn watch<P: Port>(
 
 /// Writes down what a member says of itself when that changes, and every second how far it is.
 pub fn look(member: usize, wire: Client, recorder: &Recorder, group: &Group) {
+    look_beside(Duration::ZERO, member, wire, recorder, group);
+}
+
+/// The same beside a client that asks once in `period`: under a light load, looking must not be most of the work.
+pub(crate) fn look_beside(period: Duration, member: usize, wire: Client, recorder: &Recorder, group: &Group) {
     let recorder = recorder.clone();
     group.spawn_until_stopped("look", async move {
-        let (mut ticker, mut last, mut told) = (clock::ticker(LOOK), None, clock::now());
+        let (mut ticker, mut last, mut told) = (clock::ticker(LOOK.max(period * 4)), None, clock::now());
         loop {
             ticker.tick().await;
             let status = wire.status(LOOK).await.map_or(Status::default(), |member| member.status);

@@ -26,6 +26,11 @@ use pintle_jepsen::wire::Security;
 use pintle_jepsen::{disks, export, failover, hosts, local, results, shrink, sim, story};
 use tokio_util::sync::CancellationToken;
 
+/// Simulated members allocate as real ones do.
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Breaks a replicated store as a machine room does, and checks every answer.
 ///
 /// Without a command: three members on this machine, three minutes of faults, a verdict in one sentence, and a page with all of it.
@@ -57,7 +62,8 @@ struct RunArgs {
     /// Bytes of a value
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     value_bytes: u32,
-    /// Faults by name, with commas between; all that are possible otherwise (`pintle-jepsen faults` lists them)
+    /// Faults by name, with commas between; all that are possible otherwise (`pintle-jepsen faults` lists them). Two that come together:
+    /// `storm+kill-leader`; any two: `pairs`
     #[arg(long, value_delimiter = ',')]
     faults: Vec<String>,
     /// Draws requests and faults of an earlier run again

@@ -7,13 +7,13 @@ use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 use tokio_util::sync::CancellationToken;
 
 use crate::check::Verdict;
 use crate::clocks;
-use crate::faults::{Fault, JUMP, Schedule};
+use crate::faults::{Fault, JUMP, Made, PAIRS, Schedule};
 use crate::guard::Guard;
 use crate::history::{Event, FORMAT, FaultState, Opening, Outcome, Request, Writer};
 use crate::judge::seconds;
@@ -134,7 +134,7 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
         seed: plan.seed,
         prefix: prefix.clone(),
         command: plan.command.clone(),
-        promised: plan.faults.clone(),
+        promised: plan.faults.iter().filter(|name| *name != PAIRS).cloned().collect(),
         objects: false,
     };
     let connections = Group::new("connections");
@@ -232,7 +232,8 @@ impl Run {
         while (begin.elapsed() < plan.time || number < promised) && !self.stop.is_cancelled() {
             let Some((fault, lasts)) = schedule.next_fault() else { break };
             number += 1;
-            self.one_fault(number, fault, lasts, begin, &mut random).await?;
+            let which: Vec<&Fault> = schedule.during().into_iter().chain([fault]).collect();
+            self.one_fault(number, &which, lasts, begin, &mut random).await?;
         }
         if schedule.faults().is_empty() {
             self.pause(plan.time).await;
@@ -243,26 +244,27 @@ impl Run {
     async fn one_fault(
         &mut self,
         fault: u32,
-        which: &Fault,
+        which: &[&Fault],
         lasts: Duration,
         begin: clock::Instant,
         random: &mut SmallRng,
     ) -> Result<()> {
         let began = self.session.recorder.now();
-        let made = which.make(&mut self.nodes, &self.session.clients, random).await;
+        let name = which.iter().map(|fault| fault.name).collect::<Vec<_>>().join("+");
+        let made = self.make(which, random).await;
         let (state, members, evidence) = match made {
             Ok(made) => (FaultState::Confirmed, made.members, made.evidence),
             Err(error) => (FaultState::Failed, Vec::new(), format!("{error:#}")),
         };
         let event = |state, evidence: &str| {
-            let (kind, evidence) = (which.name.to_owned(), evidence.to_owned());
+            let (kind, evidence) = (name.clone(), evidence.to_owned());
             Event::Fault { fault, state, kind, members: members.clone(), evidence, began }
         };
         self.tell(&event(state, &evidence));
         if state == FaultState::Confirmed {
             self.pause(lasts).await;
         }
-        heal(&mut self.nodes, which.may_end(), &mut self.troubles).await?;
+        heal(&mut self.nodes, which.iter().any(|fault| fault.may_end()), &mut self.troubles).await?;
         if state == FaultState::Confirmed {
             self.tell(&event(FaultState::Healed, ""));
         }
@@ -270,15 +272,30 @@ impl Run {
         let whom = members.iter().map(|member| format!("m{member}")).collect::<Vec<_>>().join(",");
         let word = if state == FaultState::Confirmed { "confirmed" } else { "FAILED" };
         println!(
-            "{:>6.1} s  {:<16} {whom:<9} {word}: {evidence}; no write for {}",
+            "{:>6.1} s  {name:<16} {whom:<9} {word}: {evidence}; no write for {}",
             begin.elapsed().as_secs_f64(),
-            which.name,
             self.recorders().map(|recorder| seconds(recorder.gap_of(fault))).collect::<Vec<_>>().join(", by the API "),
         );
         for recorder in self.recorders() {
             recorder.new_violations()?.iter().for_each(|text| println!("          VIOLATION: {text}"));
         }
         Ok(())
+    }
+
+    /// Makes faults, each while those before it last.
+    async fn make(&mut self, faults: &[&Fault], random: &mut SmallRng) -> Result<Made> {
+        let (mut members, mut evidence) = (Vec::new(), Vec::new());
+        for fault in faults {
+            if !evidence.is_empty() {
+                self.pause(Duration::from_millis(random.random_range(0..1500))).await;
+            }
+            let made = fault.make(&mut self.nodes, &self.session.clients, random).await?;
+            members.extend(made.members);
+            evidence.push(made.evidence);
+        }
+        members.sort_unstable();
+        members.dedup();
+        Ok(Made { members, evidence: evidence.join(", then ") })
     }
 
     /// Those of all histories.
@@ -335,6 +352,13 @@ async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> R
                 troubles.push(format!("m{member} ended by itself ({status}): {}", nodes.last_words(member)));
             }
             nodes.forget(member);
+        }
+        if nodes.able.disks && nodes.disk(member)?.failure().is_some() {
+            // A disk is mounted anew only if nobody uses it.
+            if !nodes.is_down(member) {
+                nodes.end(member, Signal::SIGKILL, WHOLE).await?;
+            }
+            nodes.disk(member)?.power_up()?;
         }
         nodes.resume(member).await?;
         if nodes.is_down(member) {

@@ -71,12 +71,12 @@ impl<P: Port> Session<P> {
         for (member, client) in self.clients.iter().enumerate() {
             let from = revision + 1;
             self.watched.push(load::watch(member, client.clone(), &self.prefix, from, &self.recorder, watches));
-            load::look(member, client.store().clone(), &self.recorder, watches);
         }
         // One client a member: each asks its own, as users' programs do that have no list of members.
         let members = u32::try_from(self.clients.len())?;
         let period = Duration::from_secs(1) * members / what.rate.max(1);
         for (member, client) in self.clients.iter().enumerate() {
+            load::look_beside(period, member, client.store().clone(), &self.recorder, watches);
             let mix = Mix::new(P::SHARES, what.seed, member as u64, &self.prefix, what.value_bytes);
             load::client(mix, member, client.clone(), period, &self.recorder, load);
         }

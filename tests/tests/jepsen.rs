@@ -44,7 +44,7 @@ fn a_store_under_faults_keeps_its_promises_and_the_history_shows_it() {
     let mut faults = "kill-leader,pause-leader,cut-leader,kill-all,move-leader".to_owned();
     // Members are on disks and hosts of their own where that is possible.
     if hosts::check().and_then(|()| disks::check(home.path())).is_ok() {
-        faults += ",cut-power-leader,storm";
+        faults += ",storm+cut-power-leader,fail-disk-leader";
     }
     let arguments = ["--time", "25s", "--seed", "11", "--faults", &faults, "--heartbeat-interval", "50"];
     let timing = ["--election-timeout", "250", "--out"];

@@ -60,7 +60,8 @@ pub struct Plan {
 /// If the simulation itself fails: no memory for files, a history that cannot be written.
 pub fn run(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, PathBuf)>> {
     rng::seed(plan.seed);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?;
+    // Without sockets: a runtime that has them asks the kernel at every step of the clock.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     let ran = runtime.block_on(async {
         clock::simulate_wall(SystemTime::now());
         simulate(plan, dir, history).await

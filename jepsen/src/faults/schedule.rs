@@ -1,0 +1,185 @@
+//! Which faults come in which order, from a seed. Pure.
+//!
+//! Always holds: each fault or pair that was chosen comes once before any comes again. Pairs may take the majority away, so they come only if they are
+//! asked for.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+
+use super::{Act, FAULTS, Fault};
+use crate::nodes::Able;
+
+/// In place of a name: all pairs that are possible.
+pub const PAIRS: &str = "pairs";
+
+/// A fault, and the one during which it is made.
+#[derive(Clone, Copy, PartialEq)]
+struct Turn {
+    during: Option<&'static Fault>,
+    fault: &'static Fault,
+}
+
+pub struct Schedule {
+    random: SmallRng,
+    faults: Vec<&'static Fault>,
+    turns: Vec<Turn>,
+    left: Vec<Turn>,
+    during: Option<&'static Fault>,
+    again: bool,
+    /// What is not possible here, and what it needs.
+    skipped: Vec<(&'static Fault, String)>,
+}
+
+impl Schedule {
+    /// # Errors
+    /// If there is no such fault, it is not possible, or two cannot come together.
+    pub fn new(seed: u64, able: Able, names: &[String]) -> Result<Self> {
+        let named = names.iter().filter(|name| *name != PAIRS).map(|name| Turn::named(name, able));
+        let named = named.collect::<Result<Vec<_>>>()?;
+        // Members elsewhere are somebody's: nobody takes their majority away unless asked to.
+        // The clock that a member is given costs it time, whenever it looks.
+        let is_usual = |fault: &Fault| fault.act != Act::JumpClock && (able.own || !fault.ends_all());
+        let possible = || FAULTS.iter().filter(|fault| fault.hindrance(able).is_none());
+        let alone = possible().map(|fault| Turn { during: None, fault });
+        let mut turns: Vec<Turn> =
+            alone.filter(|turn| named.contains(turn) || names.is_empty() && is_usual(turn.fault)).collect();
+        turns.extend(named.iter().filter(|turn| turn.during.is_some()));
+        let mut random = SmallRng::seed_from_u64(seed);
+        if names.iter().any(|name| name == PAIRS) {
+            let with = |first| {
+                possible().filter(|fault| fault.comes_second()).map(move |fault| Turn { during: Some(first), fault })
+            };
+            let mut pairs: Vec<Turn> = possible().filter(|fault| fault.comes_first()).flat_map(with).collect();
+            if pairs.is_empty() {
+                bail!("{PAIRS} need 3 members that can be killed");
+            }
+            // There are more than a short run has time for.
+            pairs.shuffle(&mut random);
+            turns.extend(pairs);
+        }
+        let comes = |fault: &&Fault| turns.iter().any(|turn| turn.fault == *fault || turn.during == Some(*fault));
+        let faults = possible().filter(comes).collect();
+        let missing = |fault: &'static Fault| Some((fault, fault.hindrance(able)?));
+        let skipped = if names.is_empty() { FAULTS.iter().filter_map(missing).collect() } else { Vec::new() };
+        Ok(Self { random, faults, turns, left: Vec::new(), during: None, again: false, skipped })
+    }
+
+    pub fn faults(&self) -> &[&'static Fault] {
+        &self.faults
+    }
+
+    pub fn skipped(&self) -> &[(&'static Fault, String)] {
+        &self.skipped
+    }
+
+    /// The next fault, and how long it lasts.
+    pub fn next_fault(&mut self) -> Option<(&'static Fault, Duration)> {
+        if self.left.is_empty() {
+            // The first round is that of the table: what matters most is seen in the shortest run.
+            self.left = self.turns.iter().rev().copied().collect();
+            if std::mem::replace(&mut self.again, true) {
+                self.left.shuffle(&mut self.random);
+            }
+        }
+        let Turn { during, fault } = self.left.pop()?;
+        self.during = during;
+        let lasts = Duration::from_millis(self.random.random_range(2000..5000));
+        // What is measured then is how soon a whole cluster is back.
+        Some((fault, if fault.ends_all() { Duration::ZERO } else { lasts }))
+    }
+
+    /// The fault that has to begin before the one that [`Self::next_fault`] has named.
+    pub fn during(&self) -> Option<&'static Fault> {
+        self.during
+    }
+}
+
+impl Turn {
+    /// Reads `kill-leader` or `storm+kill-leader`.
+    fn named(name: &str, able: Able) -> Result<Self> {
+        let Some((first, second)) = name.split_once('+') else {
+            return Ok(Self { during: None, fault: find(name, able)? });
+        };
+        let (first, fault) = (find(first, able)?, find(second, able)?);
+        if !first.comes_first() || !fault.comes_second() {
+            bail!(
+                "{name} is no pair: the first is one of {}; the second one of {}",
+                list(Fault::comes_first),
+                list(Fault::comes_second)
+            );
+        }
+        Ok(Self { during: Some(first), fault })
+    }
+}
+
+fn find(name: &str, able: Able) -> Result<&'static Fault> {
+    let fault = FAULTS.iter().find(|fault| fault.name == name);
+    let fault = fault.with_context(|| format!("there is no fault {name}; there are {}", list(|_| true)))?;
+    match fault.hindrance(able) {
+        Some(why) => bail!("{name} needs {why}"),
+        None => Ok(fault),
+    }
+}
+
+fn list(wanted: fn(&Fault) -> bool) -> String {
+    FAULTS.iter().filter(|fault| wanted(fault)).map(|fault| fault.name).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn able(members: usize) -> Able {
+        Able { members, ends: true, signals: true, own: true, hosts: true, disks: true, clocks: true }
+    }
+
+    #[test]
+    fn each_fault_comes_before_any_comes_again() {
+        let mut schedule = Schedule::new(5, able(5), &[]).expect("a schedule");
+        let draw = |schedule: &mut Schedule| {
+            let mut names: Vec<_> = (1..FAULTS.len()).filter_map(|_| Some(schedule.next_fault()?.0.name)).collect();
+            names.sort_unstable();
+            names
+        };
+        let mut all: Vec<_> =
+            FAULTS.iter().filter(|fault| fault.act != Act::JumpClock).map(|fault| fault.name).collect();
+        all.sort_unstable();
+        assert_eq!([draw(&mut schedule), draw(&mut schedule)], [all.clone(), all]);
+        let alone = Schedule::new(5, able(1), &[]).expect("a schedule");
+        assert!(alone.faults().iter().all(|fault| fault.members == 1) && alone.faults().len() == 6);
+        let elsewhere = Schedule::new(5, Able { members: 3, ends: true, ..Able::default() }, &[]).expect("a schedule");
+        let names: Vec<_> = elsewhere.faults().iter().map(|fault| fault.name).collect();
+        assert_eq!(names, ["kill-leader", "kill-follower", "move-leader"]);
+        // All members at once are not killed there, though that is possible.
+        assert_eq!(elsewhere.skipped().len(), FAULTS.len() - names.len() - 1);
+        let error = |names: &[&str], members| {
+            let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+            Schedule::new(5, able(members), &names).err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        assert!(error(&["kill"], 3).starts_with("there is no fault kill; there are kill-leader,"));
+        assert_eq!(error(&["bridge"], 1), "bridge needs 3 members");
+        assert!(
+            error(&["kill-all+storm"], 3).starts_with("kill-all+storm is no pair: the first is one of kill-follower,")
+        );
+        assert!(error(&["storm+"], 3).starts_with("there is no fault ;"));
+        assert_eq!(error(&[PAIRS], 1), "pairs need 3 members that can be killed");
+    }
+
+    #[test]
+    fn what_is_named_comes_before_pairs_that_are_drawn() {
+        let names = [PAIRS, "storm+kill-leader", "bridge"].map(str::to_owned);
+        let mut schedule = Schedule::new(5, able(3), &names).expect("a schedule");
+        let mut next = || {
+            let (fault, _) = schedule.next_fault().expect("a fault");
+            (schedule.during().map(|first| first.name), fault.name)
+        };
+        assert_eq!([next(), next()], [(None, "bridge"), (Some("storm"), "kill-leader")]);
+        let drawn: std::collections::BTreeSet<_> =
+            (0..50).map(|_| next()).filter(|(first, _)| first.is_some()).collect();
+        assert_eq!(drawn.len(), 50);
+    }
+}
