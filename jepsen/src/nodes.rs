@@ -420,7 +420,7 @@ impl Nodes {
                 return Ok(());
             }
             if clock::now() > deadline {
-                let why = status.err().map(|error| format!("{error:#}")).unwrap_or_default();
+                let why = status.err().map(|error| error.root_cause().to_string()).unwrap_or_default();
                 bail!("m{member} does not serve within {} s: {why} {}", limit.as_secs(), self.last_words(member));
             }
             clock::sleep(Duration::from_millis(50)).await;

@@ -28,6 +28,9 @@ use crate::wire::Client;
 
 /// Without a fault, before the first and after each.
 const CALM: Duration = Duration::from_secs(2);
+/// A member elsewhere opens its port within this time after its start. If not, it is started again, so often.
+const OPENS: Duration = Duration::from_secs(8);
+const STARTS: u32 = 4;
 
 /// Whose members are tested.
 #[derive(Clone, Debug)]
@@ -343,6 +346,7 @@ impl Run {
 async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> Result<()> {
     nodes.links.mend();
     nodes.set_clocks_right()?;
+    let foreign: Vec<usize> = (0..nodes.count()).filter(|member| !nodes.able.own && nodes.is_down(*member)).collect();
     for member in 0..nodes.count() {
         if nodes.able.disks {
             nodes.disk(member)?.free();
@@ -365,6 +369,9 @@ async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> R
             nodes.start(member).await?;
         }
     }
+    for member in foreign {
+        start_until_open(nodes, member).await?;
+    }
     for member in 0..nodes.count() {
         let mut served = nodes.serves(member, WHOLE).await;
         // It may have been about to end when its disk was well again.
@@ -374,6 +381,22 @@ async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> R
             served = nodes.serves(member, WHOLE).await;
         }
         troubles.extend(served.err().map(|error| format!("{error:#}")));
+    }
+    Ok(())
+}
+
+/// The old process of a member elsewhere cannot be seen from here. It may have been silent but not gone, and have kept the new one from starting.
+async fn start_until_open(nodes: &mut Nodes, member: usize) -> Result<()> {
+    for _ in 0..STARTS {
+        if nodes.serves(member, OPENS).await.is_ok() {
+            break;
+        }
+        let connected = clock::timeout(OPENS, tokio::net::TcpStream::connect(nodes.addresses().remove(member))).await;
+        if !matches!(connected, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused) {
+            break;
+        }
+        println!("          the port of m{member} is still closed; --start is run again");
+        nodes.start(member).await?;
     }
     Ok(())
 }

@@ -95,11 +95,10 @@ impl<P: Port> Session<P> {
         let limit = load::PATIENCE;
         let mut newest = 0;
         for (member, client) in self.clients.iter().enumerate() {
-            let op = self.recorder.number();
-            let (key, value) = (format!("{}end", self.prefix), format!("{op} end"));
-            let put = Request::Put { key, value, lease: 0 };
-            for request in [put, self.all()] {
-                let number = if matches!(request, Request::Put { .. }) { op } else { self.recorder.number() };
+            let [read, op] = [(); 2].map(|()| self.recorder.number());
+            let put = Request::Put { key: format!("{}end", self.prefix), value: format!("{op} end"), lease: 0 };
+            // The put comes last: a read may name the revision of somebody else's key, which no watch of ours has to show.
+            for (number, request) in [(read, self.all()), (op, put)] {
                 match self.recorder.ask(number, client, member, &request, limit).await {
                     Outcome::Done { revision, .. } => newest = revision.max(newest),
                     other => unhealed.push(format!("m{member} does not serve again after the faults: {other:?}")),

@@ -192,7 +192,8 @@ fn a_store_of_ones_own_is_tested_by_its_address() {
     std::fs::write(&start, format!("setsid {program} {flags} > /dev/null 2>&1 &\necho $! > {pid}\n")).expect("write");
     let (endpoint, out) = (format!("127.0.0.1:{}", store.members[0].client), home.path().join("out"));
     let kill_it = format!("kill -9 $(cat {pid})");
-    let start_it = format!("sh {} $MEMBER $ENDPOINT", start.display());
+    // The first start comes to nothing, as it does while the old process still has its ports.
+    let start_it = format!("mkdir {0}.tried || sh {0} $MEMBER $ENDPOINT", start.display());
     let mut command = jepsen(home.path(), &["--endpoints", &endpoint, "--kill", &kill_it, "--start", &start_it]);
     let told = ran(command.args(["--time", "6s", "--faults", "kill-leader", "--out"]).arg(&out));
     let last: i32 = std::fs::read_to_string(home.path().join("pid")).expect("a pid").trim().parse().expect("a pid");

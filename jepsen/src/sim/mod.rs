@@ -155,3 +155,52 @@ async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Res
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{Outcome, Request};
+    use crate::mix::Shares;
+    use crate::port::{Port, Watch};
+    use crate::wire::Client;
+
+    /// A store in which somebody else writes a key of their own before each of our requests.
+    #[derive(Clone)]
+    struct Busy(Client);
+
+    impl Port for Busy {
+        const SHARES: Shares = Client::SHARES;
+
+        async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
+            self.0.ask(&Request::Put { key: "/theirs".into(), value: String::new(), lease: 0 }, limit).await;
+            self.0.ask(request, limit).await
+        }
+
+        async fn follow(&self, prefix: &str, watch: &Watch) -> Result<()> {
+            self.0.follow(prefix, watch).await
+        }
+
+        fn store(&self) -> &Client {
+            &self.0
+        }
+    }
+
+    /// As seeds 320083 and 330016 had it, by chance.
+    #[tokio::test(start_paused = true)]
+    async fn watches_need_not_show_the_writes_of_others() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let mut cluster = Cluster::new(1, 1, dir.path(), false)?;
+        cluster.start(0).await?;
+        let recorder = Recorder::new(Writer::create(&dir.path().join("history"), &Opening::default())?);
+        let mut session = Session::new(vec![Busy(cluster.client(0))], recorder, PREFIX.to_owned());
+        let [load, watches] = ["load", "watches"].map(Group::new);
+        session.begin(&Load { rate: 1, value_bytes: 8, seed: 1, compacts: false }, &load, &watches).await?;
+        load.stop(load::PATIENCE * 2).await?;
+        let began = clock::now();
+        assert_eq!(session.look_whether_all_works().await, [""; 0]);
+        assert!(began.elapsed() < Duration::from_millis(500), "nobody waits for a word on progress");
+        watches.stop(load::PATIENCE).await?;
+        cluster.crash(0).await;
+        Ok(())
+    }
+}
