@@ -9,6 +9,9 @@ pub const OLD_CLASS: &str = "kubernetes.io/ingress.class";
 /// On a Service of the namespace `kube-system`: the Secrets whose certificates agents show to its clients, as `namespace/name` with commas between.
 pub const SECRETS: &str = "pintle.io/certificate-secrets";
 
+/// What names of annotations on such a Service begin with that hold answers to challenges of ACME: `token.thumbprint`, with spaces between.
+pub const CHALLENGES: &str = "challenges.pintle.io/";
+
 /// The name of an Ingress's class, by its field and by the annotation [`OLD_CLASS`].
 pub fn class_of<'a>(field: Option<&'a str>, annotation: Option<&'a str>) -> Option<&'a str> {
     field.filter(|name| !name.is_empty()).or(annotation).filter(|name| !name.is_empty())

@@ -11,6 +11,7 @@ pub mod codec;
 pub mod cron;
 pub mod defaults;
 pub mod discovery;
+pub mod family;
 pub mod flow_control;
 pub mod ingress;
 pub mod kinds;

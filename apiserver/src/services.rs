@@ -6,6 +6,7 @@
 //! [`repair`] removes what nothing uses and adds what is missing, for stores restored from elsewhere.
 
 pub(crate) mod addresses;
+mod families;
 pub(crate) mod keys;
 mod plan;
 pub(crate) mod ranges;
@@ -52,23 +53,23 @@ pub(crate) async fn allocate(chain: &Chain, review: &mut Review<'_>) -> Result<(
         true => (taken_addresses(chain).await?, chain.claims.held(keys::NODE_PORTS).await?),
         false => Default::default(),
     };
-    let mut further = addresses::further(&*chain.live, &chain.ranges.network);
+    let mut further = addresses::further(&*chain.live, &chain.ranges.networks);
     if look && !further.is_empty() {
         // What was lost may have been a range that has changed.
         chain.live.catch_up(None).await;
-        further = addresses::further(&*chain.live, &chain.ranges.network);
+        further = addresses::further(&*chain.live, &chain.ranges.networks);
     }
     let (more, guards): (Vec<_>, Vec<_>) = further.into_iter().unzip();
     let picker =
         Picker { ranges: &chain.ranges, more: &more, taken_addresses: &taken, taken_ports: &ports, before: &before };
-    let after = plan::complete(&mut review.object, &picker)
+    let after = plan::complete(&mut review.object, old.as_deref(), &picker)
         .map_err(|errors| Status::invalid("", "Service", review.name, &errors))?;
     let (namespace, name) = (review.namespace, review.name);
     for ip in after.addresses.difference(&before.addresses) {
         let (key, value) = (addresses::key(ip), addresses::stored(ip, namespace, name)?);
         review.extra.push(Extra::Claim { key, value });
         let holds = |network: &Network| ip.parse().is_ok_and(|ip| network.holds(ip));
-        if !holds(&chain.ranges.network) {
+        if !chain.ranges.networks.iter().any(holds) {
             // The range must still be there, and not be on its way out.
             let guard = more.iter().position(holds).and_then(|at| guards.get(at));
             review.extra.extend(guard.cloned());
@@ -245,5 +246,20 @@ pub(crate) mod tests {
         let back = write(&chain, &held, service("s", json!({"type": "ClusterIP"})), Some(&named)).await.expect("ok");
         assert!(held.write(&released(&back)));
         assert!(held.0.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_second_address_is_claimed_and_given_back() {
+        let held = Held::default();
+        let chain = chain(&held, "10.96.0.0/16,fd00::/112", 30000..=32767);
+        let with = |policy: &str| service("s", json!({"type": "ClusterIP", "ipFamilyPolicy": policy}));
+        let single = write(&chain, &held, with("SingleStack"), None).await.expect("ok");
+        let dual = write(&chain, &held, with("RequireDualStack"), Some(&single)).await.expect("ok");
+        assert_eq!((&dual["spec"]["clusterIPs"][0], held.0.lock().len()), (&single["spec"]["clusterIP"], 4));
+        let shouted = dual["spec"]["clusterIPs"][1].as_str().expect("address").to_uppercase();
+        let twin = write(&chain, &held, service("t", json!({"clusterIP": shouted})), None).await.expect_err("taken");
+        assert!(twin.message.ends_with("provided IP is already allocated"), "{}", twin.message);
+        let again = write(&chain, &held, with("SingleStack"), Some(&dual)).await.expect("ok");
+        assert_eq!((&again["spec"], held.0.lock().len()), (&single["spec"], 2));
     }
 }

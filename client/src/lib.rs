@@ -8,6 +8,7 @@
 //! Always holds: a write made through a fenced client carries the Raft term it was decided in; nothing in here retries a
 //! write whose outcome is unknown.
 
+pub mod addresses;
 pub mod attachments;
 pub mod balancers;
 pub mod claims;

@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use ipnet::Ipv4Net;
 use pintle_api::names;
 use pintle_api::quantity::Quantity;
 use pintle_base::task::Group;
@@ -22,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::state::Runtime;
 use crate::exit::{self, Exit};
+use crate::networks::{self, NodeAddresses};
 use crate::store::ctl::go::duration;
 use crate::yaml;
 
@@ -85,11 +85,7 @@ fn options(config: &AgentConfig) -> Result<AgentOptions> {
     }
     check_names(config)?;
     join::endpoints(&config.servers)?;
-    for (key, network) in [("cluster-cidr", &config.cluster_cidr), ("service-cidr", &config.service_cidr)] {
-        if network.parse::<Ipv4Net>().is_err() {
-            bail!("{key} is {network:?}; write the IPv4 network that the servers have there, such as 10.96.0.0/16");
-        }
-    }
+    let is_dual = networks::pairs(&config.cluster_cidr, &config.service_cidr)?.len() > 1;
     let runtime = match config.runtime {
         Runtime::Simulated => RuntimeChoice::Simulated,
         Runtime::Cri => RuntimeChoice::Cri {
@@ -98,7 +94,11 @@ fn options(config: &AgentConfig) -> Result<AgentOptions> {
     };
     let address =
         config.node_ip.context("no node address given: say it with --node-ip, or `node-ip` in the configuration")?;
-    let mut options = AgentOptions::new(&config.name, config.data_dir.clone(), address, runtime);
+    if is_dual != address.ipv6.is_some() && config.runtime == Runtime::Cri {
+        bail!("only one of cluster-cidr and node-ip has IPv6; for dual stack give it to both, after a comma");
+    }
+    let mut options = AgentOptions::new(&config.name, config.data_dir.clone(), address.first, runtime);
+    options.node_ipv6 = address.ipv6;
     options.servers.clone_from(&config.servers);
     let (pin, token) = match config.token.split('.').collect::<Vec<_>>()[..] {
         ["pintle1", pin, id, secret] => (Some(pin.to_owned()), Some(format!("{id}.{secret}"))),
@@ -240,9 +240,9 @@ pub struct AgentArgs {
     /// Socket of the container runtime (CRI)
     #[arg(long, env = "PINTLE_RUNTIME_ENDPOINT", value_name = "SOCKET")]
     runtime_endpoint: Option<PathBuf>,
-    /// Address of this worker that other workers reach; needed
+    /// Address of this worker that other workers reach, and for dual stack one of IPv6 after a comma; needed
     #[arg(long, env = "PINTLE_NODE_IP", value_name = "ADDRESS")]
-    node_ip: Option<IpAddr>,
+    node_ip: Option<NodeAddresses>,
     /// File with the machine's resolvers, for pods and for names outside the cluster; default: /etc/resolv.conf
     #[arg(long, env = "PINTLE_RESOLV_CONF", value_name = "FILE")]
     resolv_conf: Option<PathBuf>,
@@ -283,7 +283,7 @@ pub struct AgentConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
     pub ca_file: Option<PathBuf>,
-    pub node_ip: Option<IpAddr>,
+    pub node_ip: Option<NodeAddresses>,
     pub runtime: Runtime,
     pub nodes: u16,
     pub runtime_endpoint: Option<PathBuf>,

@@ -13,6 +13,7 @@ mod init;
 mod kubeconfig;
 mod manual;
 mod member;
+mod networks;
 mod pasted;
 mod pki;
 mod server;

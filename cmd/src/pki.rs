@@ -239,6 +239,23 @@ pub fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).context("parse private key PEM")
 }
 
+/// Where distributions keep the authorities that a machine trusts.
+const SYSTEM_AUTHORITIES: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+
+/// The authorities that this machine trusts. `setting` is where the user can name others.
+pub fn system_roots(setting: &str) -> Result<rustls::RootCertStore> {
+    let chosen = std::env::var("SSL_CERT_FILE").ok();
+    let found =
+        chosen.as_deref().into_iter().chain(SYSTEM_AUTHORITIES).find_map(|path| std::fs::read_to_string(path).ok());
+    let text =
+        found.with_context(|| format!("this machine names no authorities it trusts; give them with {setting}"))?;
+    let mut roots = rustls::RootCertStore::empty();
+    // A machine's list may hold some that cannot be used.
+    roots.add_parsable_certificates(certificates(&text)?);
+    Ok(roots)
+}
+
 pub fn roots(pem: &str) -> Result<rustls::RootCertStore> {
     let mut roots = rustls::RootCertStore::empty();
     for certificate in certificates(pem)? {

@@ -1,6 +1,7 @@
 //! `pintle server`: one master. Reads as the wiring in data-flow order: listeners, store, raft, API server,
 //! controllers and scheduler, wait for the end, then the reverse.
 
+mod acme;
 mod check;
 mod identity;
 mod security;
@@ -30,6 +31,7 @@ use tokio::sync::watch;
 
 use crate::pki::{self, Authority, LEAF_LIFETIME};
 use crate::{member, yaml};
+use acme::Acme;
 use identity::Identity;
 use security::{Guards, Security};
 
@@ -94,6 +96,9 @@ pub struct ServerConfig {
     pub load_balancers: LoadBalancers,
     /// Addresses for them, of which each gets one: `192.0.2.200-192.0.2.220` or `192.0.2.128/26`. The workers announce them.
     pub load_balancer_pool: Vec<String>,
+    /// Where certificates of Ingresses and Gateways are ordered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme: Option<Acme>,
     /// Seconds without a sign of life after which a node is lost.
     pub node_grace_seconds: u64,
     /// Seconds between two comparisons of what the servers hold; 0 for never.
@@ -146,6 +151,7 @@ impl Default for ServerConfig {
             external_ip_ranges: Vec::new(),
             load_balancers: LoadBalancers::Workers,
             load_balancer_pool: Vec::new(),
+            acme: None,
             node_grace_seconds: 8,
             corrupt_check_seconds: 60,
             heartbeat_ms: 50,
@@ -402,6 +408,7 @@ fn start_actors(
         node_grace: Duration::from_secs(config.node_grace_seconds),
         cluster_dns: service_address(config, 10)?,
         balancers: balancers(config)?,
+        acme: config.acme.as_ref().map(Acme::authority).transpose()?,
     };
     pintle_controllers::run(controllers, reflectors.clone(), gate.clone(), options, group);
     let options = pintle_scheduler::Options { server: config.name.clone(), ..pintle_scheduler::Options::default() };
@@ -411,7 +418,9 @@ fn start_actors(
 
 /// Where Services of type LoadBalancer get their addresses.
 fn balancers(config: &ServerConfig) -> Result<Option<Source>> {
-    let networks = [&config.cluster_cidr, &config.service_cidr].into_iter().filter_map(|network| network.parse().ok());
+    let networks =
+        [&config.cluster_cidr, &config.service_cidr].into_iter().flat_map(|both| pintle_api::family::parts(both));
+    let networks = networks.filter_map(|network| network.parse().ok());
     let pool = Pool::new(&config.load_balancer_pool, &networks.collect::<Vec<_>>());
     let pool = pool.map_err(|text| anyhow!("load-balancer-pool: {text}"))?;
     match (config.load_balancers, pool.is_empty()) {

@@ -30,6 +30,7 @@
 //! - A term begins with caches that know the predecessor's last write; every write of the term carries its fence (I9).
 //! - One key is reconciled by one worker at a time; a failure is retried with backoff; no error is lost silently.
 
+pub mod acme;
 pub mod cluster_dns;
 pub mod clusterroleaggregation;
 pub mod cronjob;
@@ -93,6 +94,8 @@ pub struct Options {
     pub cluster_dns: std::net::IpAddr,
     /// Where Services of type LoadBalancer get their addresses, if they are given some.
     pub balancers: Option<load_balancer::Source>,
+    /// Where certificates of Ingresses and Gateways are ordered, if anywhere.
+    pub acme: Option<acme::Authority>,
 }
 
 /// Starts all controllers in `group`; they act while `gate` is open.
@@ -123,6 +126,8 @@ pub fn run(clients: Clients, reflectors: Reflectors, gate: LeaderGate, options: 
     runtime.add(ingresses::Addresses::new(&context));
     runtime.add(ingresses::Doors::new(&context));
     let gateways = Arc::new(gateways::Gateways::new(&context));
+    let orders = Arc::new(acme::Orders::new(&context, options.acme, gateways.served()));
+    runtime.add_loop("acme", move |lead| Arc::clone(&orders).run(lead));
     runtime.add_loop("gateways", move |lead| Arc::clone(&gateways).run(lead));
     if let Some(source) = options.balancers {
         runtime.add(load_balancer::LoadBalancers::new(&context, source));

@@ -160,3 +160,22 @@ pub const DEFINITIONS_LOOK: Duration = Duration::from_secs(5);
 pub const GATEWAYS_SETTLE: Duration = Duration::from_millis(100);
 pub const GATEWAYS_RETRY: Duration = Duration::from_secs(1);
 pub const GATEWAYS_LOOK: Duration = Duration::from_secs(600);
+
+/// Orders of certificates that are under way at once. Each mostly waits, and authorities count requests a second.
+pub const ACME_ORDERS: usize = 4;
+/// An order takes seconds. One that takes this long gives its place to the next.
+pub const ACME_ORDER: Duration = Duration::from_secs(180);
+/// A single request to an authority, from connecting to the end of the answer.
+pub const ACME_REQUEST: Duration = Duration::from_secs(30);
+/// Bytes of an answer. The largest, a chain of certificates, has some thousand.
+pub const ACME_ANSWER: usize = 1 << 20;
+/// Hosts of one certificate, as at Let's Encrypt.
+pub const ACME_HOSTS: usize = 100;
+/// Agents have heard of a challenge after this time, and caches of a new certificate; it takes a tenth of a second.
+pub const ACME_SPREAD: Duration = Duration::from_secs(3);
+/// Minutes until the next order after the first, second and each further one that failed. Let's Encrypt allows five failures an hour for a host.
+pub const ACME_RETRY_MINUTES: [u64; 4] = [1, 5, 20, 60];
+/// Between two looks whether a certificate has become due. They last for days at least.
+pub const ACME_LOOK: Duration = Duration::from_secs(60);
+/// Between two looks after changes: each reads all certificates that were ordered.
+pub const ACME_SETTLE: Duration = Duration::from_secs(1);

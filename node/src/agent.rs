@@ -11,6 +11,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, NetworkPolicy};
+use pintle_api::family::Family;
 use pintle_base::task::Group;
 use pintle_client::reflector::{Reflected, Selection};
 use pintle_client::{Connection, Recorder, SharedReflector};
@@ -228,6 +229,7 @@ impl Agent {
             pod_cidr: String::new(),
             service_cidr: self.options.network.service_cidr.clone(),
             node_ip: Some(self.options.node_ip),
+            node_ipv6: self.options.node_ipv6,
             servers: self.options.servers.iter().filter_map(|server| address_of(server)).collect(),
             ..proxy::ruleset::Settings::default()
         }
@@ -235,6 +237,21 @@ impl Agent {
 
     /// Makes the pod network use `cidr`.
     async fn take_range(&self, cidr: &str, network: &Network) {
+        let is_dual = |ranges| Family::V6.part(ranges).is_some();
+        let cidr = match (is_dual(cidr), is_dual(&self.options.network.cluster_cidr)) {
+            (true, false) => {
+                tracing::warn!(cidr, "pods get no IPv6 addresses: give this agent the cluster-cidr of the servers");
+                Family::V4.part(cidr).unwrap_or_default()
+            }
+            (false, true) => {
+                tracing::warn!(
+                    cidr,
+                    "pods get no IPv6 addresses: this Node was made without dual stack; drain and delete it"
+                );
+                cidr
+            }
+            _ => cidr,
+        };
         match &self.chosen.simulated {
             Some(simulated) => {
                 simulated.set_pod_cidr(cidr);
@@ -290,7 +307,8 @@ impl Agent {
                     slices: views.slices.clone(),
                     nodes: views.nodes.clone(),
                 };
-                let balancers = balancers::run(views, self.options.node_name.clone(), self.options.node_ip);
+                let balancers =
+                    balancers::run(views, self.options.node_name.clone(), self.options.node_ips().collect());
                 self.group.spawn_until_stopped("balancers", balancers);
             }
         }
@@ -393,8 +411,8 @@ impl Agent {
         if let (Some((ingresses, classes)), Some(port)) = (views.ingresses.clone(), port) {
             let (services, slices) = (views.services.clone(), views.slices.clone());
             let views = ingress::Views { ingresses, classes, services, slices };
-            let address = SocketAddr::new(self.options.node_ip, port);
-            self.group.spawn_until_stopped("ingress", ingress::run(views, Arc::clone(context), settings, address));
+            let addresses = self.options.node_ips().map(|ip| SocketAddr::new(ip, port)).collect();
+            self.group.spawn_until_stopped("ingress", ingress::run(views, Arc::clone(context), settings, addresses));
         }
     }
 
@@ -440,7 +458,7 @@ impl Agent {
         NodePlace {
             name: options.node_name.clone(),
             data_dir: options.data_dir.clone(),
-            host_ips: vec![options.node_ip.to_string()],
+            host_ips: options.node_ips().map(|ip| ip.to_string()).collect(),
             facts,
             allocatable,
             nodes,

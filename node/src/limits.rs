@@ -226,3 +226,6 @@ pub const JOIN_CERTIFICATE: Duration = Duration::from_secs(120);
 pub const IMAGES_REPORTED: usize = 50;
 /// Entries and bytes of an image that we build.
 pub const IMAGE_ENTRIES: usize = 100_000;
+
+/// Addresses of load balancers that are announced at once, each of IPv4 by a small process. All of a dead worker have to move within a second.
+pub const ANNOUNCEMENTS: usize = 64;

@@ -32,6 +32,9 @@ pub enum RuntimeChoice {
 /// Where agents serve Ingresses unless told otherwise: below the ports of Services and of clients.
 pub const INGRESS_PORT: u16 = 10_244;
 
+/// The bridge that pods hang on.
+pub const BRIDGE: &str = "pintle0";
+
 /// Name resolution and service traffic on this node.
 #[derive(Clone, Debug)]
 pub struct NetworkOptions {
@@ -39,7 +42,7 @@ pub struct NetworkOptions {
     pub cni_conf_dir: PathBuf,
     /// Bridge the pods hang on.
     pub bridge: String,
-    /// All pods' addresses.
+    /// All pods' addresses; with dual stack two networks with a comma between.
     pub cluster_cidr: String,
     /// All Services' ClusterIPs: no Service takes one of them over by its `externalIPs`.
     pub service_cidr: String,
@@ -66,7 +69,7 @@ impl NetworkOptions {
     pub fn new(cni_conf_dir: PathBuf) -> Self {
         Self {
             cni_conf_dir,
-            bridge: "pintle0".to_owned(),
+            bridge: BRIDGE.to_owned(),
             cluster_cidr: "10.244.0.0/16".to_owned(),
             service_cidr: "10.96.0.0/16".to_owned(),
             proxy: true,
@@ -103,6 +106,8 @@ pub struct AgentOptions {
     pub token: Option<String>,
     /// The address under which other nodes reach this one.
     pub node_ip: IpAddr,
+    /// With dual stack, its second address.
+    pub node_ipv6: Option<IpAddr>,
     pub labels: BTreeMap<String, String>,
     pub taints: Vec<Taint>,
     pub runtime: RuntimeChoice,
@@ -158,6 +163,7 @@ impl AgentOptions {
             trust: None,
             token: None,
             node_ip,
+            node_ipv6: None,
             labels: BTreeMap::new(),
             taints: Vec::new(),
             runtime,
@@ -178,5 +184,10 @@ impl AgentOptions {
             sysctls: Allowed::default(),
             seccomp_default: false,
         }
+    }
+
+    /// The addresses of this node, one of each family that it has.
+    pub fn node_ips(&self) -> impl Iterator<Item = IpAddr> {
+        [self.node_ip].into_iter().chain(self.node_ipv6)
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod driver;
 pub mod etcd;
+pub mod gateways;
 pub mod store;
 
 use std::path::{Path, PathBuf};
@@ -290,6 +291,15 @@ impl Cluster {
             std::thread::yield_now();
             std::thread::park_timeout(Duration::from_millis(100));
         }
+    }
+
+    /// Waits until an object such as `service/web` has something at a JSONPath, and returns it word by word.
+    #[track_caller]
+    pub fn fields(&self, object: &str, path: &str) -> Vec<String> {
+        self.until(&format!("{object} has {path}"), 40, || {
+            let text = self.kubectl(&["get", object, "-o", &format!("jsonpath={{{path}}}")]).stdout;
+            (!text.is_empty()).then(|| text.split(' ').map(str::to_owned).collect())
+        })
     }
 
     /// Runs a program in the network of a worker.

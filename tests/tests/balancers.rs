@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use pintle_tests::{Cluster, can_run_containers, root};
+use pintle_tests::{Cluster, can_run_containers, gateways, root};
 use serde_json::json;
 
 /// Longest time without an answer. It is a second and a half where nobody takes the processor away, and the servers, which have nothing to do
@@ -62,41 +62,9 @@ impl Site {
     }
 }
 
-/// The kinds of the Gateway API, without their schemas.
-fn definitions() -> String {
-    let kinds = [
-        ("GatewayClass", "gatewayclasses", "v1", "Cluster"),
-        ("Gateway", "gateways", "v1", "Namespaced"),
-        ("HTTPRoute", "httproutes", "v1", "Namespaced"),
-        ("ReferenceGrant", "referencegrants", "v1beta1", "Namespaced"),
-    ];
-    let define = |(kind, plural, version, scope): (&str, &str, &str, &str)| {
-        let (group, singular) = ("gateway.networking.k8s.io", kind.to_lowercase());
-        // As there, a status says that nobody has looked at the object yet.
-        let status =
-            json!({ "type": "object", "default": { "conditions": [] }, "x-kubernetes-preserve-unknown-fields": true });
-        let schema = json!({ "openAPIV3Schema": {
-            "type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": { "status": status } } });
-        let version = json!({ "name": version, "served": true, "storage": true, "schema": schema, "subresources": { "status": {} } });
-        // The group is one of Kubernetes' own.
-        let approved = json!({ "api-approved.kubernetes.io": "https://github.com/kubernetes-sigs/gateway-api" });
-        json!({ "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-            "metadata": { "name": format!("{plural}.{group}"), "annotations": approved },
-            "spec": { "group": group, "scope": scope, "versions": [version],
-                "names": { "kind": kind, "plural": plural, "singular": singular } } })
-    };
-    json!({ "apiVersion": "v1", "kind": "List", "items": kinds.map(define) }).to_string()
-}
-
 /// A Gateway with TLS, whose route sends the prefix `/old` to `/` of the pods, and everything else elsewhere. Returns its address.
 fn gateway(cluster: &Cluster) -> String {
-    let file = cluster.file("definitions.json", definitions().as_bytes());
-    cluster.kubectl(&["apply", "-f", file.to_str().expect("path")]).ok();
-    cluster.until("a class", 30, || {
-        let class =
-            cluster.kubectl(&["get", "gatewayclass", "pintle", "-o", "jsonpath={.status.conditions[0].status}"]);
-        (class.stdout == "True").then_some(())
-    });
+    gateways::install(cluster);
     let api = "gateway.networking.k8s.io/v1";
     let tls = json!({ "certificateRefs": [{ "name": "web" }] });
     let listeners = json!([{ "name": "https", "port": 443, "protocol": "HTTPS", "tls": tls }]);

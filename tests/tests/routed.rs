@@ -1,4 +1,4 @@
-//! Two workers with a router between them, and real containers: pods reach each other through a tunnel.
+//! Two workers with a router between them, and real containers: pods reach each other through a tunnel, by IPv4 and by IPv6.
 
 use pintle_tests::{Cluster, can_run_containers};
 
@@ -30,7 +30,7 @@ fn pods_reach_each_other_behind_a_router() {
         println!("skipped: no real containers here: {reason}");
         return;
     }
-    let cluster = Cluster::up("routed", &["--port", "0", "--servers", "1", "--agents", "3"]);
+    let cluster = Cluster::up("routed", &["--port", "0", "--servers", "1", "--agents", "3", "--dual-stack"]);
     let state = cluster.state();
     let address = |worker: usize| state["agents"][worker]["address"].as_str().expect("address").to_owned();
     let host = format!("{}.1", address(0).rsplit_once('.').expect("an address").0);
@@ -44,8 +44,14 @@ fn pods_reach_each_other_behind_a_router() {
         ip(format!("route replace {} dev eth0 src {own}", address(2)));
         ip(format!("route replace default via {}", address(2)));
         ip(format!("address delete {own}/24 dev eth0"));
+        let second = |node: &str| cluster.fields(&format!("node/{node}"), ".status.addresses[1].address").remove(0);
+        ip(format!("address delete {}/64 dev eth0", second(name)));
+        ip(format!("address add {}/128 dev eth0 nodad", second(name)));
+        ip(format!("route replace {} dev eth0", second("w3")));
+        ip(format!("-6 route replace default via {}", second("w3")));
         // The kernel leaves what it would not take any more.
         ip("route flush proto 112".to_owned());
+        ip("-6 route flush proto 112".to_owned());
     }
     cluster.kubectl_with(&["apply", "-f", "-"], PODS).ok();
     cluster.kubectl(&["wait", "--for=condition=Ready", "--timeout=60s", "pod", "--all"]).ok();
@@ -53,11 +59,15 @@ fn pods_reach_each_other_behind_a_router() {
         cluster.until("there is a tunnel", 20, || {
             let routes = cluster.on_worker(worker, &["ip", "route"]).ok();
             let straight = format!("via {} dev eth0 proto 112", address(2));
-            (routes.contains("dev pintle-vx") && routes.contains(&straight)).then_some(())
+            let second = cluster.on_worker(worker, &["ip", "-6", "route", "show", "proto", "112"]).ok();
+            (routes.contains("dev pintle-vx") && second.contains("dev pintle-vx") && routes.contains(&straight))
+                .then_some(())
         });
     }
-    let server = cluster.kubectl(&["get", "pod", "server", "-o", "jsonpath={.status.podIP}"]).ok();
-    let fetch = format!("timeout 10 wget -qO- http://{server}:8080/file | wc -c");
-    let size = cluster.kubectl(&["exec", "client", "--", "sh", "-c", &fetch]).ok();
-    assert_eq!(size.trim(), "3000000", "the whole file arrives");
+    let both = cluster.fields("pod/server", ".status.podIPs[*].ip");
+    for server in [both[0].clone(), format!("[{}]", both[1])] {
+        let fetch = format!("timeout 10 wget -qO- http://{server}:8080/file | wc -c");
+        let size = cluster.kubectl(&["exec", "client", "--", "sh", "-c", &fetch]).ok();
+        assert_eq!(size.trim(), "3000000", "the whole file arrives from {server}");
+    }
 }

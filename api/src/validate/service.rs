@@ -266,6 +266,11 @@ pub(super) fn step(new: &Value, old: &Value, errors: &mut Errors) {
         let bad = tree::list(new, "/spec/clusterIPs").to_vec();
         errors.push(FieldError::invalid(&path.child("clusterIPs").index(0), bad, "may not change once set"));
     }
+    let second = |object| tree::some_text(object, "/spec/clusterIPs/1");
+    if second(new).zip(second(old)).is_some_and(|(new, old)| new != old) {
+        let bad = tree::list(new, "/spec/clusterIPs").to_vec();
+        errors.push(FieldError::invalid(&path.child("clusterIPs").index(1), bad, "may not change once set"));
+    }
     let checked = |object: &Value| tree::at(object, "/spec").filter(|spec| needs_health_check(spec)).map(health_port);
     if let (Some(before), Some(after)) = (checked(old), checked(new))
         && before != after

@@ -80,7 +80,7 @@ pub(super) fn kubernetes_service(config: &Config) -> Value {
 pub(super) fn service_range(config: &Config) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": { "name": "kubernetes" },
-        "spec": { "cidrs": [config.service_cidr] },
+        "spec": { "cidrs": pintle_api::family::parts(&config.service_cidr).collect::<Vec<_>>() },
     })
 }
 

@@ -111,6 +111,16 @@ async fn service_range(ctx: &Ctx, options: &WriteOptions) -> Done {
     ensure(ctx, SERVICE_RANGES, range.clone(), options).await?;
     catch_up(ctx).await?;
     let Some(stored) = ctx.cache.get(kind, "", &name).map(|stored| stored.tree()) else { return Ok(()) };
+    let cidrs = &range["spec"]["cidrs"];
+    if cidrs[1].is_string() && stored["spec"]["cidrs"] == json!([cidrs[0]]) {
+        // The cluster has got a second family.
+        let widen = |stored: &Value| {
+            let mut changed = stored.clone();
+            changed["spec"]["cidrs"] = cidrs.clone();
+            Ok(changed)
+        };
+        ctx.registry.update_with(kind, "", &name, "", widen, options).await?;
+    }
     let told = items(&stored, "/status/conditions").any(|condition| condition["type"] == "Ready");
     if told || stored["spec"]["cidrs"] != range["spec"]["cidrs"] {
         return Ok(());

@@ -1,6 +1,7 @@
 //! IPAddress objects, which show who holds a cluster address, and the networks of further ServiceCIDRs.
 
 use bytes::Bytes;
+use pintle_api::family::Family;
 use pintle_api::meta::{Meta, MetaMut};
 use pintle_api::status::Status;
 use pintle_base::rng;
@@ -19,7 +20,7 @@ pub(crate) const US: &str = "ipallocator.k8s.io";
 
 /// The object of an address that a Service holds.
 pub(crate) fn object(ip: &str, namespace: &str, service: &str) -> Value {
-    let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
+    let family = Family::of_text(ip).name();
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
         "metadata": { "name": ip, "labels": { FAMILY: family, MANAGED_BY: US } },
@@ -43,9 +44,9 @@ pub(super) fn key(ip: &str) -> Bytes {
     format!("{}{ip}", prefix()).into()
 }
 
-/// The networks of ServiceCIDRs that are ready and stay, but for the `configured` one, each with the condition that its object
+/// The networks of ServiceCIDRs that are ready and stay, but for the `configured` ones, each with the condition that its object
 /// is as it was read.
-pub(super) fn further(live: &dyn Live, configured: &Network) -> Vec<(Network, Extra)> {
+pub(super) fn further(live: &dyn Live, configured: &[Network]) -> Vec<(Network, Extra)> {
     let Some(kind) = SERVICE_RANGES.kind() else { return Vec::new() };
     let mut all = live.list(SERVICE_RANGES, None);
     all.retain(|range| !is_terminating(range) && is_ready(range));
@@ -55,7 +56,7 @@ pub(super) fn further(live: &dyn Live, configured: &Network) -> Vec<(Network, Ex
         let key = Bytes::from(layout::store_key(kind, "", meta.name()));
         let guard = Extra::Unchanged { key, revision: meta.resource_version().parse().unwrap_or(0) };
         let networks = items(range, "/spec/cidrs").filter_map(|cidr| Network::parse(cidr.as_str()?));
-        let networks = networks.filter(|network| network != configured);
+        let networks = networks.filter(|network| !configured.contains(network));
         networks.map(|network| (network, guard.clone())).collect::<Vec<_>>()
     };
     all.iter().flat_map(guarded).collect()
@@ -85,9 +86,9 @@ mod tests {
             .with(SERVICE_RANGES, range("waits", json!(["10.4.0.0/24"]), Value::Null, "False"));
         let configured = Network::parse("10.96.0.0/16").expect("network");
         let live = live.with(SERVICE_RANGES, range("kubernetes", json!(["10.96.0.0/16"]), Value::Null, "True"));
-        let found = further(&live, &configured);
+        let found = further(&live, &[configured]);
         let names: Vec<String> = found.iter().map(|(network, _)| network.to_string()).collect();
-        assert_eq!(names, ["10.1.0.0/24", "10.2.0.0/24"]);
+        assert_eq!(names, ["10.1.0.0/24", "10.2.0.0/24", "fd00::/64"]);
         assert!(matches!(&found[0].1, Extra::Unchanged { key, revision: 7 } if key.ends_with(b"servicecidrs/a")));
     }
 

@@ -4,18 +4,17 @@
 //! settled before, by `pintle_api::strategy`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use bytes::Bytes;
+use pintle_api::family::Family;
 use pintle_api::status::{FieldError, Path};
 use serde_json::{Value, json};
 
+use super::families::{self, NONE};
 use super::keys;
 use super::ranges::{Network, Ranges};
 use crate::authz::live::{items, text};
-
-const NONE: &str = "None";
-const FAMILY: &str = "IPv4";
 
 /// The claimed things of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,18 +55,18 @@ pub(super) struct Picker<'a> {
 }
 
 impl<'a> Picker<'a> {
-    fn networks(&self) -> impl Iterator<Item = &'a Network> {
-        [&self.ranges.network].into_iter().chain(self.more)
+    fn networks(&self, family: Family) -> impl Iterator<Item = &'a Network> {
+        self.ranges.networks.iter().chain(self.more).filter(move |network| network.family() == family)
     }
 }
 
 type Errors = Vec<FieldError>;
 
 /// Completes `service` and returns what it then holds.
-pub(super) fn complete(service: &mut Value, picker: &Picker<'_>) -> Result<Holdings, Errors> {
+pub(super) fn complete(service: &mut Value, old: Option<&Value>, picker: &Picker<'_>) -> Result<Holdings, Errors> {
     let Some(spec) = service.get_mut("spec") else { return Ok(Holdings::default()) };
     if needs_address(spec) {
-        complete_address(spec, picker)?;
+        complete_addresses(spec, old.and_then(|old| old.get("spec")), picker)?;
     }
     if may_have_node_ports(spec) {
         complete_node_ports(spec, picker)?;
@@ -103,81 +102,44 @@ fn port_field(object: &Value, field: &str) -> Option<u16> {
     object.get(field).and_then(Value::as_u64).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
 }
 
-fn is_unset(value: Option<&Value>) -> bool {
-    value.is_none_or(|value| match value {
-        Value::Null => true,
-        Value::String(text) => text.is_empty(),
-        Value::Array(entries) => entries.is_empty(),
-        _ => false,
-    })
-}
-
-fn complete_address(spec: &mut Value, picker: &Picker<'_>) -> Result<(), Errors> {
-    check_families(spec)?;
-    let single = text(spec, "/clusterIP").to_owned();
-    let listed: Vec<String> = items(spec, "/clusterIPs").filter_map(Value::as_str).map(str::to_owned).collect();
-    let wanted = match (single.is_empty(), listed.first()) {
-        (false, _) => single,
-        (true, Some(first)) => first.clone(),
-        (true, None) => String::new(),
+fn complete_addresses(spec: &mut Value, old: Option<&Value>, picker: &Picker<'_>) -> Result<(), Errors> {
+    let configured: Vec<Family> = picker.ranges.networks.iter().map(Network::family).collect();
+    let stack = families::settle(spec, old, &configured)?;
+    let address = |(n, family): (usize, &Family)| match stack.addresses.get(n) {
+        Some(wanted) => checked_address(*wanted, picker),
+        None => pick_address(*family, picker),
     };
-    let address = match wanted.as_str() {
-        NONE => wanted,
-        "" => pick_address(picker)?,
-        _ => checked_address(&wanted, picker)?,
+    let addresses: Vec<String> = match stack.is_headless {
+        true => vec![NONE.to_owned()],
+        false => stack.families.iter().enumerate().map(address).collect::<Result<_, _>>()?,
     };
-    if listed.len() > 1 {
-        let at = Path::new("spec.clusterIPs");
-        return Err(vec![FieldError::invalid(&at, json!(listed), "may only hold one value on a single-stack cluster")]);
-    }
-    spec["clusterIP"] = address.as_str().into();
-    spec["clusterIPs"] = json!([address]);
-    if is_unset(spec.get("ipFamilies")) {
-        spec["ipFamilies"] = json!([FAMILY]);
-    }
-    if is_unset(spec.get("ipFamilyPolicy")) {
-        spec["ipFamilyPolicy"] = "SingleStack".into();
-    }
+    spec["clusterIP"] = json!(addresses.first());
+    spec["clusterIPs"] = json!(addresses);
+    spec["ipFamilies"] = stack.families.iter().map(|family| family.name()).collect();
+    spec["ipFamilyPolicy"] = stack.policy.into();
     Ok(())
-}
-
-fn check_families(spec: &Value) -> Result<(), Errors> {
-    let mut errors = Vec::new();
-    let at = Path::new("spec.ipFamilies");
-    for (n, family) in items(spec, "/ipFamilies").enumerate() {
-        if family != FAMILY {
-            errors.push(FieldError::invalid(&at.index(n), family.clone(), "not configured on this cluster"));
-        }
-    }
-    if text(spec, "/ipFamilyPolicy") == "RequireDualStack" {
-        let why = "this cluster is not configured for dual-stack services";
-        errors.push(FieldError::invalid(&Path::new("spec.ipFamilyPolicy"), "RequireDualStack", why));
-    }
-    if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
 fn address_error(ip: &str, why: &str) -> Errors {
     vec![FieldError::invalid(&Path::new("spec.clusterIPs"), json!([ip]), format!("failed to allocate IP {ip}: {why}"))]
 }
 
-fn pick_address(picker: &Picker<'_>) -> Result<String, Errors> {
-    let picked = picker.networks().find_map(|network| network.pick(picker.taken_addresses));
+fn pick_address(family: Family, picker: &Picker<'_>) -> Result<String, Errors> {
+    let picked = picker.networks(family).find_map(|network| network.pick(picker.taken_addresses));
     picked.map(|ip| ip.to_string()).ok_or_else(|| {
         let why = "failed to allocate IP: range is full";
         vec![FieldError::internal(&Path::new("spec.clusterIPs"), why)]
     })
 }
 
-fn checked_address(wanted: &str, picker: &Picker<'_>) -> Result<String, Errors> {
+fn checked_address(ip: IpAddr, picker: &Picker<'_>) -> Result<String, Errors> {
+    // An IPv6 address has many spellings, and its claim only this one.
+    let wanted = &ip.to_string();
     if picker.before.addresses.contains(wanted) {
         return Ok(wanted.to_owned());
     }
-    let ip: Ipv4Addr = wanted.parse().map_err(|_| {
-        let at = Path::new("spec.clusterIPs").index(0);
-        vec![FieldError::invalid(&at, wanted, "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)")]
-    })?;
-    if !picker.networks().any(|network| network.holds(ip)) {
-        let range = picker.networks().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    if !picker.networks(Family::of(ip)).any(|network| network.holds(ip)) {
+        let range = picker.networks(Family::of(ip)).map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let why = format!("the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {range}");
         return Err(address_error(wanted, &why));
     }
@@ -263,7 +225,7 @@ mod tests {
         let picker =
             Picker { ranges: &ranges, more: &more, taken_addresses: &none, taken_ports: &none, before: &before };
         let mut service = json!({"metadata": {}, "spec": spec});
-        match complete(&mut service, &picker) {
+        match complete(&mut service, None, &picker) {
             Ok(_) => Ok(service),
             Err(errors) => Err(pintle_api::status::aggregate(&errors)),
         }

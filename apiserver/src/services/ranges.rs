@@ -4,15 +4,19 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use ipnet::IpNet;
+use pintle_api::family::{self, Family};
 use pintle_base::rng;
 
 /// Why a range cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RangeError {
-    #[error("service range {0:?} is not an IPv4 network such as 10.96.0.0/16")]
+    #[error(
+        "service range {0:?} is not an IPv4 network such as 10.96.0.0/16, with or without one of IPv6 after a comma"
+    )]
     Cidr(String),
     #[error("service range {0:?} is smaller than a /30 or larger than a /12")]
     Size(String),
@@ -22,35 +26,31 @@ pub enum RangeError {
 
 /// A network that addresses are given out from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Network {
-    base: u32,
-    bits: u32,
-}
+pub struct Network(IpNet);
 
 impl Network {
-    /// `None` for what is no IPv4 network, or has no address to give.
+    /// `None` for what is no network, or has no address to give.
     pub fn parse(cidr: &str) -> Option<Self> {
-        let (address, bits) = cidr.split_once('/')?;
-        let (address, bits) = (address.parse::<Ipv4Addr>().ok()?, bits.parse().ok()?);
-        (1..=30).contains(&bits).then(|| Self { base: u32::from(address) & (u32::MAX << (32 - bits)), bits })
+        let network: IpNet = cidr.parse().ok()?;
+        (1..=network.max_prefix_len() - 2).contains(&network.prefix_len()).then(|| Self(network.trunc()))
     }
 
-    /// Addresses in the network, its own and the broadcast one included.
-    fn size(&self) -> u32 {
-        1 << (32 - self.bits)
+    pub fn family(&self) -> Family {
+        Family::of(self.0.addr())
     }
 
-    /// True for addresses that can be given out: neither the network's own nor the broadcast address.
-    pub fn holds(&self, ip: Ipv4Addr) -> bool {
-        let at = u32::from(ip).wrapping_sub(self.base);
-        at > 0 && at < self.size() - 1
+    /// True for addresses that can be given out: neither the network's own nor the broadcast address, which IPv6 does not have.
+    pub fn holds(&self, ip: IpAddr) -> bool {
+        self.0.contains(&ip) && ip != self.0.network() && (ip.is_ipv6() || ip != self.0.broadcast())
     }
 
     /// A free address. `None` if all are taken.
-    pub fn pick(&self, taken: &BTreeSet<String>) -> Option<Ipv4Addr> {
-        let last = self.size() - 2;
-        let kept = (self.size() / 16).clamp(16, 256).min(last);
-        let name = |at: u32| Ipv4Addr::from(self.base + at);
+    pub fn pick(&self, taken: &BTreeSet<String>) -> Option<IpAddr> {
+        // No cluster has a use for more of a larger network.
+        let size = 1u32 << (self.0.max_prefix_len() - self.0.prefix_len()).min(31);
+        let last = size - self.family().choose(2, 1);
+        let kept = (size / 16).clamp(16, 256).min(last);
+        let name = |at: u32| self.family().address(family::number(self.0.network()) + u128::from(at));
         let free = |at: u32| !taken.contains(&name(at).to_string());
         pick(kept + 1..=last, free).or_else(|| pick(1..=kept, free)).map(name)
     }
@@ -58,34 +58,33 @@ impl Network {
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", Ipv4Addr::from(self.base), self.bits)
+        self.0.fmt(f)
     }
 }
 
 /// What every server is configured with.
 #[derive(Clone, Debug)]
 pub struct Ranges {
-    pub network: Network,
+    /// That of IPv4, and with dual stack that of IPv6.
+    pub networks: Vec<Network>,
     ports: RangeInclusive<u16>,
 }
 
 impl Ranges {
     /// # Errors
-    /// [`RangeError`] if `cidr` is not a network of 4 to 1,048,576 addresses or `ports` is empty.
+    /// [`RangeError`] if `cidr` does not begin with an IPv4 network of 4 to 1,048,576 addresses or `ports` is empty.
     pub fn new(cidr: &str, ports: RangeInclusive<u16>) -> Result<Self, RangeError> {
-        let network = Network::parse(cidr).ok_or_else(|| match cidr.rsplit_once('/') {
-            Some((address, "0" | "31" | "32")) if address.parse::<Ipv4Addr>().is_ok() => {
-                RangeError::Size(cidr.to_owned())
-            }
-            _ => RangeError::Cidr(cidr.to_owned()),
-        })?;
-        if network.bits < 12 {
-            return Err(RangeError::Size(cidr.to_owned()));
-        }
+        let told: Option<Vec<IpNet>> = family::parts(cidr).map(|part| part.parse().ok()).collect();
+        let Some([IpNet::V4(first)] | [IpNet::V4(first), IpNet::V6(_)]) = told.as_deref() else {
+            return Err(RangeError::Cidr(cidr.to_owned()));
+        };
+        let networks: Option<Vec<Network>> = family::parts(cidr).map(Network::parse).collect();
+        let networks =
+            networks.filter(|_| first.prefix_len() >= 12).ok_or_else(|| RangeError::Size(cidr.to_owned()))?;
         if ports.is_empty() || *ports.start() == 0 {
             return Err(RangeError::Ports);
         }
-        Ok(Self { network, ports })
+        Ok(Self { networks, ports })
     }
 
     pub fn holds_port(&self, port: u16) -> bool {
@@ -130,10 +129,10 @@ mod tests {
     #[test]
     fn picks_fill_the_range_and_stop() {
         let ranges = Ranges::new("10.0.0.77/28", 30000..=30003).expect("ranges");
-        assert_eq!(ranges.network.to_string(), "10.0.0.64/28");
+        assert_eq!(ranges.networks[0].to_string(), "10.0.0.64/28");
         let mut taken = BTreeSet::new();
-        while let Some(ip) = ranges.network.pick(&taken) {
-            assert!(ranges.network.holds(ip) && taken.insert(ip.to_string()));
+        while let Some(ip) = ranges.networks[0].pick(&taken) {
+            assert!(ranges.networks[0].holds(ip) && taken.insert(ip.to_string()));
         }
         assert_eq!(taken.len(), 14);
         let mut taken = BTreeSet::new();
@@ -147,15 +146,25 @@ mod tests {
     fn the_low_end_is_left_to_people() {
         let ranges = Ranges::new("10.96.0.0/16", 30000..=32767).expect("ranges");
         for _ in 0..200 {
-            let ip = ranges.network.pick(&BTreeSet::new()).expect("free");
-            assert!(u32::from(ip) > u32::from(Ipv4Addr::new(10, 96, 1, 0)), "{ip}");
+            let ip = ranges.networks[0].pick(&BTreeSet::new()).expect("free");
+            assert!(ip > IpAddr::from([10, 96, 1, 0]), "{ip}");
             assert!(ranges.pick_port(&BTreeSet::new()).expect("free") >= 30086);
         }
     }
 
     #[test]
     fn bad_ranges_are_refused() {
-        for cidr in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0.0/31", "10.0.0.0/8", "fd00::/108", "x/16"] {
+        for cidr in [
+            "",
+            "10.0.0.0",
+            "10.0.0.0/33",
+            "10.0.0.0/31",
+            "10.0.0.0/8",
+            "fd00::/108",
+            "x/16",
+            "10.0.0.0/24,10.1.0.0/24",
+            "10.0.0.0/24,fd00::/128",
+        ] {
             assert!(Ranges::new(cidr, 1..=2).is_err(), "{cidr}");
         }
         #[allow(clippy::reversed_empty_ranges)]
@@ -163,7 +172,16 @@ mod tests {
         assert!(Ranges::new("10.0.0.0/24", empty).is_err());
         let ranges = Ranges::new("10.0.0.0/24", 1..=2).expect("ranges");
         for (ip, want) in [("10.0.0.0", false), ("10.0.0.1", true), ("10.0.0.255", false), ("10.0.1.1", false)] {
-            assert_eq!(ranges.network.holds(ip.parse().expect("ip")), want, "{ip}");
+            assert_eq!(ranges.networks[0].holds(ip.parse().expect("ip")), want, "{ip}");
         }
+    }
+
+    #[test]
+    fn networks_of_ipv6_give_their_last_address_and_may_be_huge() {
+        let small = Network::parse("fd00::/126").expect("network");
+        let taken = BTreeSet::from(["fd00::1", "fd00::2"].map(str::to_owned));
+        assert_eq!(small.pick(&taken), "fd00::3".parse().ok());
+        let huge = Network::parse("fd00::/48").expect("network");
+        assert!(huge.pick(&taken).is_some_and(|ip| huge.holds(ip)) && !huge.holds(IpAddr::from([10, 0, 0, 1])));
     }
 }

@@ -6,6 +6,7 @@
 //! the next; removing takes exactly these names away.
 
 use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -29,13 +30,13 @@ const SETTINGS: [(&str, bool); 3] = [
 ];
 
 /// Picks a bridge network that no interface of this host uses and no other cluster has, and reserves it for `layout`.
-pub fn choose(layout: &Layout) -> Result<NetworkState> {
+pub fn choose(layout: &Layout, dual_stack: bool) -> Result<NetworkState> {
     let reservations = Reservations::of_machine();
     let addresses = run("ip", &["-4", "-o", "addr", "show"])?;
     let recorded = recorded()?;
     for octet in (0..=254u8).filter(|octet| !is_used(&addresses, *octet) && !recorded.contains(octet)) {
         if reservations.take(octet, &layout.state_file())?.is_none() {
-            return Ok(NetworkState { bridge: format!("pintle{octet}"), octet });
+            return Ok(NetworkState { bridge: format!("pintle{octet}"), octet, dual_stack });
         }
     }
     bail!("all networks 10.199.0.0/24 to 10.199.254.0/24 are in use; remove one: pintle cluster down --name NAME")
@@ -99,7 +100,11 @@ pub fn create(state: &ClusterState) -> Result<()> {
         for step in namespace_steps(&link, look_at_namespace(namespace)?) {
             step.run()?;
         }
-        for step in link_steps(network, &link, look_at_link(&link)) {
+        for step in link_steps(network, &link, look_at_link(&link)).into_iter().chain(ipv6_steps(
+            network,
+            namespace,
+            agent.address,
+        )) {
             step.run()?;
         }
     }
@@ -205,6 +210,16 @@ fn link_steps(network: &NetworkState, link: &Link<'_>, seen: Ends) -> Vec<Step> 
     steps
 }
 
+/// With dual stack, the second addresses of the host and of the worker that has `first`.
+fn ipv6_steps(network: &NetworkState, namespace: &str, first: IpAddr) -> Vec<Step> {
+    let Some((host, own)) = network.ipv6(network.gateway()).zip(network.ipv6(first)) else { return Vec::new() };
+    vec![
+        Step::ip(&["addr", "replace", &format!("{host}/64"), "dev", &network.bridge, "nodad"]),
+        Step::ip(&["-n", namespace, "addr", "replace", &format!("{own}/64"), "dev", "eth0", "nodad"]),
+        Step::ip(&["-n", namespace, "-6", "route", "replace", "default", "via", &host.to_string()]),
+    ]
+}
+
 fn look_at_namespace(name: &str) -> Result<Namespace> {
     match statfs(&Path::new(NAMESPACES).join(name)) {
         Ok(found) if found.filesystem_type() == NSFS => Ok(Namespace::There),
@@ -267,7 +282,7 @@ mod tests {
     use super::*;
 
     fn network() -> NetworkState {
-        NetworkState { bridge: "pintle7".into(), octet: 7 }
+        NetworkState { bridge: "pintle7".into(), octet: 7, dual_stack: false }
     }
 
     fn link() -> Link<'static> {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -28,9 +28,15 @@ pub struct ClusterState {
     /// Where the nodes' pod ranges are cut from.
     #[serde(default = "default_cluster_cidr")]
     pub cluster_cidr: String,
+    #[serde(default = "default_service_cidr")]
+    pub service_cidr: String,
     /// Kubeconfig file that got our context, and the context that was current before.
     pub kubeconfig: Option<PathBuf>,
     pub previous_context: Option<String>,
+}
+
+fn default_service_cidr() -> String {
+    crate::agent::AgentConfig::default().service_cidr
 }
 
 fn default_cluster_cidr() -> String {
@@ -92,6 +98,9 @@ pub enum Runtime {
 pub struct NetworkState {
     pub bridge: String,
     pub octet: u8,
+    /// It is `fd70:199:0:<octet>::/64`, too.
+    #[serde(default)]
+    pub dual_stack: bool,
 }
 
 impl NetworkState {
@@ -99,9 +108,18 @@ impl NetworkState {
         Ipv4Addr::new(10, 199, self.octet, host)
     }
 
+    /// With dual stack, the second address of whoever has `first`.
+    pub fn ipv6(&self, first: impl Into<IpAddr>) -> Option<IpAddr> {
+        let IpAddr::V4(first) = first.into() else { return None };
+        self.dual_stack
+            .then(|| Ipv6Addr::new(0xfd70, 0x199, 0, self.octet.into(), 0, 0, 0, first.octets()[3].into()).into())
+    }
+
     /// Addresses for load balancers, behind those of the workers.
-    pub fn pool(&self) -> String {
-        format!("{}-{}", self.address(220), self.address(250))
+    pub fn pool(&self) -> Vec<String> {
+        let (first, last) = (self.address(220), self.address(250));
+        let second = self.ipv6(first).zip(self.ipv6(last)).map(|(first, last)| format!("{first}-{last}"));
+        [format!("{first}-{last}")].into_iter().chain(second).collect()
     }
 
     pub fn gateway(&self) -> Ipv4Addr {

@@ -35,6 +35,9 @@ const SIMULATED: &str = "sim";
 const DEFAULT_RANGE_NODES: usize = 240;
 /// Room for 4,096 nodes, beside the ranges of services and of the bridge.
 const LARGE_RANGE: &str = "10.128.0.0/12";
+/// What dual stack adds to the ranges of pods and of Services.
+const PODS_V6: &str = ",fd70:244::/48";
+const SERVICES_V6: &str = ",fd70:96::/112";
 /// Pause between two looks at something that is awaited.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -55,6 +58,9 @@ pub struct UpArgs {
     /// Nodes that only keep books, all in one more process: for scale tests of servers, scheduler and controllers
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=2000))]
     pub simulated_nodes: u16,
+    /// Pods, Services and workers of a new cluster have IPv6 addresses, too
+    #[arg(long)]
+    pub dual_stack: bool,
     /// Local port of the API address, a free one if it is taken; with 0 every server's ports are any free ones
     #[arg(long, default_value_t = 6443)]
     pub port: u16,
@@ -111,6 +117,13 @@ impl Up {
                 self.plan(args, runtime)?
             }
         };
+        if args.dual_stack && !state.cluster_cidr.ends_with(PODS_V6) {
+            let text = format!(
+                "cluster {} was made without --dual-stack; remove it first, or choose another --name",
+                state.name
+            );
+            return Err(exit::with(Exit::Usage, text));
+        }
         let real = state.agents.iter().any(|agent| agent.runtime == Runtime::Cri);
         if real && !root {
             return Err(exit::with(
@@ -126,7 +139,8 @@ impl Up {
     }
 
     fn plan(&self, args: &UpArgs, runtime: Runtime) -> Result<ClusterState> {
-        let network = if runtime == Runtime::Cri { Some(network::choose(&self.layout)?) } else { None };
+        let network =
+            if runtime == Runtime::Cri { Some(network::choose(&self.layout, args.dual_stack)?) } else { None };
         let host = network.as_ref().map_or(Ipv4Addr::LOCALHOST, super::state::NetworkState::gateway);
         let mut ports = Ports::default();
         let preferred = |port| if args.port == 0 { 0 } else { port };
@@ -169,13 +183,15 @@ impl Up {
         let nodes: usize = agents.iter().map(|agent| usize::from(agent.nodes)).sum();
         let cluster_cidr =
             if nodes > DEFAULT_RANGE_NODES { LARGE_RANGE.to_owned() } else { AgentConfig::default().cluster_cidr };
+        let (pods, services) = if args.dual_stack { (PODS_V6, SERVICES_V6) } else { ("", "") };
         Ok(ClusterState {
             name: args.name.clone(),
             servers,
             agents,
             balancer: ports.free(args.port)?,
             network,
-            cluster_cidr,
+            cluster_cidr: cluster_cidr + pods,
+            service_cidr: AgentConfig::default().service_cidr + services,
             kubeconfig: None,
             previous_context: None,
         })
@@ -353,7 +369,8 @@ pub fn start_server(layout: &Layout, state: &ClusterState, server: &ServerState,
         listen_peer: server.peer,
         tls_names: vec![state.balancer.ip().to_string()],
         cluster_cidr: state.cluster_cidr.clone(),
-        load_balancer_pool: state.network.iter().map(super::state::NetworkState::pool).collect(),
+        service_cidr: state.service_cidr.clone(),
+        load_balancer_pool: state.network.iter().flat_map(super::state::NetworkState::pool).collect(),
         members: state
             .servers
             .iter()

@@ -23,6 +23,7 @@ use super::up;
 use crate::agent::AgentConfig;
 use crate::exit::{self, Exit};
 use crate::images;
+use crate::networks::NodeAddresses;
 use crate::pki::Authority;
 
 /// Containerd answers within this time after its start.
@@ -75,16 +76,21 @@ pub async fn start(
 ) -> Result<()> {
     let directory = layout.member(&agent.name);
     fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    let network = state.network.as_ref().filter(|_| agent.namespace.is_some());
     let mut config = AgentConfig {
         name: agent.name.clone(),
         data_dir: directory.join("data"),
         servers: state.servers.iter().map(|server| server.api.to_string()).collect(),
         token: join.to_owned(),
         ca_file: Some(authority.certificate_path()),
-        node_ip: Some(agent.address),
+        node_ip: Some(NodeAddresses {
+            first: agent.address,
+            ipv6: network.and_then(|network| network.ipv6(agent.address)),
+        }),
         runtime: agent.runtime,
         nodes: agent.nodes,
         cluster_cidr: state.cluster_cidr.clone(),
+        service_cidr: state.service_cidr.clone(),
         // The disk is that of somebody's own machine, and may well be full.
         eviction_hard: Thresholds::off(),
         image_gc_high_threshold_percent: 100,

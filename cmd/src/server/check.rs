@@ -6,17 +6,19 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
+use pintle_api::family::Family;
 use pintle_api::names;
 use pintle_controllers::node_ipam::plan::Range;
 use pintle_raft as raft;
 
 use super::{NODE_BLOCK, ServerConfig};
 use crate::exit::{self, Exit};
-use crate::member;
+use crate::{member, networks};
 
 /// Prefix lengths that the API server takes for the addresses of Services.
 const SERVICES: std::ops::RangeInclusive<u8> = 12..=30;
+const SERVICES_V6: std::ops::RangeInclusive<u8> = 48..=126;
 /// The longest one in which the tenth address, that of cluster DNS, can be used.
 const WITH_DNS: u8 = 28;
 
@@ -58,59 +60,59 @@ fn possible(config: &ServerConfig) -> Result<()> {
             .with_context(|| format!("external-ip-ranges has {range:?}; write a network, such as 192.0.2.0/24"))?;
     }
     super::balancers(config)?;
+    config.acme.as_ref().map(super::Acme::authority).transpose()?;
     Range::new(&config.cluster_cidr, NODE_BLOCK).context("cluster-cidr")?;
-    let services = network("service-cidr", &config.service_cidr)?;
-    if !SERVICES.contains(&services.prefix_len()) {
-        bail!("service-cidr {services} is larger than a /{} or smaller than a /{}", SERVICES.start(), SERVICES.end());
+    for (_, services) in networks::pairs(&config.cluster_cidr, &config.service_cidr)? {
+        let lengths = Family::of(services.addr()).choose(SERVICES, SERVICES_V6);
+        if !lengths.contains(&services.prefix_len()) {
+            bail!("service-cidr {services} is larger than a /{} or smaller than a /{}", lengths.start(), lengths.end());
+        }
     }
     Ok(())
 }
 
 /// What a cluster suffers from for as long as it lives.
 fn harm(config: &ServerConfig) -> Result<Option<String>> {
-    let services = network("service-cidr", &config.service_cidr)?;
-    let pods = network("cluster-cidr", &config.cluster_cidr)?;
+    let pairs = networks::pairs(&config.cluster_cidr, &config.service_cidr)?;
+    Ok(pairs.into_iter().find_map(|(pods, services)| harm_with(config, pods, services)))
+}
+
+/// The same with the networks of one family.
+fn harm_with(config: &ServerConfig, pods: IpNet, services: IpNet) -> Option<String> {
     for (key, range) in [("service-cidr", services), ("cluster-cidr", pods)] {
         if range != range.trunc() {
-            return Ok(Some(format!(
-                "{key} {range} is an address within a network; write the network, {}",
-                range.trunc()
-            )));
+            return Some(format!("{key} {range} is an address within a network; write the network, {}", range.trunc()));
         }
     }
     if services.contains(&pods.network()) || pods.contains(&services.network()) {
-        return Ok(Some(format!(
+        return Some(format!(
             "cluster-cidr {pods} and service-cidr {services} overlap: pods would get addresses of Services; choose networks apart"
-        )));
+        ));
     }
-    if services.prefix_len() > WITH_DNS {
-        return Ok(Some(format!(
+    if services.addr().is_ipv4() && services.prefix_len() > WITH_DNS {
+        return Some(format!(
             "service-cidr {services} has no tenth address for cluster DNS; take a /{WITH_DNS} or larger"
-        )));
+        ));
     }
     if !names::dns_subdomain(&config.cluster_domain).is_empty() {
         let domain = &config.cluster_domain;
-        return Ok(Some(format!("cluster-domain is {domain:?}; write a name in lower case, such as cluster.local")));
+        return Some(format!("cluster-domain is {domain:?}; write a name in lower case, such as cluster.local"));
     }
     for member in &config.members {
         let Ok(SocketAddr::V4(api)) = member.api.parse() else { continue };
         let name = &member.name;
         if api.ip().is_unspecified() {
-            return Ok(Some(format!("members: api of {name:?} is {api}; write the address that others reach")));
+            return Some(format!("members: api of {name:?} is {api}; write the address that others reach"));
         }
         for (key, range) in [("service-cidr", services), ("cluster-cidr", pods)] {
-            if range.contains(api.ip()) {
-                return Ok(Some(format!(
+            if range.contains(&std::net::IpAddr::V4(*api.ip())) {
+                return Some(format!(
                     "server {name:?} has an address in {key} {range}: pods would not reach it; choose another network"
-                )));
+                ));
             }
         }
     }
-    Ok(None)
-}
-
-fn network(key: &str, text: &str) -> Result<Ipv4Net> {
-    text.parse().ok().with_context(|| format!("{key} is {text:?}; write an IPv4 network, such as 10.96.0.0/16"))
+    None
 }
 
 fn is_host_and_port(address: &str) -> bool {
@@ -156,6 +158,15 @@ mod tests {
         refused(|config| config.service_cidr = "10.0.0.0/8".into(), "larger than a /12");
         refused(|config| config.cluster_cidr = "fd00::/64".into(), "cluster-cidr: \"fd00::/64\" is no IPv4 network");
         refused(|config| config.cluster_cidr = "10.244.0.0/25".into(), "does not fit");
+        refused(|config| config.acme = Some(Default::default()), "set agree-to-terms: true");
+        refused(|config| config.cluster_cidr += ",fd00::/56", "only one of cluster-cidr and service-cidr has an IPv6");
+        refused(
+            |config| {
+                config.cluster_cidr += ",fd00::/56";
+                config.service_cidr += ",fd00::/112";
+            },
+            "overlap",
+        );
     }
 
     #[test]

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use pintle_api::family::Family;
+use pintle_client::addresses::families;
 
 use super::select::{Backend, Port, is_headless};
 use super::{MANAGED_BY, MANAGER};
@@ -19,7 +21,10 @@ const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 pub fn plan(service: &Service, backends: &[Backend], old: Option<&Endpoints>) -> Option<Endpoints> {
     // A pod that has none of the Service's ports serves nothing of it.
     let portless = service.spec.as_ref().is_none_or(|spec| spec.ports.iter().flatten().next().is_none());
-    let serving: Vec<&Backend> = backends.iter().filter(|backend| portless || !backend.ports.is_empty()).collect();
+    // Endpoints know of one family only.
+    let first = families(service)[0];
+    let backends = backends.iter().filter(|backend| Family::of(backend.address) == first);
+    let serving: Vec<&Backend> = backends.filter(|backend| portless || !backend.ports.is_empty()).collect();
     let cut = &serving[..serving.len().min(limits::ENDPOINTS_ADDRESSES)];
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());

@@ -6,6 +6,8 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use pintle_api::family::Family;
+use pintle_client::addresses::families;
 
 /// One pod behind a Service.
 #[derive(Clone, Debug, PartialEq)]
@@ -29,9 +31,11 @@ pub struct Port {
     pub app_protocol: Option<String>,
 }
 
-/// The pods of `pods` behind `service`, which must be of its namespace and match its selector.
+/// The pods of `pods` behind `service`, which must be of its namespace and match its selector: each once for each family of the Service.
 pub fn backends<'a>(service: &Service, pods: impl IntoIterator<Item = &'a Pod>) -> Vec<Backend> {
-    let mut list: Vec<Backend> = pods.into_iter().filter_map(|pod| backend(service, pod)).collect();
+    let families = families(service);
+    let each = |pod| families.iter().filter_map(move |family| backend(service, pod, *family));
+    let mut list: Vec<Backend> = pods.into_iter().flat_map(each).collect();
     list.sort_by(|a, b| (a.address, &a.target.name).cmp(&(b.address, &b.target.name)));
     list
 }
@@ -50,9 +54,10 @@ pub fn is_headless(service: &Service) -> bool {
     matches!(address, None | Some("" | "None"))
 }
 
-fn backend(service: &Service, pod: &Pod) -> Option<Backend> {
+fn backend(service: &Service, pod: &Pod, family: Family) -> Option<Backend> {
     let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
-    let address: IpAddr = status.pod_ip.as_deref()?.parse().ok()?;
+    let mut all = status.pod_ip.iter().chain(status.pod_ips.iter().flatten().map(|one| &one.ip));
+    let address: IpAddr = all.find(|ip| Family::of_text(ip) == family)?.parse().ok()?;
     if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
         return None;
     }

@@ -11,6 +11,8 @@ use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use pintle_api::family::Family;
+use pintle_client::addresses::families;
 use pintle_client::object::controller_reference;
 
 use crate::endpoints::select::{Backend, Port, is_headless};
@@ -66,7 +68,7 @@ impl Parent {
             annotations: None,
             owner: controller_reference(service),
             room: limits::SLICE_ENDPOINTS,
-            always: families(service),
+            always: families(service).into_iter().map(Family::name).collect(),
         }
     }
 
@@ -105,23 +107,11 @@ impl Parent {
     }
 }
 
-/// The address families of a Service.
-fn families(service: &Service) -> Vec<&'static str> {
-    let spec = service.spec.as_ref();
-    let told = spec.and_then(|spec| spec.ip_families.as_ref()).into_iter().flatten();
-    let told: Vec<&'static str> = told.map(|family| if family == "IPv6" { "IPv6" } else { "IPv4" }).collect();
-    let address = spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
-    match told.is_empty() {
-        false => told,
-        true => vec![if address.contains(':') { "IPv6" } else { "IPv4" }],
-    }
-}
-
 /// The endpoints of a Service.
 pub fn groups(backends: &[Backend]) -> Groups {
     let mut groups = Groups::new();
     for backend in backends {
-        let family = if backend.address.is_ipv4() { "IPv4" } else { "IPv6" };
+        let family = Family::of(backend.address).name();
         groups.entry((family, backend.ports.clone())).or_default().push(endpoint(backend));
     }
     groups

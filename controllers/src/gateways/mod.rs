@@ -29,9 +29,11 @@ use pintle_client::reflector::{Reflected, Selection};
 use pintle_client::{Key, SharedReflector};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use crate::limits;
 use crate::runtime::{Context, Lead, is_already_exists, is_conflict, is_not_found};
+pub(crate) use plan::service_of;
 use plan::{Plan, World};
 use references::Named;
 
@@ -43,6 +45,7 @@ pub struct Gateways {
     services: SharedReflector<Service>,
     namespaces: SharedReflector<Namespace>,
     secrets: SharedReflector<Secret>,
+    served: watch::Sender<Option<Vec<Arc<Gateway>>>>,
 }
 
 /// The objects of the Gateway API, while there are such kinds.
@@ -69,7 +72,13 @@ impl Gateways {
             services: reflectors.of(),
             namespaces: reflectors.of(),
             secrets: reflectors.of(),
+            served: watch::Sender::default(),
         }
+    }
+
+    /// The Gateways that agents serve; `None` until this server has led and looked.
+    pub fn served(&self) -> watch::Receiver<Option<Vec<Arc<Gateway>>>> {
+        self.served.subscribe()
     }
 
     /// Runs for one term; does not return.
@@ -86,7 +95,10 @@ impl Gateways {
                     }
                 }
                 // The Gateways have gone with their definition. An API that does not answer says nothing of them.
-                Some(false) => drop(self.bring_services(BTreeMap::new(), &lead).await),
+                Some(false) => {
+                    self.served.send_if_modified(|served| served.replace(Vec::new()).is_none_or(|old| !old.is_empty()));
+                    self.bring_services(BTreeMap::new(), &lead).await;
+                }
                 None => (),
             }
             clock::sleep(limits::DEFINITIONS_LOOK).await;
@@ -148,6 +160,7 @@ impl Gateways {
     async fn bring(&self, views: &Views, lead: &Lead) -> bool {
         let classes = views.classes.list();
         if !classes.iter().any(|class| class.spec.controller_name == CONTROLLER) {
+            self.served.send_replace(Some(Vec::new()));
             return make_class(lead).await;
         }
         let (gateways, routes, grants) = (views.gateways.list(), views.routes.list(), views.grants.list());
@@ -163,6 +176,7 @@ impl Gateways {
             },
             now: time_now(),
         });
+        self.served.send_replace(Some(gateways.iter().map(|(gateway, _)| Arc::clone(gateway)).collect()));
         let mut is_done = self.bring_services(services, lead).await;
         for (class, status) in classes {
             is_done &= tell(Api::all(lead.client.clone()), &*class, &class.status, &status).await;

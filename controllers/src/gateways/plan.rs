@@ -125,6 +125,13 @@ pub fn plan(world: &World<'_>) -> Plan {
         };
         if parameters.is_ok() {
             accepted.insert(class.metadata.name.as_deref().unwrap_or_default());
+        } else {
+            // A mistake in a class must not cost its Gateways their addresses: their Services stay as they are.
+            let its = world
+                .gateways
+                .iter()
+                .filter(|gateway| class.metadata.name.as_ref() == Some(&gateway.spec.gateway_class_name));
+            plan.services.extend(its.map(|gateway| (service_of(&Key::of(&gateway.metadata)), None)));
         }
         let mut conditions = Conditions::new(&class.status.conditions, &class.metadata, &world.now);
         conditions.judge("Accepted", "Accepted", parameters);
@@ -264,7 +271,7 @@ fn service(
     let secrets: Vec<String> = secrets.into_iter().map(Key::to_string).collect();
     let mut spec = json!({
         "type": "LoadBalancer", "externalTrafficPolicy": "Local", "internalTrafficPolicy": "Local",
-        "allocateLoadBalancerNodePorts": false, "ports": ports,
+        "ipFamilyPolicy": "PreferDualStack", "allocateLoadBalancerNodePorts": false, "ports": ports,
     });
     if let Ok(Some(address)) = address(place.gateway) {
         spec["loadBalancerIP"] = address.into();

@@ -22,6 +22,7 @@ fn read<T: DeserializeOwned>(value: Value) -> Arc<T> {
 /// Two namespaces with a Service each, two Secrets, and what a test adds.
 #[derive(Default)]
 struct Objects {
+    class_parameters: Value,
     gateways: Vec<Arc<Gateway>>,
     routes: Vec<Arc<HttpRoute>>,
     grants: Vec<Arc<ReferenceGrant>>,
@@ -44,7 +45,8 @@ impl Objects {
     }
 
     fn plan(&self) -> Plan {
-        let class = read(json!({ "metadata": { "name": "pintle" }, "spec": { "controllerName": CONTROLLER } }));
+        let spec = json!({ "controllerName": CONTROLLER, "parametersRef": self.class_parameters });
+        let class = read(json!({ "metadata": { "name": "pintle" }, "spec": spec }));
         let classes: [Arc<GatewayClass>; 1] = [class];
         let service = |key: &Key| {
             let made = self.services.get(key).cloned();
@@ -256,4 +258,11 @@ fn listeners_say_what_is_wrong_with_them() {
         let told = service.and_then(|service| Some(service.metadata.annotations.as_ref()?[SECRETS].as_str()));
         assert_eq!(told, secrets, "{listeners}");
     }
+}
+
+#[test]
+fn gateways_of_a_class_with_parameters_keep_their_services() {
+    let objects = Objects { class_parameters: json!({ "name": "x" }), ..Objects::default() };
+    let plan = objects.gateway("g", json!([{ "name": "http", "port": 80, "protocol": "HTTP" }])).plan();
+    assert_eq!(plan.services, BTreeMap::from([(service_of(&Key::new("a", "g")), None)]));
 }

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress};
+use pintle_api::family::Family;
+use pintle_client::addresses::{families, of_node};
 use pintle_client::{Key, gateways, ingresses};
 use serde_json::json;
 
@@ -22,7 +25,7 @@ pub const MANAGER: &str = "ingress-controller.pintle.io";
 pub struct Door {
     node: String,
     zone: Option<String>,
-    address: String,
+    addresses: Vec<IpAddr>,
     port: i32,
 }
 
@@ -30,9 +33,8 @@ impl Door {
     /// `None` if the node's agent serves none.
     pub fn of(node: &Node) -> Option<Self> {
         let port = node.metadata.annotations.as_ref()?.get(ingresses::PORT)?.parse::<u16>().ok()?;
-        let addresses = node.status.as_ref()?.addresses.as_ref()?;
-        let address = addresses.iter().find(|address| address.type_ == "InternalIP")?.address.clone();
-        Some(Self { node: node.metadata.name.clone()?, zone: zone(node).cloned(), address, port: port.into() })
+        let addresses = Family::ALL.into_iter().filter_map(|family| of_node(node, "InternalIP", family)).collect();
+        Some(Self { node: node.metadata.name.clone()?, zone: zone(node).cloned(), addresses, port: port.into() })
     }
 }
 
@@ -47,7 +49,7 @@ pub fn service(certificates: &str) -> Service {
         },
         "spec": {
             "type": "LoadBalancer", "externalTrafficPolicy": "Local", "internalTrafficPolicy": "Local",
-            "ports": [port("http", 80), port("https", 443)],
+            "ipFamilyPolicy": "PreferDualStack", "ports": [port("http", 80), port("https", 443)],
         },
     });
     serde_json::from_value(service).unwrap_or_default()
@@ -85,18 +87,23 @@ pub fn parent(service: &Service) -> Parent {
 pub fn groups(service: &Service, doors: impl Iterator<Item = Door>) -> Groups {
     let named = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let named: Vec<_> = named.map(|port| port.name.clone().unwrap_or_default()).collect();
-    let mut groups = Groups::new();
-    for Door { node, zone, address, port } in doors {
-        let family = if address.contains(':') { "IPv6" } else { "IPv4" };
+    let (mut groups, families) = (Groups::new(), families(service));
+    for Door { node, zone, addresses, port } in doors {
         let port = |name: &String| Port { name: name.clone(), protocol: "TCP".to_owned(), port, app_protocol: None };
-        let endpoint = Endpoint {
-            addresses: vec![address],
-            conditions: Some(EndpointConditions { ready: Some(true), serving: Some(true), terminating: Some(false) }),
-            node_name: Some(node),
-            zone,
-            ..Endpoint::default()
-        };
-        groups.entry((family, named.iter().map(port).collect())).or_default().push(endpoint);
+        for address in addresses.into_iter().filter(|address| families.contains(&Family::of(*address))) {
+            let endpoint = Endpoint {
+                addresses: vec![address.to_string()],
+                conditions: Some(EndpointConditions {
+                    ready: Some(true),
+                    serving: Some(true),
+                    terminating: Some(false),
+                }),
+                node_name: Some(node.clone()),
+                zone: zone.clone(),
+                ..Endpoint::default()
+            };
+            groups.entry((Family::of(address).name(), named.iter().map(port).collect())).or_default().push(endpoint);
+        }
     }
     groups
 }

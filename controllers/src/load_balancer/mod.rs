@@ -7,7 +7,7 @@ pub mod plan;
 pub mod pool;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -15,6 +15,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
+use pintle_api::family::Family;
+use pintle_client::addresses::families;
 use pintle_client::balancers::is_announced;
 use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, Recorder, SharedReflector};
@@ -39,7 +41,7 @@ pub enum Source {
 pub struct LoadBalancers {
     source: Source,
     /// What was given from the pool in this term: the cache may not show it yet.
-    given: Mutex<BTreeMap<Key, Ipv4Addr>>,
+    given: Mutex<BTreeMap<Key, Vec<IpAddr>>>,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     nodes: SharedReflector<Node>,
@@ -54,14 +56,14 @@ impl LoadBalancers {
         Self { source, given: Mutex::default(), services, slices, nodes, recorder }
     }
 
-    /// The address that `service` has, or gets, from the pool; the reason why there is none.
-    fn choose(&self, key: &Key, service: &Service, pool: &Pool) -> Result<Ipv4Addr, String> {
+    /// The addresses that `service` has, or gets, from the pool; for a family without one the reason.
+    fn choose(&self, key: &Key, service: &Service, pool: &Pool) -> Vec<Result<IpAddr, String>> {
         let others = self.services.list();
         let mut given = self.given.lock();
         let taken = plan::taken(others.iter().map(Arc::as_ref), key, &given);
-        let chosen = plan::from_pool(service, given.get(key).copied(), pool, &taken)?;
-        given.insert(key.clone(), chosen);
-        Ok(chosen)
+        let chosen = plan::from_pool(service, given.get(key).map_or(&[], Vec::as_slice), pool, &taken);
+        given.insert(key.clone(), chosen.iter().flatten().copied().collect());
+        chosen
     }
 
     /// Writes the addresses of a Service, and whether the workers announce them.
@@ -163,17 +165,14 @@ impl Controller for LoadBalancers {
             if plan::is_anothers(service, &self.field()) {
                 return Ok(Outcome::Done);
             }
-            let wanted: Vec<String> = match self.choose(key, service, pool) {
-                Ok(address) => vec![address.to_string()],
-                Err(text) => {
-                    warn(text);
-                    Vec::new()
-                }
-            };
+            let chosen = self.choose(key, service, pool);
+            let wanted: Vec<String> = chosen.iter().flatten().map(ToString::to_string).collect();
+            let lacks = wanted.len() < chosen.len();
+            chosen.into_iter().filter_map(Result::err).for_each(warn);
             if plan::has(service) != wanted || is_announced(service) == wanted.is_empty() {
                 self.write(key, service, &wanted, !wanted.is_empty(), lead).await?;
             }
-            return Ok(if wanted.is_empty() { Outcome::After(limits::BALANCER_RETRY) } else { Outcome::Done });
+            return Ok(if lacks { Outcome::After(limits::BALANCER_RETRY) } else { Outcome::Done });
         }
         let is_local = service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local");
         let slices = if is_local { self.slices_of(key) } else { Vec::new() };
@@ -183,6 +182,7 @@ impl Controller for LoadBalancers {
             return Ok(Outcome::Done);
         }
         let mut wanted = field.addresses(is_local.then_some(&serving));
+        wanted.retain(|address| families(service).contains(&Family::of_text(address)));
         let others = self.services.list();
         if let Some((other, port)) = plan::rival(service, others.iter().map(Arc::as_ref)) {
             warn(format!("port {port} of the workers is taken by Service {other}"));

@@ -1,12 +1,14 @@
 //! Which addresses a load balancer has. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use pintle_api::family::Family;
 use pintle_client::Key;
+use pintle_client::addresses::{families, of_node};
 use pintle_client::balancers::{ANNOUNCED, is_announced};
 
 use super::pool::Pool;
@@ -20,7 +22,7 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 #[derive(Debug, Default)]
 pub struct Field {
     /// The workers that clients can be sent to, by name.
-    pub workers: BTreeMap<String, String>,
+    pub workers: BTreeMap<String, Vec<String>>,
     /// Addresses of all workers, also of those that are lost.
     pub known: BTreeSet<String>,
 }
@@ -30,11 +32,11 @@ impl Field {
     pub fn of<'n>(nodes: impl IntoIterator<Item = &'n Node>, servers: &BTreeSet<String>) -> Self {
         let mut field = Self::default();
         for node in nodes {
-            let Some(address) = address(node) else { continue };
-            field.known.insert(address.to_owned());
+            let addresses = addresses(node);
+            field.known.extend(addresses.iter().cloned());
             let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
-            if is_ready(node) && !is_excluded && !servers.contains(address) {
-                field.workers.insert(node.metadata.name.clone().unwrap_or_default(), address.to_owned());
+            if is_ready(node) && !is_excluded && !addresses.iter().any(|address| servers.contains(address)) {
+                field.workers.insert(node.metadata.name.clone().unwrap_or_default(), addresses);
             }
         }
         field
@@ -43,16 +45,14 @@ impl Field {
     /// The addresses of the workers that clients can be sent to. With `on`, only workers of these names count.
     pub fn addresses(&self, on: Option<&BTreeSet<&str>>) -> Vec<String> {
         let workers = self.workers.iter().filter(|(name, _)| on.is_none_or(|on| on.contains(name.as_str())));
-        workers.map(|(_, address)| address.clone()).take(limits::BALANCER_ADDRESSES).collect()
+        workers.take(limits::BALANCER_ADDRESSES).flat_map(|(_, addresses)| addresses.clone()).collect()
     }
 }
 
-/// The address by which others reach a node; of several the public one.
-fn address(node: &Node) -> Option<&str> {
-    let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let of =
-        |kind: &str| addresses.iter().find(|address| address.type_ == kind).map(|address| address.address.as_str());
-    of("ExternalIP").or_else(|| of("InternalIP"))
+/// The addresses by which others reach a node; of several of a family the public one.
+fn addresses(node: &Node) -> Vec<String> {
+    let of = |family| of_node(node, "ExternalIP", family).or_else(|| of_node(node, "InternalIP", family));
+    Family::ALL.into_iter().filter_map(of).map(|address| address.to_string()).collect()
 }
 
 /// True if the Service wants a load balancer, and no other maker of them by name.
@@ -133,35 +133,48 @@ pub fn conditions(service: &Service, announced: bool, now: Time) -> Vec<Conditio
 pub fn taken<'s>(
     services: impl IntoIterator<Item = &'s Service>,
     key: &Key,
-    given: &BTreeMap<Key, Ipv4Addr>,
-) -> BTreeSet<Ipv4Addr> {
+    given: &BTreeMap<Key, Vec<IpAddr>>,
+) -> BTreeSet<IpAddr> {
     let others = services.into_iter().filter(|service| Key::of(&service.metadata) != *key);
     let shown = others.flat_map(has).filter_map(|address| address.parse().ok());
-    shown.chain(given.iter().filter(|(other, _)| *other != key).map(|(_, address)| *address)).collect()
+    shown.chain(given.iter().filter(|(other, _)| *other != key).flat_map(|(_, addresses)| addresses.clone())).collect()
 }
 
-/// The address of a Service: the one it asks for, the one it was `given` or has, or the first that is free.
-///
-/// # Errors
-/// A text for its author.
+/// For each family of a Service its address, or a text for its author: the one it asks for, the one it was `given` or has, or the first that is free.
+/// A Service that only prefers two families does with the one that the pool has.
 pub fn from_pool(
     service: &Service,
-    given: Option<Ipv4Addr>,
+    given: &[IpAddr],
     pool: &Pool,
-    taken: &BTreeSet<Ipv4Addr>,
-) -> Result<Ipv4Addr, String> {
-    let wished = service.spec.as_ref().and_then(|spec| spec.load_balancer_ip.as_deref()).filter(|ip| !ip.is_empty());
-    if let Some(wished) = wished {
-        let address = wished.parse().ok().filter(|address| pool.holds(*address));
-        let address = address.ok_or_else(|| format!("loadBalancerIP {wished} is not in load-balancer-pool"))?;
-        return match taken.contains(&address) {
-            true => Err(format!("loadBalancerIP {wished} is taken by another Service")),
-            false => Ok(address),
-        };
+    taken: &BTreeSet<IpAddr>,
+) -> Vec<Result<IpAddr, String>> {
+    let spec = service.spec.as_ref();
+    let mut families = families(service);
+    if spec.and_then(|spec| spec.ip_family_policy.as_deref()) == Some("PreferDualStack") && families.len() > 1 {
+        families.retain(|family| pool.has(*family));
     }
-    let held = given.or_else(|| has(service).first()?.parse().ok());
-    let held = held.filter(|address| pool.holds(*address) && !taken.contains(address));
-    held.or_else(|| pool.free(taken)).ok_or_else(|| "all addresses of load-balancer-pool are taken".to_owned())
+    let wished = spec.and_then(|spec| spec.load_balancer_ip.as_deref()).filter(|ip| !ip.is_empty());
+    let wished = match wished.map(|text| (text, text.parse().ok().filter(|address| pool.holds(*address)))) {
+        Some((text, None)) => return vec![Err(format!("loadBalancerIP {text} is not in load-balancer-pool"))],
+        Some((text, Some(address))) if taken.contains(&address) => {
+            return vec![Err(format!("loadBalancerIP {text} is taken by another Service"))];
+        }
+        Some((text, Some(address))) if !families.contains(&Family::of(address)) => {
+            return vec![Err(format!("loadBalancerIP {text} is of none of the Service's ipFamilies"))];
+        }
+        other => other.and_then(|(_, address)| address),
+    };
+    let shown = has(service).into_iter().filter_map(|address| address.parse().ok());
+    let mut own: Vec<IpAddr> = wished.into_iter().chain(given.iter().copied()).chain(shown).collect();
+    own.retain(|address| pool.holds(*address) && !taken.contains(address));
+    let choose = |family| {
+        let held = own.iter().copied().find(|address| Family::of(*address) == family);
+        held.or_else(|| pool.free(family, taken)).ok_or_else(|| match pool.has(family) {
+            true => format!("all {family} addresses of load-balancer-pool are taken"),
+            false => format!("load-balancer-pool has no {family} addresses"),
+        })
+    };
+    families.into_iter().map(choose).collect()
 }
 
 #[cfg(test)]
@@ -216,13 +229,13 @@ mod tests {
         let pool = Pool::new(&["192.0.2.1-192.0.2.2".to_owned()], &[]).expect("a pool");
         let (new, old) = (service("new", 80, json!([])), service("old", 80, json!([{"ip": "192.0.2.1"}])));
         let none = BTreeMap::new();
-        let of = |service: &Service, given: &BTreeMap<Key, Ipv4Addr>| {
+        let of = |service: &Service, given: &BTreeMap<Key, Vec<IpAddr>>| {
             let taken = taken([&new, &old], &Key::of(&service.metadata), given);
-            from_pool(service, None, &pool, &taken).map(|address| address.to_string())
+            from_pool(service, &[], &pool, &taken).remove(0).map(|address| address.to_string())
         };
         assert_eq!(of(&old, &none), Ok("192.0.2.1".to_owned()));
         assert_eq!(of(&new, &none), Ok("192.0.2.2".to_owned()));
-        let given = BTreeMap::from([(Key::new("a", "third"), Ipv4Addr::new(192, 0, 2, 2))]);
+        let given = BTreeMap::from([(Key::new("a", "third"), vec![IpAddr::from([192, 0, 2, 2])])]);
         assert!(of(&new, &given).expect_err("full").contains("taken"));
         let wishes = |address: &str| {
             let mut service = new.clone();
@@ -251,5 +264,18 @@ mod tests {
         service.status.get_or_insert_default().conditions = Some(announced);
         assert!(is_announced(&service) && !is_anothers(&service, &Field::default()));
         assert_eq!(conditions(&service, false, now()).len(), 1);
+    }
+
+    #[test]
+    fn a_service_gets_an_address_of_each_of_its_families() {
+        let given = |policy: &str, ranges: &str| {
+            let spec = json!({"ipFamilyPolicy": policy, "ipFamilies": ["IPv6", "IPv4"]});
+            let service = serde_json::from_value(json!({"metadata": {}, "spec": spec})).expect("a service");
+            let pool = Pool::new(&ranges.split(' ').map(str::to_owned).collect::<Vec<_>>(), &[]).expect("a pool");
+            format!("{:?}", from_pool(&service, &[], &pool, &BTreeSet::new()))
+        };
+        assert_eq!(given("PreferDualStack", "192.0.2.0/24 fd00::/64"), "[Ok(fd00::1), Ok(192.0.2.1)]");
+        assert_eq!(given("PreferDualStack", "192.0.2.0/24"), "[Ok(192.0.2.1)]");
+        assert!(given("RequireDualStack", "192.0.2.0/24").ends_with("has no IPv6 addresses\"), Ok(192.0.2.1)]"));
     }
 }

@@ -1,20 +1,21 @@
 //! The addresses that Services of type LoadBalancer are given where the cluster has some of its own. Pure.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use pintle_api::family::{Family, number};
 
 /// Ranges that do not overlap, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pool(Vec<(Ipv4Addr, Ipv4Addr)>);
+pub struct Pool(Vec<(IpAddr, IpAddr)>);
 
 impl Pool {
-    /// Reads ranges such as `192.0.2.200-192.0.2.220` and `192.0.2.128/26`. `others` are networks of the cluster.
+    /// Reads ranges such as `192.0.2.200-192.0.2.220`, `192.0.2.128/26` and `2001:db8::100/120`. `others` are networks of the cluster.
     ///
     /// # Errors
     /// A text that names the range at fault.
-    pub fn new(texts: &[String], others: &[Ipv4Net]) -> Result<Self, String> {
+    pub fn new(texts: &[String], others: &[IpNet]) -> Result<Self, String> {
         let mut ranges = Vec::new();
         for text in texts {
             let range = read(text.trim()).ok_or_else(|| {
@@ -37,28 +38,36 @@ impl Pool {
         self.0.is_empty()
     }
 
-    pub fn holds(&self, address: Ipv4Addr) -> bool {
+    pub fn holds(&self, address: IpAddr) -> bool {
         is_usable(address) && self.0.iter().any(|(first, last)| (*first..=*last).contains(&address))
     }
 
-    /// The first address that is not taken.
-    pub fn free(&self, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
-        let all = self.0.iter().flat_map(|(first, last)| u32::from(*first)..=u32::from(*last));
-        all.map(Ipv4Addr::from).find(|address| is_usable(*address) && !taken.contains(address))
+    pub fn has(&self, family: Family) -> bool {
+        self.0.iter().any(|(first, _)| Family::of(*first) == family)
+    }
+
+    /// The first address of a family that is not taken.
+    pub fn free(&self, family: Family, taken: &BTreeSet<IpAddr>) -> Option<IpAddr> {
+        let ranges = self.0.iter().filter(|(first, _)| Family::of(*first) == family);
+        let all = ranges.flat_map(|(first, last)| number(*first)..=number(*last));
+        all.map(|number| family.address(number)).find(|address| is_usable(*address) && !taken.contains(address))
     }
 }
 
-/// Some devices take the first and the last address of 256 for those of a network.
-fn is_usable(address: Ipv4Addr) -> bool {
-    !matches!(address.octets()[3], 0 | 255)
+/// Some devices take the first and the last address of 256 for those of a network. The first one of an IPv6 network is that of its routers.
+fn is_usable(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => !matches!(address.octets()[3], 0 | 255),
+        IpAddr::V6(address) => address.segments()[4..] != [0; 4],
+    }
 }
 
-fn read(text: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
+fn read(text: &str) -> Option<(IpAddr, IpAddr)> {
     if let Some((first, last)) = text.split_once('-') {
         let range = (first.trim().parse().ok()?, last.trim().parse().ok()?);
-        return (range.0 <= range.1).then_some(range);
+        return (Family::of(range.0) == Family::of(range.1) && range.0 <= range.1).then_some(range);
     }
-    let network: Ipv4Net = text.parse().ok()?;
+    let network: IpNet = text.parse().ok()?;
     Some((network.network(), network.broadcast()))
 }
 
@@ -75,20 +84,20 @@ mod tests {
     fn addresses_are_given_in_order_and_never_the_first_or_last_of_256() {
         let pool = pool(&["192.0.2.254-192.0.3.2", "198.51.100.7/32"]).expect("ranges");
         let mut taken = BTreeSet::new();
-        while let Some(address) = pool.free(&taken) {
+        while let Some(address) = pool.free(Family::V4, &taken) {
             taken.insert(address);
         }
         let all: Vec<String> = taken.iter().map(ToString::to_string).collect();
         assert_eq!(all, ["192.0.2.254", "192.0.3.1", "192.0.3.2", "198.51.100.7"]);
-        assert!(pool.holds(Ipv4Addr::new(192, 0, 3, 1)) && !pool.holds(Ipv4Addr::new(192, 0, 3, 0)));
-        assert!(!pool.holds(Ipv4Addr::new(192, 0, 3, 3)));
+        assert!(pool.holds(IpAddr::from([192, 0, 3, 1])) && !pool.holds(IpAddr::from([192, 0, 3, 0])));
+        assert!(!pool.holds(IpAddr::from([192, 0, 3, 3])));
     }
 
     #[test]
     fn what_is_no_range_or_somebody_elses_is_named() {
         for (texts, want) in [
             (&["192.0.2.9-192.0.2.1"][..], "\"192.0.2.9-192.0.2.1\" is no range"),
-            (&["fd00::/64"], "\"fd00::/64\" is no range"),
+            (&["192.0.2.1-fd00::1"], "\"192.0.2.1-fd00::1\" is no range"),
             (&["all"], "\"all\" is no range"),
             (&["10.0.0.0/8"], "10.0.0.0/8 overlaps with 10.96.0.0/16"),
             (&["192.0.2.8/29", "192.0.2.1-192.0.2.8"], "192.0.2.1-192.0.2.8 overlaps with 192.0.2.8/29"),

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use pintle_api::family::Family;
 use pintle_client::LabelQuery;
 use pintle_client::object::controller_reference;
 use pintle_client::policies::{self, PEER, Peer};
@@ -126,7 +127,7 @@ fn groups<'p>(peer: &Peer, pods: impl Iterator<Item = &'p Pod>) -> Groups {
             continue; // it has none of them
         }
         for address in addresses(pod) {
-            let family = if address.contains(':') { "IPv6" } else { "IPv4" };
+            let family = Family::of_text(address).name();
             groups.entry((family, ports.clone())).or_default().push(endpoint(pod, address));
         }
     }

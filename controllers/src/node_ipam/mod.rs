@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
-use pintle_client::{Key, SharedReflector};
+use pintle_api::family::{self, Family};
+use pintle_client::{Key, SharedReflector, addresses};
 use serde_json::json;
 
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found};
@@ -69,8 +70,8 @@ impl Controller for NodeIpam {
         let (used, waiting): (Vec<String>, Vec<&str>) = {
             let mut given = self.given.lock();
             given.retain(|name, _| waiting.contains(name.as_str()));
-            let used = nodes.iter().filter_map(|node| block(node).map(str::to_owned));
-            let used = used.chain(given.values().cloned()).collect();
+            let used = nodes.iter().flat_map(|node| Family::ALL.map(|family| addresses::block(node, family)));
+            let used = used.flatten().map(str::to_owned).chain(given.values().cloned()).collect();
             (used, waiting.into_iter().filter(|name| !given.contains_key(*name)).collect())
         };
         let blocks = self.range.assign(used.iter().map(String::as_str), waiting.len());
@@ -79,8 +80,9 @@ impl Controller for NodeIpam {
         }
         let stored: Api<Node> = Api::all(lead.client.clone());
         for (name, block) in waiting.into_iter().zip(blocks) {
-            let patch = json!({"spec": {"podCIDR": block, "podCIDRs": [block]}});
-            match stored.patch(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+            let cidrs: Vec<&str> = family::parts(&block).collect();
+            let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
+            match stored.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
                 Ok(_) => drop(self.given.lock().insert(name.to_owned(), block)),
                 Err(error) if is_not_found(&error) => (),
                 Err(error) => return Err(api(format!("give node {name} its pod network"))(error)),

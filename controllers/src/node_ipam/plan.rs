@@ -3,69 +3,90 @@
 //! Always holds: two nodes never get overlapping blocks, as long as each plan sees the blocks given before.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 
-/// The pod network of the cluster, cut into blocks of `block` prefix bits for the nodes.
+use ipnet::IpNet;
+use pintle_api::family::{self, Family};
+
+/// Prefix bits of a node's block of IPv6 addresses, as in Kubernetes.
+const BLOCK_V6: u8 = 64;
+/// A range has at most two to the power of this many blocks.
+const BLOCK_BITS: u8 = 16;
+
+/// The pod network of the cluster, cut into blocks for the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    base: u32,
-    prefix: u8,
+    v4: Blocks,
+    v6: Option<Blocks>,
+}
+
+/// The network of one family, cut into blocks of `block` prefix bits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Blocks {
+    network: IpNet,
     block: u8,
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum RangeError {
-    #[error("{0:?} is no IPv4 network such as 10.244.0.0/16")]
+    #[error("{0:?} is no IPv4 network such as 10.244.0.0/16, with or without one of IPv6 after a comma")]
     Syntax(String),
     #[error("a node's block of /{block} does not fit into /{prefix}")]
     Block { prefix: u8, block: u8 },
 }
 
 impl Range {
+    /// `cidr` is an IPv4 network with blocks of `block` prefix bits, and for dual stack one of IPv6 after a comma.
+    ///
     /// # Errors
-    /// [`RangeError`] if `cidr` is no IPv4 network or smaller than one block.
+    /// [`RangeError`] if `cidr` is something else, or smaller than one block.
     pub fn new(cidr: &str, block: u8) -> Result<Self, RangeError> {
-        let (base, prefix) = parse(cidr).ok_or_else(|| RangeError::Syntax(cidr.to_owned()))?;
-        if block < prefix || block > 30 || block - prefix > 16 {
-            return Err(RangeError::Block { prefix, block });
-        }
-        Ok(Self { base, prefix, block })
+        let told: Option<Vec<IpNet>> = family::parts(cidr).map(parse).collect();
+        let (v4, v6) = match told.as_deref() {
+            Some([v4 @ IpNet::V4(_)]) => (*v4, None),
+            Some([v4 @ IpNet::V4(_), v6 @ IpNet::V6(_)]) => (*v4, Some(*v6)),
+            _ => return Err(RangeError::Syntax(cidr.to_owned())),
+        };
+        Ok(Self { v4: Blocks::new(v4, block)?, v6: v6.map(|v6| Blocks::new(v6, BLOCK_V6)).transpose()? })
     }
 
-    fn blocks(&self) -> u32 {
-        1 << (self.block - self.prefix)
-    }
-
-    fn cidr(&self, index: u32) -> String {
-        let size = 1u32 << (32 - self.block);
-        format!("{}/{}", Ipv4Addr::from(self.base + index * size), self.block)
-    }
-
-    /// The blocks that the network `cidr` touches.
-    fn touched(&self, cidr: &str) -> std::ops::Range<u32> {
-        let Some((base, prefix)) = parse(cidr) else { return 0..0 };
-        let size = 1u64 << (32 - self.block);
-        let (first, last) = (u64::from(base), u64::from(base) + (1u64 << (32 - prefix)) - 1);
-        let (start, end) = (u64::from(self.base), u64::from(self.base) + u64::from(self.blocks()) * size);
-        if last < start || first >= end {
-            return 0..0;
-        }
-        let index = |address: u64| u32::try_from((address.clamp(start, end - 1) - start) / size).unwrap_or(0);
-        index(first)..index(last) + 1
-    }
-
-    /// Blocks for `count` nodes that have none, given the ones in use; fewer if the range is exhausted.
+    /// Blocks for `count` nodes that have none, given the ones in use; fewer if the range is exhausted. With dual stack a node gets two, with a
+    /// comma between.
     pub fn assign<'a>(&self, used: impl IntoIterator<Item = &'a str>, count: usize) -> Vec<String> {
-        let taken: BTreeSet<u32> = used.into_iter().flat_map(|cidr| self.touched(cidr)).collect();
-        (0..self.blocks()).filter(|index| !taken.contains(index)).take(count).map(|index| self.cidr(index)).collect()
+        let used: Vec<IpNet> = used.into_iter().flat_map(family::parts).filter_map(parse).collect();
+        let first = self.v4.free(&used).take(count);
+        match self.v6 {
+            Some(v6) => first.zip(v6.free(&used)).map(|(v4, v6)| format!("{v4},{v6}")).collect(),
+            None => first.collect(),
+        }
     }
 }
 
-fn parse(cidr: &str) -> Option<(u32, u8)> {
-    let (address, prefix) = cidr.split_once('/')?;
-    let (address, prefix) = (u32::from(address.parse::<Ipv4Addr>().ok()?), prefix.parse::<u8>().ok()?);
-    let mask = if prefix == 0 { 0 } else { u32::MAX.checked_shl(32 - u32::from(prefix))? };
-    (prefix <= 32 && prefix > 0).then_some((address & mask, prefix))
+impl Blocks {
+    fn new(network: IpNet, block: u8) -> Result<Self, RangeError> {
+        let prefix = network.prefix_len();
+        let is_huge = network.addr().is_ipv4() && block.saturating_sub(prefix) > BLOCK_BITS;
+        if block < prefix || block > network.max_prefix_len() - 2 || is_huge {
+            return Err(RangeError::Block { prefix, block });
+        }
+        Ok(Self { network, block })
+    }
+
+    /// The blocks that none of the `used` networks touches, the lowest first.
+    fn free(self, used: &[IpNet]) -> impl Iterator<Item = String> {
+        let Self { network, block } = self;
+        let (base, shift) = (family::number(network.network()), network.max_prefix_len() - block);
+        let count = 1u128 << (block - network.prefix_len()).min(BLOCK_BITS);
+        let index = |address| (family::number(address).saturating_sub(base) >> shift).min(count);
+        let touching = used.iter().filter(|other| network.contains(*other) || other.contains(&network));
+        let taken: BTreeSet<u128> =
+            touching.flat_map(|other| index(other.network())..=index(other.broadcast())).collect();
+        let free = (0..count).filter(move |index| !taken.contains(index));
+        free.map(move |index| format!("{}/{block}", Family::of(network.addr()).address(base + (index << shift))))
+    }
+}
+
+fn parse(cidr: &str) -> Option<IpNet> {
+    cidr.parse::<IpNet>().ok().filter(|network| network.prefix_len() > 0).map(|network| network.trunc())
 }
 
 #[cfg(test)]
@@ -99,5 +120,13 @@ mod tests {
         assert!(matches!(Range::new("10.244.0.0/25", 24), Err(RangeError::Block { .. })));
         assert!(matches!(Range::new("10.244.0.0", 24), Err(RangeError::Syntax(_))));
         assert!(matches!(Range::new("10.244.0.0/40", 24), Err(RangeError::Syntax(_))));
+    }
+
+    #[test]
+    fn with_dual_stack_a_node_gets_a_block_of_each_family_or_none() {
+        let used = ["10.244.0.0/24", "10.244.1.0/24,fd00::/64"];
+        check("10.244.0.0/16,fd00::/63", &used, 2, &["10.244.2.0/24,fd00:0:0:1::/64"]);
+        check("10.244.0.0/16,fd00::/8", &["fd00::/9"], 1, &[]);
+        assert!(matches!(Range::new("10.244.0.0/16,fd00::/80", 24), Err(RangeError::Block { .. })));
     }
 }

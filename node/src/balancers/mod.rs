@@ -1,18 +1,22 @@
 //! Announces addresses of load balancers on the network of the workers, each from one of them.
 //!
 //! Flow: Services, Nodes and [`ping`] → [`plan`] (whose addresses are mine) → an interface of our own, whose addresses the kernel answers for
-//! on every network → word to the neighbours. What arrives there the service proxy sends on, on every worker alike. Always holds: no
+//! on every network → word to the [`neighbours`]. What arrives there the service proxy sends on, on every worker alike. Always holds: no
 //! server is asked, so an address moves also when all of them are dead; other ports of the address stay closed.
 
+mod neighbours;
 mod ping;
 mod plan;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
+use futures::StreamExt;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use pintle_api::family::Family;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::SharedReflector;
@@ -20,7 +24,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::network::{interface_of, ip};
-use crate::program::{self, ProgramError};
+use crate::program::ProgramError;
 use crate::{checkpoint, limits, nft};
 use plan::Worker;
 
@@ -36,8 +40,8 @@ pub struct Views {
     pub nodes: SharedReflector<Node>,
 }
 
-/// Announces what falls to the worker `own`. Runs until dropped.
-pub async fn run(views: Views, own: String, address: IpAddr) {
+/// Announces what falls to the worker `own`, on the networks of its `addresses`. Runs until dropped.
+pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
     tokio::join!(
         checkpoint::settled(&views.services),
         checkpoint::settled(&views.slices),
@@ -48,7 +52,8 @@ pub async fn run(views: Views, own: String, address: IpAddr) {
     let announcing = async {
         let mut changes = (views.services.changes(), views.slices.changes(), views.nodes.changes());
         // What the interface has; `None` if that is not known.
-        let mut held: Option<BTreeSet<Ipv4Addr>> = None;
+        let mut held: Option<BTreeSet<IpAddr>> = None;
+        let mut verify = clock::ticker(limits::ROUTES_VERIFY);
         loop {
             let workers: Vec<Worker> = views.nodes.list().iter().filter_map(|node| Worker::of(node)).collect();
             let services = views.services.list();
@@ -62,7 +67,7 @@ pub async fn run(views: Views, own: String, address: IpAddr) {
             });
             let wanted = plan::held(&ranks, &own, &deaths.borrow_and_update());
             if held.as_ref() != Some(&wanted) {
-                match bring(&wanted, address).await {
+                match bring_all(&wanted, &addresses).await {
                     Ok(()) => held = Some(wanted),
                     Err(error) => {
                         tracing::warn!(error = %Chain(&error), "addresses of load balancers not announced, will retry");
@@ -77,6 +82,8 @@ pub async fn run(views: Views, own: String, address: IpAddr) {
                 () = changes.1.changed() => (),
                 () = changes.2.changed() => (),
                 true = async { deaths.changed().await.is_ok() } => (),
+                // An interface that has been down has forgotten which IPv6 addresses it answers for.
+                _ = verify.tick(), if held.iter().flatten().any(IpAddr::is_ipv6) => held = None,
             }
         }
     };
@@ -89,15 +96,30 @@ pub async fn run(views: Views, own: String, address: IpAddr) {
     tokio::join!(announcing, pinging);
 }
 
-/// Makes the interface have exactly these addresses, and tells the neighbours of new ones.
-async fn bring(wanted: &BTreeSet<Ipv4Addr>, node: IpAddr) -> Result<(), ProgramError> {
-    let present = match ip(&["-json", "-4", "address", "show", "dev", INTERFACE]).await {
-        Ok(text) => Some(addresses(&text)),
-        Err(ProgramError::Failed { .. }) => None, // there is no such interface
-        Err(error) => return Err(error),
-    };
+async fn bring_all(wanted: &BTreeSet<IpAddr>, nodes: &[IpAddr]) -> Result<(), ProgramError> {
+    let mut new = Vec::new();
+    for node in nodes {
+        let wanted = wanted.iter().copied().filter(|address| Family::of(*address) == Family::of(*node)).collect();
+        new.extend(bring(&wanted, *node).await?);
+    }
+    // Each takes a second.
+    futures::stream::iter(new)
+        .for_each_concurrent(limits::ANNOUNCEMENTS, |(interface, address)| neighbours::tell(interface, address))
+        .await;
+    Ok(())
+}
+
+/// Makes the interface have exactly these addresses of the family of `node`. Returns the new ones, each with the interface to its neighbours.
+async fn bring(wanted: &BTreeSet<IpAddr>, node: IpAddr) -> Result<Vec<(String, IpAddr)>, ProgramError> {
+    let family = Family::of(node);
+    let present =
+        match ip(&["-json", family.choose("-4", "-6"), "address", "show", "dev", INTERFACE, "scope", "global"]).await {
+            Ok(text) => Some(addresses(&text)),
+            Err(ProgramError::Failed { .. }) => None, // there is no such interface
+            Err(error) => return Err(error),
+        };
     if wanted.is_empty() && present.is_none() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     if present.is_none() {
         ip(&["link", "add", INTERFACE, "type", "bridge"]).await?;
@@ -105,56 +127,45 @@ async fn bring(wanted: &BTreeSet<Ipv4Addr>, node: IpAddr) -> Result<(), ProgramE
     }
     let present = present.unwrap_or_default();
     // Closed first, so that nobody gets in between.
-    nft::load(closed(wanted)).await?;
+    nft::load(closed(family, wanted)).await?;
+    let outer = interface_of(node).await?.map(|interface| interface.name);
+    if let Some(outer) = outer.as_ref().filter(|_| family == Family::V6) {
+        neighbours::answer(outer, wanted, &present).await?;
+    }
     for address in present.difference(wanted) {
-        ip(&["address", "delete", &format!("{address}/32"), "dev", INTERFACE]).await?;
+        ip(&["address", "delete", &IpNet::from(*address).to_string(), "dev", INTERFACE]).await?;
         tracing::info!(%address, "another worker has the address of a load balancer");
     }
+    // In use at once, and never the source of this machine's own connections.
+    let flags: &[&str] = family.choose(&[], &["nodad", "preferred_lft", "0"]);
     for address in wanted.difference(&present) {
-        ip(&["address", "add", &format!("{address}/32"), "dev", INTERFACE]).await?;
+        ip(&[&["address", "add", &IpNet::from(*address).to_string(), "dev", INTERFACE], flags].concat()).await?;
         tracing::info!(%address, "this worker has the address of a load balancer");
     }
-    let new: Vec<Ipv4Addr> = wanted.difference(&present).copied().collect();
-    if let Some(interface) = interface_of(node).await?.filter(|_| !new.is_empty()) {
-        tell(&interface.name, &new).await;
-    }
-    Ok(())
+    Ok(wanted.difference(&present).filter_map(|address| Some((outer.clone()?, *address))).collect())
 }
 
 /// Lets nothing reach the machine itself at these addresses but requests whether they are there.
-fn closed(held: &BTreeSet<Ipv4Addr>) -> String {
-    let mut text = format!("add table ip {TABLE}\ndelete table ip {TABLE}\n");
-    if !held.is_empty() {
-        let held: Vec<String> = held.iter().map(ToString::to_string).collect();
-        text += &format!("add table ip {TABLE}\nadd set ip {TABLE} held {{ type ipv4_addr ; }}\n");
-        text += &format!("add element ip {TABLE} held {{ {} }}\n", held.join(", "));
-        // After the service proxy has refused what has no endpoints.
-        text += &format!("add chain ip {TABLE} input {{ type filter hook input priority filter + 10 ; }}\n");
-        text += &format!("add rule ip {TABLE} input ip daddr @held meta l4proto != icmp drop\n");
+fn closed(family: Family, held: &BTreeSet<IpAddr>) -> String {
+    let table = nft::Table(family, TABLE);
+    if held.is_empty() {
+        return table.removed();
     }
-    text
+    let (ip, icmp) = (nft::header(family), family.choose("icmp", "icmpv6"));
+    let held: Vec<String> = held.iter().map(ToString::to_string).collect();
+    let mut text = table.emptied();
+    text += &format!("add set {table} held {{ type {} ; }}\n", nft::address_type(family));
+    text += &format!("add element {table} held {{ {} }}\n", held.join(", "));
+    // After the service proxy has refused what has no endpoints.
+    text += &format!("add chain {table} input {{ type filter hook input priority filter + 10 ; }}\n");
+    text + &format!("add rule {table} input {ip} daddr @held meta l4proto != {icmp} drop\n")
 }
 
 /// Reads `ip -json address show`.
-fn addresses(text: &str) -> BTreeSet<Ipv4Addr> {
+fn addresses(text: &str) -> BTreeSet<IpAddr> {
     let rows: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
     let infos = rows.iter().flat_map(|row| row["addr_info"].as_array().into_iter().flatten());
     infos.filter_map(|info| info["local"].as_str()?.parse().ok()).collect()
-}
-
-/// Neighbours remember for a minute who had an address: they are told who has it now.
-async fn tell(interface: &str, new: &[Ipv4Addr]) {
-    for address in new {
-        let address = address.to_string();
-        let told = program::run("arping", &["-U", "-c", "1", "-I", interface, &address], None, limits::PROGRAM).await;
-        match told {
-            // Nobody answers an announcement, which some versions call a failure.
-            Ok(_) | Err(ProgramError::Failed { .. }) => (),
-            Err(error) => {
-                tracing::warn!(error = %Chain(&error), address, "neighbours are not told that an address has moved here")
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -170,7 +181,7 @@ mod tests {
                 async || ip(&["-json", "-4", "address", "show", "dev", INTERFACE]).await.map(|text| addresses(&text));
             bring(&BTreeSet::new(), node).await.expect("nothing to do");
             assert!(has().await.is_err(), "without addresses there is no interface");
-            let [a, b, c] = [1, 2, 3].map(|last| Ipv4Addr::new(198, 51, 100, last));
+            let [a, b, c] = [1, 2, 3].map(|last| IpAddr::from([198, 51, 100, last]));
             for wanted in [BTreeSet::from([a, b]), BTreeSet::from([b, c]), BTreeSet::new()] {
                 bring(&wanted, node).await.expect("brought");
                 assert_eq!(has().await.expect("there"), wanted);

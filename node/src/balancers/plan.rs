@@ -5,10 +5,12 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use pintle_api::family::Family;
+use pintle_client::addresses::of_node;
 use pintle_client::balancers::is_announced;
 use sha2::{Digest, Sha256};
 
@@ -23,24 +25,25 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub struct Worker {
     pub name: String,
     pub address: Ipv4Addr,
+    has_ipv6: bool,
     ready: bool,
 }
 
 impl Worker {
     pub fn of(node: &Node) -> Option<Self> {
         let status = node.status.as_ref()?;
-        let mut addresses = status.addresses.iter().flatten();
-        let address = addresses.find(|address| address.type_ == "InternalIP")?.address.parse().ok()?;
+        let IpAddr::V4(address) = of_node(node, "InternalIP", Family::V4)? else { return None };
+        let has_ipv6 = of_node(node, "InternalIP", Family::V6).is_some();
         let mut conditions = status.conditions.iter().flatten();
         let ready = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True");
         let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
         let name = node.metadata.name.clone()?;
-        (!is_excluded).then_some(Self { name, address, ready })
+        (!is_excluded).then_some(Self { name, address, has_ipv6, ready })
     }
 }
 
 /// For each announced address the workers that may have it, the best first.
-pub type Ranks = BTreeMap<Ipv4Addr, Vec<Worker>>;
+pub type Ranks = BTreeMap<IpAddr, Vec<Worker>>;
 
 pub fn ranks<'a>(
     services: impl IntoIterator<Item = &'a Service>,
@@ -54,8 +57,9 @@ pub fn ranks<'a>(
         let serves = |worker: &&Worker| serving.as_ref().is_none_or(|serving| serving.contains(worker.name.as_str()));
         let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
         let ingress = status.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();
-        for address in ingress.filter_map(|ingress| ingress.ip.as_deref()?.parse::<Ipv4Addr>().ok()) {
+        for address in ingress.filter_map(|ingress| ingress.ip.as_deref()?.parse::<IpAddr>().ok()) {
             let mut able: Vec<Worker> = workers.iter().filter(serves).cloned().collect();
+            able.retain(|worker| address.is_ipv4() || worker.has_ipv6);
             able.sort_by_key(|worker| (Reverse(worker.ready), weight(address, &worker.name)));
             able.truncate(limits::BALANCER_CANDIDATES);
             ranks.insert(address, able);
@@ -65,8 +69,12 @@ pub fn ranks<'a>(
 }
 
 /// Spreads addresses over workers.
-fn weight(address: Ipv4Addr, worker: &str) -> [u8; 32] {
-    Sha256::new().chain_update(address.octets()).chain_update(worker).finalize().into()
+fn weight(address: IpAddr, worker: &str) -> [u8; 32] {
+    let hash = match address {
+        IpAddr::V4(address) => Sha256::new_with_prefix(address.octets()),
+        IpAddr::V6(address) => Sha256::new_with_prefix(address.octets()),
+    };
+    hash.chain_update(worker).finalize().into()
 }
 
 /// The workers with pods of the Service that serve.
@@ -81,7 +89,7 @@ fn serving<'s>(service: &Service, slices: &'s [impl AsRef<EndpointSlice>]) -> BT
 }
 
 /// The addresses that `own` answers for: no worker before it lives.
-pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
+pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
     let is_first = |workers: &Vec<Worker>| {
         workers
             .iter()

@@ -4,6 +4,7 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{StatusCode, header};
 use pintle_client::gateways::api::{self, Filter, PathChange};
 
+use super::forward::HOPS;
 use super::gates::Asked;
 use super::paths::below;
 
@@ -32,10 +33,14 @@ pub struct Target {
 
 impl Headers {
     fn take(&mut self, told: &api::HeaderChanges) {
-        let pair = |header: &api::Header| Some((header.name.parse().ok()?, header.value.parse().ok()?));
+        // A route that could say where a message ends would let one request pass for two.
+        let name = |name: &String| {
+            name.parse::<HeaderName>().ok().filter(|name| !HOPS.contains(name) && name != header::CONTENT_LENGTH)
+        };
+        let pair = |header: &api::Header| Some((name(&header.name)?, header.value.parse().ok()?));
         self.set.extend(told.set.iter().filter_map(pair));
         self.add.extend(told.add.iter().filter_map(pair));
-        self.remove.extend(told.remove.iter().filter_map(|name| name.parse::<HeaderName>().ok()));
+        self.remove.extend(told.remove.iter().filter_map(name));
     }
 
     fn apply(&self, headers: &mut HeaderMap) {
@@ -188,5 +193,15 @@ mod tests {
         let before = headers.clone();
         changes.change_answer(&mut headers);
         assert_eq!(headers, before);
+    }
+
+    #[test]
+    fn a_route_cannot_change_how_a_message_is_framed() {
+        let set = ["Transfer-Encoding", "Connection", "Content-Length", "X-Fine"]
+            .map(|name| serde_json::json!({ "name": name, "value": "1" }));
+        let (mut changes, mut headers) = (Headers::default(), HeaderMap::new());
+        changes.take(&serde_json::from_value(serde_json::json!({ "set": set, "add": set })).expect("changes"));
+        changes.apply(&mut headers);
+        assert_eq!(headers.keys().collect::<Vec<_>>(), ["x-fine"]);
     }
 }

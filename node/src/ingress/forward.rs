@@ -51,7 +51,7 @@ pub struct Visit {
 }
 
 /// Headers that are about one connection only.
-const HOPS: [HeaderName; 7] = [
+pub const HOPS: [HeaderName; 7] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -85,6 +85,9 @@ impl Forwarder {
     /// Answers a request by the rules of its Gateway, or those of `table`.
     pub async fn answer(&self, table: &Table, request: Request<Incoming>, visit: &Visit) -> Answer {
         let Some(host) = host_of(&request) else { return own(StatusCode::BAD_REQUEST, "the request names no host\n") };
+        if let Some(answer) = table.challenges.answer(request.uri().path()) {
+            return own(StatusCode::OK, answer.clone());
+        }
         let name = name_of(&host);
         let Some(gate) = &visit.gate else {
             return match table.find(&name, request.uri().path()) {
@@ -186,8 +189,8 @@ fn tell(error: &Error, address: SocketAddr) {
     tracing::debug!(error = %pintle_base::error::Chain(error), %address, "a pod did not answer a request from outside");
 }
 
-fn own(status: StatusCode, text: &'static str) -> Answer {
-    let mut answer = Response::new(Either::Right(Full::new(Bytes::from_static(text.as_bytes()))));
+fn own(status: StatusCode, text: impl Into<Bytes>) -> Answer {
+    let mut answer = Response::new(Either::Right(Full::new(text.into())));
     *answer.status_mut() = status;
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     answer

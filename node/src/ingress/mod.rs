@@ -6,6 +6,7 @@
 
 mod backends;
 mod certificates;
+mod challenges;
 mod filters;
 mod forward;
 mod gates;
@@ -31,6 +32,7 @@ use crate::proxy::ruleset::Settings;
 use crate::{checkpoint, limits};
 use backends::Backends;
 use certificates::Certificates;
+use challenges::Challenges;
 use forward::Forwarder;
 use gates::Gates;
 use table::Table;
@@ -62,8 +64,8 @@ struct Shared {
     forwarder: Forwarder,
 }
 
-/// Serves at `address`. Runs until dropped.
-pub async fn run(views: Views, context: Arc<Context>, settings: watch::Receiver<Settings>, address: SocketAddr) {
+/// Serves at `addresses`. Runs until dropped.
+pub async fn run(views: Views, context: Arc<Context>, settings: watch::Receiver<Settings>, addresses: Vec<SocketAddr>) {
     let shared = match (Certificates::new(), Forwarder::new()) {
         (Ok(certificates), Ok(forwarder)) => {
             Arc::new(Shared { table: RwLock::default(), gates: RwLock::default(), certificates, forwarder })
@@ -82,7 +84,7 @@ pub async fn run(views: Views, context: Arc<Context>, settings: watch::Receiver<
     tokio::join!(
         follow(&views, settings, &shared),
         certificates::follow(&views, &context, &shared.certificates),
-        serve::run(address, &shared)
+        futures::future::join_all(addresses.into_iter().map(|address| serve::run(address, &shared)))
     );
 }
 
@@ -122,7 +124,8 @@ async fn follow(views: &Views, mut settings: watch::Receiver<Settings>, shared: 
             let settings = settings.borrow_and_update();
             (settings.node_name.clone(), settings.zone.clone())
         };
-        let (served, told) = (views.served(), told.read(&views.services.in_namespace("kube-system")));
+        let own = views.services.in_namespace("kube-system");
+        let (served, told) = (views.served(), told.read(&own));
         let (mut table, mut gates) = (Table::default(), Gates::default());
         if !served.is_empty() || !told.is_empty() {
             let slices = views.slices.list();
@@ -131,6 +134,7 @@ async fn follow(views: &Views, mut settings: watch::Receiver<Settings>, shared: 
             table = Table::build(&served, &mut backends);
             told.iter().for_each(|(service, gate)| gates.add(service, gate, &mut backends));
         }
+        table.challenges = Challenges::of(&own);
         (*shared.table.write(), *shared.gates.write()) = (Arc::new(table), Arc::new(gates));
         tokio::select! {
             () = changes.0.changed() => (),

@@ -3,15 +3,15 @@
 //! Always holds: connections are bounded, and one that says nothing is closed; what one client does ends no other's.
 
 use std::convert::Infallible;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::OriginalDst;
+use nix::sys::socket::sockopt::{Ip6tOriginalDst, OriginalDst};
+use nix::sys::socket::{SockaddrIn, SockaddrIn6, getsockopt};
 use pintle_base::clock;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -84,9 +84,14 @@ async fn listen(address: SocketAddr) -> TcpListener {
 /// What a client has reached: a port of a Gateway, or the Ingresses.
 fn reached(stream: &TcpStream, gates: &Gates) -> Option<Arc<Port>> {
     // The address that the client asked for; the proxy's rules have replaced it.
-    let told = getsockopt(stream, OriginalDst).ok()?;
-    let address = SocketAddrV4::new(u32::from_be(told.sin_addr.s_addr).into(), u16::from_be(told.sin_port));
-    gates.at(address.into()).cloned()
+    let address = match stream.local_addr().ok()? {
+        SocketAddr::V4(_) => SocketAddr::V4(SockaddrIn::from(getsockopt(stream, OriginalDst).ok()?).into()),
+        SocketAddr::V6(_) => {
+            let told = SockaddrIn6::from(getsockopt(stream, Ip6tOriginalDst).ok()?);
+            SocketAddr::from((told.ip(), told.port()))
+        }
+    };
+    gates.at(address).cloned()
 }
 
 type Ended = Result<(), Box<dyn std::error::Error + Send + Sync>>;

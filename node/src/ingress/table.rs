@@ -12,6 +12,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressBackend};
 use pintle_client::Key;
 
 use super::backends::{Backend, Backends};
+use super::challenges::Challenges;
 use super::paths::{below, plain};
 
 #[derive(Debug)]
@@ -40,6 +41,8 @@ struct Site {
 
 #[derive(Debug, Default)]
 pub struct Table {
+    /// Answered before any rule counts, also at Gateways.
+    pub challenges: Challenges,
     /// By host, in small letters; one that begins with a dot is for all hosts with one more part, the empty one for all.
     sites: BTreeMap<String, Site>,
     /// For requests that no rule is about.

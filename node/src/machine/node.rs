@@ -72,11 +72,9 @@ pub fn status(
     let mut info = machine.info.clone();
     info.container_runtime_version.clone_from(&situation.runtime_version);
     let address = |kind: &str, address: String| NodeAddress { type_: kind.to_owned(), address };
+    let internal = options.node_ips().map(|ip| address("InternalIP", ip.to_string()));
     NodeStatus {
-        addresses: Some(vec![
-            address("InternalIP", options.node_ip.to_string()),
-            address("Hostname", options.node_name.clone()),
-        ]),
+        addresses: Some(internal.chain([address("Hostname", options.node_name.clone())]).collect()),
         allocatable: Some(quantities(allocatable)),
         capacity: Some(quantities(capacity)),
         conditions: Some(conditions(situation, old, now)),

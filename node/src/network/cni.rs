@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use pintle_api::family::{self, Family};
 use serde_json::json;
 
 const FILE: &str = "10-pintle.conflist";
@@ -11,6 +12,9 @@ const FILE: &str = "10-pintle.conflist";
 /// The configuration's text. Address records are kept below the node's own data directory: several nodes may share a
 /// file system.
 fn configuration(data_dir: &Path, bridge: &str, cidr: &str) -> String {
+    let ranges: Vec<_> = family::parts(cidr).map(|block| json!([{ "subnet": block }])).collect();
+    let everywhere = |block| json!({ "dst": Family::of_text(block).choose("0.0.0.0/0", "::/0") });
+    let routes: Vec<_> = family::parts(cidr).map(everywhere).collect();
     let conf = json!({
         "cniVersion": "0.4.0",
         "name": "pintle",
@@ -20,8 +24,8 @@ fn configuration(data_dir: &Path, bridge: &str, cidr: &str) -> String {
                 "ipam": {
                     "type": "host-local",
                     "dataDir": data_dir.join("cni-addresses"),
-                    "ranges": [[{ "subnet": cidr }]],
-                    "routes": [{ "dst": "0.0.0.0/0" }],
+                    "ranges": ranges,
+                    "routes": routes,
                 },
             },
             { "type": "portmap", "capabilities": { "portMappings": true } },

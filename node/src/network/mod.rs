@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
+use pintle_api::family::Family;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_client::{Key, SharedReflector};
+use pintle_client::{Key, SharedReflector, addresses};
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -48,14 +49,16 @@ pub fn parse_cidr(text: &str) -> Option<(Ipv4Addr, u8)> {
     (8..=30).contains(&bits).then_some((address, bits))
 }
 
-/// Waits until the node has a pod range other than `held`; the first one is other than an empty text.
+/// Waits until the node has a pod range other than `held`; the first one is other than an empty text. With dual stack it is two, with a comma between.
 ///
 /// A node that was deleted and registered again may be given another range than before.
 pub async fn pod_cidr(nodes: &SharedReflector<Node>, name: &str, held: &str) -> String {
     let mut changes = nodes.changes();
     loop {
         let node = nodes.get(&Key::cluster(name));
-        let cidr = node.and_then(|node| node.spec.as_ref()?.pod_cidr.clone());
+        let cidr = node.map(|node| {
+            Family::ALL.iter().filter_map(|family| addresses::block(&node, *family)).collect::<Vec<_>>().join(",")
+        });
         if let Some(cidr) = cidr.filter(|cidr| !cidr.is_empty() && cidr != held) {
             return cidr;
         }
@@ -77,7 +80,7 @@ pub async fn bring_up(options: &AgentOptions, cidr: &str, ready: &watch::Sender<
 }
 
 async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), NetworkError> {
-    if parse_cidr(cidr).is_none() {
+    if Family::V4.part(cidr).and_then(parse_cidr).is_none() {
         return Err(NetworkError::Range { cidr: cidr.to_owned() });
     }
     set("/proc/sys/net/ipv4/ip_forward", "1")?;
@@ -85,8 +88,12 @@ async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), NetworkE
     let bridged = "/proc/sys/net/bridge/bridge-nf-call-iptables";
     if Path::new(bridged).exists() {
         set(bridged, "1")?;
+        set("/proc/sys/net/bridge/bridge-nf-call-ip6tables", "1")?;
     } else {
         tracing::warn!("the kernel lacks br_netfilter: pods may not reach services backed by pods of the same node");
+    }
+    if options.node_ipv6.is_some() {
+        forward_ipv6(&options.network.bridge)?;
     }
     if options.network.dns {
         let address = format!("{}/32", options.cluster_dns);
@@ -98,6 +105,27 @@ async fn try_bring_up(options: &AgentOptions, cidr: &str) -> Result<(), NetworkE
         false => cni::remove(cni_conf_dir),
     };
     configured.map_err(NetworkError::Configuration)
+}
+
+/// Makes this machine a router of IPv6.
+fn forward_ipv6(bridge: &str) -> Result<(), NetworkError> {
+    const INTERFACES: &str = "/proc/sys/net/ipv6/conf";
+    let failed = |source| NetworkError::Kernel { path: INTERFACES, source };
+    // A router forgets the default route that others have advertised, unless it is told to go on listening there. Pods are never listened to.
+    let table = fs::read_to_string("/proc/net/ipv6_route").map_err(failed)?;
+    for interface in ways_out(&table).filter(|interface| *interface != bridge) {
+        let path = format!("{INTERFACES}/{interface}/accept_ra");
+        if fs::read_to_string(&path).is_ok_and(|now| now.trim() == "1") {
+            fs::write(path, "2").map_err(failed)?;
+        }
+    }
+    set("/proc/sys/net/ipv6/conf/all/forwarding", "1")
+}
+
+/// The interfaces of default routes in the kernel's table of IPv6: the second column is the length of the prefix, the last one the interface.
+fn ways_out(table: &str) -> impl Iterator<Item = &str> {
+    let defaults = table.lines().filter(|line| line.split_whitespace().nth(1) == Some("00"));
+    defaults.filter_map(|line| line.split_whitespace().last()).filter(|interface| *interface != "lo")
 }
 
 fn set(path: &'static str, value: &str) -> Result<(), NetworkError> {
@@ -130,30 +158,39 @@ pub(crate) async fn interface_of(address: IpAddr) -> Result<Option<Interface>, P
 pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<Node>) {
     nodes.ready().await;
     let mut changes = nodes.changes();
-    let (mut made, mut told) = (None, BTreeMap::new());
+    let (mut made, mut told) = (BTreeMap::new(), BTreeMap::new());
     let mut verify = clock::now();
+    let second = options.node_ipv6.map(|_| Family::V6);
     loop {
-        let (wanted, refused) = routes::wanted(&nodes.list(), &options.node_name, &options.network.cluster_cidr);
-        if refused != told {
-            tracing::warn!(?refused, "pod ranges that these nodes cannot have get no route");
-            told = refused;
-        }
         // The kernel forgets routes with the interface that they lead through, also when that comes back.
-        if made.as_ref() != Some(&wanted) || verify <= clock::now() {
+        if verify <= clock::now() {
             verify = clock::now() + limits::ROUTES_VERIFY;
-            let block = routes::own_block(&nodes.list(), &options.node_name);
-            let end = match (options.node_ip, block) {
+            made.clear();
+        }
+        let (all, mut has_failed) = (nodes.list(), false);
+        for family in [Family::V4].into_iter().chain(second) {
+            let (wanted, refused) = routes::wanted(family, &all, &options.node_name, &options.network.cluster_cidr);
+            if told.insert(family, refused.clone()).unwrap_or_default() != refused {
+                tracing::warn!(?refused, "pod ranges that these nodes cannot have get no route");
+            }
+            if made.get(&family) == Some(&wanted) {
+                continue;
+            }
+            let end = match (options.node_ip, routes::own_block(family, &all, &options.node_name)) {
                 (IpAddr::V4(node), Some(block)) => Some(tunnel::End { node, block }),
                 _ => None,
             };
-            match routes::apply(&wanted, end, options.network.always_tunnel).await {
-                Ok(()) => made = Some(wanted),
+            match routes::apply(family, &wanted, end, options.network.always_tunnel).await {
+                Ok(()) => drop(made.insert(family, wanted)),
                 Err(error) => {
-                    tracing::warn!(error = %Chain(&error), "routes not set, will retry");
-                    clock::sleep(Duration::from_secs(2)).await;
-                    continue;
+                    tracing::warn!(error = %Chain(&error), %family, "routes not set, will retry");
+                    has_failed = true;
                 }
             }
+        }
+        if has_failed {
+            clock::sleep(Duration::from_secs(2)).await;
+            continue;
         }
         tokio::select! {
             () = changes.changed() => (),
@@ -217,21 +254,22 @@ mod tests {
             }
             let end = tunnel::End { node: Ipv4Addr::new(10, 0, 0, 1), block: "10.244.1.0/24".parse().expect("range") };
             let to = |near: u8, far: u8| {
-                let near = ("10.244.2.0/24".to_owned(), Ipv4Addr::new(10, 0, 0, near));
-                BTreeMap::from([near, ("10.244.3.0/24".to_owned(), Ipv4Addr::new(10, 9, 0, far))])
+                let peer = |end: Ipv4Addr| routes::Peer { address: end.into(), end };
+                let near = ("10.244.2.0/24".to_owned(), peer(Ipv4Addr::new(10, 0, 0, near)));
+                BTreeMap::from([near, ("10.244.3.0/24".to_owned(), peer(Ipv4Addr::new(10, 9, 0, far)))])
             };
             let table = async || ip(&["route", "show", "proto", "112"]).await.expect("routes");
             let far = "10.244.3.0/24 via 10.244.3.0 dev pintle-vx onlink";
             for (near, other) in [(2, 3), (2, 4)] {
-                routes::apply(&to(near, other), Some(end), false).await.expect("applied");
+                routes::apply(Family::V4, &to(near, other), Some(end), false).await.expect("applied");
                 let found = table().await;
                 assert!(found.contains("10.244.2.0/24 via 10.0.0.2 dev br0") && found.contains(far), "{found}");
                 let places = program::run("bridge", &["fdb", "show", "dev", "pintle-vx"], None, limits::PROGRAM).await;
                 assert!(places.expect("places").contains(&format!("dst 10.9.0.{other} ")), "the other end has moved");
             }
-            routes::apply(&to(2, 4), Some(end), true).await.expect("applied");
+            routes::apply(Family::V4, &to(2, 4), Some(end), true).await.expect("applied");
             assert!(table().await.contains("10.244.2.0/24 via 10.244.2.0 dev pintle-vx onlink"), "also to a neighbour");
-            routes::apply(&BTreeMap::new(), Some(end), false).await.expect("applied");
+            routes::apply(Family::V4, &BTreeMap::new(), Some(end), false).await.expect("applied");
             assert_eq!(table().await, "");
         });
     }

@@ -2,11 +2,13 @@
 //! of our own, so that we find and remove only ours.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
+use pintle_api::family::Family;
+use pintle_client::addresses;
 use serde_json::Value;
 
 use super::ip;
@@ -16,99 +18,108 @@ use crate::program::ProgramError;
 /// Marks our routes in the kernel's table.
 const PROTOCOL: &str = "112";
 
-/// The smallest block has room for a bridge and a pod; anything longer points at somebody's pod.
-const LONGEST: u8 = 30;
+/// The smallest block has so many bits, for a bridge and a pod; anything smaller points at somebody's pod.
+const FEWEST_BITS: u8 = 2;
 
-/// Range to next hop.
-pub type Routes = BTreeMap<String, Ipv4Addr>;
+/// Another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer {
+    /// In the family of the route.
+    pub address: IpAddr,
+    /// Where tunnels end: packets of both families travel inside those of IPv4.
+    pub end: Ipv4Addr,
+}
+
+/// Range to the node that has it.
+pub type Routes = BTreeMap<String, Peer>;
 
 /// The routes that should be there, and the nodes that get none for the range they have. Pure.
 ///
 /// A node's word is not taken for its block: one that is no part of the pod network `cluster`, or that overlaps the block
 /// of this node or of an older one, would bring that node the traffic of others.
-pub fn wanted(nodes: &[Arc<Node>], own: &str, cluster: &str) -> (Routes, BTreeMap<String, Ipv4Net>) {
+pub fn wanted(family: Family, nodes: &[Arc<Node>], own: &str, cluster: &str) -> (Routes, BTreeMap<String, IpNet>) {
     let (mine, mut others): (Vec<&Node>, Vec<&Node>) =
         nodes.iter().map(|node| &**node).partition(|node| node.metadata.name.as_deref() == Some(own));
     others.sort_by_key(|node| (node.metadata.creation_timestamp.as_ref().map(|time| time.0), &node.metadata.name));
-    let mut held: Vec<Ipv4Net> = mine.into_iter().filter_map(block).collect();
-    let fits = Fits::new(cluster.parse().ok(), held.first().copied());
+    let mut held: Vec<IpNet> = mine.into_iter().filter_map(|node| block(node, family)).collect();
+    let fits = Fits::new(family.part(cluster).and_then(|cluster| cluster.parse().ok()), held.first().copied());
     let (mut routes, mut refused) = (Routes::new(), BTreeMap::new());
     for node in others {
-        let Some(block) = block(node) else { continue };
+        let Some(block) = block(node, family) else { continue };
         if !fits.holds(block) || held.iter().any(|other| other.contains(&block) || block.contains(other)) {
             refused.insert(node.metadata.name.clone().unwrap_or_default(), block);
             continue;
         }
         held.push(block);
-        if let Some(address) = internal_address(node) {
-            routes.insert(block.to_string(), address);
+        if let Some(peer) = peer(node, family) {
+            routes.insert(block.to_string(), peer);
         }
     }
     (routes, refused)
 }
 
-fn block(node: &Node) -> Option<Ipv4Net> {
-    node.spec.as_ref()?.pod_cidr.as_deref()?.parse().ok()
+fn block(node: &Node, family: Family) -> Option<IpNet> {
+    addresses::block(node, family)?.parse().ok()
 }
 
-fn internal_address(node: &Node) -> Option<Ipv4Addr> {
-    let addresses = node.status.as_ref()?.addresses.as_deref()?;
-    addresses.iter().find(|address| address.type_ == "InternalIP")?.address.parse().ok()
+fn peer(node: &Node, family: Family) -> Option<Peer> {
+    let IpAddr::V4(end) = addresses::of_node(node, "InternalIP", Family::V4)? else { return None };
+    Some(Peer { address: addresses::of_node(node, "InternalIP", family)?, end })
 }
 
 /// Which blocks nodes can have.
 enum Fits {
-    Inside(Ipv4Net),
+    Inside(IpNet),
     /// This node's own block is outside the range its agent was told of, so the range is wrong: others are as small.
     AsLongAs(u8),
 }
 
 impl Fits {
-    fn new(cluster: Option<Ipv4Net>, own: Option<Ipv4Net>) -> Self {
+    fn new(cluster: Option<IpNet>, own: Option<IpNet>) -> Self {
         match (cluster, own) {
             (Some(cluster), Some(own)) if !cluster.contains(&own) => Self::AsLongAs(own.prefix_len()),
             (None, Some(own)) => Self::AsLongAs(own.prefix_len()),
             (Some(cluster), _) => Self::Inside(cluster),
-            (None, None) => Self::AsLongAs(LONGEST),
+            (None, None) => Self::AsLongAs(u8::MAX),
         }
     }
 
-    fn holds(&self, block: Ipv4Net) -> bool {
+    fn holds(&self, block: IpNet) -> bool {
         let fits = match self {
             Self::Inside(cluster) => cluster.contains(&block),
             Self::AsLongAs(length) => block.prefix_len() >= *length,
         };
-        fits && block.prefix_len() <= LONGEST && block == block.trunc()
+        fits && block.prefix_len() <= block.max_prefix_len() - FEWEST_BITS && block == block.trunc()
     }
 }
 
 /// The range of the pods of node `own`.
-pub fn own_block(nodes: &[Arc<Node>], own: &str) -> Option<Ipv4Net> {
-    nodes.iter().find(|node| node.metadata.name.as_deref() == Some(own)).and_then(|node| block(node))
+pub fn own_block(family: Family, nodes: &[Arc<Node>], own: &str) -> Option<IpNet> {
+    nodes.iter().find(|node| node.metadata.name.as_deref() == Some(own)).and_then(|node| block(node, family))
 }
 
 /// Where packets to a range go first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Hop {
-    gateway: Ipv4Addr,
+    gateway: IpAddr,
     tunneled: bool,
 }
 
 /// Makes the kernel's table hold exactly these of our routes. Packets go straight to the other node, or through a tunnel if there is a router
 /// in between, or if they `always` have to. `end` is this node's end of the tunnels, once it has one.
-pub async fn apply(wanted: &Routes, end: Option<End>, always: bool) -> Result<(), ProgramError> {
-    let present = present(&ip(&["-json", "-4", "route", "show", "proto", PROTOCOL]).await?);
+pub async fn apply(family: Family, wanted: &Routes, end: Option<End>, always: bool) -> Result<(), ProgramError> {
+    let present = present(&ip(&["-json", family.choose("-4", "-6"), "route", "show", "proto", PROTOCOL]).await?);
     let right = match present.values().any(|hop| hop.tunneled) {
         true => {
-            let hops = wanted.iter().filter_map(|(cidr, node)| Some((tunnel::hop(&cidr.parse().ok()?), *node)));
-            tunnel::right_hops(&hops.collect()).await?
+            let hops = wanted.iter().filter_map(|(cidr, node)| Some((tunnel::hop(&cidr.parse().ok()?), node.end)));
+            tunnel::right_hops(family, &hops.collect()).await?
         }
         false => BTreeSet::new(),
     };
-    let stands = |cidr: &String, node: &Ipv4Addr| {
+    let stands = |cidr: &String, node: &Peer| {
         present.get(cidr).is_some_and(|hop| match hop.tunneled {
             true => right.contains(&hop.gateway),
-            false => hop.gateway == *node && !always,
+            false => hop.gateway == node.address && !always,
         })
     };
     let mut first_error = None;
@@ -127,21 +138,21 @@ pub async fn apply(wanted: &Routes, end: Option<End>, always: bool) -> Result<()
     first_error.map_or(Ok(()), Err)
 }
 
-async fn lead(cidr: &str, node: Ipv4Addr, end: Option<End>, always: bool) -> Result<(), ProgramError> {
+async fn lead(cidr: &str, node: Peer, end: Option<End>, always: bool) -> Result<(), ProgramError> {
     if !always {
-        match ip(&["route", "replace", cidr, "via", &node.to_string(), "proto", PROTOCOL]).await {
-            Err(_) if is_behind_router(node).await => (),
+        match ip(&["route", "replace", cidr, "via", &node.address.to_string(), "proto", PROTOCOL]).await {
+            Err(_) if is_behind_router(node.address).await => (),
             straight => return straight.map(|_| ()),
         }
     }
     match (end, cidr.parse()) {
-        (Some(end), Ok(block)) => end.lead(&block, node, PROTOCOL).await,
+        (Some(end), Ok(block)) => end.lead(&block, node.end, PROTOCOL).await,
         _ => Ok(()), // this node has no range yet, and no pods
     }
 }
 
 /// False also if there is no way to the node at all: one may come back, and be a straight one.
-async fn is_behind_router(node: Ipv4Addr) -> bool {
+async fn is_behind_router(node: IpAddr) -> bool {
     let found = ip(&["-json", "route", "get", &node.to_string()]).await.unwrap_or_default();
     let rows: Vec<Value> = serde_json::from_str(&found).unwrap_or_default();
     rows.iter().any(|row| row["gateway"].is_string())
@@ -173,7 +184,7 @@ mod tests {
         };
         let with = |cidr: &str, age: u8, cluster: &str| {
             let nodes = [node("own", 9, "10.244.0.0/24"), node("old", 5, "10.244.1.0/24"), node("x", age, cidr)];
-            let (routes, refused) = wanted(&nodes, "own", cluster);
+            let (routes, refused) = wanted(Family::V4, &nodes, "own", cluster);
             assert_eq!(routes.len() + refused.len(), 2, "{refused:?}");
             routes.into_keys().collect::<Vec<_>>().join(" ")
         };
@@ -214,11 +225,14 @@ mod tests {
             node("e", json!("10.244.4.0/24"), "nonsense"),
         ];
         assert_eq!(
-            wanted(&nodes, "a", CLUSTER).0,
-            Routes::from([("10.244.1.0/24".to_owned(), Ipv4Addr::new(10, 0, 0, 2))])
+            wanted(Family::V4, &nodes, "a", CLUSTER).0,
+            Routes::from([(
+                "10.244.1.0/24".to_owned(),
+                Peer { address: [10, 0, 0, 2].into(), end: [10, 0, 0, 2].into() }
+            )])
         );
         let text = r#"[{"dst":"10.244.1.0/24","gateway":"10.0.0.2","dev":"eth0"},{"dst":"default"}]"#;
-        let hop = Hop { gateway: Ipv4Addr::new(10, 0, 0, 2), tunneled: false };
+        let hop = Hop { gateway: [10, 0, 0, 2].into(), tunneled: false };
         assert_eq!(present(text), BTreeMap::from([("10.244.1.0/24".to_owned(), hop)]));
         assert!(present("not json").is_empty());
     }

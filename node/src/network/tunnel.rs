@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
+use pintle_api::family::Family;
 use serde_json::Value;
 
 use super::{interface_of, ip};
@@ -27,7 +28,7 @@ const OVERHEAD: u64 = 50;
 pub struct End {
     pub node: Ipv4Addr,
     /// The node's own range of pods.
-    pub block: Ipv4Net,
+    pub block: IpNet,
 }
 
 /// The hardware address of the end at `node`: one that no device has.
@@ -36,20 +37,39 @@ fn hardware(node: Ipv4Addr) -> String {
     format!("02:70:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
 }
 
-/// The next hop for packets to `block`: its first address, which no pod has.
-pub fn hop(block: &Ipv4Net) -> Ipv4Addr {
-    block.network()
+/// The next hop for packets to `block`: an address of it that no pod has. In IPv6 the first one is that of all routers, so it is the last.
+pub fn hop(block: &IpNet) -> IpAddr {
+    Family::of(block.addr()).choose(block.network(), block.broadcast())
 }
 
 impl End {
-    /// Makes the interface, unless it is there as it should be.
+    /// Makes the interface ready for the family of the block, unless it is.
     pub async fn open(&self) -> Result<(), ProgramError> {
-        let (own, address) = (hardware(self.node), format!("{}/32", hop(&self.block)));
-        let found = ip(&["-json", "-4", "address", "show", "dev", INTERFACE]).await;
-        if found.is_ok_and(|text| text.contains(&hop(&self.block).to_string())) {
+        let (family, address) = (Family::of(self.block.addr()), hop(&self.block).to_string());
+        let found = ip(&["-json", "address", "show", "dev", INTERFACE]).await.unwrap_or_default();
+        if !found.contains(&hardware(self.node)) {
+            self.make().await?;
+        } else if found.contains(&format!("\"{address}\"")) {
             return Ok(());
         }
-        // Another range, or another address: everything about it is another one.
+        // Pods think that larger packets get through. TCP is told at its beginning that they do not.
+        let table = nft::Table(family, TABLE);
+        let clamp = format!(
+            "add chain {table} forward {{ type filter hook forward priority mangle ; }}\n\
+             add rule {table} forward oifname {INTERFACE} tcp flags syn tcp option maxseg size set rt mtu\n"
+        );
+        nft::load(table.emptied() + &clamp).await?;
+        // The node may have had another range.
+        ip(&[family.choose("-4", "-6"), "address", "flush", "dev", INTERFACE, "scope", "global"]).await?;
+        ip(&["link", "set", INTERFACE, "up"]).await?;
+        // Last: it says that all of it was done.
+        let mut add = vec!["address", "replace", &address, "dev", INTERFACE];
+        add.extend(family.choose(None, Some("nodad")));
+        ip(&add).await.map(|_| ())
+    }
+
+    /// Makes the interface anew: with another address of the node, everything about it is another one.
+    async fn make(&self) -> Result<(), ProgramError> {
         if ip(&["link", "show", "dev", INTERFACE]).await.is_ok() {
             ip(&["link", "delete", INTERFACE]).await?;
         }
@@ -58,20 +78,11 @@ impl End {
             .await?;
         let around = interface_of(IpAddr::V4(self.node)).await?.map_or(1500, |interface| interface.mtu);
         let mtu = around.saturating_sub(OVERHEAD).to_string();
-        ip(&["link", "set", INTERFACE, "address", &own, "mtu", &mtu, "up"]).await?;
-        // Pods think that larger packets get through. TCP is told at its beginning that they do not.
-        let clamp = format!(
-            "add table ip {TABLE}\ndelete table ip {TABLE}\nadd table ip {TABLE}\n\
-             add chain ip {TABLE} forward {{ type filter hook forward priority mangle ; }}\n\
-             add rule ip {TABLE} forward oifname {INTERFACE} tcp flags syn tcp option maxseg size set rt mtu\n"
-        );
-        nft::load(clamp).await?;
-        // Last: it says that all of it was done.
-        ip(&["address", "replace", &address, "dev", INTERFACE]).await.map(|_| ())
+        ip(&["link", "set", INTERFACE, "address", &hardware(self.node), "mtu", &mtu]).await.map(|_| ())
     }
 
     /// Leads packets for `block` to the end at `node`.
-    pub async fn lead(&self, block: &Ipv4Net, node: Ipv4Addr, protocol: &str) -> Result<(), ProgramError> {
+    pub async fn lead(&self, block: &IpNet, node: Ipv4Addr, protocol: &str) -> Result<(), ProgramError> {
         self.open().await?;
         let (other, hop, node) = (hardware(node), hop(block).to_string(), node.to_string());
         let place = ["fdb", "replace", &other, "dev", INTERFACE, "dst", &node, "self", "permanent"];
@@ -83,19 +94,22 @@ impl End {
 }
 
 /// The hops that lead to the nodes that are `wanted` for them; others are removed.
-pub async fn right_hops(wanted: &BTreeMap<Ipv4Addr, Ipv4Addr>) -> Result<BTreeSet<Ipv4Addr>, ProgramError> {
-    let text = ip(&["-json", "neighbour", "show", "dev", INTERFACE]).await?;
+pub async fn right_hops(family: Family, wanted: &BTreeMap<IpAddr, Ipv4Addr>) -> Result<BTreeSet<IpAddr>, ProgramError> {
+    let text = ip(&["-json", "neighbour", "show", "dev", INTERFACE, "nud", "permanent"]).await?;
     let rows: Vec<Value> = serde_json::from_str(&text).unwrap_or_default();
     let mut right = BTreeSet::new();
     for row in &rows {
-        let Some(hop) = row["dst"].as_str().and_then(|hop| hop.parse::<Ipv4Addr>().ok()) else { continue };
+        let Some(hop) = row["dst"].as_str().and_then(|hop| family.part(hop)?.parse::<IpAddr>().ok()) else { continue };
         let leads = row["lladdr"].as_str().unwrap_or_default();
         if wanted.get(&hop).is_some_and(|node| hardware(*node) == leads) {
             right.insert(hop);
         } else if !wanted.contains_key(&hop) {
             ip(&["neighbour", "delete", &hop.to_string(), "dev", INTERFACE]).await?;
-            // Its place may be gone already.
-            let _ = program::run("bridge", &["fdb", "delete", leads, "dev", INTERFACE], None, limits::PROGRAM).await;
+            // Both families share its place, which may be gone already.
+            if rows.iter().filter(|other| other["lladdr"] == leads).count() == 1 {
+                let _ =
+                    program::run("bridge", &["fdb", "delete", leads, "dev", INTERFACE], None, limits::PROGRAM).await;
+            }
         }
     }
     Ok(right)

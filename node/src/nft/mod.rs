@@ -1,21 +1,65 @@
 //! Tables of nftables as values: what a table holds, the transaction that leads from one content to another, and the kernel's
 //! own word on what is there.
 //!
-//! [`crate::proxy`] and [`crate::policies`] have a table each. Always holds: a transaction takes effect as a whole or not at all.
+//! [`crate::proxy`] and [`crate::policies`] have a table each for each family of addresses. Always holds: a transaction takes effect as a whole or not at all.
 
 mod shape;
 #[cfg(test)]
 pub mod testing;
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
+use std::fmt::{self, Write};
 
+use pintle_api::family::Family;
 use sha2::{Digest, Sha256};
 
 pub use shape::Shape;
 
 use crate::limits;
 use crate::program::{self, ProgramError};
+
+/// A table, shown as commands name it: `ip6 pintle`. A name alone stands for the one of IPv4, as in nft.
+#[derive(Clone, Copy, Debug)]
+pub struct Table<'a>(pub Family, pub &'a str);
+
+impl<'a> From<&'a str> for Table<'a> {
+    fn from(name: &'a str) -> Self {
+        Self(Family::V4, name)
+    }
+}
+
+impl fmt::Display for Table<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} {}", header(self.0), self.1)
+    }
+}
+
+impl Table<'_> {
+    /// Commands that take it away, whether it is there or not.
+    pub fn removed(self) -> String {
+        format!("add table {self}\ndelete table {self}\n")
+    }
+
+    /// Commands after which it is there and empty.
+    pub fn emptied(self) -> String {
+        format!("{}add table {self}\n", self.removed())
+    }
+}
+
+/// What nft calls a family, and the header of its packets.
+pub fn header(family: Family) -> &'static str {
+    family.choose("ip", "ip6")
+}
+
+/// What nft calls the type of its addresses.
+pub fn address_type(family: Family) -> &'static str {
+    family.choose("ipv4_addr", "ipv6_addr")
+}
+
+/// The families that this kernel has.
+pub fn families() -> &'static [Family] {
+    if std::path::Path::new("/proc/sys/net/ipv6").exists() { &Family::ALL } else { &[Family::V4] }
+}
 
 /// The part of a table that changes. Sets, chains and maps that always stand are the owner's to write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,28 +76,29 @@ pub struct Content {
 
 impl Content {
     /// Adds everything to `table`.
-    pub fn create(&self, table: &str) -> String {
+    pub fn create<'t>(&self, table: impl Into<Table<'t>>) -> String {
         Self::default().difference(table, self)
     }
 
     /// The transaction that makes `after` out of this; empty if nothing changes.
-    pub fn difference(&self, table: &str, after: &Self) -> String {
-        let mut text = String::new();
+    pub fn difference<'t>(&self, table: impl Into<Table<'t>>, after: &Self) -> String {
+        let (table, mut text) = (table.into(), String::new());
+        let address = address_type(table.0);
         for (name, declaration) in after.sets.iter().filter(|(name, _)| !self.sets.contains_key(*name)) {
-            text += &format!("add set ip {table} {name} {{ {declaration} }}\n");
+            text += &format!("add set {table} {name} {{ {declaration} }}\n");
         }
         for (name, seconds) in after.clients.iter().filter(|(name, _)| !self.clients.contains_key(*name)) {
-            let declaration = format!("type ipv4_addr ; flags dynamic,timeout ; timeout {seconds}s ; size 65535 ;");
-            text += &format!("add set ip {table} {name} {{ {declaration} }}\n");
+            let declaration = format!("type {address} ; flags dynamic,timeout ; timeout {seconds}s ; size 65535 ;");
+            text += &format!("add set {table} {name} {{ {declaration} }}\n");
         }
         for name in after.chains.keys().filter(|name| !self.chains.contains_key(*name)) {
-            text += &format!("add chain ip {table} {name}\n");
+            text += &format!("add chain {table} {name}\n");
         }
         for (name, rules) in &after.chains {
             match self.chains.get(name) {
                 Some(same) if same == rules => (),
                 Some(_) => {
-                    text += &format!("flush chain ip {table} {name}\n");
+                    text += &format!("flush chain {table} {name}\n");
                     add_rules(table, name, rules, &mut text);
                 }
                 None => add_rules(table, name, rules, &mut text),
@@ -69,14 +114,14 @@ impl Content {
         let gone: Vec<&String> = self.chains.keys().filter(|name| !after.chains.contains_key(*name)).collect();
         // Emptied first: chains may lead to one another.
         for name in &gone {
-            text += &format!("flush chain ip {table} {name}\n");
+            text += &format!("flush chain {table} {name}\n");
         }
         for name in &gone {
-            text += &format!("delete chain ip {table} {name}\n");
+            text += &format!("delete chain {table} {name}\n");
         }
         let sets = self.sets.keys().filter(|name| !after.sets.contains_key(*name));
         for name in sets.chain(self.clients.keys().filter(|name| !after.clients.contains_key(*name))) {
-            text += &format!("delete set ip {table} {name}\n");
+            text += &format!("delete set {table} {name}\n");
         }
         text
     }
@@ -101,16 +146,17 @@ pub fn digest(parts: &[&str]) -> String {
     hex::encode(&hash.finalize()[..8])
 }
 
-pub fn add_rules(table: &str, chain: &str, rules: &[String], text: &mut String) {
+pub fn add_rules<'t>(table: impl Into<Table<'t>>, chain: &str, rules: &[String], text: &mut String) {
+    let table = table.into();
     for rule in rules {
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "add rule ip {table} {chain} {rule}");
+        let _ = writeln!(text, "add rule {table} {chain} {rule}");
     }
 }
 
 /// One line for the elements of each set or map: nft reads a thousand of them together much sooner than one by one.
 fn change_elements<'a>(
-    table: &str,
+    table: Table<'_>,
     verb: &str,
     elements: impl Iterator<Item = (&'a (String, String), &'a str)>,
     text: &mut String,
@@ -121,7 +167,7 @@ fn change_elements<'a>(
         lines.entry(set).or_default().push(element);
     }
     for (set, elements) in lines {
-        *text += &format!("{verb} element ip {table} {set} {{ {} }}\n", elements.join(", "));
+        *text += &format!("{verb} element {table} {set} {{ {} }}\n", elements.join(", "));
     }
 }
 
@@ -137,30 +183,32 @@ pub async fn load(text: String) -> Result<(), ProgramError> {
 ///
 /// # Errors
 /// [`ProgramError::Failed`] if there is no such table.
-pub async fn listed(name: &str, expected: &Shape) -> Result<Option<Shape>, ProgramError> {
+pub async fn listed<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> Result<Option<Shape>, ProgramError> {
+    let Table(family, name) = table.into();
     let list = async |args: &[&str]| program::read_all("nft", args, None, limits::PROGRAM, limits::PROXY_LISTING).await;
     let whole = |text: &str| (text.len() as u64) < limits::PROXY_LISTING;
-    let table = list(&["--stateless", "--terse", "list", "table", "ip", name]).await?;
+    let table = list(&["--stateless", "--terse", "list", "table", header(family), name]).await?;
     let mut fits = whole(&table);
     let mut maps = String::new();
     // One by one: nft finds none of them when it is asked for several at once.
     for map in expected.elements.keys() {
-        let listing = list(&["list", "map", "ip", name, map]).await?;
+        let listing = list(&["list", "map", header(family), name, map]).await?;
         fits &= whole(&listing);
         maps += &listing;
     }
     Ok(fits.then(|| Shape::read(&table, &maps)))
 }
 
-/// Whether the kernel's table `name` holds all of `expected`, as far as can be seen.
-pub async fn stands(name: &str, expected: &Shape) -> bool {
-    match listed(name, expected).await {
+/// Whether the kernel's table holds all of `expected`, as far as can be seen.
+pub async fn stands<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> bool {
+    let table = table.into();
+    match listed(table, expected).await {
         Ok(Some(found)) => found.holds(expected),
         Ok(None) => true,
         // nft itself says that there is no such table.
         Err(ProgramError::Failed { .. }) => false,
         Err(error) => {
-            tracing::warn!(error = %pintle_base::error::Chain(&error), table = name, "rules cannot be looked at");
+            tracing::warn!(error = %pintle_base::error::Chain(&error), %table, "rules cannot be looked at");
             true
         }
     }
@@ -170,6 +218,6 @@ pub async fn stands(name: &str, expected: &Shape) -> bool {
 ///
 /// # Errors
 /// [`ProgramError`] if nft cannot do it.
-pub async fn remove(name: &str) -> Result<(), ProgramError> {
-    load(format!("add table ip {name}\ndelete table ip {name}\n")).await
+pub async fn remove<'t>(table: impl Into<Table<'t>>) -> Result<(), ProgramError> {
+    load(table.into().removed()).await
 }

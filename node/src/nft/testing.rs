@@ -35,7 +35,8 @@ pub fn alone<F: Future<Output = ()>>(story: impl FnOnce() -> F + Send + 'static)
 }
 
 /// Loads transactions one after the other in a network namespace of its own, and returns the table.
-pub fn loaded(table: &str, texts: &[String]) -> Option<String> {
+pub fn loaded<'t>(table: impl Into<super::Table<'t>>, texts: &[String]) -> Option<String> {
+    let table = table.into();
     if !nix::unistd::Uid::effective().is_root() {
         eprintln!("not loaded into the kernel: needs root");
         return None;
@@ -43,7 +44,7 @@ pub fn loaded(table: &str, texts: &[String]) -> Option<String> {
     let script = texts.iter().map(|_| "nft -f \"$1\" && shift").collect::<Vec<_>>().join(" && ");
     let dir = tempfile::tempdir().expect("directory");
     let mut command = std::process::Command::new("unshare");
-    command.args(["--net", "sh", "-c", &format!("{script} && nft list table ip {table}"), "sh"]);
+    command.args(["--net", "sh", "-c", &format!("{script} && nft list table {table}"), "sh"]);
     for (place, text) in texts.iter().enumerate() {
         let path = dir.path().join(place.to_string());
         std::fs::File::create(&path).and_then(|mut file| file.write_all(text.as_bytes())).expect("write");

@@ -1,4 +1,4 @@
-//! NetworkPolicies of this node's pods, by one nftables table of our own.
+//! NetworkPolicies of this node's pods, by an nftables table of our own for each family of addresses.
 //!
 //! Flow: policies, own pods, and EndpointSlices with the addresses of others → [`model`] → the difference as one transaction →
 //! [`nft::load`]; where somebody else changed the table it is written anew. Always holds: no container of a pod starts before the
@@ -7,7 +7,7 @@
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,14 +16,14 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use parking_lot::Mutex;
+use pintle_api::family::Family;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::SharedReflector;
 use tokio::sync::watch;
 
-use crate::nft::{self, Content};
-use crate::program::ProgramError;
+use crate::nft::{self, Content, Table};
 use crate::{checkpoint, limits};
 
 /// What the rules follow from.
@@ -40,7 +40,7 @@ pub struct Guard(Option<Arc<Inner>>);
 
 struct Inner {
     /// Addresses of pods that the API may not show yet, by uid, with the turn in which they came.
-    places: Mutex<BTreeMap<String, (Vec<Ipv4Addr>, u64)>>,
+    places: Mutex<BTreeMap<String, (Vec<IpAddr>, u64)>>,
     asked: watch::Sender<u64>,
     /// The turn up to which the rules stand; `None` while nothing is known of policies.
     stands: watch::Sender<Option<u64>>,
@@ -66,7 +66,7 @@ impl Guard {
     /// A text for the pod's status if the kernel does not take them in time.
     pub async fn admit(&self, uid: &str, addresses: &[String]) -> Result<(), String> {
         let Some(inner) = &self.0 else { return Ok(()) };
-        let addresses: Vec<Ipv4Addr> = addresses.iter().filter_map(|ip| ip.parse().ok()).collect();
+        let addresses: Vec<IpAddr> = addresses.iter().filter_map(|ip| ip.parse().ok()).collect();
         let turn = {
             let mut places = inner.places.lock();
             match places.get(uid) {
@@ -110,11 +110,14 @@ pub async fn run(views: Views, guard: Guard) {
     let mut asked = inner.asked.subscribe();
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
     // What the kernel holds; `None` if that is not known.
-    let mut loaded: Option<Content> = None;
+    let mut loaded: Option<Tables> = None;
     loop {
         let turn = *asked.borrow_and_update();
-        let wanted = model::build(&views.policies.list(), &views.slices.list(), &inner.addressed(&views.pods));
-        if let Err(error) = bring(loaded.as_ref(), &wanted).await {
+        let wanted = inner.wanted(&views);
+        let text = transaction(loaded.as_ref(), &wanted);
+        if !text.is_empty()
+            && let Err(error) = nft::load(text).await
+        {
             tracing::warn!(error = %Chain(&error), "rules of network policies not loaded, will load all of them again");
             loaded = None;
             clock::sleep(backoff.next_delay()).await;
@@ -122,7 +125,7 @@ pub async fn run(views: Views, guard: Guard) {
         }
         backoff.reset();
         inner.stands.send_replace(Some(turn));
-        let is_empty = wanted == Content::default();
+        let is_empty = wanted.is_empty();
         loaded = Some(wanted);
         let verify = async {
             if is_empty {
@@ -137,7 +140,7 @@ pub async fn run(views: Views, guard: Guard) {
             // A pod waits for it.
             Ok(()) = asked.changed() => false,
             () = verify => {
-                if !nft::stands(model::TABLE, &model::shape(loaded.as_ref())).await {
+                if let Some(tables) = &loaded && !stand(tables).await {
                     tracing::warn!("somebody else changed the table of network policies, it is written anew");
                     loaded = None;
                 }
@@ -153,9 +156,21 @@ pub async fn run(views: Views, guard: Guard) {
     }
 }
 
+/// What the table of each family holds; there are none while no pod of this node is isolated.
+type Tables = BTreeMap<Family, Content>;
+
 impl Inner {
-    /// The pods of this node with their own addresses.
-    fn addressed(&self, pods: &SharedReflector<Pod>) -> Vec<(Arc<Pod>, Vec<Ipv4Addr>)> {
+    fn wanted(&self, views: &Views) -> Tables {
+        let (policies, slices) = (views.policies.list(), views.slices.list());
+        let build = |family: &Family| {
+            (*family, model::build(*family, &policies, &slices, &self.addressed(*family, &views.pods)))
+        };
+        let tables: Tables = nft::families().iter().map(build).collect();
+        if tables.values().all(|content| *content == Content::default()) { Tables::new() } else { tables }
+    }
+
+    /// The pods of this node with their own addresses of a family.
+    fn addressed(&self, family: Family, pods: &SharedReflector<Pod>) -> Vec<(Arc<Pod>, Vec<IpAddr>)> {
         let pods = pods.list();
         let there: BTreeSet<&str> = pods.iter().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
         let mut places = self.places.lock();
@@ -164,21 +179,35 @@ impl Inner {
             let told = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
             let told = || told.filter_map(|ip| ip.ip.parse().ok()).collect();
             let place = places.get(pod.metadata.uid.as_deref().unwrap_or_default());
-            (Arc::clone(pod), place.map_or_else(told, |(addresses, _)| addresses.clone()))
+            let mut addresses: Vec<IpAddr> = place.map_or_else(told, |(addresses, _)| addresses.clone());
+            addresses.retain(|address| Family::of(*address) == family);
+            (Arc::clone(pod), addresses)
         });
         found.collect()
     }
 }
 
-/// Makes the kernel hold `wanted`.
-async fn bring(loaded: Option<&Content>, wanted: &Content) -> Result<(), ProgramError> {
-    let nothing = Content::default();
-    match loaded {
-        Some(loaded) if loaded == wanted => Ok(()),
-        _ if *wanted == nothing => nft::remove(model::TABLE).await,
-        Some(loaded) if *loaded != nothing => nft::load(loaded.difference(model::TABLE, wanted)).await,
-        _ => nft::load(model::complete(wanted)).await,
+/// What makes the kernel hold `wanted`; empty if it does.
+fn transaction(loaded: Option<&Tables>, wanted: &Tables) -> String {
+    let step = |family: &Family| {
+        let table = Table(*family, model::TABLE);
+        match (loaded.map(|loaded| loaded.get(family)), wanted.get(family)) {
+            (Some(None), None) => String::new(),
+            (_, None) => table.removed(),
+            (Some(Some(loaded)), Some(wanted)) => loaded.difference(table, wanted),
+            (_, Some(wanted)) => model::complete(*family, wanted),
+        }
+    };
+    nft::families().iter().map(step).collect()
+}
+
+async fn stand(tables: &Tables) -> bool {
+    for (family, content) in tables {
+        if !nft::stands(Table(*family, model::TABLE), &model::shape(*family, content)).await {
+            return false;
+        }
     }
+    true
 }
 
 #[cfg(test)]

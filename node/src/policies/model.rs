@@ -1,68 +1,80 @@
-//! The table of network policies. Pure.
+//! The table of network policies, one for each family of addresses. Pure.
 //!
 //! Shape: the chain `forward` sends packets from and to pods that policies isolate to a chain for that set of policies (maps
 //! `egress` and `ingress`). There each allowed connection has a rule that returns; what no rule lets through is dropped. Packets
 //! between a pod and its own node pass other hooks and are always allowed, as Kubernetes has it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy};
+use pintle_api::family::Family;
 use pintle_client::LabelQuery;
 use pintle_client::policies::{self, Direction, NamedPort, PEER, Party, PortRange, Ports, Rule};
 
-use crate::nft::{self, Content, Shape, digest};
+use crate::nft::{self, Content, Shape, Table, digest};
+use crate::options::BRIDGE;
 use crate::pods::{is_over, members};
 
 /// The table everything is in.
 pub const TABLE: &str = "pintle-policies";
 
-const ADDRESSES: &str = "type ipv4_addr ;";
-const PLACES: &str = "type ipv4_addr . inet_proto . inet_service ;";
-
 /// What every packet between machines passes. Answers belong to what was allowed before.
-const FORWARD: [&str; 4] = [
-    "ct state established,related accept",
-    "ip saddr . ip daddr @selves accept",
-    "ip saddr vmap @egress",
-    "ip daddr vmap @ingress",
-];
+fn forward(family: Family) -> Vec<String> {
+    let ip = nft::header(family);
+    let mut rules = vec!["ct state established,related accept".to_owned()];
+    if family == Family::V6 {
+        // Pods of one bridge find each other by these packets, as they do by ARP.
+        rules.push("icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept".to_owned());
+        // Every pod has a link-local address, also without dual stack, and no policy knows it: it would be a way around all of them.
+        rules.push(format!("iifname {BRIDGE} ip6 saddr fe80::/10 drop"));
+        rules.push(format!("iifname {BRIDGE} ip6 daddr fe80::/10 drop"));
+    }
+    rules.push(format!("{ip} saddr . {ip} daddr @selves accept"));
+    rules.push(format!("{ip} saddr vmap @egress"));
+    rules.push(format!("{ip} daddr vmap @ingress"));
+    rules
+}
 
 /// A pod of this node, and its addresses.
-pub type Placed = (Arc<Pod>, Vec<Ipv4Addr>);
+pub type Placed = (Arc<Pod>, Vec<IpAddr>);
 
 /// A transaction that replaces the whole table.
-pub fn complete(content: &Content) -> String {
-    let mut text = format!("add table ip {TABLE}\ndelete table ip {TABLE}\nadd table ip {TABLE}\n");
-    text += &format!("add set ip {TABLE} selves {{ type ipv4_addr . ipv4_addr ; }}\n");
+pub fn complete(family: Family, content: &Content) -> String {
+    let (table, address) = (Table(family, TABLE), nft::address_type(family));
+    let mut text = table.emptied();
+    text += &format!("add set {table} selves {{ type {address} . {address} ; }}\n");
     for map in ["egress", "ingress"] {
-        text += &format!("add map ip {TABLE} {map} {{ type ipv4_addr : verdict ; }}\n");
+        text += &format!("add map {table} {map} {{ type {address} : verdict ; }}\n");
     }
-    text += &format!("add chain ip {TABLE} forward {{ type filter hook forward priority filter ; }}\n");
-    nft::add_rules(TABLE, "forward", &FORWARD.map(str::to_owned), &mut text);
-    text + &content.create(TABLE)
+    text += &format!("add chain {table} forward {{ type filter hook forward priority filter ; }}\n");
+    nft::add_rules(table, "forward", &forward(family), &mut text);
+    text + &content.create(table)
 }
 
 /// What the table looks like with this content.
-pub fn shape(content: Option<&Content>) -> Shape {
-    let mut shape = Shape { chains: [("forward".to_owned(), FORWARD.len())].into(), ..Shape::default() };
-    if let Some(content) = content {
-        content.add_to(&mut shape);
-    }
+pub fn shape(family: Family, content: &Content) -> Shape {
+    let mut shape = Shape { chains: [("forward".to_owned(), forward(family).len())].into(), ..Shape::default() };
+    content.add_to(&mut shape);
     shape
 }
 
-/// What the table should hold. `slices` have the addresses of the pods that policies name.
-pub fn build(policies: &[Arc<NetworkPolicy>], slices: &[Arc<EndpointSlice>], pods: &[Placed]) -> Content {
+/// What the table should hold. `slices` have the addresses of the pods that policies name; `pods` have those of `family` only.
+pub fn build(
+    family: Family,
+    policies: &[Arc<NetworkPolicy>],
+    slices: &[Arc<EndpointSlice>],
+    pods: &[Placed],
+) -> Content {
     let mut content = Content::default();
     if policies.is_empty() {
         return content;
     }
-    let mut builder = Builder { peers: peers(slices), content: &mut content };
+    let mut builder = Builder { family, peers: peers(family, slices), content: &mut content };
     let selectors: Vec<(&NetworkPolicy, LabelQuery)> =
         policies.iter().map(|policy| (&**policy, selector(policy))).collect();
     for direction in [Direction::Ingress, Direction::Egress] {
@@ -104,12 +116,12 @@ fn selector(policy: &NetworkPolicy) -> LabelQuery {
     }
 }
 
-/// IPv4 slices by the namespace of their policy and the digest of the pods that are meant.
+/// Slices by the namespace of their policy and the digest of the pods that are meant.
 type Peers<'a> = BTreeMap<(&'a str, &'a str), Vec<&'a EndpointSlice>>;
 
-fn peers(slices: &[Arc<EndpointSlice>]) -> Peers<'_> {
+fn peers(family: Family, slices: &[Arc<EndpointSlice>]) -> Peers<'_> {
     let mut peers = Peers::new();
-    for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
+    for slice in slices.iter().filter(|slice| slice.address_type == family.name()) {
         let peer = slice.metadata.labels.as_ref().and_then(|labels| labels.get(PEER));
         if let (Some(namespace), Some(peer)) = (slice.metadata.namespace.as_deref(), peer) {
             peers.entry((namespace, peer)).or_default().push(slice);
@@ -119,6 +131,7 @@ fn peers(slices: &[Arc<EndpointSlice>]) -> Peers<'_> {
 }
 
 struct Builder<'a> {
+    family: Family,
     peers: Peers<'a>,
     content: &'a mut Content,
 }
@@ -155,7 +168,8 @@ impl Builder<'_> {
         rule: &Rule,
         pods: &[&Placed],
     ) -> Vec<String> {
-        let other = if direction == Direction::Ingress { "ip saddr" } else { "ip daddr" };
+        let other =
+            format!("{} {}", nft::header(self.family), if direction == Direction::Ingress { "saddr" } else { "daddr" });
         let ports = match &rule.ports {
             Ports::Every => vec![String::new()],
             Ports::Numbers(ranges) => numbers(ranges),
@@ -170,7 +184,7 @@ impl Builder<'_> {
                 let matched = parties.iter().filter_map(|party| match party {
                     Party::Pods(peer) if by_name => Some(self.served(namespace, &peer.id())),
                     Party::Pods(peer) => Some(format!("{other} @{} ", self.addresses(namespace, &peer.id()))),
-                    Party::Addresses(block) => block_of(other, block),
+                    Party::Addresses(block) => block_of(self.family, &other, block),
                 });
                 matched.collect()
             }
@@ -181,7 +195,8 @@ impl Builder<'_> {
     /// The set with the addresses of these pods.
     fn addresses(&mut self, namespace: &str, peer: &str) -> String {
         let name = format!("pods-{}", digest(&[namespace, peer]));
-        if self.content.sets.insert(name.clone(), ADDRESSES).is_none() {
+        if self.content.sets.insert(name.clone(), self.family.choose("type ipv4_addr ;", "type ipv6_addr ;")).is_none()
+        {
             let slices = self.peers.get(&(namespace, peer)).into_iter().flatten();
             for address in slices.flat_map(|slice| addresses_of(slice)) {
                 self.content.elements.insert((name.clone(), address.to_string()), String::new());
@@ -190,10 +205,18 @@ impl Builder<'_> {
         name
     }
 
+    /// Declares a set of addresses with protocol and port, and matches packets to them.
+    fn places(&mut self, name: &str) -> String {
+        let declaration = self
+            .family
+            .choose("type ipv4_addr . inet_proto . inet_service ;", "type ipv6_addr . inet_proto . inet_service ;");
+        self.content.sets.insert(name.to_owned(), declaration);
+        format!("{} daddr . meta l4proto . th dport @{name} ", nft::header(self.family))
+    }
+
     /// Matches the ports of these pods that the policy calls by name.
     fn served(&mut self, namespace: &str, peer: &str) -> String {
         let name = format!("served-{}", digest(&[namespace, peer]));
-        self.content.sets.insert(name.clone(), PLACES);
         for slice in self.peers.get(&(namespace, peer)).into_iter().flatten() {
             let ports = slice.ports.iter().flatten().filter_map(|port| Some((port.protocol.as_deref()?, port.port?)));
             for (protocol, port) in ports {
@@ -203,7 +226,7 @@ impl Builder<'_> {
                 }
             }
         }
-        format!("ip daddr . meta l4proto . th dport @{name} ")
+        self.places(&name)
     }
 
     /// Matches the ports of this node's own pods by the names that they give them.
@@ -211,7 +234,6 @@ impl Builder<'_> {
         let mut parts = vec![chain];
         parts.extend(names.iter().flat_map(|port| [port.protocol.as_str(), port.name.as_str()]));
         let name = format!("own-{}", digest(&parts));
-        self.content.sets.insert(name.clone(), PLACES);
         for (pod, addresses) in pods {
             for port in names.iter().filter_map(|port| Some((port.protocol.to_lowercase(), number(pod, port)?))) {
                 for address in addresses {
@@ -220,11 +242,11 @@ impl Builder<'_> {
                 }
             }
         }
-        format!("ip daddr . meta l4proto . th dport @{name} ")
+        self.places(&name)
     }
 }
 
-fn addresses_of(slice: &EndpointSlice) -> impl Iterator<Item = Ipv4Addr> {
+fn addresses_of(slice: &EndpointSlice) -> impl Iterator<Item = IpAddr> {
     slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses).filter_map(|address| address.parse().ok())
 }
 
@@ -264,11 +286,12 @@ fn numbers(ranges: &[PortRange]) -> Vec<String> {
 }
 
 /// Matches a network but for its exceptions; `None` if it is of another family.
-fn block_of(other: &str, block: &IPBlock) -> Option<String> {
-    let network: Ipv4Net = block.cidr.parse().ok()?;
+fn block_of(family: Family, other: &str, block: &IPBlock) -> Option<String> {
+    let network: IpNet = family.part(&block.cidr)?.parse().ok()?;
     let mut text = if network.prefix_len() == 0 { String::new() } else { format!("{other} {} ", network.trunc()) };
-    let except: Vec<Ipv4Net> = block.except.iter().flatten().filter_map(|network| network.parse().ok()).collect();
-    let except: Vec<String> = Ipv4Net::aggregate(&except).iter().map(ToString::to_string).collect();
+    let except: Vec<IpNet> =
+        block.except.iter().flatten().filter_map(|network| family.part(network)?.parse().ok()).collect();
+    let except: Vec<String> = IpNet::aggregate(&except).iter().map(ToString::to_string).collect();
     if !except.is_empty() {
         text += &format!("{other} != {{ {} }} ", except.join(", "));
     }
@@ -290,7 +313,7 @@ mod tests {
     fn pod(name: &str, last: u8) -> Placed {
         let pod = json!({ "metadata": { "name": name, "namespace": "a", "uid": name, "labels": { "app": name } },
             "spec": { "containers": [{ "name": "c", "ports": [{ "name": "web", "containerPort": 8080 }] }] } });
-        (Arc::new(serde_json::from_value(pod).expect("pod")), vec![Ipv4Addr::new(10, 244, 0, last)])
+        (Arc::new(serde_json::from_value(pod).expect("pod")), vec![IpAddr::from([10, 244, 0, last])])
     }
 
     /// The slices that the controller would make for the peers of these policies: each has the same address.
@@ -313,7 +336,7 @@ mod tests {
     #[track_caller]
     fn check(spec: Value, want: &[&str]) {
         let policies = [policy("p", spec)];
-        let content = build(&policies, &slices(&policies, "10.244.9.9"), &[pod("x", 5)]);
+        let content = build(Family::V4, &policies, &slices(&policies, "10.244.9.9"), &[pod("x", 5)]);
         let rules: Vec<String> = content.chains.values().flatten().cloned().collect();
         // Names of sets are digests.
         let plain = |rule: &String| {
@@ -324,7 +347,7 @@ mod tests {
             words.join(" ")
         };
         assert_eq!(rules.iter().map(plain).collect::<Vec<_>>(), want);
-        if let Some(table) = loaded(TABLE, &[complete(&content)]) {
+        if let Some(table) = loaded(TABLE, &[complete(Family::V4, &content)]) {
             assert!(table.contains("10.244.0.5 : jump "), "{table}");
         }
     }
@@ -367,11 +390,11 @@ mod tests {
         Arc::make_mut(&mut done.0).status.get_or_insert_default().phase = Some("Succeeded".to_owned());
         let mut elsewhere = pod("x", 8);
         Arc::make_mut(&mut elsewhere.0).metadata.namespace = Some("b".to_owned());
-        let content = build(&[some], &[], &[pod("x", 5), pod("y", 6), done, elsewhere]);
+        let content = build(Family::V4, &[some], &[], &[pod("x", 5), pod("y", 6), done, elsewhere]);
         let isolated: Vec<&String> =
             content.elements.keys().filter(|(map, _)| map == "ingress").map(|(_, key)| key).collect();
         assert_eq!(isolated, ["10.244.0.5"]);
-        assert_eq!(build(&[], &[], &[pod("x", 5)]), Content::default());
+        assert_eq!(build(Family::V4, &[], &[], &[pod("x", 5)]), Content::default());
     }
 
     #[test]
@@ -388,9 +411,9 @@ mod tests {
         ];
         let contents: Vec<Content> = steps
             .iter()
-            .map(|policies| build(policies, &slices(policies, "10.244.9.9"), &[pod("x", 5), pod("y", 6)]))
+            .map(|policies| build(Family::V4, policies, &slices(policies, "10.244.9.9"), &[pod("x", 5), pod("y", 6)]))
             .collect();
-        let mut texts = vec![complete(&contents[0])];
+        let mut texts = vec![complete(Family::V4, &contents[0])];
         texts.extend(contents.windows(2).map(|pair| pair[0].difference(TABLE, &pair[1])));
         let sorted = |text: Option<String>| {
             text.map(|text| {
@@ -399,6 +422,6 @@ mod tests {
                 lines
             })
         };
-        assert_eq!(sorted(loaded(TABLE, &texts)), sorted(loaded(TABLE, &[complete(&contents[3])])));
+        assert_eq!(sorted(loaded(TABLE, &texts)), sorted(loaded(TABLE, &[complete(Family::V4, &contents[3])])));
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use pintle_api::family::Family;
 use pintle_base::error::Chain;
 
 use super::model::{Back, Front, Model, Protocol};
@@ -82,11 +83,11 @@ impl Flow {
 }
 
 /// What earlier agents, or rules that somebody else changed, left behind.
-pub async fn left_over(model: &Model) -> Vec<Stale> {
+pub async fn left_over(family: Family, model: &Model) -> Vec<Stale> {
     if !model.keys().any(|front| udp(front).is_some()) {
         return Vec::new();
     }
-    let args = ["-L", "-p", "udp"];
+    let args = ["-L", "-p", "udp", "-f", family.choose("ipv4", "ipv6")];
     match program::read_all("conntrack", &args, None, limits::PROGRAM, limits::PROXY_CONNECTIONS).await {
         Ok(listing) => stale_flows(&listing, model).into_iter().collect(),
         Err(error) => {
@@ -96,10 +97,10 @@ pub async fn left_over(model: &Model) -> Vec<Stale> {
     }
 }
 
-pub async fn forget(stale: &[Stale]) {
+pub async fn forget(family: Family, stale: &[Stale]) {
     for stale in stale {
         let args = forgetting(stale);
-        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        let args: Vec<&str> = args.iter().map(String::as_str).chain(["-f", family.choose("ipv4", "ipv6")]).collect();
         match program::run("conntrack", &args, None, limits::PROGRAM).await {
             Ok(_) => (),
             // It exits with 1 when there was nothing to delete; where it is not installed, entries time out.

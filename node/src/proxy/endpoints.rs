@@ -9,32 +9,42 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use pintle_api::family::Family;
+use pintle_client::addresses::families;
 
 use super::model::{Back, Protocol};
 use crate::limits;
 
-/// The slices of IPv4 endpoints, by the namespace and name of their Service.
-pub struct Slices<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a EndpointSlice>>);
+/// The slices of endpoints, by the namespace and name of their Service and by family.
+pub struct Slices<'a>(BTreeMap<(&'a str, &'a str, Family), Vec<&'a EndpointSlice>>);
 
 impl<'a> Slices<'a> {
     pub fn of(slices: &'a [Arc<EndpointSlice>]) -> Self {
         let mut all = BTreeMap::<_, Vec<_>>::new();
-        for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
+        for slice in slices {
+            let Some(family) = Family::named(&slice.address_type) else { continue };
             let name = slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"));
             if let (Some(namespace), Some(name)) = (slice.metadata.namespace.as_deref(), name) {
-                all.entry((namespace, name.as_str())).or_default().push(&**slice);
+                all.entry((namespace, name.as_str(), family)).or_default().push(&**slice);
             }
         }
         Self(all)
     }
 
+    /// Those of IPv4.
     pub fn named<'b>(&'b self, namespace: &'b str, name: &'b str) -> &'b [&'a EndpointSlice] {
-        self.0.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default()
+        self.0.get(&(namespace, name, Family::V4)).map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// Those of the Service's first family, in which each of its pods is once.
     pub fn behind<'b>(&'b self, service: &'b Service) -> &'b [&'a EndpointSlice] {
-        let metadata = &service.metadata;
-        self.named(metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default())
+        self.of_family(service, families(service)[0])
+    }
+
+    pub fn of_family<'b>(&'b self, service: &'b Service, family: Family) -> &'b [&'a EndpointSlice] {
+        let [namespace, name] =
+            [&service.metadata.namespace, &service.metadata.name].map(|part| part.as_deref().unwrap_or_default());
+        self.0.get(&(namespace, name, family)).map(Vec::as_slice).unwrap_or_default()
     }
 }
 
@@ -110,7 +120,9 @@ fn seen<'a>(port: &ServicePort, slices: &[&'a EndpointSlice]) -> BTreeMap<Back, 
         };
         for endpoint in slice.endpoints.iter().flatten() {
             let address = endpoint.addresses.first().and_then(|address| address.parse::<IpAddr>().ok());
-            let Some(address) = address.filter(IpAddr::is_ipv4) else { continue };
+            let Some(address) = address.filter(|address| Family::of(*address).name() == slice.address_type) else {
+                continue;
+            };
             let (back, new) = (Back { address, port: number }, Seen(endpoint));
             // An endpoint that moves from one slice to another is in both for a moment.
             if found.get(&back).is_none_or(|old| !old.is_ready() && new.is_ready()) {

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -16,10 +15,12 @@ use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use nix::sys::socket::{setsockopt, sockopt};
+use pintle_api::family::Family;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use serde_json::json;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
 use super::model::HealthCheck;
@@ -34,7 +35,7 @@ pub struct Health {
 }
 
 /// Serves every port that [`Health::checks`] names, as long as it does. Runs until dropped.
-pub async fn serve(mut health: watch::Receiver<Health>) {
+pub async fn serve(family: Family, mut health: watch::Receiver<Health>) {
     let (mut open, mut ports) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
         let wanted: Vec<u16> = health.borrow_and_update().checks.keys().copied().collect();
@@ -42,7 +43,7 @@ pub async fn serve(mut health: watch::Receiver<Health>) {
             if open.insert(port) {
                 let health = health.clone();
                 ports.push(async move {
-                    serve_port(port, health).await;
+                    serve_port(family, port, health).await;
                     port
                 });
             }
@@ -55,12 +56,12 @@ pub async fn serve(mut health: watch::Receiver<Health>) {
     }
 }
 
-async fn serve_port(port: u16, health: watch::Receiver<Health>) {
+async fn serve_port(family: Family, port: u16, health: watch::Receiver<Health>) {
     let mut wanted = health.clone();
     let serving = async {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
         loop {
-            let error = listen(port, &health).await;
+            let error = listen(family, port, &health).await;
             tracing::warn!(port, %error, "health check port of a service not served, will retry");
             clock::sleep(backoff.next_delay()).await;
         }
@@ -72,8 +73,19 @@ async fn serve_port(port: u16, health: watch::Receiver<Health>) {
     }
 }
 
-async fn listen(port: u16, health: &watch::Receiver<Health>) -> io::Error {
-    let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
+fn bind(family: Family, port: u16) -> io::Result<TcpListener> {
+    let socket = if family == Family::V4 { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if family == Family::V6 {
+        // Clients of IPv4 are told about the rules of IPv4.
+        setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind((family.address(0), port).into())?;
+    socket.listen(1024)
+}
+
+async fn listen(family: Family, port: u16, health: &watch::Receiver<Health>) -> io::Error {
+    let listener = match bind(family, port) {
         Ok(listener) => listener,
         Err(error) => return error,
     };
@@ -124,6 +136,8 @@ fn answer(port: u16, health: &Health) -> http::Response<Full<Bytes>> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -152,7 +166,7 @@ mod tests {
             Health { proxy, checks: BTreeMap::from([(port, check)]) }
         };
         let health = watch::Sender::new(Health::default());
-        let serving = serve(health.subscribe());
+        let serving = serve(Family::V4, health.subscribe());
         let story = async {
             health.send_replace(with(2, true));
             until(port, |answer| {

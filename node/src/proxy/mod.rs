@@ -1,4 +1,4 @@
-//! The service proxy: ClusterIP and NodePort by one nftables table of our own.
+//! The service proxy: ClusterIP and NodePort by an nftables table of our own for each family of addresses.
 //!
 //! Flow: services and endpoint slices → [`model`] (what should be) → [`ruleset`] (the difference as one transaction) →
 //! [`nft::load`]; and back: [`nft::stands`] (what is there) → written anew where somebody else changed it. Beside the
@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use pintle_api::family::Family;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
@@ -39,9 +40,14 @@ pub async fn run(
     settings: watch::Receiver<Settings>,
 ) {
     tokio::join!(checkpoint::settled(&services), checkpoint::settled(&slices));
-    let health = watch::Sender::new(Health::default());
-    let told = health::serve(health.subscribe());
-    tokio::join!(Proxy { services, slices, settings, health, table: Table::Unknown }.run(), told);
+    let serve = |family| {
+        let (services, slices, settings) = (services.clone(), slices.clone(), settings.clone());
+        let health = watch::Sender::new(Health::default());
+        let told = health::serve(family, health.subscribe());
+        futures::future::join(Proxy { family, services, slices, settings, health, table: Table::Unknown }.run(), told)
+    };
+    let second = Family::V6.part(&settings.borrow().cluster_cidr).map(|_| Family::V6);
+    futures::future::join_all([Family::V4].into_iter().chain(second).map(serve)).await;
 }
 
 /// What the kernel has, as far as this process knows.
@@ -54,6 +60,7 @@ enum Table {
 }
 
 struct Proxy {
+    family: Family,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     settings: watch::Receiver<Settings>,
@@ -101,7 +108,7 @@ impl Proxy {
 
     /// Brings the kernel's table to what should be.
     async fn load(&mut self) -> Result<(), ProgramError> {
-        let settings = self.settings.borrow_and_update().clone();
+        let settings = self.settings.borrow_and_update().of(self.family);
         let (services, slices) = (self.services.list(), self.slices.list());
         let checks = model::health_checks(&services, &slices, &settings.node_name);
         if matches!(self.table, Table::Adopted) && !self.confirmed() {
@@ -120,9 +127,9 @@ impl Proxy {
         }
         let stale = match &self.table {
             Table::Loaded(_, loaded) => connections::stale(loaded, &wanted),
-            Table::Unknown | Table::Adopted => connections::left_over(&wanted).await,
+            Table::Unknown | Table::Adopted => connections::left_over(self.family, &wanted).await,
         };
-        connections::forget(&stale).await;
+        connections::forget(self.family, &stale).await;
         self.table = Table::Loaded(Box::new(settings), wanted);
         self.tell(checks);
         Ok(())
@@ -153,18 +160,18 @@ impl Proxy {
     async fn stands(&self) -> bool {
         let expected = match &self.table {
             Table::Loaded(settings, model) => ruleset::shape(settings, model),
-            Table::Unknown | Table::Adopted => ruleset::foundation(&self.settings.borrow()),
+            Table::Unknown | Table::Adopted => ruleset::foundation(&self.settings.borrow().of(self.family)),
         };
-        nft::stands(ruleset::TABLE, &expected).await
+        nft::stands(nft::Table(self.family, ruleset::TABLE), &expected).await
     }
 }
 
-/// Removes the table: for a worker that leaves for good.
+/// Removes the tables: for a worker that leaves for good.
 ///
 /// # Errors
 /// [`ProgramError`] if nft cannot do it.
 pub async fn remove() -> Result<(), ProgramError> {
-    nft::remove(ruleset::TABLE).await
+    nft::load(nft::families().iter().map(|family| nft::Table(*family, ruleset::TABLE).removed()).collect()).await
 }
 
 #[cfg(test)]

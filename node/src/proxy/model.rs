@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use pintle_api::family::Family;
 
 use super::endpoints::{Reachable, Slices, ready_here};
 use super::settings::Settings;
@@ -75,7 +76,7 @@ pub struct Way {
     /// balancer's health check decides.
     pub drop_empty: bool,
     /// Only clients in these networks are served; empty for all.
-    pub sources: Vec<Ipv4Net>,
+    pub sources: Vec<IpNet>,
     /// Endpoints that answer, of UDP ports: connections to others are to be forgotten.
     pub serving: Vec<Back>,
 }
@@ -99,12 +100,16 @@ pub fn build(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], settings:
     let mut model = Model::new();
     for service in in_order(services) {
         let Some(spec) = &service.spec else { continue };
-        let cluster_ip = spec.cluster_ip.as_deref().filter(|ip| *ip != settings.dns_address);
-        if let Some(cluster_ip) = cluster_ip.and_then(|ip| ip.parse::<IpAddr>().ok()).filter(IpAddr::is_ipv4) {
-            add(service, spec, cluster_ip, slices.behind(service), &taken, settings, &mut model);
+        let all = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten());
+        if let Some(cluster_ip) = of_family(all.filter(|ip| **ip != settings.dns_address), settings.family).next() {
+            add(service, spec, cluster_ip, slices.of_family(service, settings.family), &taken, settings, &mut model);
         }
     }
     model
+}
+
+fn of_family<'a>(texts: impl Iterator<Item = &'a String>, family: Family) -> impl Iterator<Item = IpAddr> {
+    texts.filter_map(|text| text.parse().ok()).filter(move |address| Family::of(*address) == family)
 }
 
 /// By port: what to tell load balancers.
@@ -204,10 +209,11 @@ fn add(
     model: &mut Model,
 ) {
     let affinity = affinity(spec);
-    let external: Vec<IpAddr> = spec.external_ips.iter().flatten().filter_map(|ip| ip.parse().ok()).collect();
-    let external: Vec<IpAddr> = external.into_iter().filter(|ip| ip.is_ipv4() && !taken.bars_external_ip(ip)).collect();
-    let balancers: Vec<IpAddr> = balancers(service).into_iter().filter(|ip| !taken.bars_ingress(ip)).collect();
-    let allowed = source_ranges(spec);
+    let external = of_family(spec.external_ips.iter().flatten(), settings.family);
+    let external: Vec<IpAddr> = external.filter(|ip| !taken.bars_external_ip(ip)).collect();
+    let balancers: Vec<IpAddr> =
+        of_family(balancers(service), settings.family).filter(|ip| !taken.bars_ingress(ip)).collect();
+    let allowed = source_ranges(spec, settings.family);
     for port in spec.ports.iter().flatten() {
         let (Some(protocol), Ok(number)) = (Protocol::parse(port.protocol.as_deref()), u16::try_from(port.port)) else {
             continue;
@@ -255,34 +261,35 @@ fn affinity(spec: &ServiceSpec) -> Option<u32> {
 }
 
 /// Addresses whose packets a load balancer passes on as they are. One that is a proxy itself has to be reached.
-fn balancers(service: &Service) -> Vec<IpAddr> {
+fn balancers(service: &Service) -> impl Iterator<Item = &String> {
     let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let ingress = status.and_then(|balancer| balancer.ingress.as_ref());
     let passes_on = |ingress: &&LoadBalancerIngress| ingress.ip_mode.as_deref() != Some("Proxy");
-    let addresses = ingress.into_iter().flatten().filter(passes_on).filter_map(|ingress| ingress.ip.as_deref());
-    addresses.filter_map(|ip| ip.parse::<IpAddr>().ok()).filter(IpAddr::is_ipv4).collect()
+    ingress.into_iter().flatten().filter(passes_on).filter_map(|ingress| ingress.ip.as_ref())
 }
 
 /// The networks whose clients a load balancer's address serves; empty for all.
-fn source_ranges(spec: &ServiceSpec) -> Vec<Ipv4Net> {
+fn source_ranges(spec: &ServiceSpec, family: Family) -> Vec<IpNet> {
     let texts = spec.load_balancer_source_ranges.iter().flatten();
-    let ranges: Vec<Ipv4Net> =
-        texts.filter_map(|text| text.trim().parse::<Ipv4Net>().ok()).map(|range| range.trunc()).collect();
+    let all = texts.filter_map(|text| text.trim().parse::<IpNet>().ok()).map(|range| range.trunc());
+    let (ranges, others): (Vec<IpNet>, Vec<IpNet>) = all.partition(|range| Family::of(range.addr()) == family);
+    if family == Family::V6 && ranges.is_empty() && !others.is_empty() {
+        // Whoever has named some clients of IPv4 does not mean all of IPv6. No client has this address.
+        return vec![family.address(0).into()];
+    }
     match ranges.iter().any(|range| range.prefix_len() == 0) {
         true => Vec::new(),
-        false => Ipv4Net::aggregate(&ranges),
+        false => IpNet::aggregate(&ranges),
     }
 }
 
 /// What this node sends to a balancer's address that it has itself comes from that address.
-fn with_own(allowed: &[Ipv4Net], node: Option<IpAddr>, balancer: IpAddr) -> Vec<Ipv4Net> {
+fn with_own(allowed: &[IpNet], node: Option<IpAddr>, balancer: IpAddr) -> Vec<IpNet> {
     let mut all = allowed.to_vec();
-    if let (Some(IpAddr::V4(node)), IpAddr::V4(balancer)) = (node, balancer)
-        && allowed.iter().any(|range| range.contains(&node))
-    {
+    if node.is_some_and(|node| allowed.iter().any(|range| range.contains(&node))) {
         all.push(balancer.into());
     }
-    Ipv4Net::aggregate(&all)
+    IpNet::aggregate(&all)
 }
 
 #[cfg(test)]
@@ -470,5 +477,23 @@ mod tests {
         let check = HealthCheck { namespace: "ns".into(), name: "web".into(), endpoints: 1 };
         assert_eq!(checks("Local"), BTreeMap::from([(32000, check)]));
         assert!(checks("Cluster").is_empty());
+    }
+
+    #[test]
+    fn each_family_has_its_own_addresses_endpoints_and_clients() {
+        let spec = json!({ "clusterIP": "10.96.0.5", "clusterIPs": ["10.96.0.5", "fd00:96::5"], "type": "LoadBalancer",
+            "loadBalancerSourceRanges": ["192.0.2.0/24"], "ports": [{ "name": "http", "port": 80 }] });
+        let services = [named("web", json!({}), spec, json!([{ "ip": "2001:db8::1" }]))];
+        let mut slices = ["10.244.0.2", "fd00:244::2"].map(|address| slice(json!([{ "addresses": [address] }])));
+        Arc::make_mut(&mut slices[1]).address_type = "IPv6".to_owned();
+        let of = |family| shown(&build(&services, &slices, &on("n1").of(family)));
+        assert_eq!(of(Family::V4), ["10.96.0.5:80/tcp -> [10.244.0.2:8080]"]);
+        assert_eq!(
+            of(Family::V6),
+            [
+                "2001:db8::1:80/tcp -> [fd00:244::2:8080] masquerade from ::/128",
+                "fd00:96::5:80/tcp -> [fd00:244::2:8080]"
+            ]
+        );
     }
 }

@@ -8,13 +8,13 @@
 //! in both, and a packet that was sent to an endpoint is no packet to the front any more. A packet costs two look-ups,
 //! whatever the number of services; a change costs the chains that change.
 
-use std::net::IpAddr;
+use std::net::SocketAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use super::model::{Back, Front, Model, Way};
 pub use super::settings::Settings;
-use crate::nft::{self, Content, Shape, digest};
+use crate::nft::{self, Content, Shape, Table, digest};
 
 /// The table everything is in.
 pub const TABLE: &str = "pintle";
@@ -70,47 +70,46 @@ fn content(settings: &Settings, model: &Model) -> Content {
 }
 
 fn add_chains(content: &mut Content, settings: &Settings, front: &Front, way: &Way) {
-    let mut rules = Vec::new();
+    let (ip, mut rules) = (nft::header(settings.family), Vec::new());
     if !way.sources.is_empty() {
         let sources: Vec<String> = way.sources.iter().map(ToString::to_string).collect();
-        rules.push(format!("ip saddr != {{ {} }} drop", sources.join(", ")));
+        rules.push(format!("{ip} saddr != {{ {} }} drop", sources.join(", ")));
     }
     if let Some(inside) = way.inside.as_ref().filter(|inside| !inside.is_empty()) {
         let name = inside_name(front);
         if !settings.cluster_cidr.is_empty() {
-            rules.push(format!("ip saddr {} goto {name}", settings.cluster_cidr));
+            rules.push(format!("{ip} saddr {} goto {name}", settings.cluster_cidr));
         }
         // The front's address may be this machine's own, and then is the source of what it sends there.
         rules.push(format!("fib saddr type local meta mark set meta mark or {MASQUERADE}"));
         rules.push(format!("fib saddr type local goto {name}"));
-        content.chains.insert(name, spread(front, way, inside));
+        content.chains.insert(name, spread(ip, front, way, inside));
     }
     if way.masquerade {
         rules.push(format!("meta mark set meta mark or {MASQUERADE}"));
     }
-    rules.extend(spread(front, way, &way.backs));
+    rules.extend(spread(ip, front, way, &way.backs));
     content.chains.insert(front_name(front), rules);
-    let pods = settings.pod_cidr.parse::<Ipv4Net>().ok();
+    let pods = settings.pod_cidr.parse::<IpNet>().ok();
     for back in way.backs.iter().chain(way.inside.iter().flatten()) {
-        if let IpAddr::V4(address) = back.address
-            && pods.is_none_or(|pods| pods.contains(&address))
-        {
+        let address = back.address;
+        if pods.is_none_or(|pods| pods.contains(&address)) {
             content.elements.insert((HAIRPINS.to_owned(), format!("{address} . {address}")), String::new());
         }
         let Some(seconds) = way.affinity else { continue };
         let name = back_name(front, back);
         let set = clients_name(&name, seconds);
         let rules = vec![
-            format!("update @{set} {{ ip saddr }}"),
-            format!("meta l4proto {} dnat to {}:{}", way.protocol.name(), back.address, back.port),
+            format!("update @{set} {{ {ip} saddr }}"),
+            format!("meta l4proto {} dnat to {}", way.protocol.name(), SocketAddr::new(address, back.port)),
         ];
         content.clients.insert(set, seconds);
         content.chains.insert(name, rules);
     }
 }
 
-/// Rules that pick one of `backs`: the one a client had before, or the next in turn.
-fn spread(front: &Front, way: &Way, backs: &[Back]) -> Vec<String> {
+/// Rules that pick one of `backs`: the one a client had before, or the next in turn. `ip` is the header of the packets.
+fn spread(ip: &str, front: &Front, way: &Way, backs: &[Back]) -> Vec<String> {
     let turn = |what: Vec<String>| {
         let turns: Vec<String> = what.iter().enumerate().map(|(turn, what)| format!("{turn} : {what}")).collect();
         format!("{{ {} }}", turns.join(", "))
@@ -122,7 +121,7 @@ fn spread(front: &Front, way: &Way, backs: &[Back]) -> Vec<String> {
         return (count > 0).then_some(rule).into_iter().collect();
     };
     let names: Vec<String> = backs.iter().map(|back| back_name(front, back)).collect();
-    let known = names.iter().map(|name| format!("ip saddr @{} goto {name}", clients_name(name, seconds)));
+    let known = names.iter().map(|name| format!("{ip} saddr @{} goto {name}", clients_name(name, seconds)));
     let next =
         format!("numgen inc mod {count} vmap {}", turn(names.iter().map(|name| format!("goto {name}")).collect()));
     known.chain((count > 0).then_some(next)).collect()
@@ -130,19 +129,20 @@ fn spread(front: &Front, way: &Way, backs: &[Back]) -> Vec<String> {
 
 /// A transaction that replaces the whole table, without a moment between old and new.
 pub fn complete(settings: &Settings, model: &Model) -> String {
-    let mut text = format!("add table ip {TABLE}\ndelete table ip {TABLE}\nadd table ip {TABLE}\n");
+    let (table, address) = (Table(settings.family, TABLE), nft::address_type(settings.family));
+    let mut text = table.emptied();
     for map in SERVICE_MAPS {
-        text += &format!("add map ip {TABLE} {map} {{ type ipv4_addr . inet_proto . inet_service : verdict ; }}\n");
+        text += &format!("add map {table} {map} {{ type {address} . inet_proto . inet_service : verdict ; }}\n");
     }
     for map in PORT_MAPS {
-        text += &format!("add map ip {TABLE} {map} {{ type inet_proto . inet_service : verdict ; }}\n");
+        text += &format!("add map {table} {map} {{ type inet_proto . inet_service : verdict ; }}\n");
     }
-    text += &format!("add set ip {TABLE} {HAIRPINS} {{ type ipv4_addr . ipv4_addr ; }}\n");
+    text += &format!("add set {table} {HAIRPINS} {{ type {address} . {address} ; }}\n");
     for (name, hook, rules) in base_chains(settings) {
-        text += &format!("add chain ip {TABLE} {name} {hook}\n");
-        nft::add_rules(TABLE, &name, &rules, &mut text);
+        text += &format!("add chain {table} {name} {hook}\n");
+        nft::add_rules(table, &name, &rules, &mut text);
     }
-    text + &content(settings, model).create(TABLE)
+    text + &content(settings, model).create(table)
 }
 
 /// What the table looks like once the model is loaded.
@@ -160,6 +160,7 @@ pub fn foundation(settings: &Settings) -> Shape {
 
 /// The chains that every packet passes: name, hook, rules.
 fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
+    let (ip, loopback) = (nft::header(settings.family), settings.family.choose("127.0.0.0/8", "::1"));
     let mut chains = Vec::new();
     let mut chain = |name: &str, hook: &str, rules: &[String]| {
         chains.push((name.to_owned(), hook.to_owned(), rules.to_vec()));
@@ -170,15 +171,15 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
         "dispatch",
         "",
         &rules(&[
-            "ip daddr . meta l4proto . th dport vmap @services",
-            "fib daddr type local ip daddr != 127.0.0.0/8 meta l4proto . th dport vmap @nodeports",
+            &format!("{ip} daddr . meta l4proto . th dport vmap @services"),
+            &format!("fib daddr type local {ip} daddr != {loopback} meta l4proto . th dport vmap @nodeports"),
         ]),
     );
     chain(
         "refuse-empty",
         "",
         &rules(&[
-            "ct state new ip daddr . meta l4proto . th dport vmap @empty-services",
+            &format!("ct state new {ip} daddr . meta l4proto . th dport vmap @empty-services"),
             "ct state new fib daddr type local meta l4proto . th dport vmap @empty-nodeports",
         ]),
     );
@@ -191,12 +192,12 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
     }
     let mut leave = vec![
         format!("meta mark and {MASQUERADE} != 0 meta mark set meta mark xor {MASQUERADE} masquerade"),
-        format!("ct status dnat ip saddr . ip daddr @{HAIRPINS} masquerade"),
+        format!("ct status dnat {ip} saddr . {ip} daddr @{HAIRPINS} masquerade"),
     ];
     if !settings.pod_cidr.is_empty() && !settings.cluster_cidr.is_empty() {
         // Addresses of pods mean nothing outside the cluster.
         leave.push(format!(
-            "ip saddr {} ip daddr != {} fib daddr type != local masquerade",
+            "{ip} saddr {} {ip} daddr != {} fib daddr type != local masquerade",
             settings.pod_cidr, settings.cluster_cidr
         ));
     }
@@ -207,11 +208,15 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
 /// The transaction that turns one model's rules into another's; empty if nothing changes. Both were made with settings
 /// that [`Settings::write_alike`].
 pub fn difference(settings: &Settings, before: &Model, after: &Model) -> String {
-    content(settings, before).difference(TABLE, &content(settings, after))
+    content(settings, before).difference(Table(settings.family, TABLE), &content(settings, after))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
+    use pintle_api::family::Family;
+
     use super::super::model::Protocol;
     use super::*;
     use crate::nft::testing::loaded;
@@ -334,5 +339,23 @@ mod tests {
             })
         };
         assert_eq!(sorted(loaded(TABLE, &texts)), sorted(direct));
+    }
+
+    #[test]
+    fn the_kernel_takes_every_kind_of_rule_for_ipv6() {
+        let settings =
+            Settings { cluster_cidr: "fd00::/56".into(), pod_cidr: "fd00::/64".into(), ..settings() }.of(Family::V6);
+        let backs = vec![Back { address: "fd00::2".parse().expect("address"), port: 8080 }];
+        let sources = vec!["2001:db8::/32".parse().expect("range")];
+        let model = Model::from([
+            (
+                Front::Address("fd01::5".parse().expect("address"), Protocol::Tcp, 80),
+                Way { backs: backs.clone(), sources, ..way(&[], None) },
+            ),
+            (Front::Node(Protocol::Tcp, 30080), Way { inside: Some(backs), ..way(&[], Some(60)) }),
+        ]);
+        let texts = [complete(&settings, &Model::new()), difference(&settings, &Model::new(), &model)];
+        let Some(table) = loaded(Table(Family::V6, TABLE), &texts) else { return };
+        assert!(table.contains("dnat to [fd00::2]:8080") && table.contains("fd00::2 . 8080"), "{table}");
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
+use pintle_api::family::Family;
 use pintle_client::{Key, SharedReflector};
 use tokio::sync::watch;
 
@@ -12,8 +13,10 @@ use crate::checkpoint;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 
+/// Ranges may be of both families, with a comma between. Rules are made from the settings [`of`](Self::of) one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
+    pub family: Family,
     pub node_name: String,
     /// The name server's address, served by the agent itself.
     pub dns_address: String,
@@ -24,6 +27,8 @@ pub struct Settings {
     /// Where Services have their ClusterIPs.
     pub service_cidr: String,
     pub node_ip: Option<IpAddr>,
+    /// With dual stack, the second address of this node.
+    pub node_ipv6: Option<IpAddr>,
     /// Addresses at which this agent was told to find the API.
     pub servers: BTreeSet<IpAddr>,
     /// Addresses of all nodes, as far as they are known here.
@@ -33,6 +38,20 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// What is about one family.
+    pub fn of(&self, family: Family) -> Self {
+        let [cluster_cidr, pod_cidr, service_cidr] = [&self.cluster_cidr, &self.pod_cidr, &self.service_cidr]
+            .map(|both| family.part(both).unwrap_or_default().to_owned());
+        Self {
+            family,
+            cluster_cidr,
+            pod_cidr,
+            service_cidr,
+            node_ip: family.choose(self.node_ip, self.node_ipv6),
+            ..self.clone()
+        }
+    }
+
     /// True if rules made for a model with these settings are the same as with the `other` ones.
     pub fn write_alike(&self, other: &Self) -> bool {
         self.cluster_cidr == other.cluster_cidr && self.pod_cidr == other.pod_cidr

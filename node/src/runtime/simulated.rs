@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pintle_api::family::{self, Family};
 use pintle_base::{clock, rng};
 use pintle_proto::cri_v1 as api;
 use serde_json::json;
@@ -22,6 +23,8 @@ const STOPPED: i32 = 143;
 
 #[derive(Default)]
 struct Books {
+    /// With dual stack: a sandbox has the address in this block that ends with its IPv4 address.
+    second: Option<ipnet::IpNet>,
     sandboxes: BTreeMap<String, SimulatedSandbox>,
     containers: BTreeMap<String, SimulatedContainer>,
     /// First and last usable address of the node's pod range.
@@ -78,6 +81,11 @@ impl Books {
         None
     }
 
+    fn second_address(&self, sandbox: &SimulatedSandbox) -> Option<api::PodIp> {
+        let number = family::number(self.second?.network()) | family::number(sandbox.address?.into());
+        Some(api::PodIp { ip: Family::V6.address(number).to_string() })
+    }
+
     fn container(&mut self, call: &'static str, id: &str) -> Result<&mut SimulatedContainer, RuntimeError> {
         self.containers.get_mut(id).ok_or_else(|| RuntimeError::NotFound { call, message: id.to_owned() })
     }
@@ -87,7 +95,7 @@ impl SimulatedRuntime {
     /// Addresses for sandboxes come from `cidr` (`10.244.3.0/24`) from now on; anything else is ignored.
     pub fn set_pod_cidr(&self, cidr: &str) {
         let parse = || {
-            let (base, bits) = cidr.split_once('/')?;
+            let (base, bits) = Family::V4.part(cidr)?.split_once('/')?;
             let base = u32::from(base.parse::<Ipv4Addr>().ok()?);
             let bits: u32 = bits.parse().ok().filter(|bits| (8..=30).contains(bits))?;
             let size = 1u32 << (32 - bits);
@@ -95,7 +103,8 @@ impl SimulatedRuntime {
             Some((first + 2, first + size - 2)) // .0 is the network, .1 the gateway, the last one broadcast
         };
         if let Some(range) = parse() {
-            self.books.lock().range = Some(range);
+            let mut books = self.books.lock();
+            (books.range, books.second) = (Some(range), Family::V6.part(cidr).and_then(|block| block.parse().ok()));
         }
     }
 
@@ -205,7 +214,10 @@ impl Runtime for SimulatedRuntime {
             metadata: sandbox.config.metadata.clone(),
             state: i32::from(!sandbox.ready),
             created_at: sandbox.created_at,
-            network: Some(api::PodSandboxNetworkStatus { ip, additional_ips: Vec::new() }),
+            network: Some(api::PodSandboxNetworkStatus {
+                ip,
+                additional_ips: books.second_address(sandbox).into_iter().collect(),
+            }),
             labels: sandbox.config.labels.clone(),
             annotations: sandbox.config.annotations.clone(),
             ..Default::default()

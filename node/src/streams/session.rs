@@ -145,6 +145,15 @@ impl Sessions {
                 let sandbox = self.sandbox(&pod).await?;
                 let port = u16::try_from(wish.port).ok().filter(|port| *port > 0);
                 let port = port.ok_or_else(|| Refusal(400, "BadRequest", "port out of range".to_owned()))?;
+                let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
+                // CRI does not oblige a runtime to name it, and the machine's own loopback is not the pod's.
+                if sandbox.network_namespace.is_none() && !on_host && self.context.runtime.is_real() {
+                    return Err(Refusal(
+                        500,
+                        "InternalError",
+                        "the runtime does not name the pod's network namespace".to_owned(),
+                    ));
+                }
                 let connected = forward::connect(sandbox.network_namespace, port).await.map_err(|error| {
                     let why = forward::why(&error);
                     format!("failed to connect to localhost:{port} inside namespace {:?}, {why}", sandbox.id)

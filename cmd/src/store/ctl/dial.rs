@@ -23,10 +23,6 @@ use crate::pki;
 /// Pings more often than this are taken for an attack by servers.
 const KEEPALIVE_LEAST: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// Where distributions keep the authorities that a machine trusts.
-const SYSTEM_AUTHORITIES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
-
 /// No server has more metrics.
 const METRICS_BYTES: usize = 16 << 20;
 
@@ -163,7 +159,7 @@ fn config(files: &TlsFiles) -> Result<Arc<ClientConfig>> {
     } else {
         let roots = match &files.authorities {
             Some(path) => pki::roots(&read(path)?).with_context(|| format!("authorities of {path}"))?,
-            None => system_roots()?,
+            None => pki::system_roots("--cacert")?,
         };
         builder.with_root_certificates(roots)
     };
@@ -179,15 +175,4 @@ fn config(files: &TlsFiles) -> Result<Arc<ClientConfig>> {
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))
-}
-
-fn system_roots() -> Result<rustls::RootCertStore> {
-    let chosen = std::env::var("SSL_CERT_FILE").ok();
-    let paths = chosen.as_deref().into_iter().chain(SYSTEM_AUTHORITIES);
-    let found = paths.into_iter().find_map(|path| std::fs::read_to_string(path).ok());
-    let text = found.context("this machine names no authorities it trusts; give them with --cacert")?;
-    let mut roots = rustls::RootCertStore::empty();
-    // A machine's list may hold some that cannot be used.
-    roots.add_parsable_certificates(pki::certificates(&text)?);
-    Ok(roots)
 }

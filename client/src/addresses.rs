@@ -1,0 +1,28 @@
+//! What Services and Nodes say of each family of addresses, as controllers and agents read it. Pure.
+
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::{Node, Service};
+use pintle_api::family::Family;
+
+/// The families of a Service, that of its `clusterIP` first. Never empty.
+pub fn families(service: &Service) -> Vec<Family> {
+    let spec = service.spec.as_ref();
+    let told = spec.and_then(|spec| spec.ip_families.as_ref()).into_iter().flatten();
+    let told: Vec<Family> = told.filter_map(|name| Family::named(name)).collect();
+    let address = spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
+    if told.is_empty() { vec![Family::of_text(address)] } else { told }
+}
+
+/// The first address of a node that is of a `kind`, such as `InternalIP`, and of a family.
+pub fn of_node(node: &Node, kind: &str, family: Family) -> Option<IpAddr> {
+    let all = node.status.as_ref()?.addresses.iter().flatten().filter(|address| address.type_ == kind);
+    all.filter_map(|address| address.address.parse().ok()).find(|address| Family::of(*address) == family)
+}
+
+/// The block from which the pods of a node have their addresses of a family.
+pub fn block(node: &Node, family: Family) -> Option<&str> {
+    let spec = node.spec.as_ref()?;
+    let mut all = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).map(String::as_str);
+    all.find(|cidr| !cidr.is_empty() && Family::of_text(cidr) == family)
+}

@@ -1,0 +1,45 @@
+//! The setting `acme` of a server: where certificates of Ingresses and Gateways are ordered.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use pintle_controllers::acme::Authority;
+use serde::{Deserialize, Serialize};
+
+use crate::pki;
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Acme {
+    /// The operator accepts the authority's terms of service.
+    agree_to_terms: bool,
+    /// The URL of the authority's directory; that of Let's Encrypt otherwise.
+    directory: Option<String>,
+    email: Option<String>,
+    /// Who has signed the certificate of that URL; one that the machine trusts otherwise.
+    ca_file: Option<PathBuf>,
+}
+
+impl Acme {
+    pub fn authority(&self) -> Result<Authority> {
+        let text = self.directory.as_deref().unwrap_or(LETS_ENCRYPT);
+        let directory = text.parse::<http::Uri>().ok().filter(|url| url.scheme_str() == Some("https"));
+        let directory =
+            directory.with_context(|| format!("acme: directory is {text:?}; write a URL such as {LETS_ENCRYPT}"))?;
+        if !self.agree_to_terms {
+            bail!("acme: read the terms of service that {directory} names, then set agree-to-terms: true");
+        }
+        let roots = match &self.ca_file {
+            Some(path) => {
+                let read = std::fs::read_to_string(path).map_err(anyhow::Error::from).and_then(|pem| pki::roots(&pem));
+                read.with_context(|| format!("acme: read ca-file {}", path.display()))?
+            }
+            None => pki::system_roots("ca-file of acme")?,
+        };
+        let tls = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        Ok(Authority { directory, email: self.email.clone(), tls: Arc::new(tls) })
+    }
+}

@@ -1,0 +1,81 @@
+//! Requests to an authority for certificates: one connection each, since there are a dozen in two months.
+//!
+//! Always holds: only HTTPS is spoken, no redirect is followed, and an answer is bounded in time and size.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::header::{HOST, RETRY_AFTER};
+use http::{Request, Uri, response};
+use http_body_util::{BodyExt, Limited};
+use hyper_util::rt::TokioIo;
+use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use pintle_base::clock;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::limits;
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+pub struct Https(pub TlsConnector);
+
+impl HttpClient for Https {
+    fn request(&self, request: Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
+        let (url, tls) = (request.uri().clone(), self.0.clone());
+        Box::pin(async move {
+            let answered = clock::timeout(limits::ACME_REQUEST, exchange(tls, request)).await;
+            let answered = answered.unwrap_or_else(|_| Err("no answer in time".into()));
+            answered.map_err(|error| Error::Other(format!("{url}: {error}").into()))
+        })
+    }
+}
+
+async fn exchange(tls: TlsConnector, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Failure> {
+    let url = request.uri().clone();
+    let place = url.authority().filter(|_| url.scheme_str() == Some("https")).ok_or("it is no URL of HTTPS")?;
+    let host = place.host().trim_matches(['[', ']']);
+    let stream = TcpStream::connect((host, place.port_u16().unwrap_or(443))).await?;
+    let stream = tls.connect(host.to_owned().try_into()?, stream).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    request.headers_mut().insert(HOST, place.as_str().parse()?);
+    *request.uri_mut() = url.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
+    let ask = async {
+        let (parts, body) = sender.send_request(request).await?.into_parts();
+        vetted(parts, Limited::new(body, limits::ACME_ANSWER).collect().await?.to_bytes())
+    };
+    tokio::select! {
+        biased;
+        answer = ask => answer,
+        Err(error) = connection => Err(error.into()),
+    }
+}
+
+/// Keeps from `instant_acme` what it would panic at: a time beyond all clocks, and a directory whose URL for nonces is none.
+fn vetted(mut parts: response::Parts, body: Bytes) -> Result<BytesResponse, Failure> {
+    let seconds = parts.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse::<u64>().ok());
+    if seconds.is_some_and(|seconds| seconds > u64::from(u32::MAX)) {
+        parts.headers.insert(RETRY_AFTER, u32::MAX.into());
+    }
+    match serde_json::from_slice(&body) {
+        Ok(Value::Array(_)) => Err("the answer is no object".into()),
+        Ok(told) if told["newNonce"].as_str().is_some_and(|url| url.parse::<Uri>().is_err()) => {
+            Err("newNonce is no URL".into())
+        }
+        _ => Ok(BytesResponse { parts, body: Box::new(body) }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_that_would_end_the_server_are_caught() {
+        let parts = || http::Response::builder().header(RETRY_AFTER, u64::MAX).body(()).expect("answer").into_parts().0;
+        assert_eq!(vetted(parts(), Bytes::new()).expect("taken").parts.headers[RETRY_AFTER], "4294967295");
+        for body in [r#"{"newNonce": "a b"}"#, r#"["a b"]"#] {
+            assert!(vetted(parts(), body.into()).is_err(), "{body}");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Orders and renews certificates for Ingresses and Gateways that ask for it, at an authority such as Let's Encrypt (ACME, RFC 8555).
+//!
+//! Flow: Ingresses, Gateways and Secrets → [`plan`] (what is due) → [`order`] (challenges, which the agents answer) → a Secret, which the agents read as
+//! any other. Always holds: a Secret that somebody else has made is never changed; an order that fails leaves the old certificate in use, and is repeated
+//! seldom enough for the limits of authorities.
+
+mod https;
+mod order;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use k8s_openapi::api::core::v1::{Secret, Service};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use pintle_base::clock::{self, Instant};
+use pintle_base::error::Chain;
+use pintle_client::gateways::api::Gateway;
+use pintle_client::{Key, Recorder, SharedReflector, ingresses};
+use tokio::sync::watch;
+
+use crate::limits;
+use crate::load_balancer::plan::ingress as addresses;
+use crate::runtime::{Context, Lead};
+use order::{OrderError, Orderer};
+use plan::{Site, Wish};
+
+/// Where certificates are ordered.
+#[derive(Clone)]
+pub struct Authority {
+    /// The URL of its directory.
+    pub directory: http::Uri,
+    /// Whom it may write to.
+    pub email: Option<String>,
+    pub tls: Arc<rustls::ClientConfig>,
+}
+
+pub struct Orders {
+    authority: Option<Authority>,
+    ingresses: SharedReflector<Ingress>,
+    classes: SharedReflector<IngressClass>,
+    gateways: watch::Receiver<Option<Vec<Arc<Gateway>>>>,
+    services: SharedReflector<Service>,
+    secrets: SharedReflector<Secret>,
+    recorder: Recorder,
+}
+
+/// What has been tried for a Secret in this term.
+#[derive(Default)]
+struct Attempts {
+    hosts: Vec<String>,
+    is_under_way: bool,
+    failures: usize,
+    not_before: Option<Instant>,
+    /// The last hindrance that people were told of.
+    told: Option<String>,
+}
+
+impl Orders {
+    pub fn new(
+        context: &Context,
+        authority: Option<Authority>,
+        gateways: watch::Receiver<Option<Vec<Arc<Gateway>>>>,
+    ) -> Self {
+        let all = &context.reflectors;
+        let (ingresses, classes, services, secrets) = (all.of(), all.of(), all.of(), all.of());
+        Self { authority, ingresses, classes, gateways, services, secrets, recorder: context.recorder("acme") }
+    }
+
+    /// Runs for one term; does not return.
+    pub async fn run(self: Arc<Self>, lead: Lead) {
+        // Without an authority the annotation is cert-manager's.
+        let Some(authority) = &self.authority else { return std::future::pending().await };
+        let orderer = &Orderer::new(authority, lead.client);
+        let mut changes =
+            (self.ingresses.changes(), self.classes.changes(), self.services.changes(), self.secrets.changes());
+        let mut gateways = self.gateways.clone();
+        let (mut attempts, mut orders) = (BTreeMap::new(), FuturesUnordered::new());
+        loop {
+            for wish in self.due(authority, &mut attempts, limits::ACME_ORDERS - orders.len()) {
+                orders.push(async move { (orderer.fulfil(&wish).await, wish) });
+            }
+            let waits = attempts.values().filter_map(|one| one.not_before).filter(|at| *at > clock::now());
+            let look = waits.fold(clock::now() + limits::ACME_LOOK, Instant::min);
+            let changed = async {
+                clock::sleep(limits::ACME_SETTLE).await;
+                tokio::select! {
+                    () = changes.0.changed() => (),
+                    () = changes.1.changed() => (),
+                    () = changes.2.changed() => (),
+                    () = changes.3.changed() => (),
+                    Ok(()) = gateways.changed() => (),
+                    () = clock::sleep_until(look) => (),
+                }
+            };
+            tokio::select! {
+                Some((ended, wish)) = orders.next() => self.note(&wish, ended, attempts.entry(wish.secret.clone()).or_default()),
+                () = changed => (),
+            }
+        }
+    }
+
+    /// At most `room` wishes to order now, which count as under way from here on.
+    fn due(&self, authority: &Authority, attempts: &mut BTreeMap<Key, Attempts>, room: usize) -> Vec<Wish> {
+        // Whose a host is cannot be said without the Gateways.
+        let Some(gateways) = self.gateways.borrow().clone() else { return Vec::new() };
+        let mut served = self.ingresses.list();
+        served.retain(|ingress| ingresses::is_ours(ingress, &self.classes));
+        let sites =
+            served.iter().map(|one| Site::of_ingress(one)).chain(gateways.iter().map(|one| Site::of_gateway(one)));
+        let wishes = plan::wishes(sites.collect());
+        attempts.retain(|secret, tried| tried.is_under_way || wishes.contains_key(secret));
+        let mut due = Vec::new();
+        for (secret, wish) in wishes {
+            let tried = attempts.entry(secret).or_default();
+            if !tried.is_under_way && tried.hosts != wish.hosts {
+                *tried = Attempts { hosts: wish.hosts.clone(), ..Attempts::default() };
+            }
+            if tried.is_under_way || tried.not_before.is_some_and(|at| at > clock::now()) {
+                continue;
+            }
+            let is_due = plan::is_due(
+                &wish,
+                self.secrets.get(&wish.secret).as_deref(),
+                &authority.directory.to_string(),
+                clock::unix_seconds(),
+            );
+            let is_reached = self.services.get(&wish.service).is_some_and(|service| !addresses(&service).is_empty());
+            match is_due {
+                Ok(true) if is_reached && due.len() < room => {
+                    tried.is_under_way = true;
+                    self.recorder.normal(
+                        wish.owner.clone(),
+                        "OrderingCertificate",
+                        format!("for {}", wish.hosts.join(", ")),
+                    );
+                    due.push(wish);
+                }
+                Err(why) if tried.told.as_ref() != Some(&why) => {
+                    self.recorder.warning(wish.owner, "CertificateNotOrdered", tried.told.insert(why).clone());
+                }
+                _ => (),
+            }
+        }
+        due
+    }
+
+    /// Tells how an order has ended, and sets the time for the next.
+    fn note(&self, wish: &Wish, ended: Result<(), OrderError>, tried: &mut Attempts) {
+        let pause = match ended {
+            Ok(()) => {
+                tried.failures = 0;
+                self.recorder.normal(
+                    wish.owner.clone(),
+                    "CertificateIssued",
+                    format!("it is in Secret {}", wish.secret.name),
+                );
+                limits::ACME_SPREAD
+            }
+            Err(error) => {
+                let minutes = limits::ACME_RETRY_MINUTES[tried.failures.min(limits::ACME_RETRY_MINUTES.len() - 1)];
+                tried.failures += 1;
+                tracing::warn!(secret = %wish.secret, error = %Chain(&error), minutes, "no certificate was issued, will retry");
+                self.recorder.warning(
+                    wish.owner.clone(),
+                    "CertificateFailed",
+                    format!("{}; next try in {minutes} min", Chain(&error)),
+                );
+                Duration::from_secs(60 * minutes)
+            }
+        };
+        (tried.is_under_way, tried.not_before) = (false, Some(clock::now() + pause));
+    }
+}

@@ -1,0 +1,198 @@
+//! One order of a certificate, from the account to the Secret.
+//!
+//! Always holds: the answers to challenges are published only while the order lasts; keys go into Secrets and nowhere else.
+
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Secret, Service};
+use kube::Api;
+use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
+use pintle_api::ingress::CHALLENGES;
+use pintle_base::clock;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use super::Authority;
+use super::https::Https;
+use super::plan::{self, ISSUER, Wish};
+use crate::limits;
+use crate::runtime::{ReconcileError, api};
+
+/// In the Secret of an account.
+const ACCOUNT: &str = "account.json";
+const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(limits::ACME_ORDER);
+
+#[derive(Debug, thiserror::Error)]
+pub enum OrderError {
+    #[error("ask the authority")]
+    Authority(#[from] instant_acme::Error),
+    #[error(transparent)]
+    Api(#[from] ReconcileError),
+    #[error("{0}")]
+    Other(String),
+}
+
+pub struct Orderer<'a> {
+    authority: &'a Authority,
+    client: kube::Client,
+    /// Held while the account is looked for, so that the first orders make only one.
+    opening: tokio::sync::Mutex<()>,
+}
+
+impl<'a> Orderer<'a> {
+    pub fn new(authority: &'a Authority, client: kube::Client) -> Self {
+        Self { authority, client, opening: tokio::sync::Mutex::default() }
+    }
+
+    /// Orders the certificate, and puts it into its Secret.
+    pub async fn fulfil(&self, wish: &Wish) -> Result<(), OrderError> {
+        // Authorities issue the same certificate only a few times a week: none is ordered that a quota or a policy would not let in.
+        self.store(wish, String::new(), String::new(), true).await?;
+        let ordered = clock::timeout(limits::ACME_ORDER, self.order(wish)).await;
+        // What stays is harmless, and replaced by the next order.
+        let _ = self.publish(wish, None).await;
+        let late = |_| OrderError::Other(format!("the authority took more than {} s", limits::ACME_ORDER.as_secs()));
+        let (chain, key) = ordered.map_err(late)??;
+        if !plan::is_fresh(chain.as_bytes(), &wish.hosts, clock::unix_seconds()) {
+            return Err(OrderError::Other(
+                "the new certificate is for other hosts, or old already; is this server's clock right?".into(),
+            ));
+        }
+        self.store(wish, chain, key, false).await
+    }
+
+    /// Returns the chain of certificates and the key.
+    async fn order(&self, wish: &Wish) -> Result<(String, String), OrderError> {
+        let hosts: Vec<Identifier> = wish.hosts.iter().cloned().map(Identifier::Dns).collect();
+        let mut order = match self.account().await?.new_order(&NewOrder::new(&hosts)).await {
+            Err(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(NO_ACCOUNT) => {
+                let (secrets, name) = self.place_of_account();
+                secrets.delete(&name, &DeleteParams::default()).await.map_err(api("forget an account that is gone"))?;
+                self.account().await?.new_order(&NewOrder::new(&hosts)).await?
+            }
+            made => made?,
+        };
+        let answers = challenges(&mut order, false).await?;
+        if !answers.is_empty() {
+            self.publish(wish, Some(answers.join(" "))).await?;
+            clock::sleep(limits::ACME_SPREAD).await;
+            challenges(&mut order, true).await?;
+        }
+        let polled = order.poll_ready(&POLLING).await;
+        if !matches!(polled, Ok(OrderStatus::Ready)) {
+            return Err(match (unproven(&mut order).await, polled) {
+                (None, Err(error)) => error.into(),
+                (why, _) => OrderError::Other(why.unwrap_or_else(|| "the authority has refused the order".into())),
+            });
+        }
+        let key = order.finalize().await?;
+        Ok((order.poll_certificate(&POLLING).await?, key))
+    }
+
+    /// Each authority has a Secret of its own.
+    fn place_of_account(&self) -> (Api<Secret>, String) {
+        (
+            Api::namespaced(self.client.clone(), "kube-system"),
+            format!("pintle-acme-{}", digest(&self.authority.directory)),
+        )
+    }
+
+    /// The cluster's account, which is made with its first order.
+    async fn account(&self) -> Result<Account, OrderError> {
+        let _alone = self.opening.lock().await;
+        let (secrets, name) = self.place_of_account();
+        let builder = Account::builder_with_http(Box::new(Https(self.authority.tls.clone().into())));
+        if let Some(stored) = secrets.get_opt(&name).await.map_err(api("read the account"))? {
+            let read = stored.data.and_then(|data| serde_json::from_slice(&data.get(ACCOUNT)?.0).ok());
+            let broken = || {
+                OrderError::Other(format!(
+                    "Secret kube-system/{name} holds no account; delete it to have a new one made"
+                ))
+            };
+            return Ok(builder.from_credentials(read.ok_or_else(broken)?).await?);
+        }
+        let contact = self.authority.email.as_ref().map(|email| format!("mailto:{email}"));
+        let contact = contact.as_deref();
+        let new =
+            NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
+        let (account, credentials) = builder.create(&new, self.authority.directory.to_string(), None).await?;
+        let secret = Secret {
+            metadata: ObjectMeta { name: Some(name), ..ObjectMeta::default() },
+            string_data: Some([(ACCOUNT.to_owned(), json!(credentials).to_string())].into()),
+            ..Secret::default()
+        };
+        secrets.create(&PostParams::default(), &secret).await.map_err(api("store the account"))?;
+        Ok(account)
+    }
+
+    /// Tells the agents what to answer, or that there is nothing any more.
+    async fn publish(&self, wish: &Wish, answers: Option<String>) -> Result<(), ReconcileError> {
+        let change =
+            json!({ "metadata": { "annotations": { format!("{CHALLENGES}{}", digest(&wish.secret)): answers } } });
+        let services: Api<Service> = Api::namespaced(self.client.clone(), &wish.service.namespace);
+        let patched = services.patch(&wish.service.name, &PatchParams::default(), &Patch::Merge(change)).await;
+        patched.map(drop).map_err(api("tell the agents of challenges"))
+    }
+
+    async fn store(&self, wish: &Wish, chain: String, key: String, dry_run: bool) -> Result<(), OrderError> {
+        let (secrets, name) =
+            (Api::<Secret>::namespaced(self.client.clone(), &wish.secret.namespace), &wish.secret.name);
+        let old = secrets.get_opt(name).await.map_err(api(format!("read Secret {name}")))?;
+        if old.as_ref().is_some_and(|old| plan::issuer(old).is_none()) {
+            return Err(OrderError::Other(format!("somebody else has made Secret {name} meanwhile")));
+        }
+        let (is_new, mut secret) = (old.is_none(), old.unwrap_or_default());
+        (secret.metadata.name, secret.type_) = (Some(name.to_string()), Some("kubernetes.io/tls".to_owned()));
+        secret
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(ISSUER.to_owned(), self.authority.directory.to_string());
+        let parts =
+            [("tls.crt", chain), ("tls.key", key)].map(|(part, text)| (part.to_owned(), ByteString(text.into())));
+        secret.data.get_or_insert_default().extend(parts);
+        let how = PostParams { dry_run, ..PostParams::default() };
+        let written =
+            if is_new { secrets.create(&how, &secret).await } else { secrets.replace(name, &how, &secret).await };
+        Ok(written.map(drop).map_err(api(format!("write Secret {name}")))?)
+    }
+}
+
+/// The answers for all hosts that are not proven yet. If they `are_published`, the authority is asked to look.
+async fn challenges(order: &mut Order, are_published: bool) -> Result<Vec<String>, OrderError> {
+    let (mut all, mut answers) = (order.authorizations(), Vec::new());
+    while let Some(mut host) = all.next().await.transpose()? {
+        if host.status != AuthorizationStatus::Pending {
+            continue;
+        }
+        let none = || OrderError::Other("the authority offers no challenge over HTTP".into());
+        let mut challenge = host.challenge(ChallengeType::Http01).ok_or_else(none)?;
+        answers.push(challenge.key_authorization().as_str().to_owned());
+        if are_published {
+            challenge.set_ready().await?;
+        }
+    }
+    Ok(answers)
+}
+
+/// What the authority says of the first host that it could not check.
+async fn unproven(order: &mut Order) -> Option<String> {
+    let mut all = order.authorizations();
+    loop {
+        let mut host = all.next().await?.ok()?;
+        let state = host.refresh().await.ok()?;
+        if let Some(detail) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.as_ref()) {
+            return Some(format!(
+                "port 80 of {} has to lead to this cluster; the authority says: {detail:.500}",
+                state.identifier()
+            ));
+        }
+    }
+}
+
+fn digest(what: &impl ToString) -> String {
+    hex::encode(&Sha256::digest(what.to_string())[..8])
+}

@@ -1,0 +1,221 @@
+//! Which certificates are wished for, and which of them have to be ordered now. Pure.
+//!
+//! Always holds: a host belongs to the namespace of the oldest Ingress or Gateway that names it. No other namespace gets a key for it.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{ObjectReference, Secret};
+use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use pintle_client::gateways::api::Gateway;
+use pintle_client::object::reference;
+use pintle_client::{Key, ingresses};
+use x509_parser::extensions::GeneralName;
+
+use crate::{gateways, limits};
+
+/// On an Ingress or a Gateway that wants its certificates ordered. Many charts have it already.
+const WANTED: &str = "kubernetes.io/tls-acme";
+/// On a Secret that was made here: the directory of the authority.
+pub const ISSUER: &str = "pintle.io/acme-directory";
+
+/// What matters of an Ingress or a Gateway.
+pub struct Site<'a> {
+    meta: &'a ObjectMeta,
+    owner: ObjectReference,
+    service: Key,
+    hosts: Vec<&'a String>,
+    /// Names of Secrets of its own namespace, each with the hosts that it is for.
+    certificates: Vec<(&'a String, &'a [String])>,
+}
+
+impl<'a> Site<'a> {
+    pub fn of_ingress(ingress: &'a Ingress) -> Self {
+        let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let certificates: Vec<_> =
+            tls.filter_map(|tls| Some((tls.secret_name.as_ref()?, tls.hosts.as_deref().unwrap_or_default()))).collect();
+        let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+        let hosts = rules
+            .filter_map(|rule| rule.host.as_ref())
+            .chain(certificates.iter().flat_map(|(_, hosts)| *hosts))
+            .collect();
+        Self { meta: &ingress.metadata, owner: reference(ingress), service: ingresses::service(), hosts, certificates }
+    }
+
+    pub fn of_gateway(gateway: &'a Gateway) -> Self {
+        let (meta, listeners) = (&gateway.metadata, &gateway.spec.listeners);
+        let certificates = listeners.iter().filter(|listener| listener.protocol == "HTTPS").flat_map(|listener| {
+            // A ReferenceGrant allows reading a Secret of another namespace, not making one there.
+            let own = listener
+                .tls
+                .certificate_refs
+                .iter()
+                .filter(|one| one.namespace.is_none() || one.namespace == meta.namespace);
+            own.map(|one| (&one.name, listener.hostname.as_slice()))
+        });
+        let hosts = listeners.iter().filter_map(|listener| listener.hostname.as_ref()).collect();
+        Self {
+            meta,
+            owner: reference(gateway),
+            service: gateways::service_of(&Key::of(meta)),
+            hosts,
+            certificates: certificates.collect(),
+        }
+    }
+}
+
+/// A certificate that is to be in a Secret.
+#[derive(Debug)]
+pub struct Wish {
+    pub secret: Key,
+    /// In order, each once.
+    pub hosts: Vec<String>,
+    /// The oldest object that asks for it, which gets the events.
+    pub owner: ObjectReference,
+    /// The Service by which the authority reaches the agents.
+    pub service: Key,
+    /// One of the hosts that belongs to another namespace.
+    foreign: Option<String>,
+}
+
+/// By Secret. Sites that name the same one share a certificate.
+pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, Wish> {
+    sites.sort_by_key(|site| {
+        (site.meta.creation_timestamp.as_ref().map(|time| time.0), &site.meta.namespace, &site.meta.name)
+    });
+    let (mut owners, mut wishes) = (BTreeMap::<&str, &str>::new(), BTreeMap::new());
+    for site in sites {
+        let namespace = site.meta.namespace.as_deref().unwrap_or_default();
+        for host in &site.hosts {
+            let above =
+                host.split_once('.').and_then(|(_, domain)| owners.get(format!("*.{domain}").as_str()).copied());
+            owners.entry(host).or_insert(above.unwrap_or(namespace));
+        }
+        let wanted = site.meta.annotations.as_ref().and_then(|all| all.get(WANTED));
+        if wanted.is_none_or(|wanted| wanted != "true") || site.meta.deletion_timestamp.is_some() {
+            continue;
+        }
+        for (name, hosts) in site.certificates.into_iter().filter(|(name, _)| !name.is_empty()) {
+            let wish = wishes.entry(Key::new(namespace, name.as_str())).or_insert_with_key(|secret| Wish {
+                secret: secret.clone(),
+                hosts: Vec::new(),
+                owner: site.owner.clone(),
+                service: site.service.clone(),
+                foreign: None,
+            });
+            wish.hosts.extend_from_slice(hosts);
+            wish.foreign =
+                wish.foreign.take().or_else(|| hosts.iter().find(|host| owners[host.as_str()] != namespace).cloned());
+        }
+    }
+    for wish in wishes.values_mut() {
+        wish.hosts.sort();
+        wish.hosts.dedup();
+    }
+    wishes
+}
+
+/// Whether a certificate has to be ordered at the second `now`, given the Secret as it is.
+///
+/// # Errors
+/// Why none can be, for the author of the wish.
+pub fn is_due(wish: &Wish, secret: Option<&Secret>, directory: &str, now: i64) -> Result<bool, String> {
+    let name = &wish.secret.name;
+    if let Some(host) = wish.hosts.iter().find(|host| host.starts_with('*')) {
+        return Err(format!("{host} cannot be proven over HTTP; name the hosts one by one"));
+    }
+    if let Some(host) = &wish.foreign {
+        return Err(format!("{host} belongs to an older Ingress or Gateway of another namespace"));
+    }
+    if !(1..=limits::ACME_HOSTS).contains(&wish.hosts.len()) {
+        return Err(format!("Secret {name} is for {} hosts; name 1 to {}", wish.hosts.len(), limits::ACME_HOSTS));
+    }
+    if !pintle_api::names::dns_subdomain(name).is_empty() {
+        return Err(format!("{name:?} is no name for a Secret"));
+    }
+    let Some(secret) = secret else { return Ok(true) };
+    let issuer = issuer(secret)
+        .ok_or_else(|| format!("Secret {name} was made by somebody else; delete it to have a certificate ordered"))?;
+    let chain = secret.data.as_ref().and_then(|data| data.get("tls.crt"));
+    Ok(issuer != directory || !chain.is_some_and(|chain| is_fresh(&chain.0, &wish.hosts, now)))
+}
+
+/// `None` for Secrets of others.
+pub fn issuer(secret: &Secret) -> Option<&String> {
+    secret.metadata.annotations.as_ref()?.get(ISSUER)
+}
+
+/// Whether the first certificate of `chain` is for all `hosts`, and has more than a third of its time left.
+pub fn is_fresh(chain: &[u8], hosts: &[String], now: i64) -> bool {
+    let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(chain) else { return false };
+    let Ok(certificate) = pem.parse_x509() else { return false };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
+    let (from, to) = (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
+    now < to - (to - from) / 3
+        && hosts.iter().all(|host| names.value.general_names.contains(&GeneralName::DNSName(host)))
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::ByteString;
+    use serde_json::json;
+
+    use super::*;
+
+    const DAY: i64 = 86_400;
+
+    /// What becomes of Ingresses, each a namespace and its hosts, the oldest first.
+    fn judged(all: &[(&str, &[&str])], secret: Option<&Secret>, now: i64) -> Vec<Result<bool, String>> {
+        let ingress = |(age, (namespace, hosts)): (usize, &(&str, &[&str]))| {
+            let meta = json!({ "namespace": namespace, "creationTimestamp": format!("2026-01-01T00:00:0{age}Z"), "annotations": { WANTED: "true" } });
+            serde_json::from_value(
+                json!({ "metadata": meta, "spec": { "tls": [{ "secretName": "s", "hosts": hosts }] } }),
+            )
+            .expect("ingress")
+        };
+        let all: Vec<Ingress> = all.iter().enumerate().map(ingress).collect();
+        wishes(all.iter().map(Site::of_ingress).collect())
+            .values()
+            .map(|wish| is_due(wish, secret, "here", now))
+            .collect()
+    }
+
+    /// For `x.test`, valid in the first 90 days of 1970.
+    fn issued(by: Option<&str>) -> Secret {
+        let mut wanted = rcgen::CertificateParams::new(["x.test".to_owned()]).expect("names");
+        (wanted.not_before, wanted.not_after) = (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 4, 1));
+        let chain = wanted.self_signed(&rcgen::KeyPair::generate().expect("key")).expect("signed").pem();
+        let metadata = ObjectMeta {
+            annotations: by.map(|by| [(ISSUER.to_owned(), by.to_owned())].into()),
+            ..ObjectMeta::default()
+        };
+        Secret { metadata, data: Some([("tls.crt".to_owned(), ByteString(chain.into()))].into()), ..Secret::default() }
+    }
+
+    #[test]
+    fn a_certificate_is_ordered_when_it_is_missing_old_or_does_not_fit() {
+        let (one, ours) = (("a", &["x.test"][..]), issued(Some("here")));
+        assert_eq!(judged(&[one], None, 0), [Ok(true)]);
+        assert_eq!(judged(&[one], Some(&ours), 59 * DAY), [Ok(false)]);
+        assert_eq!(judged(&[one], Some(&ours), 61 * DAY), [Ok(true)]);
+        assert_eq!(judged(&[one, ("a", &["y.test"])], Some(&ours), 0), [Ok(true)], "two that share the Secret");
+        assert_eq!(judged(&[one], Some(&issued(Some("staging"))), 0), [Ok(true)]);
+    }
+
+    #[test]
+    fn secrets_and_hosts_of_others_are_left_alone() {
+        let why = |all: &[(&str, &[&str])], secret: Option<&Secret>| {
+            judged(all, secret, 99 * DAY).remove(0).expect_err("refused")
+        };
+        assert!(why(&[("a", &["x.test"])], Some(&issued(None))).contains("made by somebody else"));
+        assert!(why(&[("b", &["x.test"]), ("a", &["x.test"])], None).contains("of another namespace"));
+        assert!(why(&[("b", &["*.test"]), ("a", &["x.test"])], None).contains("of another namespace"));
+        assert_eq!(
+            judged(&[("a", &["x.test"]), ("b", &["x.test"])], None, 0)[0],
+            Ok(true),
+            "a later one takes nothing away"
+        );
+        assert!(why(&[("a", &["*.test"])], None).contains("one by one"));
+        assert!(why(&[("a", &[])], None).contains("for 0 hosts"));
+    }
+}

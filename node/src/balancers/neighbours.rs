@@ -1,0 +1,76 @@
+//! Lets the machines of the workers' network know that an address is here: by ARP, and for IPv6 by neighbour discovery (RFC 4861).
+//!
+//! Always holds: the kernel answers who asks, also while no agent runs. The agent only speaks unasked, once, when an address has moved.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddrV6, UdpSocket};
+
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
+use pintle_base::error::Chain;
+
+use crate::limits;
+use crate::network::ip;
+use crate::program::{self, ProgramError};
+
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+/// A neighbour advertisement with the flag "override". The kernel fills in the checksum.
+const ADVERTISEMENT: [u8; 8] = [136, 0, 0, 0, 0x20, 0, 0, 0];
+/// The option "link-layer address of the target", eight bytes long.
+const HARDWARE: [u8; 2] = [2, 1];
+
+/// Has `interface` answer for the IPv6 addresses that are `wanted`, and no more for others of `before`. Unlike with ARP, the kernel does not do that for
+/// addresses of other interfaces by itself.
+pub async fn answer(interface: &str, wanted: &BTreeSet<IpAddr>, before: &BTreeSet<IpAddr>) -> Result<(), ProgramError> {
+    for address in before.difference(wanted) {
+        // The interface may have forgotten it.
+        let _ = ip(&["neighbour", "delete", "proxy", &address.to_string(), "dev", interface]).await;
+    }
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    for (part, name, value) in [("conf", "proxy_ndp", "1"), ("neigh", "proxy_delay", "0")] {
+        if let Err(error) = std::fs::write(format!("/proc/sys/net/ipv6/{part}/{interface}/{name}"), value) {
+            tracing::warn!(%error, interface, name, "neighbours may not find IPv6 addresses of load balancers");
+        }
+    }
+    let lines = wanted.iter().map(|address| format!("neighbour replace proxy {address} dev {interface}\n")).collect();
+    program::run("ip", &["-batch", "-"], Some(lines), limits::PROGRAM).await.map(drop)
+}
+
+/// Neighbours remember for a minute who had an address: they are told who has it now.
+pub async fn tell(interface: String, address: IpAddr) {
+    let told = match address {
+        IpAddr::V4(_) => {
+            match program::run(
+                "arping",
+                &["-U", "-c", "1", "-I", &interface, &address.to_string()],
+                None,
+                limits::PROGRAM,
+            )
+            .await
+            {
+                // Nobody answers an announcement, which some versions call a failure.
+                Ok(_) | Err(ProgramError::Failed { .. }) => Ok(()),
+                Err(error) => Err(io::Error::other(error)),
+            }
+        }
+        IpAddr::V6(address) => advertise(&interface, address),
+    };
+    if let Err(error) = told {
+        tracing::warn!(error = %Chain(&error), %address, "neighbours are not told that an address has moved here");
+    }
+}
+
+fn advertise(interface: &str, address: Ipv6Addr) -> io::Result<()> {
+    let mut found = nix::ifaddrs::getifaddrs()?.filter(|one| one.interface_name == interface);
+    let hardware = found.find_map(|one| one.address?.as_link_addr()?.addr());
+    let hardware = hardware.ok_or_else(|| io::Error::other("the interface has no hardware address"))?;
+    let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
+    let socket = socket(AddressFamily::Inet6, SockType::Raw, flags, SockProtocol::IcmpV6)?;
+    // Neighbours believe only what cannot have passed a router.
+    setsockopt(&socket, sockopt::Ipv6MulticastHops, &255)?;
+    let packet = [&ADVERTISEMENT[..], &address.octets(), &HARDWARE, &hardware].concat();
+    let to = SocketAddrV6::new(ALL_NODES, 0, 0, nix::net::if_::if_nametoindex(interface)?);
+    UdpSocket::from(socket).send_to(&packet, to).map(drop)
+}

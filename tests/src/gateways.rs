@@ -1,0 +1,42 @@
+//! The Gateway API for clusters of tests, without its published definitions.
+
+use serde_json::json;
+
+use crate::Cluster;
+
+/// Defines the kinds, and waits for the class `pintle`.
+pub fn install(cluster: &Cluster) {
+    let file = cluster.file("definitions.json", definitions().as_bytes());
+    cluster.kubectl(&["apply", "-f", file.to_str().expect("path")]).ok();
+    cluster.until("a class", 30, || {
+        let class =
+            cluster.kubectl(&["get", "gatewayclass", "pintle", "-o", "jsonpath={.status.conditions[0].status}"]);
+        (class.stdout == "True").then_some(())
+    });
+}
+
+/// The kinds of the Gateway API, without their schemas.
+fn definitions() -> String {
+    let kinds = [
+        ("GatewayClass", "gatewayclasses", "v1", "Cluster"),
+        ("Gateway", "gateways", "v1", "Namespaced"),
+        ("HTTPRoute", "httproutes", "v1", "Namespaced"),
+        ("ReferenceGrant", "referencegrants", "v1beta1", "Namespaced"),
+    ];
+    let define = |(kind, plural, version, scope): (&str, &str, &str, &str)| {
+        let (group, singular) = ("gateway.networking.k8s.io", kind.to_lowercase());
+        // As there, a status says that nobody has looked at the object yet.
+        let status =
+            json!({ "type": "object", "default": { "conditions": [] }, "x-kubernetes-preserve-unknown-fields": true });
+        let schema = json!({ "openAPIV3Schema": {
+            "type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": { "status": status } } });
+        let version = json!({ "name": version, "served": true, "storage": true, "schema": schema, "subresources": { "status": {} } });
+        // The group is one of Kubernetes' own.
+        let approved = json!({ "api-approved.kubernetes.io": "https://github.com/kubernetes-sigs/gateway-api" });
+        json!({ "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": { "name": format!("{plural}.{group}"), "annotations": approved },
+            "spec": { "group": group, "scope": scope, "versions": [version],
+                "names": { "kind": kind, "plural": plural, "singular": singular } } })
+    };
+    json!({ "apiVersion": "v1", "kind": "List", "items": kinds.map(define) }).to_string()
+}

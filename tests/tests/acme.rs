@@ -1,0 +1,141 @@
+//! Certificates by ACME from Pebble, the authority that Let's Encrypt publishes for tests. It checks hosts at the cluster's addresses, as the real one does.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use pintle_tests::{Cluster, Killed, can_run_containers, free_ports, gateways, ran, tool};
+use serde_json::json;
+
+const GATEWAY: &str = r#"
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {name: door}
+spec:
+  gatewayClassName: pintle
+  listeners:
+    - {name: http, port: 80, protocol: HTTP}
+    - {name: https, port: 443, protocol: HTTPS, hostname: door.example.com, tls: {certificateRefs: [{name: door}]}}
+"#;
+
+fn curl() -> Command {
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "--noproxy", "*", "--max-time", "3"]);
+    curl
+}
+
+/// The authority, with a name server that knows only the hosts that it is told.
+struct Pebble {
+    _processes: [Killed; 2],
+    /// For the servers' configuration.
+    setting: String,
+    names: String,
+    /// What it signs with.
+    root: PathBuf,
+}
+
+impl Pebble {
+    fn start(cluster: &Cluster) -> Self {
+        let ports = free_ports(4);
+        let [acme, admin, dns, names] = [0, 1, 2, 3].map(|at| format!("127.0.0.1:{}", ports[at]));
+        let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+        let certificate = cluster.file("pebble.crt", own.cert.pem().as_bytes());
+        let key = cluster.file("pebble.key", own.signing_key.serialize_pem().as_bytes());
+        let config = json!({ "pebble": { "listenAddress": acme, "managementListenAddress": admin,
+            "certificate": certificate, "privateKey": key, "httpPort": 80, "tlsPort": 443 } });
+        let mut resolver = Command::new(tool("pebble", "pebble-challtestsrv"));
+        resolver.args([
+            "-dns01",
+            &dns,
+            "-management",
+            &names,
+            "-http01=",
+            "-https01=",
+            "-tlsalpn01=",
+            "-defaultIPv4=",
+            "-defaultIPv6=",
+        ]);
+        let mut pebble = Command::new(tool("pebble", "pebble"));
+        pebble
+            .args(["-strict", "-dnsserver", &dns, "-config"])
+            .arg(cluster.file("pebble.json", config.to_string().as_bytes()));
+        // Otherwise it waits, and refuses good requests, at random.
+        pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
+        let processes = [resolver, pebble].map(|mut command| Killed(command.spawn().expect("it starts")));
+        let root = cluster.until("the authority serves", 60, || {
+            Some(ran(curl().arg("--cacert").arg(&certificate).arg(format!("https://{admin}/roots/0"))).stdout)
+                .filter(|root| !root.is_empty())
+        });
+        let setting = json!({ "agree-to-terms": true, "email": "ops@example.com", "directory": format!("https://{acme}/dir"), "ca-file": certificate });
+        Self {
+            _processes: processes,
+            setting: format!("\nacme: {setting}\n"),
+            names,
+            root: cluster.file("root.crt", root.as_bytes()),
+        }
+    }
+
+    fn resolve(&self, host: &str, address: &str) {
+        let record = json!({ "host": host, "addresses": [address] }).to_string();
+        ran(curl().args(["-f", "-d", &record, &format!("http://{}/add-a", self.names)])).ok();
+    }
+
+    /// Whether `host` is served at `address` with a certificate from here.
+    fn vouches(&self, host: &str, address: &str) -> Option<()> {
+        let asked = ["--resolve", &format!("{host}:443:{address}"), &format!("https://{host}/"), "--cacert"];
+        (ran(curl().args(asked).arg(&self.root)).code == 0).then_some(())
+    }
+}
+
+#[test]
+fn ingresses_and_gateways_get_certificates_that_clients_trust() {
+    if let Err(reason) = can_run_containers() {
+        println!("skipped: no real containers here: {reason}");
+        return;
+    }
+    let cluster = Cluster::up("acme", &["--port", "0", "--servers", "1", "--agents", "1"]);
+    let pebble = Pebble::start(&cluster);
+    cluster.pintle(&["cluster", "kill", "s1", "--signal", "TERM"]).ok();
+    let path = cluster.path("s1/config.yaml");
+    std::fs::write(&path, std::fs::read_to_string(&path).expect("settings") + &pebble.setting).expect("written");
+    cluster.pintle(&["cluster", "start", "s1"]).ok();
+    cluster.fields("node/w1", ".metadata.name");
+    gateways::install(&cluster);
+    cluster.kubectl_with(&["apply", "-f", "-"], GATEWAY).ok();
+    let ingress = |name: &str, secret: &str| {
+        cluster.kubectl(&["create", "ingress", name, &format!("--rule={name}.example.com/*=web:80,tls={secret}")]).ok();
+    };
+    let want = || {
+        cluster.kubectl(&["annotate", "ingress,gateway", "--all", "--overwrite", "kubernetes.io/tls-acme=true"]).ok()
+    };
+    cluster.kubectl(&["create", "secret", "generic", "mine", "--from-literal=a=b"]).ok();
+    for name in ["web", "lost", "mine"] {
+        ingress(name, name);
+    }
+    let shared = cluster.fields("ingress/web", ".status.loadBalancer.ingress[0].ip").remove(0);
+    let own = cluster.fields("gateway/door", ".status.addresses[0].value").remove(0);
+    let sites = [("web.example.com", &shared), ("door.example.com", &own)];
+    for (host, address) in sites {
+        pebble.resolve(host, address);
+        cluster
+            .until("port 80 is open", 30, || (ran(curl().arg(format!("http://{address}/"))).code == 0).then_some(()));
+        assert_eq!(pebble.vouches(host, address), None);
+    }
+    want();
+    for (host, address) in sites {
+        // Time for a second order: on a busy machine an agent may hear of a challenge too late.
+        cluster.until(host, 120, || pebble.vouches(host, address));
+    }
+
+    println!("step: those who get none are told why");
+    for why in ["port 80 of lost.example.com has to lead to this cluster", "Secret mine was made by somebody else"] {
+        cluster.until(why, 30, || cluster.kubectl(&["get", "events"]).ok().contains(why).then_some(()));
+    }
+
+    println!("step: a certificate is replaced when it has to be for another host, too");
+    pebble.resolve("www.example.com", &shared);
+    ingress("www", "web");
+    want();
+    cluster.until("the second host", 120, || pebble.vouches("www.example.com", &shared));
+    assert_eq!(pebble.vouches("web.example.com", &shared), Some(()));
+    assert!(!cluster.log("s1").contains("PRIVATE KEY"));
+}
