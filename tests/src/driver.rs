@@ -171,7 +171,8 @@ impl Node for Driver {
     ) -> Result<Response<api::NodeStageVolumeResponse>, Status> {
         let request = request.into_inner();
         let secret = request.secrets.get("key").map_or("", String::as_str);
-        self.note("stage", &format!("{} {}{secret}", request.volume_id, request.publish_context["device"]));
+        let device = request.publish_context.get("device").cloned().unwrap_or_default();
+        self.note("stage", &format!("{} {device}{secret}", request.volume_id));
         let volume = self.volumes.join(&request.volume_id);
         if volume.is_dir() {
             self.bind(&volume, &request.staging_target_path)?;
