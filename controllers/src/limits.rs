@@ -171,11 +171,11 @@ pub const ACME_REQUEST: Duration = Duration::from_secs(30);
 pub const ACME_ANSWER: usize = 1 << 20;
 /// Hosts of one certificate, as at Let's Encrypt.
 pub const ACME_HOSTS: usize = 100;
-/// Agents have heard of a challenge after this time, and caches of a new certificate; it takes a tenth of a second.
+/// The time that agents get to hear of a challenge, and caches of a new certificate. Agents do not confirm it (ADR 29).
 pub const ACME_SPREAD: Duration = Duration::from_secs(3);
 /// Minutes until the next order after the first, second and each further one that failed. Let's Encrypt allows five failures an hour for a host.
 pub const ACME_RETRY_MINUTES: [u64; 4] = [1, 5, 20, 60];
-/// Between two looks whether a certificate has become due. They last for days at least.
+/// The time between two looks whether a certificate has become due. Certificates last for days at least.
 pub const ACME_LOOK: Duration = Duration::from_secs(60);
-/// Between two looks after changes: each reads all certificates that were ordered.
+/// The shortest time between two looks after changes: each reads all certificates that were ordered.
 pub const ACME_SETTLE: Duration = Duration::from_secs(1);

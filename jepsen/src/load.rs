@@ -94,13 +94,9 @@ pub fn watch<P: Port>(
     position
 }
 
-/// Writes down what a member says of itself when that changes, and every second how far it is.
-pub fn look(member: usize, wire: Client, recorder: &Recorder, group: &Group) {
-    look_beside(Duration::ZERO, member, wire, recorder, group);
-}
-
-/// The same beside a client that asks once in `period`: under a light load, looking must not be most of the work.
-pub(crate) fn look_beside(period: Duration, member: usize, wire: Client, recorder: &Recorder, group: &Group) {
+/// Writes down what a member says of itself when that changes, and at most every second how far it is. `period` is that of the member's client: under a
+/// light load the looks are fewer, so that they are not most of the work.
+pub fn look(period: Duration, member: usize, wire: Client, recorder: &Recorder, group: &Group) {
     let recorder = recorder.clone();
     group.spawn_until_stopped("look", async move {
         let (mut ticker, mut last, mut told) = (clock::ticker(LOOK.max(period * 4)), None, clock::now());

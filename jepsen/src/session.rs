@@ -76,7 +76,7 @@ impl<P: Port> Session<P> {
         let members = u32::try_from(self.clients.len())?;
         let period = Duration::from_secs(1) * members / what.rate.max(1);
         for (member, client) in self.clients.iter().enumerate() {
-            load::look_beside(period, member, client.store().clone(), &self.recorder, watches);
+            load::look(period, member, client.store().clone(), &self.recorder, watches);
             let mix = Mix::new(P::SHARES, what.seed, member as u64, &self.prefix, what.value_bytes);
             load::client(mix, member, client.clone(), period, &self.recorder, load);
         }

@@ -1,6 +1,6 @@
 //! One order of a certificate, from the account to the Secret.
 //!
-//! Always holds: the answers to challenges are published only while the order lasts; keys go into Secrets and nowhere else.
+//! Always holds: the answers to challenges are taken back when the order ends, or replaced by the next one; keys go into Secrets and nowhere else.
 
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
@@ -11,6 +11,7 @@ use kube::Api;
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use pintle_api::ingress::CHALLENGES;
 use pintle_base::clock;
+use pintle_base::error::Chain;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -52,8 +53,9 @@ impl<'a> Orderer<'a> {
         // Authorities issue the same certificate only a few times a week: none is ordered that a quota or a policy would not let in.
         self.store(wish, String::new(), String::new(), true).await?;
         let ordered = clock::timeout(limits::ACME_ORDER, self.order(wish)).await;
-        // What stays is harmless, and replaced by the next order.
-        let _ = self.publish(wish, None).await;
+        if let Err(error) = self.publish(wish, None).await {
+            tracing::warn!(secret = %wish.secret, error = %Chain(&error), "answers to challenges stay published until the next order");
+        }
         let late = |_| OrderError::Other(format!("the authority took more than {} s", limits::ACME_ORDER.as_secs()));
         let (chain, key) = ordered.map_err(late)??;
         if !plan::is_fresh(chain.as_bytes(), &wish.hosts, clock::unix_seconds()) {

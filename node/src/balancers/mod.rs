@@ -96,17 +96,18 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
     tokio::join!(announcing, pinging);
 }
 
+/// Brings and announces each family by itself: a failure in one must not leave moved addresses of the other unannounced.
 async fn bring_all(wanted: &BTreeSet<IpAddr>, nodes: &[IpAddr]) -> Result<(), ProgramError> {
-    let mut new = Vec::new();
+    let (mut new, mut outcome) = (Vec::new(), Ok(()));
     for node in nodes {
         let wanted = wanted.iter().copied().filter(|address| Family::of(*address) == Family::of(*node)).collect();
-        new.extend(bring(&wanted, *node).await?);
+        outcome = outcome.and(bring(&wanted, *node).await.map(|brought| new.extend(brought)));
     }
-    // Each takes a second.
+    // Announcements run side by side, because arping waits for an answer that never comes.
     futures::stream::iter(new)
         .for_each_concurrent(limits::ANNOUNCEMENTS, |(interface, address)| neighbours::tell(interface, address))
         .await;
-    Ok(())
+    outcome
 }
 
 /// Makes the interface have exactly these addresses of the family of `node`. Returns the new ones, each with the interface to its neighbours.
@@ -136,7 +137,7 @@ async fn bring(wanted: &BTreeSet<IpAddr>, node: IpAddr) -> Result<Vec<(String, I
         ip(&["address", "delete", &IpNet::from(*address).to_string(), "dev", INTERFACE]).await?;
         tracing::info!(%address, "another worker has the address of a load balancer");
     }
-    // In use at once, and never the source of this machine's own connections.
+    // An IPv6 address is in use at once, and is never the source of this machine's own connections.
     let flags: &[&str] = family.choose(&[], &["nodad", "preferred_lft", "0"]);
     for address in wanted.difference(&present) {
         ip(&[&["address", "add", &IpNet::from(*address).to_string(), "dev", INTERFACE], flags].concat()).await?;
@@ -186,6 +187,17 @@ mod tests {
                 bring(&wanted, node).await.expect("brought");
                 assert_eq!(has().await.expect("there"), wanted);
             }
+        });
+    }
+
+    #[test]
+    fn a_family_that_fails_does_not_hold_up_the_other() {
+        alone(|| async {
+            let [four, six] = ["198.51.100.1", "ff02::5"].map(|text| text.parse::<IpAddr>().expect("address"));
+            let nodes = ["2001:db8::1", "192.0.2.1"].map(|text| text.parse().expect("address"));
+            bring_all(&BTreeSet::from([four, six]), &nodes).await.expect_err("no interface takes a multicast address");
+            let shown = ip(&["-json", "-4", "address", "show", "dev", INTERFACE]).await.expect("there");
+            assert_eq!(addresses(&shown), BTreeSet::from([four]));
         });
     }
 }
