@@ -1,5 +1,7 @@
 //! `pintle agent`: one worker. Its configuration, and the node library around it.
 
+mod registration;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -11,7 +13,7 @@ use pintle_api::names;
 use pintle_api::quantity::Quantity;
 use pintle_base::task::Group;
 use pintle_base::text;
-use pintle_node::options::INGRESS_PORT;
+use pintle_node::options::{INGRESS_PORT, MAX_PODS};
 use pintle_node::pods::admission::Allowed;
 use pintle_node::pressure::Soft;
 use pintle_node::pressure::signals::Thresholds;
@@ -19,6 +21,7 @@ use pintle_node::shutdown::{Periods, Shutdown};
 use pintle_node::{AgentOptions, RuntimeChoice, Trust, join, pressure};
 use serde::{Deserialize, Serialize};
 
+use self::registration::CloudProvider;
 use crate::cluster::state::Runtime;
 use crate::exit::{self, Exit};
 use crate::networks::{self, NodeAddresses};
@@ -128,6 +131,7 @@ fn options(config: &AgentConfig) -> Result<AgentOptions> {
         options.pressure = pressure(config)?;
         options.reserved = reserved(config)?;
     }
+    registration::fill(config, &mut options)?;
     options.seccomp_default = config.seccomp_default;
     options.static_pods.clone_from(&config.static_pod_path);
     options.kubelet_port = Some(config.kubelet_port).filter(|port| *port > 0 && config.nodes == 1);
@@ -284,6 +288,14 @@ pub struct AgentConfig {
     pub token_file: Option<PathBuf>,
     pub ca_file: Option<PathBuf>,
     pub node_ip: Option<NodeAddresses>,
+    /// Labels that the Node gets at each start.
+    pub node_labels: BTreeMap<String, String>,
+    /// Taints that the Node gets when it is made, each as `key=value:effect`.
+    pub node_taints: Vec<String>,
+    pub max_pods: u16,
+    pub cloud_provider: CloudProvider,
+    /// What the cloud calls this machine.
+    pub provider_id: Option<String>,
     pub runtime: Runtime,
     pub nodes: u16,
     pub runtime_endpoint: Option<PathBuf>,
@@ -341,6 +353,11 @@ impl Default for AgentConfig {
             token_file: None,
             ca_file: None,
             node_ip: None,
+            node_labels: BTreeMap::new(),
+            node_taints: Vec::new(),
+            max_pods: MAX_PODS,
+            cloud_provider: CloudProvider::None,
+            provider_id: None,
             runtime: Runtime::Cri,
             nodes: 1,
             runtime_endpoint: None,
@@ -462,6 +479,14 @@ mod tests {
         assert!(refused("servers: [a]\nimage-gc-low-threshold-percent: 90").contains("the first one higher"));
         assert!(refused("servers: [a]\nreserved: {cpu: many}").contains("reserved: cpu is \"many\""));
         assert!(refused("servers: [a]\nreserved: {gpu: 1}").contains("reserved: \"gpu\" is none of"));
+        assert!(
+            refused("servers: [a]\nnode-labels: {node-role.kubernetes.io/worker: x}").contains("kubectl label node a ")
+        );
+        assert!(refused("servers: [a]\nnode-labels: {a b: x}").contains("\"a b\" cannot be a key"));
+        assert!(refused("servers: [a]\nnode-taints: [gpu=yes]").contains("write key=value:effect"));
+        assert!(refused("servers: [a]\nnode-taints: [\"a=b c:NoExecute\"]").contains("cannot be the value of a"));
+        assert!(refused("servers: [a]\nnode-taints: [\"a=1:NoExecute\", \"a:NoExecute\"]").contains("twice"));
+        assert!(refused("servers: [a]\nmax-pods: 0").contains("max-pods is 0"));
     }
 
     #[test]

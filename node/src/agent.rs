@@ -341,6 +341,8 @@ impl Agent {
         self.group.spawn_until_stopped("plugins", registry::run(Places::new(data_dir), hosts));
         let told = csi::object::run(Arc::clone(&self.drivers), self.client.clone(), nodes.clone());
         self.group.spawn_until_stopped("csi-node", told);
+        let room = csi::room::run(Arc::clone(&self.drivers), self.client.clone(), self.group.clone());
+        self.group.spawn_until_stopped("csi-room", room);
     }
 
     async fn start_pods(

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -48,6 +49,11 @@ impl Layout {
         self.root.join("config.toml")
     }
 
+    /// Settings of image registries: a link to the machine's, until somebody puts a directory there.
+    fn mirrors(&self) -> PathBuf {
+        self.root.join("certs.d")
+    }
+
     /// The configuration file's text.
     pub fn config(&self) -> String {
         let quote = |path: &Path| format!("{:?}", path.to_string_lossy());
@@ -76,7 +82,7 @@ disabled_plugins = [
   netns_mounts_under_state_dir = true
 
 [plugins."io.containerd.grpc.v1.cri".registry]
-  config_path = "/etc/containerd/certs.d"
+  config_path = {mirrors}
 
 [plugins."io.containerd.grpc.v1.cri".cni]
   bin_dir = {cni_bin}
@@ -97,6 +103,7 @@ disabled_plugins = [
             state = quote(&self.state),
             socket = quote(&self.socket()),
             opt = quote(&self.root.join("opt")),
+            mirrors = quote(&self.mirrors()),
             cni_bin = quote(&self.cni_bin_dir),
             cni_conf = quote(&self.cni_conf_dir),
         )
@@ -109,6 +116,9 @@ disabled_plugins = [
     pub fn prepare(&self) -> io::Result<()> {
         for dir in [&self.root, &self.state, &self.cni_conf_dir] {
             fs::create_dir_all(dir).map_err(|error| at(dir, &error))?;
+        }
+        if !self.mirrors().is_symlink() && !self.mirrors().exists() {
+            symlink("/etc/containerd/certs.d", self.mirrors()).map_err(|error| at(&self.mirrors(), &error))?;
         }
         fs::write(self.config_path(), self.config()).map_err(|error| at(&self.config_path(), &error))
     }

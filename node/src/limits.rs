@@ -200,8 +200,8 @@ pub const USAGE_WINDOW: Duration = Duration::from_secs(120);
 pub const KUBELET_CONNECTIONS: usize = 64;
 /// How often the manifests of static pods are looked at.
 pub const MANIFESTS_LOOK: Duration = Duration::from_secs(10);
-/// Time for file systems to say how full they are.
-pub const VOLUMES_LOOK: Duration = Duration::from_secs(5);
+/// Time for file systems to say how full they are. Servers wait 4 s for the whole answer, of which the first sample takes one.
+pub const VOLUMES_LOOK: Duration = Duration::from_secs(2);
 /// Time for a file server to answer a mount. `mount` itself tries for two minutes; the pod tries again anyway.
 pub const MOUNT: Duration = Duration::from_secs(30);
 /// How often the node looks for plugins that are new, or gone.
@@ -212,6 +212,12 @@ pub const PLUGINS: usize = 256;
 pub const PLUGIN_GREETING: Duration = Duration::from_secs(10);
 /// Deadline of a call that mounts a volume, or takes it back. A kubelet's.
 pub const DRIVER_CALL: Duration = Duration::from_secs(120);
+/// How often it is looked whether a driver is to be asked for the number of volumes. The shortest period that the API takes.
+pub const DRIVER_ROOM_LOOK: Duration = Duration::from_secs(10);
+/// How long a pod waits for the news that its volume is attached, before it looks for itself again.
+pub const ATTACHMENT_WAIT: Duration = Duration::from_secs(5);
+/// Time after which a pod is told that it waits for such a call.
+pub const DRIVER_SLOW: Duration = Duration::from_secs(10);
 /// Devices of one plugin that are looked at.
 pub const DEVICES: usize = 4096;
 /// Deadline of a plugin's answer about devices that a container is to get. A kubelet's.

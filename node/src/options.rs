@@ -32,6 +32,9 @@ pub enum RuntimeChoice {
 /// Where agents serve Ingresses unless told otherwise: below the ports of Services and of clients.
 pub const INGRESS_PORT: u16 = 10_244;
 
+/// Pods of one worker unless told otherwise.
+pub const MAX_PODS: u16 = limits::MAX_PODS as u16;
+
 /// The bridge that pods hang on.
 pub const BRIDGE: &str = "pintle0";
 
@@ -110,6 +113,10 @@ pub struct AgentOptions {
     pub node_ipv6: Option<IpAddr>,
     pub labels: BTreeMap<String, String>,
     pub taints: Vec<Taint>,
+    /// Whether a cloud controller manager completes the Node. Pods wait for it, and the addresses that it names stay.
+    pub external_cloud: bool,
+    /// What the cloud calls this machine.
+    pub provider_id: Option<String>,
     pub runtime: RuntimeChoice,
     pub network: NetworkOptions,
     pub cluster_dns: Ipv4Addr,
@@ -166,6 +173,8 @@ impl AgentOptions {
             node_ipv6: None,
             labels: BTreeMap::new(),
             taints: Vec::new(),
+            external_cloud: false,
+            provider_id: None,
             runtime,
             network,
             cluster_dns: Ipv4Addr::new(10, 96, 0, 10),

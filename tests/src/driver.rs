@@ -16,6 +16,7 @@ use pintle_proto::csi_v1::node_server::{Node, NodeServer};
 use pintle_proto::pluginregistration as plugin;
 use pintle_proto::pluginregistration::registration_server::{Registration, RegistrationServer};
 use tokio::net::UnixListener;
+use tokio::sync::watch;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status};
 
@@ -32,6 +33,7 @@ pub struct Driver {
     volumes: PathBuf,
     asked: Arc<Mutex<Vec<String>>>,
     refuses: Arc<AtomicBool>,
+    hangs: watch::Sender<bool>,
 }
 
 fn internal(error: impl std::fmt::Display) -> Status {
@@ -48,6 +50,7 @@ impl Driver {
             volumes: volumes.to_owned(),
             asked: Arc::default(),
             refuses: Arc::default(),
+            hangs: watch::Sender::default(),
         };
         let calls = listen(&data.join("plugins").join(name), "csi.sock");
         let serving = tonic::transport::Server::builder().add_service(NodeServer::new(driver.clone()));
@@ -71,6 +74,11 @@ impl Driver {
     /// The next volume is not unstaged when it is asked for.
     pub fn refuse_to_unstage(&self) {
         self.refuses.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether volumes that are to be published get no answer.
+    pub fn hang(&self, hangs: bool) {
+        self.hangs.send_replace(hangs);
     }
 
     fn note(&self, what: &str, volume: &str) {
@@ -199,6 +207,7 @@ impl Node for Driver {
         request: Request<api::NodePublishVolumeRequest>,
     ) -> Result<Response<api::NodePublishVolumeResponse>, Status> {
         let request = request.into_inner();
+        self.hangs.subscribe().wait_for(|hangs| !hangs).await.map_err(internal)?;
         let pod = request.volume_context.get("csi.storage.k8s.io/pod.name").cloned().unwrap_or_default();
         let is_own = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|own| own == "true");
         let volume = self.volumes.join(if is_own { &pod } else { &request.volume_id });

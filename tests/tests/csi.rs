@@ -34,6 +34,7 @@ fn a_storage_drivers_volumes_follow_their_pods() {
     world.a_claimed_volume();
     world.a_volume_moves();
     world.a_volume_of_a_pod();
+    world.a_driver_hangs();
     world.a_block_device();
 }
 
@@ -185,6 +186,28 @@ impl World {
             left.stdout.is_empty().then_some(())
         });
         assert!(self.volumes.path().join("own/deep").is_dir());
+    }
+
+    fn a_driver_hangs(&self) {
+        step("a driver that hangs holds up the pods with its volumes only, and they say so");
+        self.drivers[1].hang(true);
+        let waiting: Vec<String> = (0..12).map(|number| format!("waits-{number}")).collect();
+        for name in &waiting {
+            self.pod(name, "w2", &json!({"csi": {"driver": DRIVER}}), "exec sleep 100000");
+        }
+        self.pod("plain", "w2", &json!({"emptyDir": {}}), "exec sleep 100000");
+        self.runs("plain");
+        self.cluster.until("a pod is told why it waits", 30, || {
+            let events =
+                self.cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=waits-0"]).stdout;
+            events.contains(&format!("CSI driver {DRIVER} has not answered")).then_some(())
+        });
+        let given_up = waiting[1..].iter().map(String::as_str);
+        self.cluster
+            .kubectl(&["delete", "pod", "--timeout=60s", "plain"].into_iter().chain(given_up).collect::<Vec<_>>())
+            .ok();
+        self.drivers[1].hang(false);
+        self.runs("waits-0");
     }
 
     fn a_block_device(&self) {

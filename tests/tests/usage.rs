@@ -18,7 +18,7 @@ spec:
       containers:
         - name: c
           image: pintle.local/busybox:1
-          command: [sh, -c, "while [ ! -e /tmp/rest ]; do :; done; sleep 100000"]
+          command: [sh, -c, "while [ ! -e /data/rest ]; do :; done; sleep 100000"]
           resources: {requests: {cpu: 20m}, limits: {cpu: 100m}}
           volumeMounts: [{name: data, mountPath: /data}]
       volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
@@ -36,6 +36,7 @@ spec:
   minReplicas: 1
   maxReplicas: 2
   metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]
+  behavior: {scaleDown: {stabilizationWindowSeconds: 0}}
 "#;
 
 /// Writes more than it may.
@@ -79,6 +80,7 @@ fn a_busy_deployment_is_seen_and_scaled() {
         let replicas = cluster.kubectl(&["get", "deployment", "busy", "-o", "jsonpath={.spec.replicas}"]).ok();
         (replicas == "2").then_some(())
     });
+    cluster.kubectl(&["exec", "deployment/busy", "--", "touch", "/data/rest"]).ok();
     let status = "jsonpath={.status.phase}|{.status.reason}|{.status.message}";
     let ended = cluster.until("the greedy pod has been sent away", 40, || {
         let ended = cluster.kubectl(&["get", "pod", "greedy", "-o", status]).ok();
@@ -88,6 +90,9 @@ fn a_busy_deployment_is_seen_and_scaled() {
     restart(&cluster);
     a_worker_is_asked_directly(&cluster);
     another_plugin_makes_the_network(&cluster);
+    cluster.until("the second pod is taken back", 90, || {
+        (cluster.fields("deployment/busy", ".spec.replicas") == ["1"]).then_some(())
+    });
     pods_end_with_the_machine(&cluster);
 }
 

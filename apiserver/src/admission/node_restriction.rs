@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use pintle_api::node_labels::may_set;
 use pintle_api::status::Status;
 use serde_json::Value;
 
@@ -14,24 +15,6 @@ use crate::authz::node::{self, bound_to};
 use crate::authz::references::{self, Reference};
 use crate::contract::Review;
 use crate::terms::Operation;
-
-/// Labels in the Kubernetes domains that a node may set on itself.
-const OWN_LABELS: &[&str] = &[
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/instance-type",
-    "beta.kubernetes.io/os",
-    "failure-domain.beta.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "kubernetes.io/arch",
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "node.kubernetes.io/instance-type",
-    "topology.kubernetes.io/region",
-    "topology.kubernetes.io/zone",
-];
-const OWN_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
-/// Labels of this domain are for administrators to fence workloads in; no node may touch them.
-const RESTRICTED_DOMAIN: &str = "node-restriction.kubernetes.io";
 
 pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     let Some(node) = node::node_name(review.user) else { return Ok(()) };
@@ -195,17 +178,6 @@ fn changed_labels(new: &Value, old: Option<&Value>) -> Vec<String> {
     keys.sort();
     keys.dedup();
     keys
-}
-
-fn may_set(key: &str) -> bool {
-    let domain = key.split_once('/').map_or("", |(domain, _)| domain);
-    let below = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
-    if below(RESTRICTED_DOMAIN) {
-        return false;
-    }
-    !(below("kubernetes.io") || below("k8s.io"))
-        || OWN_LABELS.contains(&key)
-        || OWN_LABEL_DOMAINS.iter().any(|parent| below(parent))
 }
 
 #[cfg(test)]

@@ -163,11 +163,11 @@ fn policy(volume: &PersistentVolume) -> &str {
     policy.unwrap_or("Retain")
 }
 
-/// Whoever provisioned a released volume removes it; of others, people have to.
+/// Whoever provisioned a released volume removes it, and a storage driver removes all of its own; of others, people have to.
 fn released(volume: &PersistentVolume) -> VolumeStep {
     let failed = |reason, text: &str| VolumeStep::Phase("Failed", Some(Told::warning(reason, text)));
     match policy(volume) {
-        "Delete" if !is_provisioned(volume) => {
+        "Delete" if !is_provisioned(volume) && volume.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) => {
             let name = volume.metadata.name.as_deref().unwrap_or_default();
             let text =
                 format!("error getting deleter volume plugin for volume {name:?}: no deletable volume plugin matched");
@@ -274,6 +274,9 @@ mod tests {
         assert_eq!(phase(&volume, Some(&mine)), "Bound");
         assert_eq!((phase(&volume, Some(&elsewhere)), phase(&made, Some(&elsewhere))), ("unbind", "Released"));
         assert_eq!((phase(&volume, None), phase(&made, None)), ("Released", "Released"));
+        let csi =
+            json!({"spec": {"persistentVolumeReclaimPolicy": "Delete", "csi": {"driver": "d", "volumeHandle": "h"}}});
+        assert_eq!(phase(&volume_of(merged(kept.clone(), csi)), None), "Released");
         let manual = volume_of(merged(kept, json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}})));
         assert_eq!(phase(&manual, None), "Failed");
     }

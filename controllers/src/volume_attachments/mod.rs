@@ -100,6 +100,12 @@ impl Controller for Attachments {
             claims.filter_map(|claim| claims::volume_name(&claim).map(Key::cluster)).collect::<Vec<_>>()
         });
         intake.mapped(&self.claims, |claim| claims::volume_name(claim).map(Key::cluster));
+        let volumes = self.volumes.clone();
+        intake.mapped(&self.drivers, move |driver| {
+            let of = |volume: &PersistentVolume| Some(volume.spec.as_ref()?.csi.as_ref()?.driver.clone());
+            let own = volumes.list().into_iter().filter(|volume| of(volume) == driver.metadata.name);
+            own.map(|volume| Key::of(&volume.metadata)).collect::<Vec<_>>()
+        });
         let attachments = self.attachments.clone();
         intake.mapped(&self.nodes, move |node| {
             let name = node.metadata.name.as_deref().unwrap_or_default();

@@ -29,6 +29,16 @@ pub enum DriverError {
     Refused { code: tonic::Code, message: String },
 }
 
+impl DriverError {
+    /// Whether the driver has surely given the call up. After other errors it may still be at work, or have done half of it.
+    pub fn is_final(&self) -> bool {
+        use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
+        // A connection that breaks is `Unknown` here.
+        let open = [Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown];
+        matches!(self, Self::Refused { code, .. } if !open.contains(code))
+    }
+}
+
 /// Where this node is for a driver, as the driver says.
 pub type Place = api::NodeGetInfoResponse;
 
@@ -71,9 +81,12 @@ impl Driver {
         let capabilities = client.node_get_capabilities(api::NodeGetCapabilitiesRequest {});
         let capabilities = driver.answer("NodeGetCapabilities", capabilities).await?.capabilities;
         driver.can = capabilities.into_iter().filter_map(|one| one.r#type.map(|Type::Rpc(rpc)| rpc.r#type)).collect();
-        let mut client = driver.client.clone();
-        let place = driver.answer("NodeGetInfo", client.node_get_info(api::NodeGetInfoRequest {})).await?;
+        let place = driver.place().await?;
         Ok((driver, place))
+    }
+
+    pub(super) async fn place(&self) -> Result<Place, DriverError> {
+        self.answer("NodeGetInfo", self.client.clone().node_get_info(api::NodeGetInfoRequest {})).await
     }
 
     pub fn name(&self) -> &str {

@@ -1,7 +1,7 @@
 //! Storage drivers (CSI) on this node: known by the sockets that they announce, told to the API, called to mount the volumes of pods.
 //!
-//! [`driver`] makes the calls, [`source`] says what a volume is, [`mounting`] has volumes mounted and taken back, [`records`] remembers which, and
-//! [`object`] writes the node's CSINode.
+//! [`driver`] makes the calls, [`source`] says what a volume is, [`mounting`] has volumes mounted and taken back, [`records`] remembers which,
+//! [`object`] writes the node's CSINode, and [`room`] keeps its limits current.
 //! Always holds: a volume that a driver has mounted is known on disk, and is taken back before its pod is gone for the API; the node names it as in
 //! use before it is mounted, so that nobody detaches it meanwhile.
 
@@ -9,6 +9,7 @@ pub mod driver;
 pub mod mounting;
 pub mod object;
 mod records;
+pub mod room;
 pub mod source;
 
 use std::collections::{BTreeMap, BTreeSet};

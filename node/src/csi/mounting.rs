@@ -124,11 +124,7 @@ impl Drivers {
         let mut staging = String::new();
         if driver.stages() && !source.is_ephemeral {
             staging = self.places.known(&spot.staging);
-            let directory = records::staging(&self.data_dir, &source.driver, &source.handle);
-            let (place, record) = (spot.staging.clone(), Record { target_path: staging.clone(), ..record });
-            let made = blocking(move || fs::create_dir_all(place).and_then(|()| records::write(&directory, &record)));
-            made.await.map_err(failed("make the directory in which the volume is staged"))?;
-            driver.stage(source, &given, &staging).await?;
+            self.stage(&driver, source, &given, &spot.staging, record).await?;
         }
         let parent = spot.target.parent().map(Path::to_owned).unwrap_or_default();
         blocking(move || fs::create_dir_all(parent)).await.map_err(failed("make the volume's directory"))?;
@@ -142,6 +138,34 @@ impl Drivers {
             lead(&link, &target)
         });
         finished.await.map_err(failed("give the volume to the pod"))
+    }
+
+    /// Has the volume mounted at `place` for all pods. Its turn is the caller's.
+    async fn stage(
+        &self,
+        driver: &Driver,
+        source: &Source,
+        given: &Given,
+        place: &Path,
+        record: Record,
+    ) -> Result<(), MountError> {
+        let (directory, known) =
+            (records::staging(&self.data_dir, &source.driver, &source.handle), self.places.known(place));
+        let (paths, record) = ((place.to_owned(), directory.clone()), Record { target_path: known.clone(), ..record });
+        let made = blocking(move || {
+            let is_first = records::read(&paths.1).is_none();
+            fs::create_dir_all(paths.0).and_then(|()| records::write(&paths.1, &record)).map(|()| is_first)
+        });
+        let is_first = made.await.map_err(failed("make the directory in which the volume is staged"))?;
+        let staged = driver.stage(source, given, &known).await;
+        // The driver may refuse to unstage what it never had, and the volume would stay attached for ever.
+        if is_first && staged.as_ref().is_err_and(DriverError::is_final) {
+            let place = place.to_owned();
+            if let Err(error) = blocking(move || clear(&place).and_then(|()| records::remove(&directory))).await {
+                tracing::warn!(%error, volume = source.handle, "a driver that failed has left something; it will be asked to unstage");
+            }
+        }
+        Ok(staged?)
     }
 
     /// Has the file system of a mounted volume, or its device, take the volume's new size. False if the driver has nothing to do for it.

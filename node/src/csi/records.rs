@@ -76,7 +76,7 @@ pub fn remove(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn read(directory: &Path) -> Option<Record> {
+pub fn read(directory: &Path) -> Option<Record> {
     let bytes = fs::read(directory.join(FILE)).ok()?;
     let read = serde_json::from_slice(&bytes);
     read.inspect_err(

@@ -102,6 +102,11 @@ impl Policy {
         self.0.as_ref().is_some_and(|spec| spec.requires_republish == Some(true))
     }
 
+    /// Whether the number of volumes that a node takes may change.
+    pub fn has_changing_room(&self) -> bool {
+        self.0.as_ref().is_some_and(|spec| spec.node_allocatable_update_period_seconds.is_some())
+    }
+
     /// # Errors
     /// Why the driver does not mount volumes of this kind.
     pub fn check(&self, source: &Source) -> Result<(), String> {

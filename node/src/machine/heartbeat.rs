@@ -13,7 +13,7 @@ use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_client::object::time_now;
-use pintle_client::{Key, SharedReflector, ingresses};
+use pintle_client::{Key, SharedReflector};
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -73,10 +73,8 @@ async fn try_register(
     let wanted = node::registration(options, machine, situation, &time_now());
     match api.create(&PostParams::default(), &wanted).await {
         Err(kube::Error::Api(status)) if status.code == 409 => {
-            // Null takes it away.
-            let port = wanted.metadata.annotations.as_ref().and_then(|all| all.get(ingresses::PORT));
-            let body =
-                json!({ "metadata": { "labels": wanted.metadata.labels, "annotations": { ingresses::PORT: port } } });
+            let annotations = node::annotations(options);
+            let body = json!({ "metadata": { "labels": wanted.metadata.labels, "annotations": annotations } });
             api.patch(&options.node_name, &PatchParams::default(), &Patch::Merge(body)).await
         }
         other => other,
@@ -115,6 +113,9 @@ impl Heartbeat {
             let old = known.as_ref().and_then(|node| node.status.clone()).unwrap_or_default();
             let conditions = old.conditions.as_deref().unwrap_or_default();
             let mut status = node::status(&self.options, &self.machine, &situation, conditions, &time_now());
+            if self.options.external_cloud {
+                status.addresses = None; // those of the registration stand until the cloud names its own
+            }
             status.volumes_in_use = Some(plugged.0.iter().cloned().collect());
             for (resource, (all, healthy)) in &plugged.1 {
                 let amounts = [(&mut status.capacity, all), (&mut status.allocatable, healthy)];

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec, NodeStatus,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec, NodeStatus, Taint,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -14,6 +14,9 @@ use super::{Machine, probe};
 use crate::limits;
 use crate::options::AgentOptions;
 use crate::pressure::Pressed;
+
+/// Taint that a cloud controller manager removes when it has completed the Node.
+const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
 /// What changes while the agent runs.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -40,20 +43,36 @@ pub fn registration(options: &AgentOptions, machine: &Machine, situation: &Situa
     .map(|(name, value)| (name.to_owned(), value.to_owned()))
     .collect();
     labels.extend(options.labels.clone());
-    let port = options.network.ingress_port;
+    let annotations = annotations(options).into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+    let mut taints = options.taints.clone();
+    if options.external_cloud && !taints.iter().any(|taint| taint.key == UNINITIALIZED) {
+        let (key, effect) = (UNINITIALIZED.to_owned(), "NoSchedule".to_owned());
+        taints.push(Taint { key, value: Some("true".to_owned()), effect, time_added: None });
+    }
     Node {
         metadata: ObjectMeta {
             name: Some(options.node_name.clone()),
             labels: Some(labels),
-            annotations: port.map(|port| [(ingresses::PORT.to_owned(), port.to_string())].into()),
+            annotations: Some(annotations.collect()),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
-            taints: Some(options.taints.clone()).filter(|taints| !taints.is_empty()),
+            taints: Some(taints).filter(|taints| !taints.is_empty()),
+            provider_id: options.provider_id.clone(),
             ..NodeSpec::default()
         }),
         status: Some(status(options, machine, situation, &[], now)),
     }
+}
+
+/// The annotations that are the agent's; those without a value are to be removed.
+pub fn annotations(options: &AgentOptions) -> BTreeMap<&'static str, Option<String>> {
+    let addresses: Vec<String> = options.node_ips().map(|ip| ip.to_string()).collect();
+    BTreeMap::from([
+        (ingresses::PORT, options.network.ingress_port.map(|port| port.to_string())),
+        // A cloud controller manager puts these first among the machine's addresses.
+        ("alpha.kubernetes.io/provided-node-ip", options.external_cloud.then(|| addresses.join(","))),
+    ])
 }
 
 /// The status as it is now; times of conditions that stay as they were in `old` are kept, and so are others' conditions.
@@ -144,16 +163,10 @@ pub fn differs(old: &NodeStatus, new: &NodeStatus) -> bool {
             .collect();
         conditions.sort();
         let info = status.node_info.clone();
-        (
-            conditions,
-            own(&status.capacity),
-            own(&status.allocatable),
-            status.addresses.clone(),
-            status.images.clone().unwrap_or_default(),
-            info,
-        )
+        (conditions, own(&status.capacity), own(&status.allocatable), status.images.clone().unwrap_or_default(), info)
     };
-    plain(old) != plain(new)
+    // A status without addresses leaves them to a cloud controller manager.
+    plain(old) != plain(new) || (new.addresses.is_some() && old.addresses != new.addresses)
 }
 
 /// The largest images, as the Node object shows them.

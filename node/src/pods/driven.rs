@@ -1,21 +1,27 @@
 //! Volumes of a pod that storage drivers mount: gathers what the driver has to know, and has it called.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::core::v1::{Node, Pod, Volume};
+use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::Api;
-use kube::api::{Patch, PatchParams};
+use pintle_base::clock;
 use pintle_base::error::Chain;
-use pintle_client::attachments::attachment_name;
+use pintle_client::Key;
+use pintle_client::attachments::{attachment_name, unique_name};
 use pintle_client::claims::{claim_of, size_of};
 use pintle_client::object::reference;
-use serde_json::json;
 
-use super::Context;
 use super::references::{Loaded, SECRET_AGE};
+use super::{Context, growth};
 use crate::csi::driver::Given;
 use crate::csi::mounting::Ownership;
 use crate::csi::source::{Policy, SecretName, Source, pod_info};
+use crate::limits;
+use crate::pressure::Eviction;
 use crate::volumes::payload::TokenWish;
 use crate::volumes::{PodDirs, Stage, group_of};
 
@@ -56,32 +62,67 @@ pub async fn set_up(
 ) -> Result<(), Unready> {
     let failed =
         |text: String| Unready::Failed(format!("MountVolume.SetUp failed for volume \"{}\" : {text}", source.name));
-    let policy = context.references.driver(&source.driver).await.map_err(|error| failed(Chain(&error).to_string()))?;
-    if stage == Stage::Start || policy.wants_to_publish_again() {
+    // An ephemeral container may be the first to use it.
+    let is_first = stage == Stage::Start || !dirs.volume(&volume.name).is_symlink();
+    let policy = match is_first {
+        true => context.references.driver_within(&source.driver, Duration::ZERO).await,
+        false => context.references.driver(&source.driver).await,
+    };
+    let policy = policy.map_err(|error| failed(Chain(&error).to_string()))?;
+    if is_first || policy.wants_to_publish_again() {
         policy.check(source).map_err(failed)?;
-        let given = given(context, pod, source, &policy).await?;
+        let given = given(context, pod, source, &policy, is_first).await?;
         let group = group_of(pod);
         let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let change = security.and_then(|security| security.fs_group_change_policy.as_deref());
-        let ownership = group.filter(|_| stage == Stage::Start && policy.gives_to_groups(source));
+        let ownership = group.filter(|_| is_first && policy.gives_to_groups(source));
         let ownership = ownership.map(|group| Ownership { group, unless_right: change == Some("OnRootMismatch") });
-        let published = context.drivers.publish(dirs, &volume.name, source, given, ownership).await;
+        let mut publishing = pin!(context.drivers.publish(dirs, &volume.name, source, given, ownership));
+        let published = match clock::timeout(limits::DRIVER_SLOW, &mut publishing).await {
+            Ok(published) => published,
+            Err(_) => {
+                let (name, driver, seconds) = (&source.name, &source.driver, limits::DRIVER_SLOW.as_secs());
+                let text = format!(
+                    "volume \"{name}\" is not mounted after {seconds} s: CSI driver {driver} has not answered, or the volume is slow; \
+                     look at the driver's log"
+                );
+                context.recorder.warning(reference(pod), "SlowMount", text);
+                publishing.await
+            }
+        };
         published.map_err(|error| failed(Chain(&error).to_string()))?;
     }
     if let Some(claim) = claim_of(pod, volume).filter(|claim| loaded.grows(claim)) {
-        grow(context, pod, dirs, (volume, source), loaded, &claim).await?;
+        let size = size_of(&loaded.volume(pod, volume, &claim)?);
+        let secrets = match &source.expand_secret {
+            Some(secret) => secret_of(context, secret).await,
+            None => Ok(BTreeMap::new()),
+        };
+        growth::grow(context, pod, dirs, source, (&claim, &size), secrets).await;
     }
     Ok(())
 }
 
 /// What the driver is told beside the volume.
-async fn given(context: &Context, pod: &Pod, source: &Source, policy: &Policy) -> Result<Given, Unready> {
+async fn given(
+    context: &Context,
+    pod: &Pod,
+    source: &Source,
+    policy: &Policy,
+    is_first: bool,
+) -> Result<Given, Unready> {
     let failed =
         |text: String| Unready::Failed(format!("MountVolume.SetUp failed for volume \"{}\" : {text}", source.name));
     let mut given = Given { group: group_of(pod), ..Given::default() };
     if !source.is_ephemeral && policy.needs_attachment() {
         let name = attachment_name(&source.driver, &source.handle, &context.node_name);
+        if is_first {
+            let _ = clock::timeout(limits::ATTACHMENT_WAIT, until_attached(context, source)).await; // the attachment itself decides
+        }
         let attached = context.references.attachment(&name).await.map_err(|error| failed(Chain(&error).to_string()))?;
+        if attached.is_none() && policy.has_changing_room() {
+            leave_if_full(context, pod, source, &name).await;
+        }
         let waits = || Unready::Awaited(format!("waiting for volume \"{}\" to be attached to this node", source.name));
         (given.context, given.is_attached) = (attached.ok_or_else(waits)?, true);
     }
@@ -110,42 +151,30 @@ async fn given(context: &Context, pod: &Pod, source: &Source, policy: &Policy) -
     Ok(given)
 }
 
-async fn secret_of(context: &Context, secret: &SecretName) -> Result<BTreeMap<String, String>, String> {
-    context.references.secret(secret, SECRET_AGE).await.map_err(|error| Chain(&error).to_string())?
+/// Returns when the Node names the volume as attached.
+async fn until_attached(context: &Context, source: &Source) {
+    let (name, mut changes) = (unique_name(&source.driver, &source.handle), context.nodes.changes());
+    let is_named = |node: Arc<Node>| {
+        node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten()).any(|one| one.name == name)
+    };
+    while !context.nodes.get(&Key::cluster(context.node_name.clone())).is_some_and(is_named) {
+        changes.changed().await;
+    }
 }
 
-/// Has the file system take the volume's new size, and says so on the claim.
-async fn grow(
-    context: &Context,
-    pod: &Pod,
-    dirs: &PodDirs,
-    (volume, source): (&Volume, &Source),
-    loaded: &Loaded,
-    claim: &str,
-) -> Result<(), Unready> {
-    let failed =
-        |text: String| Unready::Failed(format!("NodeExpandVolume failed for volume \"{}\" : {text}", source.name));
-    let size = size_of(&loaded.volume(pod, volume, claim)?);
-    let secrets = match &source.expand_secret {
-        Some(secret) => secret_of(context, secret).await.map_err(failed)?,
-        None => BTreeMap::new(),
+/// Ends the pod if its volume was not attached because the node has less room than the scheduler thought: its replacement goes elsewhere.
+async fn leave_if_full(context: &Context, pod: &Pod, source: &Source, attachment: &str) {
+    let found = Api::<VolumeAttachment>::all(context.client.clone()).get(attachment).await;
+    let error = found.ok().and_then(|found| found.status?.attach_error);
+    let Some(error) = error.filter(|error| error.error_code == Some(tonic::Code::ResourceExhausted as i32)) else {
+        return;
     };
-    let bytes = size.units();
-    context.drivers.expand(dirs, source, secrets, bytes).await.map_err(|error| failed(error.to_string()))?;
-    let claims: Api<PersistentVolumeClaim> =
-        Api::namespaced(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
-    let told = async {
-        let known = claims.get(claim).await?;
-        let status = known.status.unwrap_or_default();
-        let is_done = |kind: &str| matches!(kind, "FileSystemResizePending" | "Resizing" | "NodeResizeError");
-        let others = status.conditions.into_iter().flatten().filter(|condition| !is_done(&condition.type_));
-        let others: Vec<_> = others.collect();
-        let change = json!({"metadata": {"resourceVersion": known.metadata.resource_version}, "status": {
-            "capacity": {"storage": size.to_string()}, "conditions": others, "allocatedResourceStatuses": {"storage": null}}});
-        claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(change)).await
-    };
-    told.await.map_err(|error: kube::Error| failed(Chain(&error).to_string()))?;
-    let text = format!("MountVolume.NodeExpandVolume succeeded for volume \"{}\"", source.name);
-    context.recorder.normal(reference(pod), "FileSystemResizeSuccessful", text);
-    Ok(())
+    context.drivers.ask_for_room(&source.driver).await;
+    let message = format!("Node has no room for volume \"{}\": {}", source.name, error.message.unwrap_or_default());
+    let eviction = Eviction { reason: "VolumeAttachmentLimitExceeded", message, grace: 0 };
+    context.evictions.ask(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
+}
+
+async fn secret_of(context: &Context, secret: &SecretName) -> Result<BTreeMap<String, String>, String> {
+    context.references.secret(secret, SECRET_AGE).await.map_err(|error| Chain(&error).to_string())?
 }

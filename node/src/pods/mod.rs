@@ -11,6 +11,7 @@ mod dispatch;
 pub mod downward;
 mod driven;
 pub mod env;
+mod growth;
 mod hooks;
 mod images;
 mod log_files;

@@ -18,7 +18,7 @@ use pintle_client::object::controller_of;
 use tokio::sync::Notify;
 
 use super::env::{Data, Sources};
-use super::members;
+use super::{growth, members};
 use crate::csi::source::{Policy, SecretName, Source};
 use crate::limits;
 
@@ -256,7 +256,12 @@ impl References {
     /// # Errors
     /// [`ReferenceError`].
     pub async fn driver(&self, name: &str) -> Result<Policy, ReferenceError> {
-        let found = self.get(Kind::Driver, "", name, limits::REFERENCE_AGE).await?;
+        self.driver_within(name, limits::REFERENCE_AGE).await
+    }
+
+    /// The same, not older than `age` where a server can be reached.
+    pub(super) async fn driver_within(&self, name: &str, age: Duration) -> Result<Policy, ReferenceError> {
+        let found = self.get(Kind::Driver, "", name, age).await?;
         let spec = found.as_ref().and_then(|data| data.get(SPEC));
         Ok(Policy(spec.and_then(|spec| serde_json::from_slice(spec).ok())))
     }
@@ -383,8 +388,7 @@ impl References {
             let text = serde_json::to_vec(&volume).map_err(kube::Error::SerdeError)?;
             data.insert(VOLUME.to_owned(), Bytes::from(text));
         }
-        let mut conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        if conditions.any(|condition| condition.type_ == "FileSystemResizePending" && condition.status == "True") {
+        if growth::is_due(&claim) {
             data.insert(GROWS.to_owned(), Bytes::new());
         }
         Ok(Some(data))

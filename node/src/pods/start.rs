@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use pintle_api::quantity::Quantity;
 use pintle_base::error::Chain;
 use pintle_client::Key;
@@ -64,8 +64,16 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
     let around = around(context, None, pod);
     let (mut driven, mut unready) = (BTreeSet::new(), Ok(()));
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        if let Some(claim) = claim_of(pod, volume).filter(|_| stage == Stage::Start) {
+            let bound = loaded.volume(pod, volume, &claim)?;
+            volumes::uses::check_mode(pod, &volume.name, &bound)?;
+            volumes::exclusive::take(dirs, &bound)?;
+        }
         if let Some(source) = driven::source(pod, volume, &loaded)? {
             driven.insert(volume.name.clone());
+            if !volumes::uses::is_used(pod, &volume.name) {
+                continue;
+            }
             let done = driven::set_up(context, pod, dirs, (volume, &source), &loaded, stage).await;
             // A driver that is away does not keep a running pod from its new ConfigMap.
             match stage {
@@ -78,7 +86,11 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
     let work = move || {
         let known = Known { sources: &loaded, around: &around, tokens: &tokens };
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        for volume in volumes.filter(|volume| !driven.contains(&volume.name)) {
+        // What is mounted has nothing to bring up to date, and a look at it would wait for a file server that hangs.
+        let is_mounted = |volume: &Volume| volume.nfs.is_some() || claim_of(&pod, volume).is_some();
+        let is_done =
+            |volume: &Volume| driven.contains(&volume.name) || (stage == Stage::Refresh && is_mounted(volume));
+        for volume in volumes.filter(|volume| !is_done(volume)) {
             if let Some(claim) = claim_of(&pod, volume) {
                 let bound = loaded.volume(&pod, volume, &claim)?;
                 volumes::mounted::claimed(&dirs, &pod, &volume.name, &bound)
@@ -119,19 +131,19 @@ async fn handler(context: &Context, pod: &Pod) -> Result<String, String> {
 }
 
 /// Volumes first, then the sandbox.
-pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), Trouble> {
-    if let Err(unready) = volumes(context, pod, dirs, Stage::Start).await {
-        let text = unready.to_string();
-        if matches!(unready, Unready::Failed(_)) {
-            context.recorder.warning(reference(pod.as_ref()), "FailedMount", text.clone());
-        }
-        return Err(("ContainerCreating", text));
-    }
+pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), Unready> {
+    volumes(context, pod, dirs, Stage::Start).await.inspect_err(|unready| tell(context, pod, unready))?;
     run_sandbox(context, pod, dirs, attempt).await.map_err(|text| {
         let text = format!("Failed to create pod sandbox: {text}");
         context.recorder.warning(reference(pod.as_ref()), "FailedCreatePodSandBox", text.clone());
-        ("ContainerCreating", text)
+        Unready::Failed(text)
     })
+}
+
+fn tell(context: &Context, pod: &Pod, unready: &Unready) {
+    if let Unready::Failed(text) = unready {
+        context.recorder.warning(reference(pod), "FailedMount", text.clone());
+    }
 }
 
 async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32) -> Result<(), String> {
@@ -188,6 +200,11 @@ pub async fn prepare<'a>(
         context.recorder.warning(about(pod, container), "Failed", format!("Error: {text}"));
         ("CreateContainerConfigError", text)
     };
+    if container.role == Role::Ephemeral && container.volume_mounts.is_some() {
+        let ready =
+            volumes(context, pod, dirs, Stage::Refresh).await.inspect_err(|unready| tell(context, pod, unready));
+        ready.map_err(|unready| ("ContainerCreating", unready.to_string()))?;
+    }
     if !sandbox.ips.is_empty() {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         context.guard.admit(uid, &sandbox.ips).await.map_err(|text| ("ContainerCreating", text))?;

@@ -19,6 +19,7 @@ use pintle_client::object::reference;
 use tokio::sync::{Notify, watch};
 
 use super::admission::{self, Claims, Host};
+use super::driven::Unready;
 use super::images::about;
 use super::members::{self, Member, Role};
 use super::plan::{self, Action, Memory, Plan, Verdict};
@@ -33,7 +34,7 @@ use crate::limits;
 use crate::pressure::Eviction;
 use crate::runtime::RuntimeError;
 use crate::streams::logs;
-use crate::volumes::{PodDirs, Stage};
+use crate::volumes::{PodDirs, Stage, exclusive};
 
 /// First delay after a failed start that is not about an image: most causes are races that are over in a moment.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -48,7 +49,7 @@ const RESTORE_AFTER: Duration = Duration::from_secs(2);
 enum RoundError {
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
-    #[error("remove files and cgroups of a deleted pod")]
+    #[error("remove files and cgroups of a pod that is over")]
     Traces(#[source] io::Error),
     #[error("take back the pod's devices")]
     Devices(#[source] io::Error),
@@ -131,6 +132,10 @@ impl Worker {
                     told.clear();
                 }
                 Err(error) => {
+                    if let RoundError::Volumes(cause) = &error {
+                        let text = format!("UnmountVolume.TearDown failed : {}", Chain(cause));
+                        self.context.recorder.warning(reference(wanted.pod.as_ref()), "FailedUnmount", text);
+                    }
                     let error = Chain(&error).to_string();
                     if error == told {
                         tracing::debug!(pod = %self.id.name, namespace = %self.id.namespace, error, "pod not looked after");
@@ -185,6 +190,7 @@ impl Worker {
         if !self.released && plan::is_over(pod) && !seen.anything_runs() {
             self.context.drivers.release(&self.dirs).await?;
             self.context.devices.release(&self.id.uid).map_err(RoundError::Devices)?;
+            exclusive::release(&self.dirs).map_err(RoundError::Traces)?;
             self.released = true;
         }
         self.wait(pod, &seen, &plan).await;
@@ -290,10 +296,15 @@ impl Worker {
                 Action::Stop { id, why, .. } => stop::one(&self.context, pod, seen, &id, &why).await?,
                 Action::RunSandbox { attempt } => {
                     let starting = start::sandbox(&self.context, pod, &self.dirs, attempt);
-                    match until_deleted(&mut self.wanted, starting).await {
-                        None => return Ok(()),
-                        Some(result) => self.note(plan::SANDBOX, result, RETRY_FIRST),
+                    let Some(result) = until_deleted(&mut self.wanted, starting).await else { return Ok(()) };
+                    if matches!(result, Err(Unready::Awaited(_))) {
+                        self.memory.trouble.remove(plan::SANDBOX); // nothing has failed, so the delay does not grow
                     }
+                    self.note(
+                        plan::SANDBOX,
+                        result.map_err(|unready| ("ContainerCreating", unready.to_string())),
+                        RETRY_FIRST,
+                    );
                     self.refreshed = clock::now();
                 }
                 Action::Start { name, attempt } => {
@@ -450,7 +461,8 @@ impl Worker {
         }
         if self.refreshed.elapsed() >= limits::RESYNC && !plan::is_over(pod) {
             self.refreshed = clock::now();
-            if let Err(text) = start::volumes(&self.context, pod, &self.dirs, Stage::Refresh).await {
+            let refreshing = start::volumes(&self.context, pod, &self.dirs, Stage::Refresh);
+            if let Some(Err(text)) = until_deleted(&mut self.wanted, refreshing).await {
                 tracing::warn!(pod = %self.id.name, namespace = %self.id.namespace, error = %text, "volumes not brought up to date");
             }
         }

@@ -27,6 +27,7 @@ pub struct Usage {
     runtime: Arc<dyn Runtime>,
     node_name: String,
     samples: Mutex<Option<Samples>>,
+    gauge: volumes::Gauge,
 }
 
 /// Two looks at the counters, the earlier one first.
@@ -38,7 +39,7 @@ struct Samples {
 
 impl Usage {
     pub fn new(runtime: Arc<dyn Runtime>, node_name: &str) -> Self {
-        Self { runtime, node_name: node_name.to_owned(), samples: Mutex::default() }
+        Self { runtime, node_name: node_name.to_owned(), samples: Mutex::default(), gauge: volumes::Gauge::default() }
     }
 
     /// As `/stats/summary` of a kubelet, without what the agent does not measure.
@@ -47,12 +48,12 @@ impl Usage {
     /// What the runtime says.
     pub async fn summary(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> Result<Value, RuntimeError> {
         let Samples { earlier, latest } = self.samples().await?;
-        Ok(summary::of(&self.node_name, &earlier, &latest, &volumes::look(data_dir, pods).await))
+        Ok(summary::of(&self.node_name, &earlier, &latest, &self.gauge.look(data_dir, pods).await))
     }
 
     /// As `/metrics` of a kubelet: what runs, and how full the volumes of claims are.
     pub async fn kubelet(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> String {
-        text::kubelet(&self.node_name, &pods) + &volumes::metrics(&volumes::look(data_dir, pods).await)
+        text::kubelet(&self.node_name, &pods) + &volumes::metrics(&self.gauge.look(data_dir, pods).await)
     }
 
     /// What each container takes.

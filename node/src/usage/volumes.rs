@@ -1,17 +1,18 @@
 //! How full the volumes of claims are, in the forms in which a kubelet tells it.
 //!
-//! Always holds: each claim is told once, however many pods use it; a file system that hangs holds up this answer only.
+//! Always holds: each claim is told once, however many pods use it; a file system that hangs is left out of the answer, and no other with it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::statvfs::statvfs;
 use pintle_base::clock;
 use pintle_client::{Key, claims};
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::text::{escaped, head};
 use crate::limits;
@@ -49,34 +50,71 @@ const ROWS: [Row; 6] = [
     }),
 ];
 
-/// Looks at the volumes of all claims that `pods` use.
-pub async fn look(data_dir: &Path, pods: Vec<Arc<Pod>>) -> Vec<Claimed> {
-    let data_dir = data_dir.to_owned();
-    let looked = tokio::task::spawn_blocking(move || pods.iter().flat_map(|pod| of_pod(&data_dir, pod)).collect());
-    clock::timeout(limits::VOLUMES_LOOK, looked).await.map(Result::unwrap_or_default).unwrap_or_default()
+/// Asks file systems how full they are, each in a thread of its own.
+#[derive(Default)]
+pub struct Gauge {
+    /// A turn for each place. A call that hangs keeps its turn, so a file system holds one thread however often it is asked for.
+    turns: parking_lot::Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>>,
 }
 
-fn of_pod(data_dir: &Path, pod: &Pod) -> Vec<Claimed> {
+impl Gauge {
+    /// Looks at the volumes of all claims that `pods` use. Those that do not answer in time are left out.
+    pub async fn look(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> Vec<Claimed> {
+        self.look_by(measure, data_dir, &pods).await
+    }
+
+    async fn look_by(&self, measure: fn(&Path) -> Option<Filled>, data_dir: &Path, pods: &[Arc<Pod>]) -> Vec<Claimed> {
+        self.turns.lock().retain(|_, turn| turn.strong_count() > 0);
+        let looks = pods.iter().flat_map(|pod| of_pod(data_dir, pod)).map(|(place, claimed)| async move {
+            let measured = async {
+                let turn = self.turn(&place).lock_owned().await;
+                let work = move || {
+                    let _turn = turn;
+                    measure(&place)
+                };
+                tokio::task::spawn_blocking(work).await.ok()?
+            };
+            Some(Claimed { filled: clock::timeout(limits::VOLUMES_LOOK, measured).await.ok()??, ..claimed })
+        });
+        let looks: Vec<_> = looks.collect();
+        futures::future::join_all(looks).await.into_iter().flatten().collect()
+    }
+
+    fn turn(&self, place: &Path) -> Arc<Mutex<()>> {
+        let mut turns = self.turns.lock();
+        let known = turns.entry(place.to_owned()).or_default();
+        let turn = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&turn);
+        turn
+    }
+}
+
+/// The volumes of the pod's claims, not measured yet, with their places.
+fn of_pod(data_dir: &Path, pod: &Pod) -> Vec<(PathBuf, Claimed)> {
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     let Some(dirs) = PodDirs::new(data_dir, &uid) else { return Vec::new() };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let claimed = volumes.filter_map(|volume| {
         let claim = Key::new(namespace, claims::claim_of(pod, volume)?);
-        let place = dirs.found(&volume.name);
-        // A block device has no files, and what is not mounted yet is not there.
-        let filled = place.is_dir().then(|| statvfs(&place).ok()).flatten()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(filled.fragment_size());
-        let filled = Filled {
-            capacity: bytes(filled.blocks()),
-            available: bytes(filled.blocks_available()),
-            used: bytes(filled.blocks().saturating_sub(filled.blocks_free())),
-            inodes: filled.files(),
-            inodes_free: filled.files_free(),
-        };
-        Some(Claimed { pod_uid: uid.clone(), volume: volume.name.clone(), claim, filled })
+        let claimed = Claimed { pod_uid: uid.clone(), volume: volume.name.clone(), claim, filled: Filled::default() };
+        Some((dirs.volume(&volume.name), claimed))
     });
     claimed.collect()
+}
+
+/// Blocks for as long as the file system does.
+fn measure(place: &Path) -> Option<Filled> {
+    // A block device has no files, and what is not mounted yet is not there.
+    let found = place.is_dir().then(|| statvfs(place).ok()).flatten()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+    Some(Filled {
+        capacity: bytes(found.blocks()),
+        available: bytes(found.blocks_available()),
+        used: bytes(found.blocks().saturating_sub(found.blocks_free())),
+        inodes: found.files(),
+        inodes_free: found.files_free(),
+    })
 }
 
 /// In the text format of Prometheus.
@@ -106,6 +144,8 @@ pub fn summary(one: &Claimed, time: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use super::*;
 
     #[tokio::test]
@@ -118,7 +158,7 @@ mod tests {
             std::fs::create_dir_all(PodDirs::new(data.path(), name).expect("plain").volume("v")).expect("made");
             Arc::new(serde_json::from_value(pod).expect("pod"))
         };
-        let found = look(data.path(), vec![pod("p"), pod("q")]).await;
+        let found = Gauge::default().look(data.path(), vec![pod("p"), pod("q")]).await;
         assert_eq!(
             found.iter().map(|one| (one.pod_uid.as_str(), one.volume.as_str())).collect::<Vec<_>>(),
             [("p", "v"), ("q", "v")]
@@ -129,5 +169,34 @@ mod tests {
         assert!(told.len() == 1 && told[0].parse::<u64>().is_ok_and(|bytes| bytes > 0), "{text}");
         assert_eq!(summary(&found[0], "now")["pvcRef"], json!({ "name": "c", "namespace": "a" }));
         assert_eq!(metrics(&[]), "");
+    }
+
+    #[tokio::test]
+    async fn a_file_system_that_hangs_holds_one_thread_and_hides_no_other() {
+        static SERVER: std::sync::RwLock<()> = std::sync::RwLock::new(());
+        static CALLS: AtomicUsize = AtomicUsize::new(0);
+        fn measure(place: &Path) -> Option<Filled> {
+            if place.ends_with("hangs") {
+                CALLS.fetch_add(1, Ordering::Relaxed);
+                drop(SERVER.read());
+            }
+            Some(Filled::default())
+        }
+        let volumes =
+            ["hangs", "answers"].map(|name| json!({ "name": name, "persistentVolumeClaim": { "claimName": name } }));
+        let pod = json!({ "metadata": { "uid": "p" }, "spec": { "containers": [], "volumes": volumes } });
+        let (pods, gauge) = ([Arc::new(serde_json::from_value(pod).expect("pod"))], Gauge::default());
+        // Not held by this task, which waits meanwhile.
+        let (end, ended) = std::sync::mpsc::channel::<()>();
+        let (held, is_held) = std::sync::mpsc::channel();
+        std::thread::spawn(move || SERVER.write().is_ok_and(|_away| held.send(()).is_ok() && ended.recv().is_ok()));
+        is_held.recv().expect("the server is away");
+        let looks = (0..3).map(|_| gauge.look_by(measure, Path::new("/data"), &pods));
+        for found in futures::future::join_all(looks).await {
+            assert_eq!(found.iter().map(|one| one.volume.as_str()).collect::<Vec<_>>(), ["answers"]);
+        }
+        assert_eq!(CALLS.load(Ordering::Relaxed), 1);
+        drop(end);
+        assert_eq!(gauge.look_by(measure, Path::new("/data"), &pods).await.len(), 2);
     }
 }

@@ -6,6 +6,7 @@
 
 mod atomic;
 mod dirs;
+pub mod exclusive;
 pub mod local;
 mod memory;
 pub mod mounted;
@@ -13,6 +14,7 @@ pub mod ownership;
 pub mod payload;
 mod shared;
 mod subpath;
+pub mod uses;
 
 use std::collections::BTreeMap;
 use std::fs;

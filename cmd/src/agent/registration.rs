@@ -1,0 +1,75 @@
+//! What a worker says of itself when it registers: labels, taints, room for pods, and its place in a cloud. Read from the agent's configuration.
+//!
+//! Always holds: what the API would refuse is refused here, before the worker joins.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail};
+use k8s_openapi::api::core::v1::Taint;
+use pintle_api::{names, node_labels};
+use pintle_node::AgentOptions;
+use serde::{Deserialize, Serialize};
+
+use super::AgentConfig;
+
+const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+
+/// Who knows the machine's zone, type and addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CloudProvider {
+    /// The agent, from its configuration.
+    None,
+    /// A cloud controller manager.
+    External,
+}
+
+/// Sets these parts of `options`.
+///
+/// # Errors
+/// With the key that is wrong.
+pub fn fill(config: &AgentConfig, options: &mut AgentOptions) -> Result<()> {
+    for (key, value) in &config.node_labels {
+        check_pair("node-labels", key, value)?;
+        if !node_labels::may_set(key) {
+            bail!(
+                "node-labels: a worker may not give itself {key:?}; set it afterwards: kubectl label node {} {key}={value}",
+                config.name
+            );
+        }
+    }
+    options.labels.clone_from(&config.node_labels);
+    options.taints = config.node_taints.iter().map(|text| taint(text)).collect::<Result<_>>()?;
+    let mut seen = BTreeSet::new();
+    if let Some(twice) = options.taints.iter().find(|taint| !seen.insert((&taint.key, &taint.effect))) {
+        bail!("node-taints has {}:{} twice; leave one out", twice.key, twice.effect);
+    }
+    if config.max_pods == 0 {
+        bail!("max-pods is 0; to keep pods away from this worker, give it a taint in node-taints");
+    }
+    options.max_pods = config.max_pods.into();
+    options.external_cloud = config.cloud_provider == CloudProvider::External;
+    options.provider_id.clone_from(&config.provider_id);
+    Ok(())
+}
+
+/// Reads `key=value:effect` or `key:effect`, as `kubectl taint` does.
+fn taint(text: &str) -> Result<Taint> {
+    let Some((pair, effect)) = text.rsplit_once(':').filter(|(_, effect)| EFFECTS.contains(effect)) else {
+        bail!("node-taints: {text:?} is no taint; write key=value:effect, with one of {}", EFFECTS.join(", "));
+    };
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    check_pair("node-taints", key, value)?;
+    let value = (!value.is_empty()).then(|| value.to_owned());
+    Ok(Taint { key: key.to_owned(), value, effect: effect.to_owned(), time_added: None })
+}
+
+fn check_pair(setting: &str, key: &str, value: &str) -> Result<()> {
+    if let Some(rule) = names::qualified_name(key).first() {
+        bail!("{setting}: {key:?} cannot be a key: {rule}");
+    }
+    if let Some(rule) = names::label_value(value).first() {
+        bail!("{setting}: {value:?} cannot be the value of {key}: {rule}");
+    }
+    Ok(())
+}

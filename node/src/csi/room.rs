@@ -1,0 +1,56 @@
+//! Asks drivers again how many volumes this node takes, as often as their objects want it (`nodeAllocatableUpdatePeriodSeconds`).
+//!
+//! In a cloud that number falls when a network card takes the slot of a disk. Always holds: a node without drivers watches nothing for this.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::storage::v1::CSIDriver;
+use pintle_base::clock::{self, Instant};
+use pintle_base::task::Group;
+use pintle_client::reflector::Selection;
+use pintle_client::{Key, SharedReflector};
+
+use super::Drivers;
+use crate::limits;
+
+/// Runs until the agent stops.
+pub async fn run(drivers: Arc<Drivers>, client: kube::Client, group: Group) {
+    if drivers.told.subscribe().wait_for(|told| !told.is_empty()).await.is_err() {
+        return;
+    }
+    let objects = SharedReflector::<CSIDriver>::detached();
+    objects.follow(client, Selection::all(), &group);
+    let mut asked = BTreeMap::<String, Instant>::new();
+    loop {
+        clock::sleep(limits::DRIVER_ROOM_LOOK).await;
+        let names: Vec<String> = drivers.told.borrow().keys().cloned().collect();
+        asked.retain(|name, _| names.contains(name));
+        let due = names.into_iter().filter(|name| {
+            let seconds = objects
+                .get(&Key::cluster(name.clone()))
+                .and_then(|one| one.spec.node_allocatable_update_period_seconds);
+            let period = seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
+            period.is_some_and(|period| asked.get(name).is_none_or(|at| at.elapsed() >= period))
+        });
+        let due: Vec<String> = due.collect();
+        asked.extend(due.iter().map(|name| (name.clone(), clock::now())));
+        futures::future::join_all(due.iter().map(|name| drivers.ask_for_room(name))).await;
+    }
+}
+
+impl Drivers {
+    /// Asks a driver how many volumes this node takes, for its CSINode. Without an answer the last number stands.
+    pub async fn ask_for_room(&self, name: &str) {
+        let Ok(driver) = self.get(name) else { return };
+        let Ok(Ok(place)) = clock::timeout(limits::PLUGIN_GREETING, driver.place()).await else {
+            tracing::warn!(driver = name, "a storage driver does not say how many volumes this node takes");
+            return;
+        };
+        let most = place.max_volumes_per_node;
+        self.told.send_if_modified(|told| {
+            told.get_mut(name).is_some_and(|known| std::mem::replace(&mut known.max_volumes_per_node, most) != most)
+        });
+    }
+}

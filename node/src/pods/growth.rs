@@ -1,0 +1,152 @@
+//! The node's part of growing a volume: the driver is called for its file system, and the claim is told how that went.
+//!
+//! Always holds: a volume that cannot grow stays mounted with its old size, and keeps no pod from starting.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use pintle_api::quantity::Quantity;
+use pintle_base::error::Chain;
+use pintle_client::object::{reference, time_now};
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::Context;
+use crate::csi::driver::DriverError;
+use crate::csi::source::Source;
+use crate::volumes::PodDirs;
+
+/// How the call of the driver ended.
+#[derive(Debug, PartialEq, Eq)]
+enum Outcome {
+    Grown,
+    /// It is tried again.
+    Failed(String),
+    /// It is not tried again before the claim asks for another size.
+    Infeasible(String),
+}
+
+impl Outcome {
+    fn of(answer: Result<bool, DriverError>) -> Self {
+        match answer {
+            Ok(_) => Self::Grown,
+            Err(
+                error @ DriverError::Refused { code: Code::InvalidArgument | Code::OutOfRange | Code::NotFound, .. },
+            ) => Self::Infeasible(error.to_string()),
+            Err(error) => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+/// Whether the volume of `claim` has grown and waits for its node.
+pub fn is_due(claim: &PersistentVolumeClaim) -> bool {
+    let Some(status) = &claim.status else { return false };
+    match status.allocated_resource_statuses.as_ref().and_then(|all| all.get("storage")).map(String::as_str) {
+        Some("NodeResizePending" | "NodeResizeInProgress") => true,
+        Some(_) => false,
+        // Older resizers set the condition only.
+        None => {
+            status.conditions.iter().flatten().any(|one| one.type_ == "FileSystemResizePending" && one.status == "True")
+        }
+    }
+}
+
+/// Has the file system take `size`, and says on the claim and the pod what came of it. `secrets` are those for the driver, or why there are none.
+pub async fn grow(
+    context: &Context,
+    pod: &Pod,
+    dirs: &PodDirs,
+    source: &Source,
+    (claim, size): (&str, &Quantity),
+    secrets: Result<BTreeMap<String, String>, String>,
+) {
+    let outcome = match secrets {
+        Ok(secrets) => Outcome::of(context.drivers.expand(dirs, source, secrets, size.units()).await),
+        Err(text) => Outcome::Failed(text),
+    };
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
+    let told = async {
+        let change = change(&claims.get(claim).await?, size, &outcome);
+        claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(change)).await
+    };
+    if let Err(error) = told.await {
+        tracing::warn!(error = %Chain(&error), claim, "a claim is not told how its volume grew, will retry");
+    }
+    let (name, about) = (&source.name, reference(pod));
+    match outcome {
+        Outcome::Grown => {
+            let text = format!("MountVolume.NodeExpandVolume succeeded for volume \"{name}\"");
+            context.recorder.normal(about, "FileSystemResizeSuccessful", text);
+        }
+        Outcome::Failed(text) | Outcome::Infeasible(text) => {
+            let text = format!("MountVolume.NodeExpandVolume failed for volume \"{name}\" : {text}");
+            context.recorder.warning(about, "VolumeResizeFailed", text);
+        }
+    }
+}
+
+/// The merge patch that tells `claim` of `outcome`.
+fn change(claim: &PersistentVolumeClaim, size: &Quantity, outcome: &Outcome) -> Value {
+    const ERROR: &str = "NodeResizeError";
+    let known = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let without = |kinds: &[&str]| -> Vec<Value> {
+        known.clone().filter(|one| !kinds.contains(&one.type_.as_str())).map(|one| json!(one)).collect()
+    };
+    let failed = |text: &str, state: &str| {
+        let since = known.clone().find(|one| one.type_ == ERROR).and_then(|one| one.last_transition_time.clone());
+        let mut conditions = without(&[ERROR]);
+        conditions.push(json!({"type": ERROR, "status": "True", "lastTransitionTime": since.unwrap_or_else(time_now),
+            "message": format!("failed to expand pvc with {text}")}));
+        json!({"conditions": conditions, "allocatedResourceStatuses": {"storage": state}})
+    };
+    // The resizer starts anew with the size that the claim asks for now, once the node has let go of the old one.
+    let asked = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
+    let is_given_up =
+        asked.and_then(|asked| asked.0.parse::<Quantity>().ok()).is_some_and(|asked| asked.units() != size.units());
+    let status = match outcome {
+        Outcome::Grown => {
+            json!({"capacity": {"storage": size.to_string()}, "allocatedResourceStatuses": {"storage": null},
+            "conditions": without(&["FileSystemResizePending", "Resizing", ERROR])})
+        }
+        Outcome::Failed(text) if !is_given_up => failed(text, "NodeResizeInProgress"),
+        Outcome::Failed(text) | Outcome::Infeasible(text) => failed(text, "NodeResizeInfeasible"),
+    };
+    json!({"metadata": {"resourceVersion": claim.metadata.resource_version}, "status": status})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(status: &Value) -> PersistentVolumeClaim {
+        serde_json::from_value(json!({"metadata": {"name": "c"}, "status": status})).expect("a claim")
+    }
+
+    #[test]
+    fn a_refusal_is_told_and_tried_again_unless_it_is_final() {
+        let waiting = json!({"conditions": [{"type": "FileSystemResizePending", "status": "True"}]});
+        assert!(is_due(&claim(&waiting)) && !is_due(&claim(&json!({}))));
+        let after = |answer: Result<bool, Code>| {
+            let answer = answer.map_err(|code| DriverError::Refused { code, message: "too large".into() });
+            change(&claim(&waiting), &"2Gi".parse().expect("a size"), &Outcome::of(answer))["status"].clone()
+        };
+        let (busy, impossible) = (after(Err(Code::FailedPrecondition)), after(Err(Code::OutOfRange)));
+        assert!(is_due(&claim(&busy)) && !is_due(&claim(&impossible)));
+        for told in [busy, impossible] {
+            assert_eq!(told["conditions"][1]["type"], "NodeResizeError");
+            assert!(told["conditions"][1]["message"].to_string().contains("too large") && told["capacity"].is_null());
+        }
+        let smaller = json!({"spec": {"resources": {"requests": {"storage": "1500Mi"}}}, "status": waiting});
+        let told = change(
+            &serde_json::from_value(smaller).expect("a claim"),
+            &"2Gi".parse().expect("a size"),
+            &Outcome::Failed(String::new()),
+        );
+        assert!(!is_due(&claim(&told["status"])), "a size that nobody wants any more is not tried again");
+        let grown = after(Ok(true));
+        assert_eq!((&grown["capacity"]["storage"], &grown["conditions"]), (&json!("2Gi"), &json!([])));
+    }
+}
