@@ -13,7 +13,7 @@ export LD_LIBRARY_PATH := $(ROCKSDB_LIB_DIR)$(if $(LD_LIBRARY_PATH),:$(LD_LIBRAR
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup link build up down check test parts package fuzz differential foreign-clients failover jepsen bench bench-api bench-store conformance gateways operators corpus
+.PHONY: help setup link build up down check test parts package fuzz differential foreign-clients failover jepsen bench bench-api bench-services bench-store conformance gateways operators corpus
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -85,6 +85,9 @@ bench: build ## 500 simulated nodes with 5,000 pods; start of real pods; cost wh
 
 bench-api: build ## The API against a kube-apiserver (BENCH_API="--only create"), which is built the first time
 	scripts/bench-api $(BENCH_API)
+
+bench-services: build ## The service proxy against a kube-proxy, which is built the first time; needs root
+	scripts/figures services scripts/bench-services
 
 ETCD ?= $(PINTLE_TOOLS)/sid/usr/bin/etcd
 BENCH_STORE ?=

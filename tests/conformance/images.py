@@ -3,10 +3,10 @@
 
 Usage: images.py WORK PROGRAMS SUITE
   WORK      a directory with the Debian root `rootfs`; the archives `*.image.tar` appear in it
-  PROGRAMS  a directory with the programs that images run, built: agnhost, etcd, sample-apiserver
+  PROGRAMS  a directory with the programs that images run, built: agnhost, etcd, nnp, sample-apiserver
   SUITE     the module's source, whose files some images hold
 
-The published images cannot be had without their registry. These behave alike for what the tests look at. Not made: nonewprivs,
+The published images cannot be had without their registry. These behave alike for what the tests look at. Not made:
 resource-consumer.
 """
 
@@ -20,6 +20,14 @@ import tarfile
 
 E2E = "registry.k8s.io/e2e-test-images/"
 ENVIRONMENT = ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]
+# Tests compare the words of busybox's shell. But Debian's drops variables whose names have dashes, which other tests print: bash keeps those.
+SHELL = b"""#!/bin/bash
+shell=/bin/busybox
+while IFS= read -r -d '' -u 9 variable; do
+    [[ ${variable%%=*} =~ ^[A-Za-z_][A-Za-z0-9_]*$ ]] || shell=/bin/bash
+done 9< /proc/self/environ
+exec -a /bin/sh $shell "$@"
+"""
 LEFT_OUT = ("proc/", "sys/", "dev/", "var/cache/apt", "var/lib/apt", "usr/share/doc", "usr/share/locale")
 
 
@@ -93,6 +101,8 @@ def pages(directory, files):
     def fill(archive):
         for file in files:
             add(archive, file, read(directory, file), 0o644)
+        # The test of image volumes looks for these words.
+        add(archive, "etc/os-release", b'NAME="Debian, in place of Alpine Linux"\n', 0o644)
 
     return fill
 
@@ -112,20 +122,20 @@ def busybox(work):
         for applet in applets:
             if applet not in ("busybox", "sh"):
                 add(archive, "bin/" + applet, kind=tarfile.SYMTYPE, link="busybox")
-        # Debian's busybox shell drops variables whose names have dashes, which some tests print: a static bash keeps them.
-        add(archive, "bin/sh", read(work, "rootfs/bin/bash-static"))
+        add(archive, "bin/bash", read(work, "rootfs/bin/bash-static"))
+        add(archive, "bin/sh", SHELL)
         add(archive, "etc/passwd", b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/home:/bin/false\n", 0o644)
         add(archive, "etc/group", b"root:x:0:\n", 0o644)
 
     return fill
 
 
-def program(path, target):
+def program(path, target, mode):
     """A program alone, with room for what it writes."""
 
     def fill(archive):
         add(archive, "tmp", kind=tarfile.DIRTYPE, mode=0o1777)
-        add(archive, target, read(path))
+        add(archive, target, read(path), mode)
 
     return fill
 
@@ -151,11 +161,12 @@ def main():
     tags = ["registry.k8s.io/pause:3.10.2", "registry.k8s.io/pause:3.10.1", E2E + "nonroot:1.5"]
     pause = maker.layer("pause", lambda archive: add(archive, "agnhost", read(helper_program)))
     maker.image("pause", tags, [pause], {"Entrypoint": ["/agnhost", "pause"]})
-    for name, tags, target, start in (
-        ("sample-apiserver", [E2E + "sample-apiserver:1.29.2"], "sample-apiserver", "Entrypoint"),
-        ("etcd", ["registry.k8s.io/etcd:3.6.8-0"], "usr/local/bin/etcd", "Cmd"),
+    for name, tags, target, start, mode in (
+        ("sample-apiserver", [E2E + "sample-apiserver:1.29.2"], "sample-apiserver", "Entrypoint", 0o755),
+        ("etcd", ["registry.k8s.io/etcd:3.6.8-0"], "usr/local/bin/etcd", "Cmd", 0o755),
+        ("nnp", [E2E + "nonewprivs:1.4"], "usr/local/bin/nnp", "Cmd", 0o6755),
     ):
-        layer = maker.layer(name, program(os.path.join(programs, name), target))
+        layer = maker.layer(name, program(os.path.join(programs, name), target, mode))
         maker.image(name, tags, [layer], {start: ["/" + target]})
 
 
