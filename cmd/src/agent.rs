@@ -1,6 +1,7 @@
 //! `pintle agent`: one worker. Its configuration, and the node library around it.
 
 mod registration;
+mod resident;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -38,6 +39,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
             shutdown.prepare().await;
         }
     })?;
+    group.spawn_until_stopped("resident", resident::shed_after_start());
     let nodes = node_names(&config.name, config.nodes).into_iter().map(|name| {
         let mut options = options.clone();
         if config.nodes > 1 {
