@@ -13,7 +13,7 @@ export LD_LIBRARY_PATH := $(ROCKSDB_LIB_DIR)$(if $(LD_LIBRARY_PATH),:$(LD_LIBRAR
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup link build up down check test parts package fuzz differential foreign-clients failover jepsen bench bench-api bench-services bench-store conformance gateways operators corpus
+.PHONY: help setup link build up down check test parts page pictures package fuzz differential foreign-clients failover jepsen bench bench-api bench-services bench-page bench-store conformance gateways operators corpus
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -41,11 +41,19 @@ down: ## Stop that cluster and remove it
 check: setup link ## Formatting, lints, licences, advisories
 	$(CARGO) fmt --all --check
 	@scripts/part "compile and lint" scripts/compile > /dev/null
+	@scripts/part "page: types, built files" scripts/page check
 	@if command -v cargo-deny > /dev/null; then cargo deny --locked check; else echo "check: cargo-deny is not installed, licences and advisories not checked"; fi
 
 test: setup link ## Every test: unit, script, in-process clusters, real processes and clients; each fuzz target for a moment
+	@scripts/page setup
 	@scripts/test
 	@FUZZ_SECONDS=6 scripts/part "fuzz" scripts/fuzz
+
+page: ## Build dashboard/built from dashboard/page, after a change there
+	@scripts/page build
+
+pictures: build ## Take README's pictures of the page; needs root
+	scripts/bench-page pictures
 
 parts: ## How long each part of the last `make check test` took
 	@scripts/part
@@ -88,6 +96,9 @@ bench-api: build ## The API against a kube-apiserver (BENCH_API="--only create")
 
 bench-services: build ## The service proxy against a kube-proxy, which is built the first time; needs root
 	scripts/figures services scripts/bench-services
+
+bench-page: build ## The page in a browser, with 500 simulated nodes and 10,000 pods
+	scripts/figures page scripts/bench-page
 
 ETCD ?= $(PINTLE_TOOLS)/sid/usr/bin/etcd
 BENCH_STORE ?=

@@ -284,9 +284,9 @@ fn list_meta(page: &Page) -> Value {
     meta.insert("resourceVersion".to_owned(), json!(page.revision.to_string()));
     if !page.continue_token.is_empty() {
         meta.insert("continue".to_owned(), json!(page.continue_token));
-        if let Some(remaining) = page.remaining {
-            meta.insert("remainingItemCount".to_owned(), json!(remaining));
-        }
+    }
+    if let Some(remaining) = page.remaining.filter(|remaining| *remaining > 0) {
+        meta.insert("remainingItemCount".to_owned(), json!(remaining));
     }
     Value::Object(meta)
 }

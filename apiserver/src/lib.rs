@@ -30,6 +30,7 @@ pub mod health;
 mod held;
 pub mod hooks;
 mod metrics;
+pub mod mounts;
 pub mod negotiate;
 pub mod registry;
 pub mod request;

@@ -19,8 +19,10 @@ use crate::context::{Config, Ctx};
 use crate::contract::Hooks;
 use crate::handlers::{Handler, Identity};
 use crate::metrics::Metrics;
+use crate::mounts::{Mount, Mounts};
 use crate::registry::Registry;
-use crate::terms::{Body, UserInfo};
+use crate::request::{self, Query};
+use crate::terms::{Body, Decision, UserInfo};
 use crate::throttle::Throttle;
 use crate::{bootstrap, discovery, edge, limits, usage};
 
@@ -60,6 +62,7 @@ impl ApiServer {
             metrics,
             discovery: discovery::Documents::default(),
             agents: usage::Agents::default(),
+            mounts: Mounts::default(),
             stop: CancellationToken::new(),
         };
         Self { handler: Arc::new(handler) }
@@ -78,10 +81,11 @@ impl ApiServer {
         let ctx = &self.handler.ctx;
         let (cache, store) = (Arc::clone(&ctx.cache), ctx.store.clone());
         group.spawn("watch-cache", cache::feed::run(cache, store, limits::HISTORY_REVISIONS, group.token()));
-        let (stop, stopping) = (self.handler.stop.clone(), group.token());
+        let (handler, stopping) = (Arc::clone(&self.handler), group.token());
         group.spawn("drain", async move {
             stopping.cancelled().await;
-            stop.cancel();
+            handler.stop.cancel();
+            handler.mounts.clear();
         });
     }
 
@@ -108,6 +112,21 @@ impl ApiServer {
     /// A service for callers in this process, who act as `user`. No sockets; watches stream.
     pub fn local(&self, user: UserInfo) -> Local {
         Local { handler: Arc::clone(&self.handler), user }
+    }
+
+    /// Has `mount` answer its paths until the server stops.
+    pub fn mount(&self, mount: Mount) {
+        self.handler.mounts.add(mount);
+        if self.handler.stop.is_cancelled() {
+            self.handler.mounts.clear();
+        }
+    }
+
+    /// Whether `user` may `GET` this path, of a resource or not.
+    pub fn allows(&self, user: &UserInfo, path: &str) -> bool {
+        let ctx = &self.handler.ctx;
+        let asked = request::resolve(&ctx.registry.kinds(), &http::Method::GET, path, &Query::default());
+        asked.is_ok_and(|info| ctx.hooks().authz.authorize(user, &info) == Decision::Allow)
     }
 
     /// The shared state, for what `cmd` wires beside the server.

@@ -44,7 +44,7 @@ impl Https {
         path: &str,
         json: Option<Vec<u8>>,
     ) -> Result<(u16, Bytes)> {
-        let stream = connect(&self.http1, server).await?;
+        let stream = connect(&self.http1, &server.to_string()).await?;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.context("start HTTP/1.1")?;
         let mut request = hyper::Request::builder().method(method).uri(path).header("host", server.to_string());
@@ -73,6 +73,11 @@ impl Https {
 
     /// etcd's `Maintenance.Status` of the member at `server`.
     pub async fn member_status(&self, server: SocketAddr) -> Result<StatusResponse> {
+        self.member_status_at(&server.to_string()).await
+    }
+
+    /// The same for `host:port`.
+    pub async fn member_status_at(&self, server: &str) -> Result<StatusResponse> {
         let stream = connect(&self.http2, server).await?;
         let (sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
             .await
@@ -94,9 +99,10 @@ impl Https {
     }
 }
 
-async fn connect(config: &Arc<rustls::ClientConfig>, server: SocketAddr) -> Result<TlsStream<TcpStream>> {
+async fn connect(config: &Arc<rustls::ClientConfig>, server: &str) -> Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(server).await.with_context(|| format!("connect to {server}"))?;
     stream.set_nodelay(true).context("set TCP_NODELAY")?;
-    let name = ServerName::IpAddress(server.ip().into());
+    let host = server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']']);
+    let name = ServerName::try_from(host.to_owned()).with_context(|| format!("{host:?} is no name of a host"))?;
     TlsConnector::from(Arc::clone(config)).connect(name, stream).await.with_context(|| format!("TLS with {server}"))
 }

@@ -3,9 +3,11 @@
 //! Data goes to standard output, progress and prose to standard error. Exit codes: `pintle help-exit-codes`.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
+mod access;
 mod agent;
 mod bench;
 mod cluster;
+mod dashboard;
 mod exit;
 mod https;
 mod images;
@@ -16,12 +18,14 @@ mod member;
 mod networks;
 mod pasted;
 mod pki;
+mod plan;
 mod server;
 mod service;
 mod signals;
 mod status;
 mod store;
 mod token;
+mod why;
 mod yaml;
 
 use std::ffi::OsString;
@@ -92,6 +96,12 @@ enum Command {
     Cluster(cluster::ClusterCommand),
     /// One screen about a cluster and what to do next; exit code 5 if it is not healthy
     Status(status::StatusArgs),
+    /// Open the cluster's page in a browser
+    Dashboard(dashboard::DashboardArgs),
+    /// Say why a pod, workload, Service, claim, namespace or node does not work, and what to do next
+    Why(why::WhyArgs),
+    /// Say what applying manifests would do: what is refused, where pods go, which are evicted. Changes nothing
+    Plan(plan::PlanArgs),
     /// Print or merge the kubeconfig of a local cluster
     Kubeconfig(kubeconfig::KubeconfigArgs),
     /// Tokens that workers join with
@@ -244,7 +254,9 @@ fn run(cli: Cli) -> Result<()> {
     let balancer = matches!(cli.command, Command::Cluster(cluster::ClusterCommand::Balance(_)));
     // A benchmark has processes to end and data to remove, whoever stops reading what it tells.
     let bench = matches!(cli.command, Command::Bench(_));
-    if !daemon && !balancer && !bench {
+    // A browser that goes away must not end it.
+    let relay = matches!(cli.command, Command::Dashboard(_));
+    if !daemon && !balancer && !bench && !relay {
         signals::end_with_the_reader();
     }
     let filter = cli.log_level.unwrap_or_else(|| if daemon { "info".to_owned() } else { "warn".to_owned() });
@@ -312,6 +324,9 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Agent(args) => agent::run(args).await,
         Command::Cluster(command) => cluster::run(command).await,
         Command::Status(args) => status::run(args).await,
+        Command::Dashboard(args) => dashboard::run(args).await,
+        Command::Why(args) => why::run(args).await,
+        Command::Plan(args) => plan::run(args).await,
         Command::Kubeconfig(args) => kubeconfig::run(args),
         Command::Token(command) => token::run(command).await,
         Command::Images(command) => images::run(command).await,

@@ -4,6 +4,7 @@
 mod acme;
 mod check;
 mod identity;
+mod page;
 mod security;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -214,7 +215,9 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let (store, handle) = start_store(&config, &me, &identity, &consensus).await?;
     let front = start_etcd_front(&store, &identity, client_listener, &server)?;
     let api = start_api(&config, &me, &identity, &store, &handle, guards, api_listener, &server)?;
-    start_actors(&config, &identity, &api, &store, &server)?;
+    let reflectors = start_actors(&config, &identity, &api, &store, &server)?;
+    page::mount(&api, &store, &handle, &identity, &reflectors, &server);
+    drop(reflectors);
     tracing::info!(
         name = me.name,
         api = %config.listen_api,
@@ -380,14 +383,14 @@ fn start_api(
     Ok(api)
 }
 
-/// Controllers and scheduler: warm on every server, acting where Raft leads.
+/// Controllers and scheduler: warm on every server, acting where Raft leads. Returns their caches.
 fn start_actors(
     config: &ServerConfig,
     identity: &Identity,
     api: &ApiServer,
     store: &Store,
     group: &Group,
-) -> Result<()> {
+) -> Result<Reflectors> {
     let gate = LeaderGate::new(leadership(store, group));
     let user = |name: &str| UserInfo {
         name: name.to_owned(),
@@ -412,8 +415,8 @@ fn start_actors(
     };
     pintle_controllers::run(controllers, reflectors.clone(), gate.clone(), options, group);
     let options = pintle_scheduler::Options { server: config.name.clone(), ..pintle_scheduler::Options::default() };
-    pintle_scheduler::run(scheduler, reflectors, gate, &options, group);
-    Ok(())
+    pintle_scheduler::run(scheduler, reflectors.clone(), gate, &options, group);
+    Ok(reflectors)
 }
 
 /// Where Services of type LoadBalancer get their addresses.

@@ -14,6 +14,7 @@ mod metrics;
 pub mod plugins;
 pub mod queue;
 pub mod state;
+pub mod trial;
 
 use pintle_base::task;
 use pintle_client::{Clients, LeaderGate, Recorder, Reflectors};

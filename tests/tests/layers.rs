@@ -12,6 +12,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("pintle-api", &["pintle-base"]),
     ("pintle-cel", &["pintle-api", "pintle-base"]),
     ("pintle-custom", &["pintle-cel", "pintle-api"]),
+    ("pintle-why", &["pintle-api"]),
     ("pintle-raft", &["pintle-proto", "pintle-base"]),
     ("pintle-store", &["pintle-raft", "pintle-proto", "pintle-base"]),
     ("pintle-client", &["pintle-api", "pintle-proto", "pintle-base"]),
@@ -19,6 +20,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("pintle-scheduler", &["pintle-client", "pintle-cel", "pintle-api", "pintle-proto", "pintle-base"]),
     ("pintle-controllers", &["pintle-client", "pintle-cel", "pintle-api", "pintle-proto", "pintle-base"]),
     ("pintle-node", &["pintle-client", "pintle-api", "pintle-proto", "pintle-base"]),
+    ("pintle-dashboard", &["pintle-why", "pintle-client", "pintle-api", "pintle-proto", "pintle-base"]),
     (
         "pintle",
         &[
@@ -32,6 +34,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "pintle-scheduler",
             "pintle-controllers",
             "pintle-node",
+            "pintle-why",
+            "pintle-dashboard",
         ],
     ),
     (

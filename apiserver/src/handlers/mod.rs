@@ -2,13 +2,15 @@
 //!
 //! The order: what is asked and until when, who asks, permission, the body, a place among the requests in work, then the
 //! handler, or the API server that answers for the group. Whatever goes wrong, also a panic, becomes a `Status`. Always holds: no handler runs before authorization
-//! allowed its request, and nobody holds a place while their body is still on its way.
+//! allowed its request ([`crate::mounts`] ask for themselves), and nobody holds a place while their body is still on its way.
 
 mod body;
 mod connection;
 mod delete;
+mod foreign;
 mod resource;
 mod scale;
+mod window;
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -24,9 +26,10 @@ use tokio_util::sync::CancellationToken;
 use crate::aggregation::registrations::Claim;
 use crate::context::Ctx;
 use crate::metrics::{Metrics, Seen};
+use crate::mounts::{Access, Mounts};
 use crate::negotiate;
 use crate::request::{self, Query};
-use crate::terms::{Body, Decision, PeerCerts, Request, RequestInfo, Response, UserInfo};
+use crate::terms::{AUTHENTICATED, Body, Decision, PeerCerts, Request, RequestInfo, Response, UserInfo};
 use crate::throttle::{Class, Marks, Throttle};
 use crate::{aggregation, audit, authz, discovery, health, held, limits, usage};
 
@@ -37,6 +40,7 @@ pub struct Handler {
     pub throttle: Throttle,
     pub discovery: discovery::Documents,
     pub agents: usage::Agents,
+    pub mounts: Mounts,
     /// Cancelled when the server drains: watches end, readiness fails.
     pub stop: CancellationToken,
 }
@@ -154,6 +158,11 @@ impl Handler {
         marks: &mut Marks,
     ) -> Result<Response, Status> {
         let (mut parts, body) = request.into_parts();
+        foreign::refuse(&parts)?;
+        let mount = self.mounts.find(&info);
+        if let Some(mount) = mount.as_ref().filter(|mount| mount.access == Access::Anybody) {
+            return Ok((mount.serve)(Request::from_parts(parts, body)).await);
+        }
         // Identities, permissions and admission are read from the cache: without it nothing can be decided.
         if !self.ctx.cache.is_ready() && !health::owns(&info.path) {
             return Err(Status::too_many_requests("storage is (re)initializing", 1));
@@ -166,7 +175,9 @@ impl Handler {
             }
         }
         let user = shown?;
-        if let Decision::Deny { reason } = self.ctx.hooks().authz.authorize(&user, &info) {
+        if mount.is_some() {
+            user.in_group(AUTHENTICATED).then_some(()).ok_or_else(Status::unauthorized)?;
+        } else if let Decision::Deny { reason } = self.ctx.hooks().authz.authorize(&user, &info) {
             return Err(authz::forbidden(&user, &authz::action_of(&info), &reason));
         }
         // Quotas and webhooks that nobody can read here must not be passed by. They ask nothing of nodes, whose signs of life must come through.
@@ -188,8 +199,8 @@ impl Handler {
         let place = if health::probe(&info.path).is_some() { None } else { Some(self.throttle.enter(class, &user)?) };
         let claim = self.ctx.aggregation.claim(&self.ctx.cache, &info);
         let _seat = match class {
-            // What another server does takes no turn here, however long it lasts.
-            Class::Read | Class::Mutating if place.is_some() && claim.is_none() => {
+            // What another server does takes no turn here, however long it lasts. A mount's own calls of the API take theirs.
+            Class::Read | Class::Mutating if place.is_some() && claim.is_none() && mount.is_none() => {
                 Some(self.throttle.fairness.enter(&self.ctx.cache, &user, &info, marks).await?)
             }
             _ => None,
@@ -198,11 +209,12 @@ impl Handler {
         parts.extensions.insert(info.clone());
         let call = Call { user, info, query, parts, body: Mutex::new(body) };
         let is_passed_on = claim.is_some();
-        let response = match claim {
-            Some(claim) => Box::pin(self.pass_on(&claim, call)).await,
-            None if usage::owns(&call.info) => Box::pin(usage::serve(&self.ctx, &self.agents, &call)).await?,
-            None if call.info.is_resource => resource::serve(&self, call).await?,
-            None => Box::pin(self.non_resource(call)).await?,
+        let response = match (claim, mount) {
+            (Some(claim), _) => Box::pin(self.pass_on(&claim, call)).await,
+            (_, Some(mount)) => (mount.serve)(call.into_request()).await,
+            _ if usage::owns(&call.info) => Box::pin(usage::serve(&self.ctx, &self.agents, &call)).await?,
+            _ if call.info.is_resource => resource::serve(&self, call).await?,
+            _ => Box::pin(self.non_resource(call)).await?,
         };
         // A place in the long-running class is held until the stream ends, as is that of an answer which comes from elsewhere.
         Ok(match place {

@@ -10,6 +10,7 @@ use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::table::Include;
 use serde_json::Value;
 
+use super::window::Window;
 use super::{Call, Handler, body, connection, delete, scale};
 use crate::audit;
 use crate::contract::VirtualCall;
@@ -194,12 +195,16 @@ fn selection(call: &Call, place: &Place, watching: bool) -> Result<ListOptions, 
 
 async fn list(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Response, Status> {
     let form = form(call, &place.kind)?;
-    let options = selection(call, place, false)?;
-    let page = match place.kind.is_stored() {
+    let mut options = selection(call, place, false)?;
+    let window = Window::take(&call.query, &mut options)?;
+    let mut page = match place.kind.is_stored() {
         true => handler.ctx.registry.list(&place.kind, &options).await?,
         // The one kind that is made when somebody asks.
         false => components::list(&handler.ctx, &options).await?,
     };
+    if let Some(window) = window {
+        window.cut(&mut page);
+    }
     Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), form.list(&page)))
 }
 

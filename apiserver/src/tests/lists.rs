@@ -30,6 +30,22 @@ fn selectors_choose() {
 }
 
 #[test]
+fn a_window_is_cut_after_selecting_and_counts_the_rest() {
+    fill("lists-window", 12);
+    let at = "GET /api/v1/namespaces/lists-window/configmaps?pintle.offset=";
+    let window = |query: &str| {
+        let answer = ask(&format!("{at}{query}"), "");
+        (names(&answer), answer.json()["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))
+    };
+    assert_eq!(window("1&limit=2&labelSelector=n%3D1"), ("c11 c3".into(), 3));
+    assert_eq!(window("0&limit=2&pintle.search=window+C1&pintle.order=newest"), ("c11 c10".into(), 1));
+    assert_eq!(window("9223372036854775807&limit=9223372036854775807"), (String::new(), 0));
+    for wrong in ["-1", "x", "0&pintle.order=size", "0&continue=x"] {
+        check(&format!("{at}{wrong}"), "", &["/reason"], "400 BadRequest");
+    }
+}
+
+#[test]
 fn pages_stay_at_one_revision() {
     fill("lists-page", 5);
     let at = "/api/v1/namespaces/lists-page/configmaps";

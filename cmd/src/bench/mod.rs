@@ -9,7 +9,7 @@ mod directory;
 mod figures;
 mod idle;
 mod pods;
-mod progress;
+pub mod progress;
 mod scale;
 mod store;
 mod usage;

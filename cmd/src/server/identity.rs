@@ -56,7 +56,7 @@ impl Identity {
     }
 
     /// The certificate as it is now.
-    fn leaf(&self) -> Arc<Leaf> {
+    pub fn leaf(&self) -> Arc<Leaf> {
         let (renewed, now) = (&*self.leaf, clock::wall());
         let mut held = renewed.held.lock();
         if now >= held.renew_at {

@@ -1,0 +1,55 @@
+//! Requests that a page of another site has a browser send. A browser shows its client certificate by itself, whichever page asks: without this check any
+//! site could open a shell in a container for who visits it.
+
+use http::header::{HOST, ORIGIN, USER_AGENT};
+use http::request::Parts;
+use pintle_api::status::Status;
+
+use crate::terms::PeerCerts;
+
+/// # Errors
+/// 403 if the request comes from a foreign page, over a connection with a certificate.
+pub(super) fn refuse(parts: &Parts) -> Result<(), Status> {
+    if parts.extensions.get::<PeerCerts>().is_none() || !is_foreign(parts) {
+        return Ok(());
+    }
+    let message = "a page of another origin may not use this browser's certificate".to_owned();
+    Err(Status { message, ..Status::forbidden("", "", "", "") })
+}
+
+fn is_foreign(parts: &Parts) -> bool {
+    let header = |name| parts.headers.get(name).map(http::HeaderValue::as_bytes);
+    let Some(origin) = header(ORIGIN.as_str()) else { return false };
+    // Libraries for WebSockets name any origin. Proxies such as `kubectl proxy` pass on that of a page which never saw this server. A page can forge
+    // neither header without asking first, and that question is refused here.
+    if !header(USER_AGENT.as_str()).is_some_and(|agent| agent.starts_with(b"Mozilla/"))
+        || header("x-forwarded-for").is_some()
+    {
+        return false;
+    }
+    let host = parts.uri.authority().map(|host| host.as_str().as_bytes()).or_else(|| header(HOST.as_str()));
+    origin.strip_prefix(b"https://").is_none_or(|origin| Some(origin) != host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_browser_that_names_another_origin_is_foreign() {
+        let foreign = |headers: &[(&str, &str)]| {
+            let request =
+                headers.iter().fold(http::Request::get("/api").header("host", "s1:6443"), |request, (name, value)| {
+                    request.header(*name, *value)
+                });
+            is_foreign(&request.body(()).expect("a request").into_parts().0)
+        };
+        let browser = ("user-agent", "Mozilla/5.0");
+        for origin in ["https://evil.example", "null", "http://s1:6443", "https://s1:6443.evil.example", "https://s1"] {
+            assert!(foreign(&[browser, ("origin", origin)]), "{origin}");
+        }
+        assert!(!foreign(&[browser, ("origin", "https://s1:6443")]) && !foreign(&[browser]));
+        assert!(!foreign(&[("origin", "http://localhost")]));
+        assert!(!foreign(&[browser, ("origin", "http://localhost:8001"), ("x-forwarded-for", "127.0.0.1")]));
+    }
+}

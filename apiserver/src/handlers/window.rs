@@ -1,0 +1,59 @@
+//! A window into a list, for tables that people scroll and search: the parameters `pintle.offset`, `pintle.search` and `pintle.order`.
+//!
+//! Upstream's pages only go forward and, with a selector, do not count. Always holds: a window shows nothing that the same list without it would not, and
+//! `remainingItemCount` counts what follows it.
+
+use pintle_api::status::Status;
+
+use crate::registry::{ListOptions, Page};
+use crate::request::Query;
+
+#[derive(Debug)]
+pub(super) struct Window {
+    offset: usize,
+    limit: usize,
+    /// Words that `namespace/name` has to contain.
+    words: Vec<String>,
+    is_newest_first: bool,
+}
+
+/// Words of a search. Each is looked for in every name.
+const WORDS: usize = 16;
+
+impl Window {
+    /// The window that `query` asks for, if any; `options` then ask for the whole list.
+    ///
+    /// # Errors
+    /// 400 for parameters that cannot be read.
+    pub fn take(query: &Query, options: &mut ListOptions) -> Result<Option<Self>, Status> {
+        let Some(offset) = query.number("pintle.offset")? else { return Ok(None) };
+        let offset = usize::try_from(offset).map_err(|_| Status::bad_request("pintle.offset may not be negative"))?;
+        let words: Vec<String> =
+            query.text("pintle.search").split_whitespace().take(WORDS + 1).map(str::to_lowercase).collect();
+        if words.len() > WORDS {
+            return Err(Status::bad_request(format!("pintle.search may have {WORDS} words at most")));
+        }
+        if !options.continue_token.is_empty() {
+            return Err(Status::bad_request("pintle.offset and continue exclude each other"));
+        }
+        let is_newest_first = match query.text("pintle.order") {
+            "" | "name" => false,
+            "newest" => true,
+            other => return Err(Status::bad_request(format!("pintle.order is {other:?}; write name or newest"))),
+        };
+        let limit = Some(std::mem::take(&mut options.limit)).filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        Ok(Some(Self { offset, limit, words, is_newest_first }))
+    }
+
+    pub fn cut(&self, page: &mut Page) {
+        let objects = &mut page.objects;
+        objects.retain(|object| self.words.iter().all(|word| object.key.contains(word.as_str())));
+        if self.is_newest_first {
+            objects.sort_by_key(|object| std::cmp::Reverse(object.revision));
+        }
+        let end = self.offset.saturating_add(self.limit).min(objects.len());
+        page.remaining = i64::try_from(objects.len() - end).ok();
+        objects.truncate(end);
+        objects.drain(..self.offset.min(end));
+    }
+}

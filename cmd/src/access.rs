@@ -1,0 +1,229 @@
+//! The way to the cluster that kubectl would take, for commands that act as their user: the kubeconfig's context, with its certificate, token or plugin.
+//!
+//! Requests go over HTTP/1.1, because WebSockets need it.
+
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as Task, Poll};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use futures::future::BoxFuture;
+use http::Method;
+use http::header::CONTENT_TYPE;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use kube::client::ConfigExt;
+use kube::config::{Config, KubeConfigOptions, Kubeconfig};
+use pintle_base::clock;
+use pintle_client::remote::unverified::AnyServer;
+use pintle_why::{Refusal, Source};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::exit::{self, Exit};
+use crate::yaml;
+
+const CONNECT: Duration = Duration::from_secs(5);
+/// Time for one answer of the API.
+const ANSWER: Duration = Duration::from_secs(15);
+
+#[derive(clap::Args)]
+pub struct AccessArgs {
+    /// Kubeconfig file; default: those of $KUBECONFIG, else ~/.kube/config
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Context of the kubeconfig; default: its current one
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+}
+
+/// A cluster's API, as the user of a kubeconfig.
+pub struct Access {
+    pub client: kube::Client,
+    pub server: http::Uri,
+}
+
+impl Access {
+    pub async fn open(args: &AccessArgs) -> Result<Self> {
+        let usage = |error: anyhow::Error| {
+            exit::with(
+                Exit::Usage,
+                format!("{error:#}; name a kubeconfig with --kubeconfig, or start a cluster: pintle cluster up"),
+            )
+        };
+        let options = KubeConfigOptions { context: args.context.clone(), ..KubeConfigOptions::default() };
+        let config = Config::from_custom_kubeconfig(read(args).map_err(usage)?, &options)
+            .await
+            .context("read the kubeconfig")
+            .map_err(usage)?;
+        let (tls, server) = (TlsConnector::from(Arc::new(tls(&config)?)), config.cluster_url.clone());
+        let (Some("https"), Some(host)) = (server.scheme_str(), server.host()) else {
+            bail!("the kubeconfig's server {server} is no https:// address")
+        };
+        let host = host.trim_matches(['[', ']']).to_owned();
+        let name = ServerName::try_from(config.tls_server_name.clone().unwrap_or_else(|| host.clone()))
+            .context("read the server's name")?;
+        let address = (host, server.port_u16().unwrap_or(443));
+        let connector =
+            tower::service_fn(move |_: http::Uri| Box::pin(dial(tls.clone(), name.clone(), address.clone())));
+        let http =
+            hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build::<_, kube::client::Body>(connector);
+        let service = tower::ServiceBuilder::new()
+            .layer(config.base_uri_layer())
+            .option_layer(config.auth_layer().context("get the kubeconfig's token")?)
+            .layer(config.extra_headers_layer().context("read the kubeconfig's user")?)
+            .map_err(tower::BoxError::from)
+            .service(http);
+        Ok(Self { client: kube::Client::new(service, config.default_namespace), server })
+    }
+}
+
+impl Access {
+    /// The object or list at `path`.
+    pub async fn json(&self, path: String) -> Result<Value, Refusal> {
+        decoded(&self.get(path).await?)
+    }
+
+    /// Sends an object: with `PATCH` to be applied, else as it is.
+    pub async fn send(&self, method: Method, path: String, object: &Value) -> Result<Value, Refusal> {
+        let media_type = if method == Method::PATCH { "application/apply-patch+yaml" } else { "application/json" };
+        let request = http::Request::builder().method(method).uri(path).header(CONTENT_TYPE, media_type);
+        decoded(&self.exchange(request, object.to_string().into_bytes()).await?)
+    }
+
+    async fn exchange(&self, request: http::request::Builder, body: Vec<u8>) -> Result<Vec<u8>, Refusal> {
+        let asked = async {
+            let response = self.client.send(request.body(body.into())?).await?;
+            anyhow::Ok((response.status(), response.into_body().collect_bytes().await?))
+        };
+        match clock::timeout(ANSWER, asked).await.unwrap_or_else(|_| Err(anyhow!("no answer within {ANSWER:?}"))) {
+            Ok((code, body)) if code.is_success() => Ok(body.into()),
+            Ok((code, body)) => Err(Refusal::of(code.as_u16(), &body)),
+            Err(error) => Err(Refusal {
+                code: 0,
+                message: format!("{} does not answer: {}; see: pintle status", self.server, error.root_cause()),
+            }),
+        }
+    }
+}
+
+impl Source for Access {
+    fn get(&self, path: String) -> BoxFuture<'_, Result<Vec<u8>, Refusal>> {
+        Box::pin(self.exchange(http::Request::get(path), Vec::new()))
+    }
+}
+
+fn decoded(body: &[u8]) -> Result<Value, Refusal> {
+    serde_json::from_slice(body)
+        .map_err(|error| Refusal { code: 0, message: format!("the API's answer is no JSON: {error}") })
+}
+
+/// The files that kubectl would read, merged as it does. Read here, so that they may be saved in any way that pintle's other files may.
+fn read(args: &AccessArgs) -> Result<Kubeconfig> {
+    let listed = std::env::var_os("KUBECONFIG")
+        .map(|paths| std::env::split_paths(&paths).filter(|path| path.is_file()).collect::<Vec<_>>());
+    let paths = match (&args.kubeconfig, listed) {
+        (None, Some(paths)) if !paths.is_empty() => paths,
+        (None, _) => vec![crate::kubeconfig::default_path()?],
+        (Some(path), _) => vec![path.clone()],
+    };
+    paths.iter().try_fold(Kubeconfig::default(), |merged, path| {
+        let what = || format!("read {}", path.display());
+        let mut one: Kubeconfig = serde_json::from_value(
+            yaml::document(&pintle_base::text::read(path).with_context(what)?).with_context(what)?,
+        )
+        .with_context(what)?;
+        let users = one.auth_infos.iter_mut().filter_map(|user| user.auth_info.as_mut());
+        let files = users.flat_map(|user| [&mut user.client_certificate, &mut user.client_key, &mut user.token_file]);
+        for file in files
+            .chain(one.clusters.iter_mut().filter_map(|one| Some(&mut one.cluster.as_mut()?.certificate_authority)))
+            .flatten()
+        {
+            *file = path.with_file_name(&*file).display().to_string();
+        }
+        merged.merge(one).with_context(what)
+    })
+}
+
+fn tls(config: &Config) -> Result<rustls::ClientConfig> {
+    let builder = rustls::ClientConfig::builder();
+    let builder = if config.accept_invalid_certs {
+        builder
+            .dangerous()
+            .with_custom_certificate_verifier(AnyServer::verifier(&rustls::crypto::ring::default_provider()))
+    } else {
+        let mut roots = rustls::RootCertStore::empty();
+        let given =
+            config.root_cert.clone().context("the kubeconfig names no certificate-authority for its cluster")?;
+        roots.add_parsable_certificates(given.into_iter().map(CertificateDer::from));
+        builder.with_root_certificates(roots)
+    };
+    // The key is kept from being printed by mistake; written as JSON it can be read.
+    let user = serde_json::to_value(&config.auth_info).context("read the kubeconfig's user")?;
+    let pem = |key: &str| match (user[format!("{key}-data")].as_str(), user[key].as_str()) {
+        (Some(data), _) => BASE64_STANDARD
+            .decode(data.trim())
+            .map(Some)
+            .map_err(|_| anyhow!("{key}-data of the kubeconfig is no base64")),
+        (None, Some(path)) => std::fs::read(path).map(Some).with_context(|| format!("read {path}")),
+        (None, None) => Ok(None),
+    };
+    let (Some(chain), Some(key)) = (pem("client-certificate")?, pem("client-key")?) else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let chain = CertificateDer::pem_slice_iter(&chain)
+        .collect::<Result<_, _>>()
+        .context("read the kubeconfig's client certificate")?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| anyhow!("the kubeconfig's client key is no PEM"))?;
+    builder.with_client_auth_cert(chain, key).context("use the kubeconfig's client certificate")
+}
+
+async fn dial(tls: TlsConnector, name: ServerName<'static>, address: (String, u16)) -> std::io::Result<Stream> {
+    let dialled = async {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        tls.connect(name, stream).await
+    };
+    Ok(Stream(TokioIo::new(clock::timeout(CONNECT, dialled).await.map_err(|_| std::io::ErrorKind::TimedOut)??)))
+}
+
+/// A connection in the form that hyper's pool wants.
+struct Stream(TokioIo<TlsStream<TcpStream>>);
+
+impl Connection for Stream {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl hyper::rt::Read for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        task: &mut Task<'_>,
+        buffer: hyper::rt::ReadBufCursor<'_>,
+    ) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(task, buffer)
+    }
+}
+
+impl hyper::rt::Write for Stream {
+    fn poll_write(mut self: Pin<&mut Self>, task: &mut Task<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(task, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, task: &mut Task<'_>) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(task)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Task<'_>) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(task)
+    }
+}

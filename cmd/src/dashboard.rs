@@ -1,0 +1,122 @@
+//! `pintle dashboard`: opens the servers' page in a browser, as the user of the kubeconfig.
+//!
+//! The browser knows neither the cluster's authority nor the user's key. So this command serves a port of the loopback interface and passes requests on
+//! ([`relay`]) for who has logged in ([`login`]). Always holds: the user's own credentials never reach the browser, and the login ends with the command.
+
+mod login;
+mod relay;
+
+use std::net::Ipv4Addr;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use pintle_base::clock;
+use pintle_base::task::Group;
+use pintle_dashboard::{API, PAGE};
+use pintle_why::Source;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+
+use self::login::Logins;
+use self::relay::Relay;
+use crate::access::{Access, AccessArgs};
+use crate::exit::{self, Exit};
+use crate::store::ctl::go::duration;
+
+/// Connections at once: a browser opens six, and one for each log and terminal.
+const CONNECTIONS: usize = 256;
+const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
+
+#[derive(clap::Args)]
+pub struct DashboardArgs {
+    /// Local port; default: any free one
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    port: u16,
+    /// Time after which the login ends, and this command with it
+    #[arg(long, default_value = "8h", value_name = "TIME", value_parser = lifetime)]
+    ttl: Duration,
+    /// Only print the address
+    #[arg(long)]
+    no_open: bool,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    duration(text)
+        .ok()
+        .filter(|time| !time.is_zero() && *time <= LONGEST)
+        .ok_or_else(|| "write a time up to 720h, such as 30m or 8h".to_owned())
+}
+
+pub async fn run(args: DashboardArgs) -> Result<()> {
+    let access = Access::open(&args.access).await?;
+    access.get(format!("{API}/overview")).await.or_else(|refusal| match refusal.code {
+        429 => Ok(Vec::new()),
+        401 => Err(exit::with(
+            Exit::Failure,
+            format!("{} refuses the kubeconfig's user; get a new one: pintle kubeconfig --merge", access.server),
+        )),
+        403 | 404 => {
+            Err(exit::with(Exit::NotFound, format!("{} has no page: it is no pintle, or an older one", access.server)))
+        }
+        _ => Err(exit::with(Exit::Failure, refusal.message)),
+    })?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
+    let listener = listener.with_context(|| format!("listen at port {}; name another with --port", args.port))?;
+    let (address, group) = (listener.local_addr()?, Group::new("dashboard"));
+    crate::signals::stop_on_signal(&group)?;
+    // By the clock on the wall: the other one stands still while a laptop sleeps.
+    let end = clock::wall() + args.ttl;
+    let logins = Logins::new(end, move |code| println!("http://{address}{PAGE}/#login={code}"))?;
+    eprintln!(
+        "The page of {} is at this address, until Ctrl-C. Each address logs in one tab; the next is printed then.",
+        access.server
+    );
+    let code = logins.announce();
+    if !args.no_open {
+        open(&format!("http://{address}{PAGE}/#login={code}"));
+    }
+    let relay = Arc::new(Relay { client: access.client, logins, group: group.clone() });
+    let (stop, places) = (group.token(), Arc::new(Semaphore::new(CONNECTIONS)));
+    while clock::wall() < end {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = clock::sleep(Duration::from_millis(500)) => continue,
+            () = stop.cancelled() => return Ok(()),
+        };
+        let (Ok((stream, _)), Ok(place)) = (accepted, Arc::clone(&places).try_acquire_owned()) else { continue };
+        let relay = Arc::clone(&relay);
+        group.spawn_until_stopped("browser", async move {
+            let _ = stream.set_nodelay(true); // only for the speed of typing
+            let service =
+                service_fn(|request| async { Ok::<_, std::convert::Infallible>(relay.answer(request).await) });
+            let served = hyper::server::conn::http1::Builder::new()
+                .timer(TokioTimer::new())
+                .serve_connection(TokioIo::new(stream), service)
+                .with_upgrades()
+                .await;
+            if let Err(error) = served {
+                tracing::debug!(%error, "a browser's connection broke");
+            }
+            drop(place);
+        });
+    }
+    eprintln!("The login has ended. For a new one: pintle dashboard");
+    Ok(())
+}
+
+/// Has the desktop open `url`, if there is one.
+fn open(url: &str) {
+    if ["DISPLAY", "WAYLAND_DISPLAY"].iter().all(|name| std::env::var_os(name).is_none()) {
+        return;
+    }
+    match Command::new("xdg-open").arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
+        Ok(mut opener) => drop(std::thread::spawn(move || opener.wait())),
+        Err(error) => tracing::debug!(%error, "no browser was opened"),
+    }
+}

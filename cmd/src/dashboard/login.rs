@@ -1,0 +1,88 @@
+//! Logins at the local port. An address holds a code, which a tab exchanges for a secret that it shows with every request.
+//!
+//! Always holds: a code is good once, because addresses end up in the browser's history and in the list of processes. Nothing is good after the end.
+
+use std::collections::HashSet;
+use std::time::SystemTime;
+
+use anyhow::{Result, anyhow};
+use parking_lot::Mutex;
+use pintle_base::clock;
+use ring::rand::{SecureRandom, SystemRandom};
+use sha2::{Digest, Sha256};
+
+pub struct Logins {
+    end: SystemTime,
+    /// Tells the user of a new code.
+    tell: Box<dyn Fn(&str) + Send + Sync>,
+    code: Mutex<String>,
+    secrets: Mutex<HashSet<[u8; 32]>>,
+}
+
+/// Hashes are compared in place of the texts, so that the time this takes tells nothing about them.
+fn hash(text: &str) -> [u8; 32] {
+    Sha256::digest(text).into()
+}
+
+fn random() -> Result<String> {
+    let mut bytes = [0; 20];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| anyhow!("the system gives no random numbers"))?;
+    Ok(hex::encode(bytes))
+}
+
+impl Logins {
+    pub fn new(end: SystemTime, tell: impl Fn(&str) + Send + Sync + 'static) -> Result<Self> {
+        Ok(Self { end, tell: Box::new(tell), code: Mutex::new(random()?), secrets: Mutex::default() })
+    }
+
+    /// Tells the user of the present code, and returns it.
+    pub fn announce(&self) -> String {
+        let code = self.code.lock().clone();
+        (self.tell)(&code);
+        code
+    }
+
+    /// A secret for the present code, which another one replaces.
+    pub fn exchange(&self, shown: &str) -> Option<String> {
+        let (next, secret) = (random().ok()?, random().ok()?);
+        {
+            let mut code = self.code.lock();
+            if hash(shown) != hash(&code) || clock::wall() >= self.end {
+                return None;
+            }
+            *code = next;
+        }
+        self.secrets.lock().insert(hash(&secret));
+        self.announce();
+        Some(secret)
+    }
+
+    pub fn admits(&self, secret: &str) -> bool {
+        clock::wall() < self.end && self.secrets.lock().contains(&hash(secret))
+    }
+
+    pub fn end(&self, secret: &str) {
+        self.secrets.lock().remove(&hash(secret));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_code_is_good_once_and_nothing_after_the_end() {
+        let mut logins = Logins::new(clock::wall() + Duration::from_secs(600), |_| ()).expect("logins");
+        let code = logins.announce();
+        assert!(logins.exchange("").is_none() && !logins.admits(&code) && !logins.admits(""));
+        let first = logins.exchange(&code).expect("a secret");
+        assert!(logins.admits(&first) && logins.exchange(&code).is_none());
+        let second = logins.exchange(&logins.announce()).expect("another tab");
+        logins.end(&first);
+        assert!(!logins.admits(&first) && logins.admits(&second));
+        logins.end = clock::wall();
+        assert!(!logins.admits(&second) && logins.exchange(&logins.announce()).is_none());
+    }
+}

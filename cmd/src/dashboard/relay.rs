@@ -1,0 +1,166 @@
+//! Passes the requests of a browser on to the API, as the kubeconfig's user.
+//!
+//! Always holds: only the page's files are passed on without a login. Nothing is answered under another name than the loopback's, or to a page of another
+//! origin. Of the browser's headers only those of [`PASSED`] go on, so it cannot speak as anybody else. A request ends when its browser goes.
+
+use axum::body::Body;
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use http::header::{self, HeaderMap, HeaderValue};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use pintle_api::status::Status;
+use pintle_apiserver::negotiate;
+use pintle_base::task::Group;
+use pintle_dashboard::PAGE;
+
+use super::login::Logins;
+
+const PASSED: [&str; 8] = [
+    "accept",
+    "accept-encoding",
+    "content-type",
+    "if-none-match",
+    "connection",
+    "upgrade",
+    "sec-websocket-key",
+    "sec-websocket-version",
+];
+/// The sub-protocol in which a browser carries a token, as it can set no header on a WebSocket.
+const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
+/// The API takes no larger body.
+const BODY_BYTES: usize = 3 << 20;
+
+pub struct Relay {
+    pub client: kube::Client,
+    pub logins: Logins,
+    pub group: Group,
+}
+
+impl Relay {
+    pub async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+        self.judge(request).await.unwrap_or_else(|status| negotiate::status_response(&status))
+    }
+
+    async fn judge(&self, request: Request<Incoming>) -> Result<Response<Body>, Status> {
+        if !is_local(request.headers()) {
+            return Err(Status {
+                message: "only pages of this address may ask here".to_owned(),
+                ..Status::forbidden("", "", "", "")
+            });
+        }
+        let secret = secret(request.headers()).unwrap_or_default();
+        let plain = |code, body: String| Response::builder().status(code).body(body.into()).unwrap_or_default();
+        match (request.method(), request.uri().path()) {
+            (&Method::POST, "/login") => {
+                Ok(plain(StatusCode::OK, self.logins.exchange(&secret).ok_or_else(Status::unauthorized)?))
+            }
+            (&Method::DELETE, "/login") => {
+                self.logins.end(&secret);
+                Ok(plain(StatusCode::NO_CONTENT, String::new()))
+            }
+            (&Method::GET, "/") => Ok(Response::builder()
+                .status(StatusCode::FOUND)
+                .header(header::LOCATION, format!("{PAGE}/"))
+                .body(Body::empty())
+                .unwrap_or_default()),
+            (&Method::GET, path) if is_file(path) => self.pass_on(request).await,
+            _ if self.logins.admits(&secret) => self.pass_on(request).await,
+            _ => Err(Status::unauthorized()),
+        }
+    }
+
+    async fn pass_on(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Status> {
+        let browser = hyper::upgrade::on(&mut request);
+        let (parts, body) = request.into_parts();
+        let body = Limited::new(body, BODY_BYTES)
+            .collect()
+            .await
+            .map_err(|error| Status::bad_request(error.to_string()))?
+            .to_bytes();
+        let mut passed =
+            Request::builder().method(parts.method).uri(parts.uri.path_and_query().map_or("/", |path| path.as_str()));
+        for (name, value) in parts.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str())) {
+            passed = passed.header(name, value);
+        }
+        let protocols: Vec<&str> = protocols(&parts.headers).filter(|one| !one.starts_with(BEARER)).collect();
+        if !protocols.is_empty() {
+            passed = passed.header(header::SEC_WEBSOCKET_PROTOCOL, protocols.join(", "));
+        }
+        let passed = passed
+            .header(header::USER_AGENT, "pintle-dashboard")
+            .body(body.into())
+            .map_err(|error| Status::bad_request(error.to_string()))?;
+        let mut response = self.client.send(passed).await.map_err(|error| {
+            let message = format!("no server answers: {}", anyhow::Error::from(error).root_cause());
+            Status { message, code: StatusCode::BAD_GATEWAY.as_u16(), ..Status::internal("") }
+        })?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let server = hyper::upgrade::on(&mut response);
+            self.group.spawn_until_stopped("socket", async move {
+                if let (Ok(browser), Ok(server)) = tokio::join!(browser, server) {
+                    let ((mut from_browser, mut to_browser), (mut from_server, mut to_server)) =
+                        (tokio::io::split(TokioIo::new(browser)), tokio::io::split(TokioIo::new(server)));
+                    // Whichever side ends, the other is dropped with it.
+                    tokio::select! {
+                        _ = tokio::io::copy(&mut from_browser, &mut to_server) => (),
+                        _ = tokio::io::copy(&mut from_server, &mut to_browser) => (),
+                    }
+                }
+            });
+        }
+        Ok(response.map(Body::new))
+    }
+}
+
+/// Whether the path is that of a file of the page, and can be read as no other.
+fn is_file(path: &str) -> bool {
+    let name = path.strip_prefix(PAGE).and_then(|rest| rest.strip_prefix('/').or(rest.is_empty().then_some("")));
+    name.is_some_and(|name| {
+        !name.starts_with('.') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
+    })
+}
+
+/// Whether the request is for the loopback by name, at any port that a tunnel may have given it, and comes from no page of another origin.
+fn is_local(headers: &HeaderMap) -> bool {
+    let Some(host) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else { return false };
+    let name = host
+        .parse::<http::uri::Authority>()
+        .is_ok_and(|host| matches!(host.host(), "127.0.0.1" | "localhost" | "[::1]"));
+    name && headers
+        .get(header::ORIGIN)
+        .map(HeaderValue::as_bytes)
+        .is_none_or(|origin| origin.strip_prefix(b"http://") == Some(host.as_bytes()))
+}
+
+fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let lines = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).map(str::trim)
+}
+
+fn secret(headers: &HeaderMap) -> Option<String> {
+    match headers.get(header::AUTHORIZATION) {
+        Some(value) => Some(value.to_str().ok()?.strip_prefix("Bearer ")?.to_owned()),
+        None => String::from_utf8(
+            BASE64_URL_SAFE_NO_PAD.decode(protocols(headers).find_map(|one| one.strip_prefix(BEARER))?).ok()?,
+        )
+        .ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_files_of_the_page_need_no_login() {
+        assert!(["/ui", "/ui/", "/ui/index.js"].into_iter().all(is_file));
+        assert!(
+            !["/ui/../api/v1/secrets", "/ui/..", "/ui/%2e%2e%2fapi", "/ui//api", "/uix", "/api"]
+                .into_iter()
+                .any(is_file)
+        );
+    }
+}

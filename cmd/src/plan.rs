@@ -1,0 +1,270 @@
+//! `pintle plan`: what applying manifests would do. The API judges each object in a dry run; the scheduler's own code places the pods on trial.
+//!
+//! Flow: [`manifests`] → dry run of each → [`pods`] of workloads → report. Always holds: every write is a dry run.
+
+mod manifests;
+mod pods;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Result, bail};
+use http::Method;
+use pintle_why::{Refusal, Source};
+use serde::Serialize;
+use serde_json::Value;
+
+use self::manifests::{Manifest, text};
+use self::pods::{Placer, Pods};
+use crate::access::{Access, AccessArgs};
+use crate::bench::progress::Progress;
+use crate::cluster::control::Format;
+use crate::exit::{self, Exit};
+use crate::why::plain;
+
+#[derive(clap::Args)]
+#[command(after_help = "Exit code 0 if everything would be taken and run, 5 if something would be refused or wait.")]
+pub struct PlanArgs {
+    /// File with manifests, a directory of such files, or - for standard input; repeat for each
+    #[arg(short, long = "filename", value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    /// Also read the directories within directories
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    /// Namespace of objects that name none; default: that of the context
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// `json` for programs
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    output: Format,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Action {
+    Create,
+    Change,
+    Keep,
+    Refuse,
+    /// The API cannot judge it before another object of the manifests is there.
+    Unchecked,
+}
+
+/// What would become of one object.
+#[derive(Debug, Serialize)]
+struct Outcome {
+    object: String,
+    namespace: String,
+    action: Action,
+    reason: Option<String>,
+    pods: Option<Pods>,
+}
+
+pub async fn run(args: PlanArgs) -> Result<()> {
+    let manifests = manifests::read(&args.files, args.recursive)
+        .map_err(|error| exit::with(Exit::Usage, plain(&format!("{error:#}"))))?;
+    let access = Access::open(&args.access).await?;
+    let namespace = args.namespace.as_deref().unwrap_or(access.client.default_namespace());
+    let mut planner = Planner {
+        access: &access,
+        manifests: &manifests,
+        namespace,
+        resources: BTreeMap::new(),
+        placer: Placer::new(&access, &manifests),
+    };
+    let (mut outcomes, mut progress) = (Vec::new(), Progress::new("objects", manifests.len() as u64));
+    for manifest in &manifests {
+        outcomes.push(planner.judge(manifest).await?);
+        progress.tell(outcomes.len() as u64);
+    }
+    match args.output {
+        Format::Table => outcomes.iter().flat_map(lines).for_each(|line| println!("{}", plain(&line))),
+        Format::Json => println!("{}", serde_json::to_string_pretty(&outcomes)?),
+    }
+    let fails = |one: &&Outcome| {
+        one.action == Action::Refuse || one.pods.as_ref().is_some_and(|pods| pods.refused + pods.waiting > 0)
+    };
+    match outcomes.iter().filter(fails).count() {
+        0 => Ok(()),
+        count => Err(exit::with(
+            Exit::Unhealthy,
+            format!("{count} of {} objects would be refused or lack pods; nothing was changed", outcomes.len()),
+        )),
+    }
+}
+
+struct Planner<'a> {
+    access: &'a Access,
+    manifests: &'a [Manifest],
+    namespace: &'a str,
+    /// What the API has in each of its versions that was asked for.
+    resources: BTreeMap<String, Vec<Value>>,
+    placer: Placer<'a>,
+}
+
+impl Planner<'_> {
+    async fn judge(&mut self, manifest: &Manifest) -> Result<Outcome> {
+        let object = format!("{}/{}", manifest.kind.to_lowercase(), manifest.name);
+        let mut outcome =
+            Outcome { object, namespace: String::new(), action: Action::Refuse, reason: None, pods: None };
+        let Some((resource, has_namespace)) = self.resource(manifest).await? else {
+            let defines = |other: &Manifest| {
+                other.kind == "CustomResourceDefinition" && text(&other.object, "/spec/names/kind") == manifest.kind
+            };
+            return Ok(match self.manifests.iter().any(defines) {
+                true => Outcome {
+                    action: Action::Unchecked,
+                    reason: Some("its definition is not there yet".to_owned()),
+                    ..outcome
+                },
+                false => Outcome {
+                    reason: Some(format!("the cluster has no kind {} in {}", manifest.kind, manifest.version)),
+                    ..outcome
+                },
+            });
+        };
+        let (mut sent, mut within) = (manifest.object.clone(), String::new());
+        let mut is_elsewhere = false;
+        if has_namespace {
+            outcome.namespace = Some(text(&sent, "/metadata/namespace"))
+                .filter(|own| !own.is_empty())
+                .unwrap_or(self.namespace)
+                .to_owned();
+            // What goes into a namespace that is yet to be made is tried in one that is there.
+            is_elsewhere = manifests::has(self.manifests, "Namespace", &outcome.namespace)
+                && self
+                    .access
+                    .get(format!("/api/v1/namespaces/{}", segment(&outcome.namespace)))
+                    .await
+                    .is_err_and(|refusal| refusal.code == 404);
+            let tried = if is_elsewhere { "default" } else { &outcome.namespace };
+            (sent["metadata"]["namespace"], within) = (tried.into(), format!("/namespaces/{}", segment(tried)));
+        }
+        let list = format!("{}{within}/{resource}", manifest.root());
+        let (before, after) = match self.dry_run(&list, &manifest.name, sent, is_elsewhere).await {
+            Ok(both) => both,
+            Err(refusal) if matches!(refusal.code, 0 | 401) => bail!("{}", plain(&refusal.message)),
+            Err(refusal) => return Ok(Outcome { reason: Some(refusal.message), ..outcome }),
+        };
+        outcome.action = match &before {
+            None => Action::Create,
+            Some(before) if bare(before) == bare(&after) => Action::Keep,
+            Some(_) => Action::Change,
+        };
+        outcome.reason =
+            is_elsewhere.then(|| "tried in the namespace default, because its own is not there yet".to_owned());
+        outcome.pods = self.placer.place(&outcome.namespace, before.as_ref(), &after).await?;
+        Ok(outcome)
+    }
+
+    /// The resource of the manifest's kind, and whether its objects are in namespaces.
+    async fn resource(&mut self, manifest: &Manifest) -> Result<Option<(String, bool)>> {
+        if !self.resources.contains_key(&manifest.version) {
+            let all = match self.access.json(manifest.root()).await {
+                Ok(list) => list["resources"].as_array().cloned().unwrap_or_default(),
+                Err(refusal) if refusal.code == 404 => Vec::new(),
+                Err(refusal) => bail!("{}", plain(&refusal.message)),
+            };
+            self.resources.insert(manifest.version.clone(), all);
+        }
+        let found = self.resources[&manifest.version]
+            .iter()
+            .find(|one| one["kind"] == manifest.kind && !text(one, "/name").contains('/'));
+        Ok(found.map(|one| (text(one, "/name").to_owned(), one["namespaced"] == true)))
+    }
+
+    /// The object as it is, if it is there, and as it would be.
+    async fn dry_run(
+        &self,
+        list: &str,
+        name: &str,
+        mut sent: Value,
+        is_elsewhere: bool,
+    ) -> Result<(Option<Value>, Value), Refusal> {
+        let path = format!("{list}/{}", segment(name));
+        let before = match name {
+            "" => None,
+            _ => self
+                .access
+                .json(path.clone())
+                .await
+                .map(Some)
+                .or_else(|refusal| if refusal.code == 404 { Ok(None) } else { Err(refusal) })?,
+        };
+        if before.is_some() && !is_elsewhere {
+            // As the manager of `kubectl apply`, so that what the manifest no longer names is dropped.
+            let query = "dryRun=All&fieldValidation=Strict&force=true&fieldManager=kubectl";
+            return Ok((before, self.access.send(Method::PATCH, format!("{path}?{query}"), &sent).await?));
+        }
+        if before.is_some() {
+            sent["metadata"]["name"] = format!("{name}-on-trial").into(); // another object has its name there
+        }
+        self.placer.stand_in(&mut sent);
+        Ok((None, self.access.send(Method::POST, format!("{list}?dryRun=All&fieldValidation=Strict"), &sent).await?))
+    }
+}
+
+/// A name as one segment of a path.
+fn segment(name: &str) -> String {
+    name.bytes()
+        .map(|byte| {
+            if byte.is_ascii_alphanumeric() || byte == b'-' { char::from(byte).into() } else { format!("%{byte:02X}") }
+        })
+        .collect()
+}
+
+/// The object without what changes with every write.
+fn bare(object: &Value) -> Value {
+    let mut bare = object.clone();
+    let books = [
+        "/status",
+        "/metadata/managedFields",
+        "/metadata/resourceVersion",
+        "/metadata/generation",
+        "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration",
+    ];
+    for pointer in books {
+        bare.pointer_mut(pointer).map(Value::take);
+    }
+    bare
+}
+
+/// Nodes and victims that a line names.
+const NAMED: usize = 8;
+
+fn lines(outcome: &Outcome) -> Vec<String> {
+    let verb = match outcome.action {
+        Action::Create => "would be created",
+        Action::Change => "would be changed",
+        Action::Keep => "stays as it is",
+        Action::Refuse => "would be refused",
+        Action::Unchecked => "is not checked",
+    };
+    let within = if outcome.namespace.is_empty() { String::new() } else { format!(" in {}", outcome.namespace) };
+    let mut lines = vec![format!("{}{within} {verb}", outcome.object)];
+    lines.extend(outcome.reason.iter().map(|reason| format!("  {reason}")));
+    let Some(pods) = &outcome.pods else { return lines };
+    let some = |all: Vec<String>| {
+        let more = if all.len() > NAMED { format!(" and {} more", all.len() - NAMED) } else { String::new() };
+        all[..all.len().min(NAMED)].join(", ") + &more
+    };
+    let rows = [
+        (pods.ending, "would end", String::new()),
+        (
+            pods.nodes.values().sum(),
+            "would run on ",
+            some(pods.nodes.iter().map(|(node, count)| format!("{node} ({count})")).collect()),
+        ),
+        (pods.evicted.len(), "of lower priority would be evicted: ", some(pods.evicted.clone())),
+        (pods.waiting, "would wait: ", pods.why_waiting.clone()),
+        (pods.refused, "would be refused: ", pods.why_refused.clone()),
+    ];
+    let rows = rows.into_iter().filter(|(count, ..)| *count > 0);
+    lines.extend(
+        rows.map(|(count, what, more)| format!("  {count} pod{} {what}{more}", if count == 1 { "" } else { "s" })),
+    );
+    lines.extend(pods.left_out.iter().map(|what| format!("  not considered: {what}")));
+    lines
+}

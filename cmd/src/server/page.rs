@@ -1,0 +1,196 @@
+//! Connects the page (`pintle-dashboard`) with the API server, the store and Raft, none of which it may import.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use futures::future::{BoxFuture, join_all};
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use parking_lot::Mutex;
+use pintle_api::status::Status;
+use pintle_apiserver::mounts::{Access, Mount};
+use pintle_apiserver::request::Query;
+use pintle_apiserver::types::{MASTERS, Request, Response};
+use pintle_apiserver::{ApiServer, UserInfo, negotiate};
+use pintle_base::clock;
+use pintle_base::error::Chain;
+use pintle_base::task::Group;
+use pintle_client::Reflectors;
+use pintle_dashboard::{API, Dashboard, Member, MemberState, Members, PAGE, Term, files};
+use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use pintle_raft as raft;
+use pintle_store::Store;
+use pintle_why::{Refusal, Source};
+use tower::ServiceExt;
+
+use super::identity::Identity;
+use crate::https::Https;
+
+/// Changes of the leader that a server remembers.
+const TERMS: usize = 200;
+/// A member that takes longer is shown as silent.
+const MEMBER_ANSWER: Duration = Duration::from_secs(2);
+/// However many pages are open, the members are asked once in this time.
+const MEMBERS_AGE: Duration = Duration::from_secs(1);
+/// The largest answer of the API that an explanation reads: 500 large pods.
+const ANSWER_BYTES: usize = 32 << 20;
+
+/// Has `api` serve the page.
+pub fn mount(
+    api: &ApiServer,
+    store: &Store,
+    raft: &raft::Handle,
+    identity: &Identity,
+    reflectors: &Reflectors,
+    group: &Group,
+) {
+    let servers = Arc::new(Servers {
+        store: store.clone(),
+        raft: raft.clone(),
+        identity: identity.clone(),
+        terms: Mutex::default(),
+        asked: Default::default(),
+    });
+    group.spawn_until_stopped("terms", Arc::clone(&servers).remember_terms());
+    let serve = |request: Request| -> BoxFuture<'static, Response> {
+        Box::pin(std::future::ready(files::serve(&request).map(Body::from)))
+    };
+    api.mount(Mount { path: PAGE, access: Access::Anybody, serve: Arc::new(serve) });
+    let (dashboard, server) =
+        (Arc::new(Dashboard { servers, pods: reflectors.of(), nodes: reflectors.of() }), api.clone());
+    let serve = move |request: Request| -> BoxFuture<'static, Response> {
+        Box::pin(answer(Arc::clone(&dashboard), server.clone(), request.into_parts().0))
+    };
+    api.mount(Mount { path: API, access: Access::Authenticated, serve: Arc::new(serve) });
+}
+
+async fn answer(dashboard: Arc<Dashboard>, api: ApiServer, request: http::request::Parts) -> Response {
+    let visitor = Visitor { api, user: request.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous) };
+    let (name, query) =
+        (request.uri.path().strip_prefix(API).unwrap_or_default().trim_matches('/'), Query::parse(request.uri.query()));
+    let answered = match request.method {
+        Method::GET => dashboard.answer(&visitor, name, &|name| query.text(name).to_owned()).await,
+        _ => Err(Status::method_not_allowed()),
+    };
+    match answered {
+        Ok(value) => negotiate::json_response(StatusCode::OK, &value),
+        Err(status) => negotiate::status_response(&status),
+    }
+}
+
+struct Visitor {
+    api: ApiServer,
+    user: UserInfo,
+}
+
+impl Source for Visitor {
+    fn get(&self, path: String) -> BoxFuture<'_, Result<Vec<u8>, Refusal>> {
+        Box::pin(async move {
+            let broken = |message: String| Refusal { code: 0, message };
+            let request = http::Request::get(path).body(Body::empty()).map_err(|error| broken(error.to_string()))?;
+            let Ok(response) = self.api.local(self.user.clone()).oneshot(request).await;
+            let code = response.status();
+            let body = Limited::new(response.into_body(), ANSWER_BYTES)
+                .collect()
+                .await
+                .map_err(|error| broken(error.to_string()))?
+                .to_bytes();
+            if code.is_success() { Ok(body.into()) } else { Err(Refusal::of(code.as_u16(), &body)) }
+        })
+    }
+}
+
+impl pintle_dashboard::Visitor for Visitor {
+    fn may_get(&self, path: &str) -> bool {
+        self.api.allows(&self.user, path)
+    }
+
+    fn may_use_the_store(&self) -> bool {
+        self.user.in_group(MASTERS)
+    }
+}
+
+struct Servers {
+    store: Store,
+    raft: raft::Handle,
+    identity: Identity,
+    terms: Mutex<VecDeque<Term>>,
+    asked: tokio::sync::Mutex<Option<(clock::Instant, Vec<Member>)>>,
+}
+
+impl Servers {
+    fn name_of(&self, id: Option<u64>) -> Option<String> {
+        Some(self.raft.status().peer(id?)?.name.clone())
+    }
+
+    async fn remember_terms(self: Arc<Self>) {
+        let mut leadership = self.store.leadership();
+        loop {
+            let now = *leadership.borrow_and_update();
+            let term = Term { since: clock::unix_millis(), term: now.term, leader: self.name_of(now.leader) };
+            {
+                let mut terms = self.terms.lock();
+                // Elections that nobody wins are one time without a leader.
+                if terms
+                    .back()
+                    .is_none_or(|last| last.leader != term.leader || (term.leader.is_some() && last.term != term.term))
+                {
+                    let surplus = (terms.len() + 1).saturating_sub(TERMS);
+                    terms.drain(..surplus);
+                    terms.push_back(term);
+                }
+            }
+            if leadership.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn ask(&self, status: &raft::PeerStatus) -> Member {
+        let peer = &status.peer;
+        let asked = async {
+            let https = Https::new(&self.identity.authority, &self.identity.leaf()).ok()?;
+            https.member_status_at(&peer.client_addr).await.ok()
+        };
+        let state = clock::timeout(MEMBER_ANSWER, asked).await.ok().flatten().map(|told| MemberState {
+            term: told.raft_term,
+            applied: told.raft_applied_index,
+            database_bytes: told.db_size,
+            errors: told.errors,
+        });
+        Member { name: peer.name.clone(), address: peer.api_addr.clone(), is_voter: status.voter, state }
+    }
+}
+
+impl pintle_dashboard::Servers for Servers {
+    fn members(&self) -> BoxFuture<'_, Members> {
+        Box::pin(async {
+            let mut asked = self.asked.lock().await;
+            let status = self.raft.status();
+            let members = match &*asked {
+                Some((at, members)) if at.elapsed() < MEMBERS_AGE => members.clone(),
+                _ => {
+                    let members = join_all(status.peers.iter().map(|peer| self.ask(peer))).await;
+                    asked.insert((clock::now(), members)).1.clone()
+                }
+            };
+            let terms = self.terms.lock().iter().cloned().collect();
+            Members {
+                asked: self.name_of(Some(status.id)).unwrap_or_default(),
+                leader: self.name_of(status.leader),
+                members,
+                terms,
+            }
+        })
+    }
+
+    fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, String>> {
+        Box::pin(async { self.store.range(request).await.map_err(|error| Chain(&error).to_string()) })
+    }
+
+    fn oldest_revision(&self) -> i64 {
+        self.store.compact_revision()
+    }
+}

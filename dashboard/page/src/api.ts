@@ -1,0 +1,61 @@
+// Requests to the server that the page came from, and the login that they carry.
+//
+// Always holds: the secret is kept for this tab alone and goes into headers only, never into a cookie or an address.
+
+const SECRET = "pintle.secret";
+
+export class Refusal extends Error {
+  constructor(
+    readonly code: number,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+export const secret = () => sessionStorage.getItem(SECRET);
+
+export function setSecret(value: string | null) {
+  if (value) sessionStorage.setItem(SECRET, value);
+  else sessionStorage.removeItem(SECRET);
+}
+
+type Options = { method?: string; accept?: string; type?: string; body?: unknown; signal?: AbortSignal; bearer?: string };
+
+/** Answers that are no success are thrown. A 401 also ends the login. */
+export async function request(path: string, { method, accept, type, body, signal, bearer }: Options = {}): Promise<Response> {
+  const headers = new Headers({ accept: accept ?? "application/json" });
+  const shown = bearer ?? secret();
+  if (shown) headers.set("authorization", `Bearer ${shown}`);
+  if (body) headers.set("content-type", type ?? "application/json");
+  const response = await fetch(path, { method, headers, signal, body: body ? JSON.stringify(body) : undefined, cache: "no-store" }).catch((error) => {
+    throw signal?.aborted ? error : new Refusal(0, "The server does not answer. If `pintle dashboard` has ended, start it again.");
+  });
+  if (response.ok) return response;
+  if (response.status === 401 && !bearer) dispatchEvent(new Event("pintle:logout"));
+  const status = await response.json().catch(() => null);
+  throw new Refusal(response.status, status?.message ?? `The server answers ${response.status}.`);
+}
+
+export const json = async <T>(path: string, options?: Options): Promise<T> => (await request(path, options)).json();
+
+export const patch = (path: string, body: unknown) => request(path, { method: "PATCH", type: "application/merge-patch+json", body });
+
+export type Parameters = Record<string, string | number | boolean | undefined>;
+
+/** The path with the parameters that have a value. */
+export function withQuery(path: string, parameters: Parameters): string {
+  const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== "" && value !== false);
+  return given.length ? `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}` : path;
+}
+
+/** Bytes, each a character, as base64url. */
+export const base64url = (bytes: string) => btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+
+export function socket(path: string, protocol: string): WebSocket {
+  const shown = secret();
+  const login = shown ? [`base64url.bearer.authorization.k8s.io.${base64url(shown)}`] : [];
+  const opened = new WebSocket(location.origin.replace(/^http/, "ws") + path, [protocol, ...login]);
+  opened.binaryType = "arraybuffer";
+  return opened;
+}

@@ -1,0 +1,155 @@
+// The frame of the page: login, navigation, and the view that the address names.
+//
+// Always holds: texts of the cluster become text nodes. Nothing here or below sets HTML from a string, and the server's policy forbids it.
+
+import { type ComponentType, render } from "preact";
+import { useEffect, useErrorBoundary, useState } from "preact/hooks";
+import { json, request, secret, setSecret } from "./api";
+import { Kinds, type Place, link, useLoad, usePlace } from "./hooks";
+import { discover } from "./objects";
+import { Problem } from "./parts/basics";
+import "./style.css";
+import { Health } from "./views/health";
+import { Keys } from "./views/keys";
+import { Members } from "./views/members";
+import { Nodes } from "./views/nodes";
+import { ObjectView } from "./views/object";
+import { Objects } from "./views/objects";
+import { Timeline } from "./views/timeline";
+
+const VIEWS: Record<string, ComponentType<{ place: Place }>> = {
+  "": Health,
+  objects: Objects,
+  object: ObjectView,
+  nodes: Nodes,
+  members: Members,
+  keys: Keys,
+  timeline: Timeline,
+};
+
+/** Title, view, and the kind if it is a table. */
+const NAVIGATION: [string, string, string?][] = [
+  ["Health", ""],
+  ["Deployments", "objects", "deployments.apps"],
+  ["Pods", "objects", "pods"],
+  ["Services", "objects", "services"],
+  ["Nodes", "nodes"],
+  ["Servers", "members"],
+  ["Store", "keys"],
+  ["Timeline", "timeline"],
+];
+
+/** Who the server takes this tab for; null for nobody. */
+async function identify(bearer?: string): Promise<string | null> {
+  const body = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
+  const review = json<{ status: { userInfo: { username: string } } }>("/apis/authentication.k8s.io/v1/selfsubjectreviews", { method: "POST", body, bearer });
+  return review.then(
+    ({ status }) => status.userInfo.username,
+    (error) => (error.code === 401 || error.code === 403 ? null : Promise.reject(error)),
+  );
+}
+
+/** Exchanges the code of `pintle dashboard` for a secret, if the address has one. */
+async function enter(): Promise<string | null> {
+  const code = /^#login=(\w+)$/.exec(location.hash)?.[1];
+  if (code) {
+    history.replaceState(null, "", "#/");
+    const exchanged = await request("/login", { method: "POST", bearer: code }).catch(() => null);
+    if (exchanged) setSecret(await exchanged.text());
+  }
+  return identify();
+}
+
+const isRelayed = location.protocol === "http:";
+
+function Login({ onUser }: { onUser: (user: string) => void }) {
+  const [error, setError] = useState<Error>();
+  const submit = async (event: SubmitEvent) => {
+    event.preventDefault();
+    const token = String(new FormData(event.target as HTMLFormElement).get("token")).trim();
+    try {
+      const user = /^[!-~]+$/.test(token) && (await identify(token));
+      if (!user) throw new Error("The server does not accept this token.");
+      setSecret(token);
+      onUser(user);
+    } catch (caught) {
+      setError(caught as Error);
+    }
+  };
+  return (
+    <main class="login">
+      <h1>You are not logged in</h1>
+      {isRelayed ? (
+        <p>
+          Open the last address that <code>pintle dashboard</code> has printed. Each one is good for one tab.
+        </p>
+      ) : (
+        <form onSubmit={submit}>
+          <p>
+            Run <code>pintle dashboard</code> where kubectl works, or give a token, such as that of <code>kubectl create token NAME</code>.
+          </p>
+          <input name="token" type="password" aria-label="Token" placeholder="Token" autocomplete="off" required autofocus /> <button>Log in</button>
+        </form>
+      )}
+      <Problem error={error} />
+    </main>
+  );
+}
+
+function View({ place }: { place: Place }) {
+  const [error] = useErrorBoundary();
+  const Shown = Object.hasOwn(VIEWS, place.view) ? VIEWS[place.view]! : Health;
+  return error ? <Problem error={error} /> : <Shown place={place} />;
+}
+
+function Frame({ user }: { user: string }) {
+  const place = usePlace();
+  const kinds = useLoad("kinds", discover, 60_000);
+  const namespace = place.get("namespace");
+  const leave = async () => {
+    if (isRelayed) await request("/login", { method: "DELETE" }).catch(() => null);
+    dispatchEvent(new Event("pintle:logout"));
+  };
+  useEffect(() => {
+    document.title = [place.get("name") || place.get("kind") || place.view, "pintle"].filter(Boolean).join(" · ");
+  }, [place]);
+  return (
+    <Kinds.Provider value={kinds.value ?? []}>
+      <header>
+        <b>pintle</b>
+        <nav aria-label="Views">
+          {NAVIGATION.map(([title, view, kind]) => (
+            <a href={link(view, { kind, namespace })} aria-current={place.view === view && (!kind || kind === place.get("kind")) ? "page" : undefined}>
+              {title}
+            </a>
+          ))}
+        </nav>
+        <span class="quiet user">{user}</span>
+        {secret() && <button onClick={leave}>Log out</button>}
+      </header>
+      <main>
+        <View key={[place.view, place.get("name"), place.get("name") && place.get("kind") + namespace].join(" ")} place={place} />
+      </main>
+    </Kinds.Provider>
+  );
+}
+
+function App() {
+  const [user, setUser] = useState<string | null>();
+  const [round, setRound] = useState(0);
+  const entered = useLoad(`login ${round}`, () => enter().then(setUser), 0);
+  useEffect(() => {
+    addEventListener("pintle:logout", () => (setSecret(null), setUser(null)));
+    addEventListener("hashchange", () => location.hash.startsWith("#login=") && setRound((round) => round + 1));
+    addEventListener("keydown", (event) => {
+      const search = document.querySelector<HTMLInputElement>("input[type=search]");
+      if (event.key !== "/" || !search || (event.target as Element).matches("input, textarea, select")) return;
+      event.preventDefault();
+      search.focus();
+    });
+  }, []);
+  if (user === undefined) return <main>{entered.error ? <Problem error={entered.error} /> : <p class="loading">Loading …</p>}</main>;
+  return user === null ? <Login onUser={setUser} /> : <Frame user={user} />;
+}
+
+render(<App />, document.body);

@@ -1,0 +1,94 @@
+// Kubernetes objects as far as the page reads them, the kinds that the server has, and their paths.
+
+import { json } from "./api";
+
+export type Meta = {
+  name: string;
+  namespace?: string;
+  uid: string;
+  creationTimestamp: string;
+  deletionTimestamp?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  ownerReferences?: { apiVersion: string; kind: string; name: string; uid: string; controller?: boolean }[];
+  managedFields?: { manager: string; operation: string; subresource?: string; time?: string; fieldsV1?: Fields }[];
+};
+export type Fields = { [field: string]: Fields };
+/** Any kind: what `spec` and `status` hold is known only to who knows the kind. */
+export type Resource = { metadata: Meta; spec?: any; status?: any };
+export type List<T = Resource> = { items: T[]; metadata: { remainingItemCount?: number } };
+export type ClusterEvent = Resource & {
+  type: string;
+  reason: string;
+  message: string;
+  count?: number;
+  lastTimestamp?: string;
+  eventTime?: string;
+  involvedObject: { apiVersion?: string; kind: string; namespace?: string; name: string };
+};
+
+/** `id` is what kubectl takes: `pods`, `deployments.apps`. */
+export type Kind = { id: string; name: string; group: string; version: string; resource: string; namespaced: boolean };
+
+type Discovered = { resource: string; scope: string; verbs: string[]; responseKind?: { kind: string } };
+type Discovery = { items: { metadata?: { name?: string }; versions: { version: string; resources?: Discovered[] }[] }[] };
+
+/** Every kind that can be listed, in the version that the server prefers. */
+export async function discover(signal: AbortSignal): Promise<Kind[]> {
+  const accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+  const lists = await Promise.all(["/api", "/apis"].map((path) => json<Discovery>(path, { accept, signal })));
+  const kinds = new Map<string, Kind>();
+  for (const { metadata, versions } of lists.flatMap((list) => list.items)) {
+    const group = metadata?.name ?? "";
+    for (const { version, resources = [] } of versions) {
+      for (const { resource, scope, verbs, responseKind } of resources) {
+        const id = group ? `${resource}.${group}` : resource;
+        if (kinds.has(id) || !verbs.includes("watch")) continue;
+        kinds.set(id, { id, group, version, resource, name: responseKind?.kind ?? resource, namespaced: scope === "Namespaced" });
+      }
+    }
+  }
+  return [...kinds.values()];
+}
+
+export const PODS: Kind = { id: "pods", name: "Pod", group: "", version: "v1", resource: "pods", namespaced: true };
+
+/** Names come from addresses that anybody can write: none may become another path. */
+function segment(name: string): string {
+  if (/^\.{0,2}$|[/%]/.test(name)) throw new Error(`No object has the name "${name}".`);
+  return encodeURIComponent(name);
+}
+
+export function pathOf(kind: Kind, namespace = "", name = ""): string {
+  const root = kind.group ? `/apis/${kind.group}/${kind.version}` : `/api/${kind.version}`;
+  const within = kind.namespaced && namespace ? `/namespaces/${segment(namespace)}` : "";
+  return `${root}${within}/${kind.resource}${name ? `/${segment(name)}` : ""}`;
+}
+
+export function kindNamed(kinds: Kind[], name: string, apiVersion?: string): Kind | undefined {
+  const group = apiVersion?.includes("/") ? apiVersion.split("/")[0] : "";
+  return kinds.find((kind) => kind.name === name && (!apiVersion || kind.group === group));
+}
+
+const OPERATORS: Record<string, (key: string, values: string) => string> = {
+  In: (key, values) => `${key} in (${values})`,
+  NotIn: (key, values) => `${key} notin (${values})`,
+  Exists: (key) => key,
+  DoesNotExist: (key) => `!${key}`,
+};
+
+/** The selector of a workload's or Service's pods, as a query writes it; empty if it has none. */
+export function selectorOf(object: Resource): string {
+  const selector = object.spec?.selector ?? {};
+  const labels = selector.matchLabels ?? (selector.matchExpressions ? {} : selector);
+  const expressions: { key: string; operator: string; values?: string[] }[] = selector.matchExpressions ?? [];
+  const pairs = Object.entries(labels).map(([key, value]) => `${key}=${value}`);
+  return [...pairs, ...expressions.map(({ key, operator, values = [] }) => OPERATORS[operator]?.(key, values.join(",")))].join(",");
+}
+
+export const isReady = (pod: Resource): boolean => pod.status?.conditions?.some((one: any) => one.type === "Ready" && one.status === "True") ?? false;
+
+export const containersOf = (pod: Resource): string[] =>
+  [pod.spec.containers, pod.spec.initContainers, pod.spec.ephemeralContainers].flatMap((list) => list ?? []).map((one) => one.name);
+
+export const timeOf = (event: ClusterEvent) => Date.parse(event.lastTimestamp ?? event.eventTime ?? event.metadata.creationTimestamp);

@@ -1,0 +1,85 @@
+// Small parts that every view uses.
+
+import type { ComponentChildren } from "preact";
+import { useContext } from "preact/hooks";
+import { Kinds, type Loaded, type Place, amend, objectLink, useJson } from "../hooks";
+import { type List, kindNamed } from "../objects";
+
+export type Tone = "good" | "warn" | "bad" | "none";
+
+export const Problem = ({ error }: { error?: Error }) =>
+  error ? (
+    <p role="alert" class="note bad">
+      {error.message}
+    </p>
+  ) : null;
+
+/** What was loaded, under the error of the last attempt. */
+export function Show<T>({ loaded, children }: { loaded: Loaded<T>; children: (value: T) => ComponentChildren }) {
+  return (
+    <>
+      <Problem error={loaded.error} />
+      {loaded.value !== undefined ? children(loaded.value) : !loaded.error && <p class="loading">Loading …</p>}
+    </>
+  );
+}
+
+export const Badge = ({ tone, children }: { tone: Tone; children: ComponentChildren }) => <span class={`badge ${tone}`}>{children}</span>;
+
+export function Bar({ part, whole, text, tone }: { part: number; whole: number; text: string; tone?: Tone }) {
+  const share = whole > 0 ? Math.min(1, part / whole) : 0;
+  return (
+    <span class={`bar ${tone ?? (share > 0.9 ? "warn" : "")}`}>
+      <i style={{ width: `${share * 100}%` }} />
+      <span>{text}</span>
+    </span>
+  );
+}
+
+/** A table that scrolls sideways on a narrow screen. */
+export const Table = ({ titles, children }: { titles: string[]; children: ComponentChildren }) => (
+  <div class="wide">
+    <table>
+      <thead>
+        <tr>
+          {titles.map((title) => (
+            <th>{title}</th>
+          ))}
+        </tr>
+      </thead>
+      <tbody>{children}</tbody>
+    </table>
+  </div>
+);
+
+/** A field whose text is a parameter of the address. */
+export const Field = ({ place, name, label, list }: { place: Place; name: string; label: string; list?: string }) => (
+  <input
+    type={name === "search" ? "search" : "text"}
+    aria-label={label}
+    placeholder={label}
+    list={list}
+    spellcheck={false}
+    autocapitalize="off"
+    value={place.get(name)}
+    onInput={(event) => amend({ [name]: event.currentTarget.value, offset: "" })}
+  />
+);
+
+/** Typed, not chosen: people may use a namespace without the right to list namespaces. */
+export function NamespaceField({ place }: { place: Place }) {
+  const namespaces = useJson<List>("/api/v1/namespaces?limit=200", 30_000);
+  return (
+    <>
+      <Field place={place} name="namespace" label="All namespaces" list="namespaces" />
+      <datalist id="namespaces">{namespaces.value?.items.map(({ metadata }) => <option value={metadata.name} />)}</datalist>
+    </>
+  );
+}
+
+/** Another object by kind and name: a link, if the server has that kind. */
+export function Reference({ to }: { to: { apiVersion?: string; kind: string; namespace?: string; name: string } }) {
+  const kind = kindNamed(useContext(Kinds), to.kind, to.apiVersion);
+  const text = `${to.kind.toLowerCase()}/${to.name}`;
+  return kind ? <a href={objectLink(kind.id, kind.namespaced ? to.namespace : "", to.name)}>{text}</a> : <>{text}</>;
+}

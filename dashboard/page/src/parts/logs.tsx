@@ -1,0 +1,111 @@
+// The logs of a pod, or of all pods of a workload, merged by time and followed.
+//
+// Always holds: at most LINES lines of at most WIDTH characters are kept, whatever a container writes. Logs are asked for in turns, not held open:
+// a browser has only six connections to a server.
+
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { Refusal, request, withQuery } from "../api";
+import { clock, count, plain } from "../format";
+import { type Place, amend, pause, useTask } from "../hooks";
+import { PODS, type Resource, containersOf, pathOf } from "../objects";
+import { Field } from "./basics";
+
+const LINES = 2000;
+const WIDTH = 4000;
+const BYTES = 1 << 20;
+/** Pods whose logs are shown together, and those asked at once. */
+export const SOURCES = 30;
+const AT_ONCE = 4;
+
+type Line = { id: number; time: string; source: string; text: string };
+type Source = { key: string; label: string; path: string; container: string };
+
+/** A time as the API writes it, with all nine digits, so that texts compare as times do. */
+const padded = (time: string) => `${time.slice(0, 19)}.${time.slice(20, -1).padEnd(9, "0")}`;
+
+let lineCount = 0;
+
+/** The lines of one container after the time `last`. */
+async function read(source: Source, last: string | undefined, previous: boolean, tail: number, signal: AbortSignal): Promise<Line[]> {
+  const query = { container: source.container, previous, timestamps: true, limitBytes: BYTES, tailLines: tail, sinceTime: last && `${last.slice(0, 19)}Z` };
+  const text = await (await request(withQuery(source.path, query), { signal, accept: "*/*" })).text();
+  return text.split("\n").flatMap((line) => {
+    const space = line.indexOf(" ");
+    const time = padded(line.slice(0, space));
+    return space < 20 || (last && time <= last) ? [] : [{ id: lineCount++, time, source: source.label, text: plain(line.slice(space + 1, space + 1 + WIDTH).replace(/\r$/, "")) }];
+  });
+}
+
+export function Logs({ pods, total, place }: { pods: Resource[]; total: number; place: Place }) {
+  const [chosen, previous, search] = [place.get("container"), place.get("previous") === "true", place.get("search").toLowerCase()];
+  const names = [...new Set(pods.flatMap(containersOf))];
+  const sources = useRef<Source[]>([]);
+  sources.current = pods.flatMap((pod) =>
+    containersOf(pod)
+      .filter((container) => !chosen || container === chosen)
+      .map((container) => ({
+        key: `${pod.metadata.uid} ${container}`,
+        label: [total > 1 && pod.metadata.name, names.length > 1 && container].filter(Boolean).join("/"),
+        path: `${pathOf(PODS, pod.metadata.namespace, pod.metadata.name)}/log`,
+        container,
+      })),
+  );
+  const [shown, setShown] = useState<{ lines: Line[]; problems: string[] }>();
+  useTask(
+    async (signal) => {
+      const last = new Map<string, string>();
+      let lines: Line[] = [];
+      setShown(undefined);
+      for (let isFirst = true; !signal.aborted; isFirst = false) {
+        const [waiting, problems] = [isFirst || !document.hidden ? [...sources.current] : [], new Set<string>()];
+        const tail = Math.ceil(LINES / Math.max(1, waiting.length));
+        const work = async () => {
+          for (let source; (source = waiting.pop()); ) {
+            const found = await read(source, last.get(source.key), previous, tail, signal).catch((error) => (error instanceof Refusal && problems.add(error.message), []));
+            if (found.length) last.set(source.key, found.at(-1)!.time);
+            lines = lines.concat(found);
+          }
+        };
+        await Promise.all(Array.from({ length: AT_ONCE }, work));
+        lines = lines.toSorted((one, other) => (one.time < other.time ? -1 : one.time > other.time ? 1 : one.id - other.id)).slice(-LINES);
+        if (!signal.aborted) setShown({ lines, problems: [...problems].slice(0, 3) });
+        await pause(1000, signal);
+      }
+    },
+    [chosen, previous],
+  );
+  const [frame, isAtEnd] = [useRef<HTMLDivElement>(null), useRef(true)];
+  useLayoutEffect(() => {
+    if (isAtEnd.current) frame.current?.scrollTo(0, frame.current.scrollHeight);
+  });
+  const lines = shown?.lines.filter(({ source, text }) => `${source} ${text}`.toLowerCase().includes(search));
+  return (
+    <>
+      <div class="controls">
+        <Field place={place} name="search" label="Find in these lines" />
+        <select aria-label="Container" value={chosen} onChange={(event) => amend({ container: event.currentTarget.value })}>
+          <option value="">All containers</option>
+          {names.map((name) => (
+            <option>{name}</option>
+          ))}
+        </select>
+        <label>
+          <input type="checkbox" checked={previous} onChange={(event) => amend({ previous: event.currentTarget.checked })} /> Before the last restart
+        </label>
+        {total > pods.length && <span class="quiet">Only the first {pods.length} of {count(total, "pod")}</span>}
+      </div>
+      {shown?.problems.map((text) => (
+        <p class="quiet">{text}</p>
+      ))}
+      <div class="log" role="log" tabIndex={0} ref={frame} onScroll={({ currentTarget: box }) => (isAtEnd.current = box.scrollTop + box.clientHeight > box.scrollHeight - 30)}>
+        {!lines ? <p class="loading">Loading …</p> : !lines.length && <p class="quiet">No lines.</p>}
+        {lines?.map(({ id, time, source, text }) => (
+          <div key={id}>
+            <time>{clock(Date.parse(`${time.slice(0, 19)}Z`))}</time> {source && <b>{source} </b>}
+            {text}
+          </div>
+        ))}
+      </div>
+    </>
+  );
+}

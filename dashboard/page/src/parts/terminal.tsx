@@ -1,0 +1,95 @@
+// A shell in a container, over the protocol of `kubectl exec`.
+//
+// Always holds: the shell starts at a click, never by an address, and ends with this view or with the browser.
+
+import { useRef, useState } from "preact/hooks";
+import { socket } from "../api";
+import { useTask } from "../hooks";
+import { PODS, type Resource, containersOf, pathOf } from "../objects";
+
+const [INPUT, OUTPUT, STATUS, SIZE] = [0, 1, 3, 4];
+/** Its first line is the number of its process. */
+const SHELL = "echo $$; export TERM=xterm; command -v bash > /dev/null && exec bash; exec sh";
+/**
+ * A runtime leaves a process with a terminal running when its client is gone. So a second command, without one, waits for the end of its own input
+ * and then hangs up on the shell. A line tells it that the shell has ended by itself.
+ */
+const GUARD = "read line || kill -HUP $0";
+
+function exec(pod: Resource, container: string, streams: string[], command: string[]): WebSocket {
+  const query = new URLSearchParams([["container", container], ...streams.map((name) => [name, "true"]), ...command.map((word) => ["command", word])]);
+  return socket(`${pathOf(PODS, pod.metadata.namespace, pod.metadata.name)}/exec?${query}`, "v5.channel.k8s.io");
+}
+
+function send(connection: WebSocket | undefined, channel: number, text: string) {
+  if (connection?.readyState === WebSocket.OPEN) connection.send(new TextEncoder().encode(String.fromCharCode(channel) + text));
+}
+
+export function Terminal({ pod }: { pod: Resource }) {
+  const [container, setContainer] = useState(containersOf(pod)[0]!);
+  const [round, setRound] = useState(0);
+  const [said, setSaid] = useState("");
+  const frame = useRef<HTMLDivElement>(null);
+  useTask(
+    async (signal) => {
+      if (!round) return;
+      setSaid("Connecting …");
+      // Most of the page's size is the terminal's, so it is loaded for those who use it.
+      const loaded = await import("./screen").catch(() => setSaid("The terminal could not be loaded."));
+      if (!loaded || signal.aborted) return;
+      const shell = exec(pod, container, ["stdin", "stdout", "tty"], ["sh", "-c", SHELL]);
+      const screen = loaded.open(frame.current!, signal);
+      const tellSize = () => send(shell, SIZE, JSON.stringify({ Width: screen.cols, Height: screen.rows }));
+      let last = "No connection. The container has to run, and you need the rights to get and create pods/exec.";
+      let guard: WebSocket | undefined;
+      const show = (output: Uint8Array) => {
+        const first = !guard && /^(\d+)\r?\n/.exec(new TextDecoder().decode(output.subarray(0, 16)));
+        if (first) {
+          guard = exec(pod, container, ["stdin", "stdout"], ["sh", "-c", GUARD, first[1]!]);
+          guard.onopen = () => setSaid("Connected. End the shell with Ctrl-D.");
+        }
+        try {
+          screen.write(output.subarray(first ? first[0].length : 0));
+        } catch {
+          // The screen holds 50 MB that it has not drawn yet.
+          last = "The container writes faster than can be shown.";
+          shell.close();
+        }
+      };
+      screen.onData((text) => send(shell, INPUT, text));
+      screen.onResize(tellSize);
+      shell.onopen = () => ((last = "The connection has ended."), tellSize(), screen.focus());
+      shell.onmessage = ({ data }) => {
+        const bytes = new Uint8Array(data);
+        if (bytes[0] === OUTPUT) show(bytes.subarray(1));
+        if (bytes[0] !== STATUS || bytes.length === 1) return;
+        last = JSON.parse(new TextDecoder().decode(bytes.subarray(1))).message ?? "The shell has ended.";
+        send(guard, INPUT, "\n");
+      };
+      shell.onclose = () => {
+        guard?.close();
+        if (signal.aborted) return;
+        setSaid(last);
+        frame.current?.parentElement?.querySelector("button")?.focus();
+      };
+      signal.addEventListener("abort", () => (shell.close(), guard?.close()));
+    },
+    [round],
+  );
+  return (
+    <div>
+      <div class="controls">
+        <select aria-label="Container" value={container} onChange={(event) => setContainer(event.currentTarget.value)}>
+          {containersOf(pod).map((name) => (
+            <option>{name}</option>
+          ))}
+        </select>
+        <button onClick={() => setRound(round + 1)}>Open a shell</button>
+        <span class="quiet" role="status">
+          {said}
+        </span>
+      </div>
+      <div class="screen" ref={frame} hidden={!round} />
+    </div>
+  );
+}

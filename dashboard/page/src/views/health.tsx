@@ -1,0 +1,84 @@
+// The first view: the cluster in one sentence, what may still fail, and why pods wait.
+
+import { withQuery } from "../api";
+import { count } from "../format";
+import { type Place, link, objectLink, useJson } from "../hooks";
+import { Badge, Bar, NamespaceField, Show, type Tone } from "../parts/basics";
+import { Why } from "../parts/why";
+import { type Membership, quorum, useMembers } from "./members";
+
+type Trouble = { namespace: string; pod: string; reason: string; count: number; isStarting: boolean };
+type Overview = {
+  pods: { total: number; ready: number; succeeded: number; starting: number; groups: number; troubles: Trouble[] } | null;
+  nodes: { total: number; ready: number; unready: string[] } | null;
+};
+
+/** Troubles that are explained at once; the others when they are opened. */
+const EXPLAINED = 6;
+
+function verdict({ pods, nodes }: Overview, membership?: Membership): [Tone, string] {
+  const servers = membership && quorum(membership);
+  if (membership && !membership.leader) return ["bad", "The cluster has no leader: nothing can be changed, but pods keep running."];
+  const failing = pods ? pods.total - pods.ready - pods.succeeded - pods.starting : 0;
+  const wrong = [
+    servers?.silent.length && `${count(servers.silent.length, "server")} silent`,
+    servers?.alarms.length && `${count(servers.alarms.length, "alarm")} of the store`,
+    nodes && nodes.ready < nodes.total && `${count(nodes.total - nodes.ready, "node")} not ready`,
+    failing && `${count(failing, "pod")} in trouble`,
+  ].filter(Boolean);
+  if (wrong.length) return ["warn", `The cluster works, with ${new Intl.ListFormat("en").format(wrong as string[])}.`];
+  if (!pods) return ["none", "You may not list these pods. Name a namespace that you have rights in."];
+  return ["good", membership && nodes ? "The cluster is healthy." : "What you may see is healthy."];
+}
+
+const Tile = ({ title, to, part, whole, word }: { title: string; to: string; part: number; whole: number; word: string }) => (
+  <a class="tile" href={to}>
+    <h2>{title}</h2>
+    <Bar part={part} whole={whole} tone={part < whole ? "warn" : "good"} text={`${part.toLocaleString("en")} of ${whole.toLocaleString("en")} ${word}`} />
+  </a>
+);
+
+export function Health({ place }: { place: Place }) {
+  const namespace = place.get("namespace");
+  const overview = useJson<Overview>(withQuery("/pintle/v1/overview", { namespace }));
+  const membership = useMembers().value;
+  const servers = membership && quorum(membership);
+  return (
+    <>
+      <Show loaded={overview}>
+        {({ pods, nodes }) => {
+          const [tone, sentence] = verdict({ pods, nodes }, membership);
+          return (
+            <>
+              <div class={`note ${tone}`}>
+                <h1>{sentence}</h1>
+                {servers && <p>{servers.sentence}</p>}
+              </div>
+              <div class="tiles">
+                {membership && servers && <Tile title="Servers" to={link("members")} part={membership.members.length - servers.silent.length} whole={membership.members.length} word="answer" />}
+                {nodes && <Tile title="Nodes" to={link("nodes")} part={nodes.ready} whole={nodes.total} word="ready" />}
+                {pods && <Tile title="Pods" to={link("objects", { kind: "pods", namespace })} part={pods.ready} whole={pods.total - pods.succeeded} word="ready" />}
+              </div>
+              {!!nodes?.unready.length && <p class="names">Not ready: {nodes.unready.map((name) => <a href={objectLink("nodes", "", name)}>{name}</a>)}</p>}
+            </>
+          );
+        }}
+      </Show>
+      <div class="controls">
+        <h2>Why pods wait</h2>
+        <NamespaceField place={place} />
+      </div>
+      {overview.value?.pods?.groups === 0 && <p class="quiet">No pod waits.</p>}
+      {overview.value?.pods?.troubles.map(({ namespace, pod, reason, count: pods, isStarting }, at) => (
+        <article class="trouble" key={`${namespace}/${pod}`}>
+          <p>
+            <Badge tone={isStarting ? "none" : "bad"}>{reason}</Badge> <a href={objectLink("pods", namespace, pod)}>{`${namespace}/${pod}`}</a>
+            {pods > 1 && <span class="quiet"> and {(pods - 1).toLocaleString("en")} more like it</span>}
+          </p>
+          {at < EXPLAINED && <Why kind="pod" namespace={namespace} name={pod} isBrief />}
+        </article>
+      ))}
+      {(overview.value?.pods?.groups ?? 0) > (overview.value?.pods?.troubles.length ?? 0) && <p class="quiet">There are more. Name a namespace to see them.</p>}
+    </>
+  );
+}

@@ -1,0 +1,92 @@
+// The store's keys as folders, and what each version of a key has changed.
+
+import { base64url, withQuery } from "../api";
+import { bytes, count, difference, plain } from "../format";
+import { type Place, link, useJson } from "../hooks";
+import { Show, Table } from "../parts/basics";
+
+type Folder = { entries: { key: string; name: string; count?: number; revision?: number }[]; from: string | null };
+type Version = { revision: number; version: number; bytes: number; text: string | null };
+
+/** Lines around a change that are shown with it. */
+const AROUND = 3;
+
+export function Keys({ place }: { place: Place }) {
+  const key = place.all.key ?? base64url("/registry/");
+  const raw = key === "-" ? "" : atob(key.replaceAll("-", "+").replaceAll("_", "/"));
+  const parts = raw.match(/[^/]*\/|[^/]+$/g) ?? [];
+  const readable = (part: string) => plain(new TextDecoder().decode(Uint8Array.from(part, (one) => one.charCodeAt(0))));
+  return (
+    <>
+      <h1 class="path">
+        <a href={link("keys", { key: "-" })}>Store</a>{" "}
+        {parts.map((part, at) => (
+          <a href={link("keys", { key: base64url(parts.slice(0, at + 1).join("")), history: at === parts.length - 1 && place.get("history") })}>{readable(part)}</a>
+        ))}
+      </h1>
+      {place.get("history") ? <History key={key} of={key} /> : <Entries folder={base64url(raw)} from={place.get("from")} />}
+    </>
+  );
+}
+
+function Entries({ folder, from }: { folder: string; from: string }) {
+  return (
+    <Show loaded={useJson<Folder>(withQuery("/pintle/v1/keys", { key: folder, from }), 10_000)}>
+      {({ entries, from }) => (
+        <>
+          <Table titles={["Key", "Holds", "Changed at revision"]}>
+            {entries.map(({ key, name, count: keys, revision }) => (
+              <tr key={key}>
+                <td>
+                  <a href={link("keys", { key, history: keys === undefined })}>{plain(name) || "(this key)"}</a>
+                </td>
+                <td>{keys !== undefined && count(keys, "key")}</td>
+                <td>{revision}</td>
+              </tr>
+            ))}
+          </Table>
+          {from && <a href={link("keys", { key: folder || "-", from })}>More</a>}
+        </>
+      )}
+    </Show>
+  );
+}
+
+function lines({ text, bytes: size }: Version): string[] {
+  if (text === null) return [`(${bytes(size)} that are no text; objects are encrypted like this)`];
+  try {
+    return JSON.stringify(JSON.parse(text), null, 2).split("\n");
+  } catch {
+    return text.split("\n");
+  }
+}
+
+function History({ of }: { of: string }) {
+  return (
+    <Show loaded={useJson<{ versions: Version[] }>(withQuery("/pintle/v1/key", { key: of }), 5000)}>
+      {({ versions }) =>
+        !versions.length ? (
+          <p class="quiet">There is no such key.</p>
+        ) : (
+          <>
+            <details open={versions.length === 1}>
+              <summary>The value now, at revision {versions[0]!.revision}</summary>
+              <pre tabIndex={0}>{plain(lines(versions[0]!).join("\n"))}</pre>
+            </details>
+            {versions.slice(0, -1).map((version, at) => {
+              const changes = difference(lines(versions[at + 1]!), lines(version));
+              const near = changes.filter((_, at) => changes.slice(Math.max(0, at - AROUND), at + AROUND + 1).some(({ sign }) => sign !== " "));
+              return (
+                <section key={version.revision}>
+                  <h2>Changed at revision {version.revision}</h2>
+                  <pre>{near.map(({ sign, line }) => (sign === "+" ? <ins>+{plain(line)}</ins> : sign === "-" ? <del>-{plain(line)}</del> : <span> {plain(line)}</span>))}</pre>
+                </section>
+              );
+            })}
+            {versions.at(-1)!.version > 1 && <p class="quiet">Earlier versions are not shown, or have been compacted.</p>}
+          </>
+        )
+      }
+    </Show>
+  );
+}

@@ -1,0 +1,81 @@
+// The servers: who leads, how far each one is, and who led before.
+
+import { bytes, clock, count, span } from "../format";
+import { useJson } from "../hooks";
+import { Badge, Show, Table } from "../parts/basics";
+
+type Member = { name: string; address: string; isVoter: boolean; state: { term: number; applied: number; databaseBytes: number; errors: string[] } | null };
+export type Term = { since: number; term: number; leader: string | null };
+export type Membership = { asked: string; leader: string | null; members: Member[]; terms: Term[] };
+
+export const useMembers = () => useJson<Membership>("/pintle/v1/members", 2000);
+
+/** What may still fail. */
+export function quorum({ members }: Membership) {
+  const voters = members.filter((member) => member.isVoter);
+  const majority = Math.floor(voters.length / 2) + 1;
+  const spare = voters.filter((member) => member.state).length - majority;
+  const sentence =
+    spare > 0
+      ? `${count(spare, "server")} may fail, and it goes on.`
+      : spare < 0
+        ? `${count(-spare, "more server")} must come back for a majority of ${majority}.`
+        : voters.length === 1
+          ? "It has a single server: if that fails, nothing can be changed."
+          : "If one more server fails, nothing can be changed.";
+  return { sentence, silent: members.filter((member) => !member.state), alarms: members.flatMap((member) => member.state?.errors ?? []) };
+}
+
+export function Members() {
+  return (
+    <Show loaded={useMembers()}>
+      {(membership) => {
+        const { asked, leader, members, terms } = membership;
+        const furthest = Math.max(...members.map(({ state }) => state?.applied ?? 0));
+        const lasted = (at: number) => (terms[at + 1]?.since ?? Date.now()) - terms[at]!.since;
+        const colour = (name: string | null) => (name ? `s${members.findIndex((member) => member.name === name) % 3}` : "nobody");
+        return (
+          <>
+            <h1>{leader ? `${leader} leads` : "Nobody leads"}</h1>
+            <p>{quorum(membership).sentence}</p>
+            <Table titles={["Server", "Role", "Term", "Entries behind", "Database", "Address"]}>
+              {members.map(({ name, address, isVoter, state }) => (
+                <tr>
+                  <td>{name}</td>
+                  <td>
+                    <Badge tone={!state ? "bad" : name === leader ? "good" : "none"}>{!state ? "silent" : name === leader ? "leader" : isVoter ? "follower" : "learner"}</Badge>
+                    {state?.errors.map((error) => <Badge tone="bad">{error}</Badge>)}
+                  </td>
+                  <td>{state?.term}</td>
+                  <td>{state && furthest - state.applied}</td>
+                  <td>{state && bytes(state.databaseBytes)}</td>
+                  <td>{address}</td>
+                </tr>
+              ))}
+            </Table>
+            <h2>Leaders since {asked} started</h2>
+            <div class="ribbon" aria-hidden>
+              {terms.map(({ leader }, at) => (
+                <span class={colour(leader)} style={{ flexGrow: lasted(at) }}>
+                  {leader}
+                </span>
+              ))}
+            </div>
+            <Table titles={["Since", "Term", "Leader", "For"]}>
+              {terms
+                .map(({ since, term, leader }, at) => (
+                  <tr>
+                    <td>{clock(since)}</td>
+                    <td>{term}</td>
+                    <td class={leader ? "" : "bad"}>{leader ?? "none"}</td>
+                    <td>{span(lasted(at))}</td>
+                  </tr>
+                ))
+                .reverse()}
+            </Table>
+          </>
+        );
+      }}
+    </Show>
+  );
+}

@@ -1,0 +1,159 @@
+// One object: how it is and why, its YAML, its events, who set which field; logs and a shell where it has pods.
+
+import type { ComponentChildren } from "preact";
+import { useContext } from "preact/hooks";
+import { request, withQuery } from "../api";
+import { plain, since } from "../format";
+import { Kinds, type Place, link, objectLink, useJson, useLoad } from "../hooks";
+import { type ClusterEvent, type Fields, type Kind, type List, PODS, type Resource, pathOf, selectorOf } from "../objects";
+import { Reference, Show, Table } from "../parts/basics";
+import { Drain } from "../parts/drain";
+import { Logs, SOURCES } from "../parts/logs";
+import { Rollout } from "../parts/rollout";
+import { Rows } from "../parts/rows";
+import { Terminal } from "../parts/terminal";
+import { EXPLAINED, Why } from "../parts/why";
+import { Happenings, ofEvent } from "./timeline";
+
+type Shown = { kind: Kind; object: Resource; path: string; place: Place };
+
+const hasPods = ({ kind, object }: Shown) => EXPLAINED.includes(kind.id) && kind.id !== "persistentvolumeclaims" && selectorOf(object) !== "";
+
+/** Name in the address, title, whether an object has the tab, and what it shows. */
+const TABS: [string, string, (shown: Shown) => boolean, (shown: Shown) => ComponentChildren][] = [
+  ["", "Overview", () => true, (shown) => <Overview {...shown} />],
+  ["logs", "Logs", hasPods, (shown) => <WorkloadLogs {...shown} />],
+  ["logs", "Logs", ({ kind }) => kind.id === "pods", ({ object, place }) => <Logs pods={[object]} total={1} place={place} />],
+  ["terminal", "Terminal", ({ kind }) => kind.id === "pods", ({ object }) => <Terminal pod={object} />],
+  ["events", "Events", () => true, (shown) => <Events {...shown} />],
+  ["yaml", "YAML", () => true, (shown) => <Yaml {...shown} />],
+  ["fields", "Who set what", () => true, (shown) => <Managers {...shown} />],
+];
+
+export function ObjectView({ place }: { place: Place }) {
+  const kinds = useContext(Kinds);
+  const kind = kinds.find(({ id }) => id === place.get("kind"));
+  if (!kind || !place.get("name")) return <p class={kinds.length ? "quiet" : "loading"}>{kinds.length ? "The server has no such kind." : "Loading …"}</p>;
+  return <Found kind={kind} place={place} />;
+}
+
+function Found({ kind, place }: { kind: Kind; place: Place }) {
+  const [namespace, name] = [place.get("namespace"), place.get("name")];
+  const path = pathOf(kind, namespace, name);
+  return (
+    <>
+      <p class="quiet">
+        <a href={link("objects", { kind: kind.id, namespace })}>{kind.name}</a> {namespace && `in ${namespace}`}
+      </p>
+      <h1>{name}</h1>
+      <Show loaded={useJson<Resource>(path, 2000)}>
+        {(object) => {
+          const shown = { kind, object, path, place };
+          const tabs = TABS.filter(([, , applies]) => applies(shown));
+          const current = tabs.find(([tab]) => tab === place.get("tab")) ?? tabs[0]!;
+          return (
+            <>
+              <nav class="tabs" aria-label="Parts of the object">
+                {tabs.map((one) => (
+                  <a href={objectLink(kind.id, namespace, name, { tab: one[0] })} aria-current={one === current ? "page" : undefined}>
+                    {one[1]}
+                  </a>
+                ))}
+              </nav>
+              {current[3](shown)}
+            </>
+          );
+        }}
+      </Show>
+    </>
+  );
+}
+
+function Overview(shown: Shown) {
+  const { kind, object, path } = shown;
+  const { name, namespace = "", labels = {}, ownerReferences = [], creationTimestamp } = object.metadata;
+  const conditions: Record<string, string>[] = Array.isArray(object.status?.conditions) ? object.status.conditions : [];
+  const pods = kind.id === "nodes" ? { fieldSelector: `spec.nodeName=${name}` } : hasPods(shown) && { labelSelector: selectorOf(object) };
+  const facts: [string, ComponentChildren[]][] = [
+    ["Age", [since(creationTimestamp)]],
+    ["Owners", ownerReferences.map((owner) => <Reference to={{ ...owner, namespace }} />)],
+    ["Node", kind.id === "pods" && object.spec.nodeName ? [<Reference to={{ kind: "Node", name: object.spec.nodeName }} />] : []],
+    ["Labels", Object.entries(labels).map((pair) => <a href={link("objects", { kind: kind.id, namespace, labels: pair.join("=") })}>{pair.join("=")}</a>)],
+  ];
+  return (
+    <>
+      {EXPLAINED.includes(kind.id) && <Why kind={kind.id} namespace={namespace} name={name} />}
+      {kind.id === "nodes" && <Drain node={object} path={path} />}
+      <dl>
+        {facts.filter(([, values]) => values.length).map(([title, values]) => [<dt>{title}</dt>, <dd class="names">{values}</dd>])}
+      </dl>
+      {kind.id === "deployments.apps" && <Rollout deployment={object} path={path} />}
+      {pods && (
+        <section>
+          <h2>Pods</h2>
+          <Rows kind={PODS} namespace={namespace} filter={pods} />
+        </section>
+      )}
+      {conditions.length > 0 && (
+        <section>
+          <h2>Conditions</h2>
+          <Table titles={["Type", "Status", "Reason", "Message"]}>
+            {conditions.map((condition) => (
+              <tr>
+                {["type", "status", "reason", "message"].map((field) => (
+                  <td class={field === "message" ? "prose" : ""}>{plain(String(condition?.[field] ?? ""))}</td>
+                ))}
+              </tr>
+            ))}
+          </Table>
+        </section>
+      )}
+    </>
+  );
+}
+
+function WorkloadLogs({ object, place }: Shown) {
+  const pods = useJson<List>(withQuery(pathOf(PODS, object.metadata.namespace), { labelSelector: selectorOf(object), limit: SOURCES, "pintle.offset": 0 }));
+  return <Show loaded={pods}>{({ items, metadata }) => <Logs pods={items} total={items.length + (metadata.remainingItemCount ?? 0)} place={place} />}</Show>;
+}
+
+function Events({ kind, object }: Shown) {
+  const { namespace, name, uid } = object.metadata;
+  // Agents name their node in place of its uid.
+  const fieldSelector = kind.id === "nodes" ? `involvedObject.kind=Node,involvedObject.name=${name}` : `involvedObject.uid=${uid}`;
+  const path = withQuery(namespace ? `/api/v1/namespaces/${namespace}/events` : "/api/v1/events", { fieldSelector, limit: 100, "pintle.offset": 0, "pintle.order": "newest" });
+  return <Show loaded={useJson<List<ClusterEvent>>(path)}>{({ items }) => <Happenings all={items.map(ofEvent)} />}</Show>;
+}
+
+function Yaml({ path }: Shown) {
+  const text = useLoad(path, async (signal) => (await request(path, { signal, accept: "application/yaml" })).text());
+  // The managers have a tab of their own.
+  return <Show loaded={text}>{(yaml) => <pre tabIndex={0}>{plain(yaml.replace(/^ {2}managedFields:\n(?: {2}[- ].*\n)+/m, ""))}</pre>}</Show>;
+}
+
+/** The fields that a manager has set, as `spec.containers[name=web].image`. */
+function paths(fields: Fields, above = ""): string[] {
+  const below = Object.entries(fields).filter(([field]) => field !== ".");
+  if (!below.length) return [above.replace(/^\./, "")];
+  return below.flatMap(([field, more]) => {
+    const [form, name] = [field[0], field.slice(2)];
+    const step = form === "f" ? `.${name}` : `[${form === "k" ? Object.entries(JSON.parse(name)).map((pair) => pair.join("=")) : name}]`;
+    return paths(more, above + step);
+  });
+}
+
+function Managers({ object }: Shown) {
+  const managers = object.metadata.managedFields ?? [];
+  if (!managers.length) return <p class="quiet">The server has no record of who set this object's fields.</p>;
+  return (
+    <>
+      {managers.map(({ manager, operation, subresource, time, fieldsV1 }) => (
+        <section>
+          <h2>{manager}</h2>
+          <p class="quiet">{[operation, subresource, time && `${since(time)} ago`].filter(Boolean).join(", ")}</p>
+          <pre>{plain(paths(fieldsV1 ?? {}).join("\n"))}</pre>
+        </section>
+      ))}
+    </>
+  );
+}

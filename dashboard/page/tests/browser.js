@@ -1,0 +1,57 @@
+// What the scripts beside this one share: a Chromium, `pintle dashboard`, and commands against the local cluster that the environment names
+// (PINTLE, KUBECTL, KUBECONFIG, CLUSTER).
+//
+// Always holds: `within` ends every process that was started here.
+
+import { execFileSync, spawn } from "node:child_process";
+import { createInterface } from "node:readline";
+import { fileURLToPath } from "node:url";
+import { chromium } from "playwright-core";
+
+const { PINTLE, KUBECTL, CLUSTER } = process.env;
+const children = [];
+
+export const inRepository = (path) => fileURLToPath(new URL(`../../../${path}`, import.meta.url));
+const run = (program, words, input) => execFileSync(program, words, { input, encoding: "utf8", stdio: "pipe", maxBuffer: 1 << 28 }).trim();
+export const kubectl = (...words) => run(KUBECTL, words);
+export const pintle = (...words) => run(PINTLE, [...words, "--name", CLUSTER]);
+export const create = (...items) => run(KUBECTL, ["create", "-f", "-"], JSON.stringify({ apiVersion: "v1", kind: "List", items }));
+export const status = () => JSON.parse(pintle("cluster", "status", "-o", "json"));
+export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
+
+export async function until(what, check, seconds = 60) {
+  for (const end = Date.now() + 1000 * seconds; !(await check()); await sleep(200)) {
+    if (Date.now() > end) throw new Error(`${what}: not within ${seconds} s`);
+  }
+}
+
+/** Starts `pintle dashboard`. `address()` gives the next address that it prints. */
+export function dashboard(...words) {
+  const child = spawn(PINTLE, ["dashboard", "--no-open", ...words], { stdio: ["ignore", "pipe", "inherit"] });
+  children.push(child);
+  const lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]();
+  return { child, address: async () => (await lines.next()).value };
+}
+
+/** Calls `work` with a browser. */
+export async function within(work) {
+  const args = ["--disable-gpu", "--disable-quic", "--no-proxy-server"];
+  const browser = await chromium.launch({ executablePath: run("sh", ["-c", "command -v chromium"]), args });
+  try {
+    await work(browser);
+  } finally {
+    children.forEach((child) => child.kill());
+    await browser.close();
+  }
+}
+
+export const deployment = (name, replicas, container) => ({
+  apiVersion: "apps/v1",
+  kind: "Deployment",
+  metadata: { name },
+  spec: {
+    replicas,
+    selector: { matchLabels: { app: name } },
+    template: { metadata: { labels: { app: name } }, spec: { terminationGracePeriodSeconds: 1, containers: [{ name: "c", image: "pintle.local/busybox:1", ...container }] } },
+  },
+});

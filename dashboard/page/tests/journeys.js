@@ -1,0 +1,250 @@
+// People's ways through the page, by what they see and click. Run by tests/tests/dashboard.rs; each journey begins where the last one ended.
+// With SHOTS=DIRECTORY every journey leaves a picture of its end.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { create, dashboard, deployment, inRepository, kubectl, pintle, status, until, within } from "./browser.js";
+
+const MARKUP = `<img src=x onerror="document.title='run'"><script>document.title='run'</script>`;
+const journeys = [];
+const journey = (name, steps) => journeys.push([name, steps]);
+
+let browser, page, relay, origin;
+const errors = [];
+const see = (text, within = page) => within.getByText(text).first().waitFor();
+const click = (name, role = "link", within = page) => within.getByRole(role, { name, exact: typeof name === "string" }).first().click();
+
+async function open(address, options = {}) {
+  const tab = await (await browser.newContext({ viewport: { width: 1280, height: 800 }, ignoreHTTPSErrors: true, ...options })).newPage();
+  tab.setDefaultTimeout(60_000);
+  tab.on("pageerror", (error) => errors.push(error));
+  tab.on("console", (message) => /Content Security Policy|Trusted/.test(message.text()) && errors.push(message.text()));
+  tab.on("dialog", (dialog) => dialog.accept());
+  await tab.goto(address);
+  return tab;
+}
+
+/** The status code of a request that is no browser's. */
+const ask = (address, headers = {}, more = {}) =>
+  new Promise((resolve, reject) => (address.startsWith("https") ? https : http).get(address, { headers, agent: false, ...more }, (answer) => resolve(answer.resume().statusCode)).on("error", reject));
+
+journey("the printed address logs in one tab", async () => {
+  kubectl("apply", "-f", inRepository("examples/web.yaml"));
+  create(deployment("talker", 2, { command: ["sh", "-c", `echo "$0"; head -c 300000 /dev/zero | tr '\\0' x; echo; while sleep 1; do echo "tick $((++n))"; done`, MARKUP] }));
+  relay = dashboard();
+  const address = await relay.address();
+  origin = new URL(address).origin;
+  page = await open(address);
+  await see("6 of 6 ready");
+  await see("The cluster is healthy.");
+  await see("1 server may fail");
+  assert.equal(page.url(), `${origin}/ui/#/`);
+  const second = await open(address);
+  await see("You are not logged in", second);
+  await second.close();
+});
+
+journey("a rollout that fails is one click from the log of its pod", async () => {
+  kubectl("patch", "deployment/web", "-p", JSON.stringify({ spec: { template: { spec: { containers: [{ name: "httpd", command: ["sh", "-c", "echo no licence; exit 9"] }] } } } }));
+  await see("fails with exit code 9");
+  await see(/The cluster works, with \d pods? in trouble/);
+  await click("Deployments");
+  await click("web");
+  await see("fails with exit code 9");
+  await click(/^Log of web-/);
+  await see("no licence", page.getByRole("log"));
+  await page.goBack();
+  await click("Go back to it", "button");
+  await see("All its pods are ready.");
+});
+
+journey("the logs of all pods of a workload are followed, and stay text", async () => {
+  await click("Deployments");
+  await click("talker");
+  await click("Logs");
+  const lines = (text) => page.getByRole("log").getByText(text).count();
+  await until("both pods are shown", async () => (await lines(MARKUP)) === 2);
+  const last = Math.max(...[...(await page.getByRole("log").innerText()).matchAll(/tick (\d+)/g)].map((found) => +found[1]), 0);
+  await until("new lines come, each once", async () => (await lines(new RegExp(`tick ${last + 3}$`))) === 2);
+  assert.equal(await lines(/tick 1$/), 2);
+  assert.ok((await page.getByRole("log").innerText()).length < 50_000, "a line without end is cut");
+  await page.keyboard.press("/");
+  await page.keyboard.type("onerror");
+  await until("the others are hidden", async () => (await lines("tick")) === 0);
+});
+
+journey("a shell in a container ends with its view, and with its relay", async () => {
+  await click("Overview");
+  await click(/^talker-\w+-\w+$/);
+  const pod = await page.getByRole("heading", { level: 1 }).filter({ hasText: /^talker-/ }).innerText();
+  await click("Terminal");
+  await click("Open a shell", "button");
+  await see("Connected.");
+  await page.keyboard.type("echo $((6 * 7))-$HOSTNAME; exec sleep 4242\n");
+  await see(`42-${pod}`);
+  const sleeps = () => kubectl("exec", pod, "--", "ps").includes("sleep 4242");
+  await until("it sleeps", sleeps);
+  await click("Events");
+  await see("Scheduled");
+  await until("the shell has ended", () => !sleeps());
+  const other = dashboard();
+  const tab = await open(await other.address());
+  await see("The cluster is healthy.", tab);
+  await tab.evaluate((hash) => (location.hash = hash), new URL(page.url()).hash);
+  await click("Terminal", "link", tab);
+  await click("Open a shell", "button", tab);
+  await see("Connected.", tab);
+  await tab.keyboard.type("sleep 4242\n");
+  await until("it sleeps again", sleeps);
+  other.child.kill("SIGKILL");
+  await until("nothing is left of it", () => !/sleep 4242|kill -HUP/.test(kubectl("exec", pod, "--", "ps")));
+  await tab.close();
+});
+
+journey("custom objects have a table, a filter, YAML, owners and managers", async () => {
+  const version = { name: "v1", served: true, storage: true, schema: { openAPIV3Schema: { type: "object", "x-kubernetes-preserve-unknown-fields": true } } };
+  version.additionalPrinterColumns = [{ name: "Word", type: "string", jsonPath: ".spec.word" }];
+  const spec = { group: "example.com", scope: "Namespaced", names: { kind: "Note", plural: "notes" }, versions: [version] };
+  create({ apiVersion: "apiextensions.k8s.io/v1", kind: "CustomResourceDefinition", metadata: { name: "notes.example.com" }, spec });
+  kubectl("wait", "crd/notes.example.com", "--for=condition=Established");
+  const ownerReferences = [{ apiVersion: "v1", kind: "Service", name: "web", uid: kubectl("get", "service/web", "-o", "jsonpath={.metadata.uid}") }];
+  const note = (_, at) => ({ apiVersion: "example.com/v1", kind: "Note", metadata: { name: `n${1000 + at}`, labels: { odd: `${at % 2}` }, ownerReferences }, spec: { word: MARKUP } });
+  create(...Array.from({ length: 300 }, note));
+  await click("Pods");
+  await page.reload();
+  await page.getByLabel("Kind").selectOption("notes.example.com");
+  await see("300 objects");
+  await see(MARKUP);
+  await page.getByRole("region").press("End");
+  await see("n1299");
+  assert.ok((await page.getByRole("row").count()) <= 121, "the browser has only a window");
+  await page.getByLabel("Labels").fill("odd=1");
+  await see("150 objects");
+  await page.getByLabel("Labels").fill("odd in (");
+  await see("unable to parse requirement");
+  await page.getByLabel("Labels").fill("odd=1");
+  await page.getByLabel("Name", { exact: true }).fill("n12");
+  await see(/^50 objects/);
+  await click("n1201");
+  await click("YAML");
+  await see("onerror");
+  await click("Who set what");
+  await see("kubectl-create");
+  await see("spec.word");
+  await click("Overview");
+  await click("service/web");
+  await see("It leads to pods that are ready.");
+});
+
+journey("a key of the store shows what each version changed", async () => {
+  kubectl("create", "configmap", "colours", "--from-literal=sky=blue");
+  kubectl("patch", "configmap/colours", "-p", JSON.stringify({ data: { sky: "grey" } }));
+  await click("Store");
+  for (const name of ["configmaps/", "default/", "colours"]) await click(name);
+  await see('"sky": "blue"', page.getByRole("deletion"));
+  await see('"sky": "grey"', page.getByRole("insertion"));
+});
+
+journey("a node shows its load, and is drained within the budgets", async () => {
+  await click("Nodes");
+  await see("2 nodes");
+  await until("each has five bars", async () => (await page.getByText(/^[\d.]+ ?\w* of /).count()) === 10);
+  const node = kubectl("get", "pods", "-l", "app=talker", "-o", "jsonpath={.items[0].spec.nodeName}");
+  kubectl("create", "pdb", "all", "--selector=app=talker", "--max-unavailable=0");
+  await click(node);
+  await click("Drain", "button");
+  await see("disruption budget");
+  kubectl("delete", "pdb/all");
+  await see("Drained.");
+  await see(/^0 objects/);
+  await click("Uncordon", "button");
+  await see("It is ready and takes pods.");
+});
+
+journey("the death of the leader is seen, and is in the timeline", async () => {
+  const { name } = status().servers.find((server) => server.role === "leader");
+  await click("Servers");
+  await see(`${name} leads`);
+  pintle("cluster", "kill", name);
+  await see("silent", page.getByRole("row", { name: new RegExp(`^${name} `) }));
+  await see(new RegExp(`^(?!${name})s\\d leads`));
+  await see("If one more server fails");
+  await click("Timeline");
+  await see(new RegExp(`^(?!${name})s\\d leads in term`));
+  await page.getByLabel("Warnings only").check();
+  await page.getByText("NewLeader").first().waitFor({ state: "detached" });
+  pintle("cluster", "start", name);
+});
+
+journey("a token shows what its rights allow, on a phone in the dark, by keyboard", async () => {
+  kubectl("create", "serviceaccount", "guest");
+  kubectl("create", "rolebinding", "guest", "--clusterrole=view", "--serviceaccount=default:guest");
+  const phone = await open(`https://${status().api}/ui`, { viewport: { width: 375, height: 700 }, colorScheme: "dark" });
+  const enter = async (token) => (await phone.getByLabel("Token").fill(token), await phone.keyboard.press("Enter"));
+  await enter("forged");
+  await see("does not accept", phone);
+  await enter(kubectl("create", "token", "guest"));
+  await see("You may not list these pods.", phone);
+  await phone.getByLabel("All namespaces").fill("default");
+  await see("What you may see is healthy.", phone);
+  for (const [view, text] of [["Nodes", "right to list nodes"], ["Servers", "/pintle/v1/members"], ["Store", "system:masters"], ["Pods", /^6 objects/]]) {
+    await phone.getByRole("link", { name: view, exact: true }).press("Enter");
+    await see(text, phone);
+    assert.ok(await phone.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${view} fits`);
+  }
+  assert.equal(await phone.evaluate(() => getComputedStyle(document.body).backgroundColor), "rgb(18, 21, 26)");
+  if (process.env.SHOTS) await phone.screenshot({ path: `${process.env.SHOTS}/phone.png` });
+  await phone.close();
+});
+
+journey("strangers, other origins and frames are refused", async () => {
+  const secret = await page.evaluate(() => sessionStorage.getItem("pintle.secret"));
+  const [path, login] = [`${origin}/api/v1/secrets`, { authorization: `Bearer ${secret}` }];
+  const asked = [{}, { authorization: "Bearer forged" }, { ...login, origin: "http://evil.example" }, { ...login, host: "evil.example" }, login];
+  assert.deepEqual(await Promise.all(asked.map((headers) => ask(path, headers))), [401, 401, 403, 403, 200]);
+  assert.equal(await ask(origin, {}, { path: "/ui/../api/v1/secrets" }), 401);
+  const config = JSON.parse(kubectl("config", "view", "--raw", "-o", "json"));
+  const [cert, key] = ["certificate", "key"].map((part) => Buffer.from(config.users[0].user[`client-${part}-data`], "base64"));
+  const ca = Buffer.from(config.clusters[0].cluster["certificate-authority-data"], "base64");
+  const server = `https://${status().api}`;
+  const withCertificate = (origin) => ask(`${server}/api/v1/secrets`, { origin, "user-agent": "Mozilla/5.0" }, { ca, cert, key });
+  assert.deepEqual([await withCertificate(server), await withCertificate("https://evil.example"), await ask(`${server}/pintle/v1/overview`, {}, { ca })], [200, 403, 401]);
+  const framing = http.createServer((_, answer) => answer.setHeader("content-type", "text/html").end(`<iframe src="${origin}/ui/"></iframe>`)).listen(0, "127.0.0.1");
+  await new Promise((resolve) => framing.once("listening", resolve));
+  const foreign = await browser.newPage();
+  const refused = foreign.waitForEvent("console", (message) => message.text().includes("frame-ancestors"));
+  await foreign.goto(`http://127.0.0.1:${framing.address().port}`);
+  await refused;
+  await foreign.close();
+  framing.close();
+  await click("Log out", "button");
+  await see("You are not logged in");
+  assert.equal(await ask(path, login), 401);
+});
+
+journey("a login ends by itself", async () => {
+  const { child, address } = dashboard("--ttl", "1s");
+  assert.match(await address(), /#login=/);
+  await until("the command has ended", () => child.exitCode === 0);
+  assert.ok(!readFileSync(`${process.env.PINTLE_HOME}/${process.env.CLUSTER}/s1/log`, "utf8").includes("panicked"));
+});
+
+await within(async (started) => {
+  browser = started;
+  for (const [at, [name, steps]] of journeys.entries()) {
+    const begin = Date.now();
+    try {
+      await steps();
+      assert.deepEqual([errors, (await page.title()) === "run"], [[], false]);
+    } catch (error) {
+      console.error(`failed: ${name}\n${page?.url()}\n${(await page?.innerText("body"))?.slice(0, 3000)}\n${errors.join("\n")}`);
+      throw error;
+    } finally {
+      if (process.env.SHOTS) await page?.screenshot({ path: `${process.env.SHOTS}/${at}.png` });
+    }
+    console.log(`${((Date.now() - begin) / 1000).toFixed(1).padStart(5)} s  ${name}`);
+  }
+});
+console.log("all journeys passed");

@@ -1,0 +1,182 @@
+//! The page that every server shows, and the few answers that it needs beside the Kubernetes API.
+//!
+//! [`files`] are the page itself, built from `page/`. [`Dashboard`] answers below [`API`] with what a browser should not work out from whole lists, or
+//! cannot get from that API: counts, members, keys of the store, explanations.
+//! Always holds: a [`Visitor`] sees nothing that their rights would not let them read by other means, and every answer is bounded (`limits`).
+
+pub mod files;
+mod keys;
+mod limits;
+mod nodes;
+mod overview;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use pintle_api::names;
+use pintle_api::status::Status;
+use pintle_client::SharedReflector;
+use pintle_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use pintle_why::Subject;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// Where the page is, and where its answers are.
+pub const PAGE: &str = "/ui";
+pub const API: &str = "/pintle/v1";
+
+/// Somebody who asks, with their way to the Kubernetes API.
+pub trait Visitor: pintle_why::Source {
+    /// Whether they may `GET` this path of the API.
+    fn may_get(&self, path: &str) -> bool;
+    /// Whether the store's own port would let them in.
+    fn may_use_the_store(&self) -> bool;
+}
+
+/// The servers and their store.
+pub trait Servers: Send + Sync {
+    fn members(&self) -> BoxFuture<'_, Members>;
+    fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, String>>;
+    /// The oldest revision that can be read.
+    fn oldest_revision(&self) -> i64;
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Members {
+    /// The server that answers.
+    pub asked: String,
+    pub leader: Option<String>,
+    pub members: Vec<Member>,
+    /// Who led since that server started, the oldest first.
+    pub terms: Vec<Term>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Member {
+    pub name: String,
+    pub address: String,
+    pub is_voter: bool,
+    /// `None` if it does not answer.
+    pub state: Option<MemberState>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MemberState {
+    pub term: u64,
+    /// Index of the last entry that it has applied.
+    pub applied: u64,
+    pub database_bytes: i64,
+    /// Alarms, in etcd's words.
+    pub errors: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Term {
+    /// Milliseconds since the epoch.
+    pub since: u64,
+    pub term: u64,
+    pub leader: Option<String>,
+}
+
+/// The value of a parameter of the query; empty if it is not given.
+pub type Parameters<'a> = &'a (dyn Fn(&str) -> String + Sync);
+
+pub struct Dashboard {
+    pub servers: Arc<dyn Servers>,
+    /// The caches that the controllers of this server have anyway.
+    pub pods: SharedReflector<Pod>,
+    pub nodes: SharedReflector<Node>,
+}
+
+impl Dashboard {
+    /// Answers `GET` of the path `name` below [`API`].
+    ///
+    /// # Errors
+    /// 403 without the right, 400 for parameters that cannot be read, 404 for what is not there.
+    pub async fn answer(&self, visitor: &dyn Visitor, name: &str, parameter: Parameters<'_>) -> Result<Value, Status> {
+        match name {
+            "overview" => {
+                let namespace = parameter("namespace");
+                if !namespace.is_empty() && !names::dns_label(&namespace).is_empty() {
+                    return Err(Status::bad_request(format!("no namespace can have the name {namespace:?}")));
+                }
+                let pods = match namespace.as_str() {
+                    "" => visitor.may_get(PODS).then(|| self.pods.list()),
+                    _ => visitor
+                        .may_get(&format!("/api/v1/namespaces/{namespace}/pods"))
+                        .then(|| self.pods.in_namespace(&namespace)),
+                };
+                self.require_caches()?;
+                let nodes = visitor.may_get(NODES).then(|| overview::nodes(&self.nodes.list()));
+                Ok(json!({"pods": pods.map(|pods| overview::pods(&pods)), "nodes": nodes}))
+            }
+            "nodes" => {
+                require(visitor.may_get(NODES), "list nodes")?;
+                self.require_caches()?;
+                let pods = visitor.may_get(PODS).then(|| self.pods.list());
+                Ok(json!(nodes::window(
+                    &self.nodes.list(),
+                    pods.as_deref(),
+                    &parameter("search"),
+                    count(parameter, "offset")?
+                )))
+            }
+            "members" => {
+                require(visitor.may_get(&format!("{API}/members")), "get the non-resource URL /pintle/v1/members")?;
+                Ok(json!(self.servers.members().await))
+            }
+            "keys" | "key" => {
+                require(visitor.may_use_the_store(), "read the store, which only the group system:masters has")?;
+                let key = keys::decoded(&parameter("key"))?;
+                match name {
+                    "keys" => keys::below(&*self.servers, &key, keys::decoded(&parameter("from"))?).await,
+                    _ => keys::history(&*self.servers, key).await,
+                }
+            }
+            "why" => {
+                let subject = Subject::new(&parameter("kind"), &parameter("namespace"), &parameter("name"))
+                    .map_err(Status::bad_request)?;
+                match pintle_why::explain(visitor, &subject).await {
+                    Ok(explanation) => Ok(json!(explanation)),
+                    Err(refusal) if refusal.code == 404 => {
+                        Err(Status { message: refusal.message, ..Status::no_such_path() })
+                    }
+                    Err(refusal) if refusal.code == 403 => Err(forbidden(refusal.message)),
+                    Err(refusal) => Err(Status::internal(refusal.message)),
+                }
+            }
+            _ => Err(Status::no_such_path()),
+        }
+    }
+
+    /// Caches that are still filling would show an empty cluster.
+    fn require_caches(&self) -> Result<(), Status> {
+        match self.pods.is_ready() && self.nodes.is_ready() {
+            true => Ok(()),
+            false => Err(Status::too_many_requests("this server is still reading the cluster", 1)),
+        }
+    }
+}
+
+const PODS: &str = "/api/v1/pods";
+const NODES: &str = "/api/v1/nodes";
+
+fn require(is_allowed: bool, right: &str) -> Result<(), Status> {
+    if is_allowed { Ok(()) } else { Err(forbidden(format!("this needs the right to {right}"))) }
+}
+
+fn forbidden(message: String) -> Status {
+    Status { message, ..Status::forbidden("", "", "", "") }
+}
+
+fn count(parameter: Parameters<'_>, name: &str) -> Result<usize, Status> {
+    match parameter(name).as_str() {
+        "" => Ok(0),
+        text => text.parse().map_err(|_| Status::bad_request(format!("{name} is {text:?}; write a number"))),
+    }
+}

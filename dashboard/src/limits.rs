@@ -1,0 +1,11 @@
+//! Bounds of the answers (I11). Each is what a person reads at once; the page asks again for more.
+
+/// Groups of pods that are not ready, and nodes that are not.
+pub const TROUBLES: usize = 100;
+/// Rows of the table of nodes.
+pub const NODES: usize = 100;
+/// Keys and folders below a prefix. Each folder costs two reads of the store.
+pub const KEYS: usize = 100;
+/// Versions of one key, and the bytes of all of them. A value has up to 1.5 MB.
+pub const VERSIONS: usize = 20;
+pub const VERSION_BYTES: usize = 4 << 20;

@@ -1,0 +1,31 @@
+//! The page in a real browser, against three servers and two workers with real containers. The journeys are in `dashboard/page/tests/journeys.js`.
+
+use std::process::Command;
+
+use pintle_tests::{Cluster, can_run_containers, pintle, ran, root, tool};
+
+/// In seconds, on a slow machine too.
+const DEADLINE: &str = "600";
+
+#[test]
+fn people_find_their_way_through_the_page() {
+    let page = root().join("dashboard/page");
+    let has =
+        |program: &str| Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
+    if let Err(reason) = can_run_containers() {
+        println!("skipped: no real containers here: {reason}");
+        return;
+    }
+    if !has("chromium") || !has("node") || !page.join("node_modules/playwright-core").exists() {
+        println!("skipped: no browser here; `scripts/page setup` installs one");
+        return;
+    }
+    let cluster = Cluster::up("page", &["--port", "0"]);
+    let mut journeys = Command::new("timeout");
+    journeys.args(["--kill-after=10", DEADLINE, "node", "tests/journeys.js"]).current_dir(page);
+    journeys.env("PINTLE", pintle()).env("KUBECTL", tool("sid", "kubectl")).env("KUBECONFIG", cluster.kubeconfig());
+    journeys.env("PINTLE_HOME", cluster.kubeconfig().with_file_name("")).env("CLUSTER", cluster.name());
+    let told = ran(&mut journeys);
+    println!("{}", told.stdout);
+    assert!(told.code == 0 && told.stdout.ends_with("all journeys passed\n"), "{}", told.stderr);
+}

@@ -1,0 +1,253 @@
+//! `pintle why` against workloads that are broken in all the usual ways, with real containers: each gets its cause, and words that name the culprit.
+
+use pintle_tests::{Cluster, Ran, can_run_containers, pintle, ran};
+use serde_json::{Value, json};
+
+/// An object as `why` takes it, the cause, and words of the explanation.
+type Case = (&'static str, &'static str, &'static str);
+
+const CASES: [Case; 36] = [
+    ("deploy/fine", "none", "All its pods are ready"),
+    ("service/fine", "none", "leads to pods"),
+    ("node/w1", "none", "takes pods"),
+    ("deploy/no-image", "image", "absent:1 is not on the node"),
+    ("deploy/no-registry", "image", "does not reach its registry"),
+    ("deploy/unready", "readiness-probe", "Readiness probe failed"),
+    ("deploy/unlive", "liveness-probe", "Liveness probe failed"),
+    ("deploy/crash", "crash", "last line of c: the database is \\u{1b}[31mgone"),
+    ("deploy/exits", "exits", "run it as a Job"),
+    ("deploy/no-command", "command", "nonsense"),
+    ("deploy/greedy", "out-of-memory", "its limit of 12Mi"),
+    ("deploy/init", "crash", "prepare fails with exit code 7"),
+    ("deploy/no-map", "missing-reference", "ConfigMap settings"),
+    ("deploy/no-secret", "missing-reference", "create secret generic login"),
+    ("deploy/not-root", "configuration", "runAsNonRoot"),
+    ("deploy/no-path", "volume", "/nowhere is not a directory"),
+    ("deploy/large", "no-room", "requests 900 of cpu, and the largest node has"),
+    ("deploy/elsewhere", "node-selector", "disk=ssd, which no node has"),
+    ("deploy/intolerant", "taint", "team=a:NoSchedule on w1"),
+    ("deploy/lonely", "affinity", "must not, be near"),
+    ("deploy/gated", "gated", "example.com/later"),
+    ("deploy/unplanned", "no-scheduler", "the scheduler other"),
+    ("deploy/no-class", "storage-class", "StorageClass gold"),
+    ("deploy/no-claim", "missing-reference", "the claim absent"),
+    ("claim/shared", "unbound", "no free volume has 1Gi"),
+    ("deploy/no-account", "missing-reference", "ghost"),
+    ("deploy/no-name", "dns", "has no Service nodb"),
+    ("deploy/shut-out", "network-policy", "NetworkPolicy shut-out"),
+    ("service/shut-in", "network-policy", "their port 80"),
+    ("service/typo", "selector", "The nearest is pod/fine-"),
+    ("service/wrong-port", "port", "port 8080 of the pods"),
+    ("service/unready", "readiness-probe", "selects app=unready: 1 pods, 0 ready"),
+    ("job/failed", "crash", "exit code 3"),
+    ("pod/held", "finalizer", "example.com/keep"),
+    ("namespace/thrifty", "quota", "exceeded quota: few"),
+    ("namespace/stuck", "finalizer", "example.com/keep"),
+];
+
+/// The spec of a pod that runs `script`, with `container` and `spec` laid over it.
+fn pod(script: &str, container: Value, mut spec: Value) -> Value {
+    let mut whole = json!({"name": "c", "image": "pintle.local/busybox:1", "command": ["sh", "-c", script]});
+    whole.as_object_mut().expect("an object").extend(container.as_object().cloned().unwrap_or_default());
+    spec["containers"] = json!([whole]);
+    spec["terminationGracePeriodSeconds"] = json!(1);
+    spec["tolerations"] = spec.get("tolerations").cloned().unwrap_or(json!([{"key": "team", "operator": "Exists"}]));
+    spec
+}
+
+fn object(version: &str, kind: &str, place: &str, spec: Value) -> Value {
+    let (namespace, name) = place.split_once('/').unwrap_or(("default", place));
+    json!({"apiVersion": version, "kind": kind, "metadata": {"namespace": namespace, "name": name}, "spec": spec})
+}
+
+fn deployment(place: &str, spec: Value) -> Value {
+    let labels = json!({"app": place.rsplit('/').next()});
+    object(
+        "apps/v1",
+        "Deployment",
+        place,
+        json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}}),
+    )
+}
+
+fn objects() -> Vec<Value> {
+    let runs = |script: &str| pod(script, json!({}), json!({}));
+    let with = |container: Value| pod("exec sleep 9999", container, json!({}));
+    let placed = |spec: Value| pod("exec sleep 9999", json!({}), spec);
+    let mounts = |mut volume: Value| {
+        volume["name"] = json!("v");
+        pod(
+            "exec sleep 9999",
+            json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}),
+            json!({"volumes": [volume]}),
+        )
+    };
+    let apart = json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "fine"}}}]);
+    let init = json!([{"name": "prepare", "image": "pintle.local/busybox:1", "command": ["sh", "-c", "exit 7"]}]);
+    let workloads = [
+        ("fine", with(json!({"ports": [{"containerPort": 80}]}))),
+        ("shut-in", with(json!({}))),
+        ("no-image", with(json!({"image": "pintle.local/absent:1", "imagePullPolicy": "Never"}))),
+        ("no-registry", with(json!({"image": "127.0.0.1:1/absent:1"}))),
+        ("unready", with(json!({"readinessProbe": {"httpGet": {"port": 81}, "periodSeconds": 2}}))),
+        (
+            "unlive",
+            with(json!({"livenessProbe": {"tcpSocket": {"port": 81}, "periodSeconds": 1, "failureThreshold": 1}})),
+        ),
+        ("crash", runs("printf 'the database is \\033[31mgone\\n'; exit 1")),
+        ("exits", runs("true")),
+        ("no-command", with(json!({"command": ["nonsense"]}))),
+        (
+            "greedy",
+            pod(
+                "exec dd if=/dev/zero of=/dev/null bs=200M",
+                json!({"resources": {"limits": {"memory": "12Mi"}}}),
+                json!({}),
+            ),
+        ),
+        ("init", placed(json!({"initContainers": init}))),
+        ("no-map", with(json!({"envFrom": [{"configMapRef": {"name": "settings"}}]}))),
+        ("no-secret", mounts(json!({"secret": {"secretName": "login"}}))),
+        ("not-root", with(json!({"securityContext": {"runAsNonRoot": true}}))),
+        ("no-path", mounts(json!({"hostPath": {"path": "/nowhere", "type": "Directory"}}))),
+        ("large", with(json!({"resources": {"requests": {"cpu": "900"}}}))),
+        ("elsewhere", placed(json!({"nodeSelector": {"disk": "ssd"}}))),
+        ("intolerant", placed(json!({"tolerations": []}))),
+        (
+            "lonely",
+            placed(json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": apart}}})),
+        ),
+        ("gated", placed(json!({"schedulingGates": [{"name": "example.com/later"}]}))),
+        ("unplanned", placed(json!({"schedulerName": "other"}))),
+        ("no-class", mounts(json!({"persistentVolumeClaim": {"claimName": "gold"}}))),
+        ("no-claim", mounts(json!({"persistentVolumeClaim": {"claimName": "absent"}}))),
+        ("no-account", placed(json!({"serviceAccountName": "ghost"}))),
+        ("no-name", runs("wget -q http://nodb.default.svc.cluster.local.")),
+        ("shut-out", runs("nc -w 1 10.96.0.1 443")),
+        ("thrifty/one", with(json!({}))),
+    ];
+    let service = |name, app: &str, port: u16| {
+        object("v1", "Service", name, json!({"selector": {"app": app}, "ports": [{"port": 80, "targetPort": port}]}))
+    };
+    let claim = |name, class: &str| {
+        object(
+            "v1",
+            "PersistentVolumeClaim",
+            name,
+            json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}),
+        )
+    };
+    let policy = |name: &str, direction: &str| {
+        object(
+            "networking.k8s.io/v1",
+            "NetworkPolicy",
+            name,
+            json!({"podSelector": {"matchLabels": {"app": name}}, "policyTypes": [direction]}),
+        )
+    };
+    let held = |place| {
+        let mut held = object("v1", "Pod", place, placed(json!({"schedulerName": "other"})));
+        held["metadata"]["finalizers"] = json!(["example.com/keep"]);
+        held
+    };
+    let failing =
+        json!({"backoffLimit": 0, "template": {"spec": pod("exit 3", json!({}), json!({"restartPolicy": "Never"}))}});
+    let others = [
+        policy("shut-out", "Egress"),
+        policy("shut-in", "Ingress"),
+        service("fine", "fine", 80),
+        service("shut-in", "shut-in", 80),
+        service("typo", "finn", 80),
+        service("wrong-port", "fine", 8080),
+        service("unready", "unready", 80),
+        claim("gold", "gold"),
+        claim("shared", ""),
+        object("batch/v1", "Job", "failed", failing),
+        held("held"),
+        held("stuck/held"),
+    ];
+    others.into_iter().chain(workloads.into_iter().map(|(place, spec)| deployment(place, spec))).collect()
+}
+
+fn why(cluster: &Cluster, arguments: &[&str]) -> Ran {
+    ran(cluster.command(&pintle()).arg("why").args(arguments))
+}
+
+#[test]
+fn every_broken_workload_is_told_its_cause() {
+    if let Err(reason) = can_run_containers() {
+        println!("skipped: no real containers here: {reason}");
+        return;
+    }
+    let cluster = Cluster::up("why", &["--port", "0", "--servers", "1", "--agents", "1"]);
+    cluster.kubectl(&["taint", "node", "w1", "team=a:NoSchedule"]).ok();
+    for namespace in ["thrifty", "stuck"] {
+        cluster.kubectl(&["create", "namespace", namespace]).ok();
+        cluster.until("the namespace has its account", 20, || {
+            (cluster.kubectl(&["get", "sa/default", "-n", namespace]).code == 0).then_some(())
+        });
+    }
+    cluster.kubectl(&["create", "quota", "few", "-n", "thrifty", "--hard=pods=0"]).ok();
+    let (lonely, others): (Vec<Value>, Vec<Value>) =
+        objects().into_iter().partition(|one| one["metadata"]["name"] == "lonely");
+    for items in [others, lonely] {
+        cluster
+            .kubectl_with(
+                &["create", "-f", "-"],
+                &json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string(),
+            )
+            .ok();
+        cluster.kubectl(&["rollout", "status", "deployment/fine", "--timeout=80s"]).ok();
+    }
+    cluster.kubectl(&["delete", "pod/held", "namespace/stuck", "--wait=false"]).ok();
+
+    let mut open: Vec<(Case, String)> = CASES.iter().map(|case| (*case, String::new())).collect();
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
+    while !open.is_empty() {
+        open.retain_mut(|((object, cause, words), said)| {
+            let told: Value = serde_json::from_str(&why(&cluster, &[object, "-o", "json"]).stdout).unwrap_or_default();
+            let plain = why(&cluster, &[object]);
+            *said = format!(
+                "{object}, not {cause} with {words:?} but {}:\n{}{}",
+                told["cause"], plain.stdout, plain.stderr
+            );
+            let is_right = told["cause"] == *cause
+                && plain.stdout.contains(*words)
+                && plain.code == if *cause == "none" { 0 } else { 5 };
+            if is_right {
+                assert!(
+                    !plain.stdout.contains('\u{1b}') && (*cause == "none" || plain.stdout.contains("\nNext:")),
+                    "{said}"
+                );
+                println!("$ pintle why {object}\n{}", plain.stdout);
+            }
+            !is_right
+        });
+        let wrong: Vec<&str> = open.iter().map(|(_, said)| said.as_str()).collect();
+        assert!(wrong.is_empty() || std::time::Instant::now() < deadline, "{}", wrong.join("\n"));
+        std::thread::park_timeout(std::time::Duration::from_millis(500));
+    }
+    what_cannot_be_asked_says_so(&cluster);
+}
+
+fn what_cannot_be_asked_says_so(cluster: &Cluster) {
+    let refused = |arguments: &[&str], code: i32, words: &str| {
+        let told = why(cluster, arguments);
+        assert!(told.code == code && told.stderr.contains(words), "{told:?}");
+    };
+    refused(&["pod/absent"], 3, "the namespace default has no pod/absent");
+    refused(&["pod"], 2, "name one object");
+    refused(&["secret/x"], 2, "cannot be explained");
+    refused(&["pod", "../secrets/x"], 2, "no pod can have the name");
+    refused(&["pod/x", "--kubeconfig", "/nowhere"], 2, "--kubeconfig");
+    let guest =
+        cluster.file("guest", cluster.pintle(&["kubeconfig", "--user", "guest", "--group", "guests"]).ok().as_bytes());
+    let guest = ["deploy/crash", "--kubeconfig", guest.to_str().expect("a path")];
+    refused(&guest, 1, "cannot get resource \"deployments\"");
+    cluster.kubectl(&["create", "role", "guest", "--verb=get,list", "--resource=deployments,replicasets,pods"]).ok();
+    cluster.kubectl(&["create", "rolebinding", "guest", "--role=guest", "--user=guest"]).ok();
+    let told = cluster.until("the guest is told", 20, || {
+        Some(why(cluster, &guest).stdout).filter(|told| told.contains("exit code 1"))
+    });
+    assert!(told.contains("Not read:") && !told.contains("the database is"), "{told}");
+}

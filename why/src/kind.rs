@@ -1,0 +1,143 @@
+//! The kinds that can be explained, what people call them, and where the API has them. Pure.
+
+use std::fmt;
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pintle_api::names;
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+
+use crate::inquiry::text;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Pod,
+    Deployment,
+    StatefulSet,
+    DaemonSet,
+    ReplicaSet,
+    Job,
+    Service,
+    Claim,
+    Namespace,
+    Node,
+}
+
+/// In the order of [`Kind`]: the API's name, the root of its paths, and short names. Singular and plural follow from the API's name.
+const KINDS: [(Kind, &str, &str, &[&str]); 10] = [
+    (Kind::Pod, "Pod", "/api/v1", &["po"]),
+    (Kind::Deployment, "Deployment", "/apis/apps/v1", &["deploy"]),
+    (Kind::StatefulSet, "StatefulSet", "/apis/apps/v1", &["sts"]),
+    (Kind::DaemonSet, "DaemonSet", "/apis/apps/v1", &["ds"]),
+    (Kind::ReplicaSet, "ReplicaSet", "/apis/apps/v1", &["rs"]),
+    (Kind::Job, "Job", "/apis/batch/v1", &[]),
+    (Kind::Service, "Service", "/api/v1", &["svc"]),
+    (Kind::Claim, "PersistentVolumeClaim", "/api/v1", &["pvc", "claim"]),
+    (Kind::Namespace, "Namespace", "/api/v1", &["ns"]),
+    (Kind::Node, "Node", "/api/v1", &["no"]),
+];
+
+impl Kind {
+    /// The kind that kubectl knows by `word`, such as `deploy` or `deployments.apps`.
+    pub fn named(word: &str) -> Option<Self> {
+        let word = word.split('.').next()?.to_ascii_lowercase();
+        let is_it = |kind: Self, short: &[&str]| {
+            short.contains(&word.as_str()) || word == kind.word() || word.strip_suffix('s') == Some(&kind.word())
+        };
+        KINDS.iter().find(|(kind, _, _, short)| is_it(*kind, short)).map(|(kind, ..)| *kind)
+    }
+
+    /// As `kind` of its objects.
+    pub fn name(self) -> &'static str {
+        KINDS[self as usize].1
+    }
+
+    /// As in commands of kubectl.
+    pub fn word(self) -> String {
+        self.name().to_ascii_lowercase()
+    }
+
+    fn has_namespaces(self) -> bool {
+        !matches!(self, Self::Namespace | Self::Node)
+    }
+
+    /// The path of its objects in `namespace`.
+    pub(crate) fn list(self, namespace: &str) -> String {
+        let root = KINDS[self as usize].2;
+        match self.has_namespaces() {
+            true => format!("{root}/namespaces/{}/{}s", encoded(namespace), self.word()),
+            false => format!("{root}/{}s", self.word()),
+        }
+    }
+}
+
+impl Serialize for Kind {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+/// Text as one segment of a path, or one value of a query.
+pub(crate) fn encoded(text: &str) -> String {
+    const KEPT: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+    utf8_percent_encode(text, KEPT).to_string()
+}
+
+/// One object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Subject {
+    pub kind: Kind,
+    /// Empty for kinds without namespaces.
+    pub namespace: String,
+    pub name: String,
+}
+
+impl Subject {
+    /// # Errors
+    /// A sentence for people, if the kind cannot be explained or no object can have these names.
+    pub fn new(kind: &str, namespace: &str, name: &str) -> Result<Self, String> {
+        let known = || KINDS.map(|(kind, ..)| kind.word()).join(", ");
+        let kind =
+            Kind::named(kind).ok_or_else(|| format!("{kind:?} cannot be explained; name one of: {}", known()))?;
+        let namespace = if kind.has_namespaces() { namespace } else { "" };
+        if !names::dns_subdomain(name).is_empty() {
+            return Err(format!("no {} can have the name {name:?}", kind.word()));
+        }
+        if kind.has_namespaces() && !names::dns_label(namespace).is_empty() {
+            return Err(format!("no namespace can have the name {namespace:?}"));
+        }
+        Ok(Self { kind, namespace: namespace.to_owned(), name: name.to_owned() })
+    }
+
+    pub(crate) fn of(kind: Kind, object: &Value) -> Self {
+        Self {
+            kind,
+            namespace: text(object, "/metadata/namespace").into(),
+            name: text(object, "/metadata/name").into(),
+        }
+    }
+
+    /// Another object of this one's namespace.
+    pub(crate) fn beside(&self, kind: Kind, name: &str) -> Self {
+        let namespace = if kind.has_namespaces() { self.namespace.clone() } else { String::new() };
+        Self { kind, namespace, name: name.to_owned() }
+    }
+
+    pub(crate) fn path(&self) -> String {
+        format!("{}/{}", self.kind.list(&self.namespace), encoded(&self.name))
+    }
+
+    /// `kubectl WORDS` in this object's namespace.
+    pub(crate) fn kubectl(&self, words: impl fmt::Display) -> String {
+        match self.namespace.as_str() {
+            "" => format!("kubectl {words}"),
+            namespace => format!("kubectl -n {namespace} {words}"),
+        }
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.kind.word(), self.name)
+    }
+}

@@ -1,0 +1,212 @@
+//! Why a pod has no node: reads the scheduler's sentence, and adds the figures, taints and labels that it leaves out.
+
+use pintle_api::amounts::{self, Amounts, Side};
+use pintle_api::quantity::Quantity;
+use serde_json::Value;
+
+use crate::finding::{Cause, Finding, Verdict};
+use crate::inquiry::{Found, Inquiry, condition, items, pairs, quoted, text};
+use crate::kind::{Kind, Subject};
+
+/// Words of the scheduler with their cause. Filters run in the reverse order, and each node names the first that refused it: so the first row that
+/// fits is what stopped the pod on the node where it came furthest.
+const REFUSALS: [(&str, Cause); 13] = [
+    ("affinity rules", Cause::Affinity),
+    ("topology spread", Cause::Affinity),
+    ("volume", Cause::Volume),
+    ("Volume", Cause::Volume),
+    ("storage", Cause::Volume),
+    ("Insufficient ", Cause::NoRoom),
+    ("Too many pods", Cause::NoRoom),
+    ("free ports", Cause::HostPort),
+    ("node affinity/selector", Cause::NodeSelector),
+    ("[NodeAffinity]", Cause::NodeSelector),
+    ("untolerated taint", Cause::Taint),
+    ("were unschedulable", Cause::Cordoned),
+    ("no nodes available", Cause::NoNodes),
+];
+
+pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value) -> Finding {
+    let me = Subject::of(Kind::Pod, pod);
+    if let Some(gate) = items(pod, "/spec/schedulingGates").first() {
+        let sentence = format!("The scheduling gate {} holds it back.", text(gate, "/name"));
+        return Finding::broken(
+            Cause::Gated,
+            sentence,
+            "Look whether the controller that removes this gate runs, or take it from spec.schedulingGates.",
+        );
+    }
+    let Some(refused) = condition(pod, "PodScheduled", "False") else {
+        return match text(pod, "/spec/schedulerName") {
+            "" | "default-scheduler" => Finding::waiting("The scheduler has not come to it yet."),
+            name => Finding::broken(
+                Cause::NoScheduler,
+                format!("It asks for the scheduler {name}, which has not looked at it."),
+                "Start that scheduler, or leave out spec.schedulerName.",
+            ),
+        };
+    };
+    let message = text(refused, "/message");
+    let message = message.split(" preemption:").next().unwrap_or(message);
+    inquiry.note(&me, format!("the scheduler says: {}", quoted(message)));
+    if let Some(nominated) = Some(text(pod, "/status/nominatedNodeName")).filter(|name| !name.is_empty()) {
+        return Finding::waiting(format!("Pods of lower priority are making room for it on {nominated}."));
+    }
+    // Insufficient ephemeral-storage is no matter of volumes.
+    let plain = message.replace("ephemeral-storage", "disk");
+    let cause = REFUSALS.iter().find(|(words, _)| plain.contains(words)).map_or(Cause::Unknown, |(_, cause)| *cause);
+    if let Some(finding) = of_claims(inquiry, &me, pod).await {
+        return finding;
+    }
+    let nodes = match cause {
+        Cause::NoRoom | Cause::Taint | Cause::NodeSelector | Cause::Cordoned => {
+            inquiry.list(&Kind::Node.list(""), &[]).await.unwrap_or_default()
+        }
+        _ => Vec::new(),
+    };
+    let (sentence, next) = words(cause, pod, message, &nodes);
+    Finding::broken(cause, sentence, next)
+}
+
+/// The finding about the first claim of the pod that is missing, or cannot be bound.
+async fn of_claims(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value) -> Option<Finding> {
+    for volume in items(pod, "/spec/volumes") {
+        let name = match text(volume, "/persistentVolumeClaim/claimName") {
+            "" if volume.get("ephemeral").is_some() => format!("{}-{}", me.name, text(volume, "/name")),
+            "" => continue,
+            name => name.to_owned(),
+        };
+        match inquiry.find(&me.beside(Kind::Claim, &name).path()).await {
+            Found::Missing => {
+                let sentence = format!("The pod needs the claim {name}, and its namespace has none of that name.");
+                return Some(Finding::broken(
+                    Cause::MissingReference,
+                    sentence,
+                    "Create the PersistentVolumeClaim, or correct claimName.",
+                ));
+            }
+            Found::Object(claim) if text(&claim, "/status/phase") != "Bound" => {
+                let finding = crate::follow(inquiry, Kind::Claim, &claim).await;
+                if finding.verdict == Verdict::Broken {
+                    return Some(finding);
+                }
+            }
+            _ => (),
+        }
+    }
+    None
+}
+
+/// The sentence and the next step. `nodes` is empty if they cannot be read.
+fn words(cause: Cause, pod: &Value, message: &str, nodes: &[Value]) -> (String, String) {
+    let plain = |sentence: &str, next: &str| (sentence.to_owned(), next.to_owned());
+    match cause {
+        Cause::NoRoom => no_room(pod, message, nodes),
+        Cause::Taint => taint(pod, nodes),
+        Cause::NodeSelector => selector(pod, nodes),
+        Cause::Cordoned => {
+            let first = nodes
+                .iter()
+                .find(|node| node["spec"]["unschedulable"] == true)
+                .map_or("NAME", |node| text(node, "/metadata/name"));
+            ("The nodes are cordoned.".to_owned(), format!("Let one take pods again: kubectl uncordon {first}"))
+        }
+        Cause::Affinity => plain(
+            "No node fits the rules about which pods it must, or must not, be near.",
+            "Add nodes, lower the replicas, or make the rule a preferred one (ScheduleAnyway for a spread).",
+        ),
+        Cause::HostPort => plain(
+            "A host port that it asks for is taken on every node that fits.",
+            "Use a Service in place of hostPort, or run at most one such pod on a node.",
+        ),
+        Cause::Volume => plain(
+            "No node that fits can have its volumes.",
+            "Look where they are, and what is free: kubectl get pv -o wide",
+        ),
+        Cause::NoNodes => plain("The cluster has no nodes.", "Let a worker join: pintle token create"),
+        _ => (
+            format!("No node takes it: {}.", quoted(message)),
+            "Change the pod's spec, or the nodes, accordingly.".to_owned(),
+        ),
+    }
+}
+
+fn no_room(pod: &Value, message: &str, nodes: &[Value]) -> (String, String) {
+    let asked = amounts::asked(pod, Side::Requests);
+    let Some((resource, amount)) = asked.iter().find(|(name, _)| message.contains(&format!("Insufficient {name}")))
+    else {
+        return (
+            "Every node that fits has as many pods as it takes.".to_owned(),
+            "Add a worker, or raise max-pods of the agents.".to_owned(),
+        );
+    };
+    let has = nodes.iter().map(|node| Amounts::at(node, "/status/allocatable").get(resource).unwrap_or_default());
+    match has.max_by_key(Quantity::milli).filter(|most| most.milli() < amount.milli()) {
+        Some(most) => (
+            format!("It requests {amount} of {resource}, and the largest node has {most} in all."),
+            "Lower the request, or add a worker that is large enough.".to_owned(),
+        ),
+        None => (
+            format!("It requests {amount} of {resource}, and other pods leave less on every node that fits."),
+            "Lower this request or those of others, or add a worker. What the nodes have promised: kubectl describe nodes".to_owned(),
+        ),
+    }
+}
+
+fn taint(pod: &Value, nodes: &[Value]) -> (String, String) {
+    let tolerates = |taint: &Value| {
+        items(pod, "/spec/tolerations").iter().any(|one| {
+            let fits = |field| text(one, field).is_empty() || text(one, field) == text(taint, field);
+            fits("/key")
+                && fits("/effect")
+                && (one["operator"] == "Exists" || text(one, "/value") == text(taint, "/value"))
+        })
+    };
+    let mut taints = nodes
+        .iter()
+        .flat_map(|node| items(node, "/spec/taints").iter().map(move |taint| (text(node, "/metadata/name"), taint)));
+    let Some((node, taint)) = taints.find(|(_, taint)| taint["effect"] != "PreferNoSchedule" && !tolerates(taint))
+    else {
+        return (
+            "The nodes have taints that it does not tolerate.".to_owned(),
+            "Add a toleration to the pod, or remove the taint.".to_owned(),
+        );
+    };
+    let (key, effect) = (text(taint, "/key"), text(taint, "/effect"));
+    let value = Some(text(taint, "/value"))
+        .filter(|value| !value.is_empty())
+        .map(|value| format!("={value}"))
+        .unwrap_or_default();
+    let next = match key.starts_with("node.kubernetes.io/") {
+        true => format!("That taint says that the node is not well: pintle why node/{node}"),
+        false => format!("Add a toleration to the pod, or remove the taint: kubectl taint node {node} {key}:{effect}-"),
+    };
+    (format!("The nodes have taints that it does not tolerate, such as {key}{value}:{effect} on {node}."), next)
+}
+
+fn selector(pod: &Value, nodes: &[Value]) -> (String, String) {
+    let wanted = &pod["spec"]["nodeSelector"];
+    let mut labels = wanted.as_object().into_iter().flatten();
+    match labels
+        .find(|(key, value)| !nodes.is_empty() && nodes.iter().all(|node| node["metadata"]["labels"][key] != **value))
+    {
+        Some((key, value)) => {
+            let label = format!("{key}={}", value.as_str().unwrap_or_default());
+            (
+                format!("Its nodeSelector asks for the label {label}, which no node has."),
+                format!("Correct the selector, or: kubectl label node NAME {label}"),
+            )
+        }
+        None => {
+            let what = if wanted.is_object() {
+                format!("nodeSelector ({}) and node affinity", pairs(wanted))
+            } else {
+                "node affinity".to_owned()
+            };
+            (
+                format!("No node that takes pods fits its {what}."),
+                "Compare with: kubectl get nodes --show-labels".to_owned(),
+            )
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Explanations over clusters that are a table of answers: what real clusters show seldom or slowly. `tests/tests/why.rs` has real ones.
+
+use futures::future::BoxFuture;
+use serde_json::{Value, json};
+
+use super::*;
+
+/// Answers by the end of the path before the query; a number is a refusal, a text is a log. Other lists are empty.
+struct Table(Vec<(&'static str, Value)>);
+
+impl Source for Table {
+    fn get(&self, path: String) -> BoxFuture<'_, Result<Vec<u8>, Refusal>> {
+        let (place, is_list) = (path.split('?').next().unwrap_or_default(), path.contains("?limit="));
+        let refused = |code| Err(Refusal { code, message: format!("{code} at {place}") });
+        let answer = match self.0.iter().find(|(end, _)| place.ends_with(end)).map(|(_, answer)| answer) {
+            Some(Value::Number(code)) => refused(code.as_u64().and_then(|code| code.try_into().ok()).expect("a code")),
+            Some(Value::String(log)) => Ok(log.clone().into_bytes()),
+            Some(list @ Value::Array(_)) => Ok(json!({"items": list}).to_string().into_bytes()),
+            Some(object) => Ok(object.to_string().into_bytes()),
+            None if is_list => Ok(b"{}".to_vec()),
+            None => refused(404),
+        };
+        Box::pin(async { answer })
+    }
+}
+
+fn ask(kind: &str, table: Vec<(&'static str, Value)>) -> Explanation {
+    futures::executor::block_on(explain(&Table(table), &Subject::new(kind, "a", "x").expect("a subject")))
+        .expect("explained")
+}
+
+fn node(ready: &str) -> (&'static str, Value) {
+    ("nodes/n", json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready", "status": ready}]}}))
+}
+
+fn crashing() -> (&'static str, Value) {
+    let status = json!({"name": "c", "restartCount": 3, "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 1}}});
+    let spec = json!({"nodeName": "n", "containers": [{"name": "c"}]});
+    (
+        "pods/x",
+        json!({"metadata": {"namespace": "a", "name": "x"}, "spec": spec, "status": {"phase": "Running", "containerStatuses": [status]}}),
+    )
+}
+
+#[test]
+fn a_lost_node_explains_its_pods() {
+    assert_eq!(ask("pod", vec![crashing(), node("Unknown")]).finding.cause, Cause::Node);
+    assert_eq!(ask("pod", vec![crashing(), node("True")]).finding.cause, Cause::Crash);
+}
+
+#[test]
+fn what_may_not_be_read_is_named_and_done_without() {
+    let told = ask("pod", vec![crashing(), ("nodes/n", json!(403)), ("/log", json!(403)), ("/events", json!(403))]);
+    assert_eq!((told.finding.cause, told.unread.len()), (Cause::Crash, 3), "{told:?}");
+}
+
+#[test]
+fn a_log_alone_accuses_neither_dns_nor_policies() {
+    let cause = |log: &str, more: Option<(&'static str, Value)>| {
+        ask("pod", [crashing(), node("True"), ("/log", json!(log))].into_iter().chain(more).collect()).finding.cause
+    };
+    assert_eq!(cause("wget: bad address 'db'", None), Cause::Dns);
+    assert_eq!(
+        cause("wget: bad address 'db'", Some(("services/db", json!({"spec": {"clusterIP": "10.96.0.9"}})))),
+        Cause::Crash
+    );
+    assert_eq!(cause("connect: timed out", None), Cause::Crash);
+    let policy = |egress: Value| {
+        Some(("networkpolicies", json!([{"spec": {"podSelector": {}, "policyTypes": ["Egress"], "egress": egress}}])))
+    };
+    assert_eq!(cause("connect: timed out", policy(json!([]))), Cause::NetworkPolicy);
+    assert_eq!(cause("connect: timed out", policy(json!([{}]))), Cause::Crash);
+}
+
+#[test]
+fn names_are_found_in_the_words_of_many_programs() {
+    let lines = [
+        "curl: (6) Could not resolve host: db",
+        "dial tcp: lookup db on 10.96.0.10:53: no such host",
+        "Error: getaddrinfo ENOTFOUND db",
+        "java.net.UnknownHostException: db: Name or service not known",
+        "psql: error: could not translate host name \"db\" to address",
+        "NameResolutionError(\"Failed to resolve 'db' ([Errno -2] Name or service not known)\")",
+        "nginx: [emerg] host not found in upstream \"db:5432\" in /etc/nginx/nginx.conf:9",
+        "** server can't find db: NXDOMAIN",
+    ];
+    for line in lines {
+        assert_eq!(network::unresolved(&line.to_lowercase()), Some("db"), "{line}");
+    }
+    for line in ["cache lookup failed", "can't find config.yaml", "failed to resolve import", "bad address '$(rm -rf)'"]
+    {
+        assert_eq!(network::unresolved(line), None, "{line}");
+    }
+}
+
+#[test]
+fn the_filter_that_came_last_is_the_cause() {
+    let cause = |message: &str| {
+        let status = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": message}]});
+        ask("pod", vec![("pods/x", json!({"metadata": {"name": "x"}, "status": status}))]).finding.cause
+    };
+    assert_eq!(
+        cause("0/3 nodes are available: 1 Insufficient cpu, 2 node(s) had untolerated taint(s)."),
+        Cause::NoRoom
+    );
+    assert_eq!(cause("0/1 nodes are available: 1 Insufficient ephemeral-storage."), Cause::NoRoom);
+    assert_eq!(
+        cause("0/1 nodes are available: 1 node(s) were unschedulable. preemption: 1 Insufficient cpu."),
+        Cause::Cordoned
+    );
+    assert_eq!(cause("a plugin of one's own says no"), Cause::Unknown);
+}
+
+#[test]
+fn objects_of_any_shape_are_explained_without_a_panic() {
+    let odd = [
+        json!({}),
+        json!({"metadata": 1, "spec": [], "status": "x"}),
+        json!({"metadata": {"deletionTimestamp": "t"}, "spec": {"selector": {"a": 1}}}),
+    ];
+    for kind in ["po", "deploy", "sts", "ds", "rs", "jobs.batch", "svc", "pvc", "ns", "Node"] {
+        for object in &odd {
+            assert!(!ask(kind, vec![("/x", object.clone())]).finding.sentence.is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_next_step_holds_no_text_that_a_shell_would_run() {
+    let pod = Subject::new("pod", "a", "x").expect("a subject");
+    let next =
+        |name: &str| container::missing(&pod, &format!("configmap \"{name}\" not found")).expect("a finding").next;
+    assert!(next("settings").contains("create configmap settings") && !next("x;reboot").contains("reboot"));
+}
+
+#[test]
+fn names_that_no_object_has_are_refused() {
+    for (kind, namespace, name) in
+        [("secret", "a", "x"), ("pod", "a", "../secrets/x"), ("pod", "a/b", "x"), ("pod", "", "x"), ("pod", "a", "")]
+    {
+        assert!(Subject::new(kind, namespace, name).is_err(), "{kind} {namespace} {name}");
+    }
+    assert_eq!(Subject::new("no", "any", "w1").expect("a node").path(), "/api/v1/nodes/w1");
+}

@@ -1,0 +1,165 @@
+//! Why a Deployment, StatefulSet, DaemonSet, ReplicaSet or Job lacks pods: either it cannot make them, or one of them shows the cause.
+
+use pintle_api::selector::Labels;
+use serde_json::Value;
+
+use crate::finding::{Cause, Finding};
+use crate::inquiry::{Inquiry, condition, is_leaving, items, number, quoted, text};
+use crate::kind::{Kind, Subject};
+use crate::pod;
+
+/// Words in the API's refusal of a pod, the cause, and what to do. `{}` is kubectl in the workload's namespace.
+const REFUSALS: [(&str, Cause, &str); 7] = [
+    ("exceeded quota", Cause::Quota, "Ask for less, or have the quota raised: {} describe resourcequota"),
+    ("failed quota", Cause::Quota, "Give every container the requests and limits that the quota counts."),
+    (
+        "PodSecurity",
+        Cause::Refused,
+        "Set the securityContext that the refusal names, or have the namespace's level changed.",
+    ),
+    ("serviceaccount", Cause::MissingReference, "Correct serviceAccountName, or: {} create serviceaccount NAME"),
+    (" usage per ", Cause::Refused, "Keep within the namespace's limits: {} describe limitrange"),
+    (
+        "failed calling webhook",
+        Cause::Refused,
+        "Bring that webhook back, or remove it: kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations",
+    ),
+    ("", Cause::Refused, "Change the template of the pods accordingly."),
+];
+
+/// Pods that a workload wants, those that are ready, and those of the present template.
+pub struct Counts {
+    wanted: i64,
+    ready: i64,
+    current: i64,
+}
+
+impl Counts {
+    pub fn of(kind: Kind, object: &Value) -> Self {
+        let [wanted, ready, current] = match kind {
+            Kind::DaemonSet => {
+                ["/status/desiredNumberScheduled", "/status/numberReady", "/status/updatedNumberScheduled"]
+            }
+            Kind::Deployment => ["/spec/replicas", "/status/readyReplicas", "/status/updatedReplicas"],
+            Kind::Job => ["/spec/completions", "/status/succeeded", "/spec/completions"],
+            // A StatefulSet may keep old pods on purpose.
+            _ => ["/spec/replicas", "/status/readyReplicas", "/spec/replicas"],
+        }
+        .map(|pointer| number(object, pointer));
+        Self { wanted, ready, current }
+    }
+
+    pub fn are_full(&self) -> bool {
+        self.ready >= self.wanted && self.current >= self.wanted
+    }
+}
+
+pub async fn explain(inquiry: &mut Inquiry<'_>, kind: Kind, object: &Value) -> Finding {
+    let (me, counts) = (Subject::of(kind, object), Counts::of(kind, object));
+    let Counts { wanted, ready, current } = counts;
+    let new =
+        if current < wanted && ready > 0 { format!(", {current} of the present template") } else { String::new() };
+    inquiry
+        .note(&me, format!("has {ready} of {wanted} pods {}{new}", if kind == Kind::Job { "done" } else { "ready" }));
+    if let Some(finding) = pod::held(&me, object).filter(|_| is_leaving(object)).or_else(|| of_job(&me, object)) {
+        return finding;
+    }
+    let labels = Labels::from_selector(object.pointer("/spec/selector")).unwrap_or_else(|_| Labels::nothing());
+    let makers = match kind {
+        Kind::Deployment => owned(
+            inquiry.list(&Kind::ReplicaSet.list(&me.namespace), &[("labelSelector", &labels.to_string())]).await,
+            &[object],
+        ),
+        _ => vec![object.clone()],
+    };
+    let mut pods = owned(inquiry.pods(&me, &labels).await, &makers.iter().collect::<Vec<_>>());
+    // Pods that were evicted stay for people to look at, also when others have their place.
+    if counts.are_full() && kind != Kind::Job {
+        pods.retain(|pod| !is_leaving(pod) && text(pod, "/status/phase") != "Failed");
+    }
+    let is_failed = condition(object, "Failed", "True").is_some();
+    let living = pods
+        .iter()
+        .filter(|pod| !is_leaving(pod) && !matches!(text(pod, "/status/phase"), "Failed" | "Succeeded"))
+        .count();
+    let lacks_pods = if kind == Kind::Job {
+        living == 0 && !is_failed
+    } else {
+        i64::try_from(living).is_ok_and(|living| living < wanted)
+    };
+    if let Some(finding) = refusal(inquiry, &me, object, lacks_pods).await {
+        return finding;
+    }
+    if let Some(worst) = pod::worst(&pods) {
+        return crate::follow(inquiry, Kind::Pod, worst).await;
+    }
+    match (kind, counts.are_full()) {
+        (Kind::Job, _) if is_failed => Finding::broken(
+            Cause::Unknown,
+            "It has failed, and its pods are gone.",
+            me.kubectl(format_args!("describe {me}")),
+        ),
+        (Kind::Job, _) => Finding::waiting("Its pods are at work."),
+        (Kind::DaemonSet, true) if wanted == 0 => Finding::broken(
+            Cause::NodeSelector,
+            "No node fits its nodeSelector, affinity and tolerations.",
+            "Compare with: kubectl get nodes --show-labels",
+        ),
+        (_, true) if wanted == 0 => Finding::fine("It is scaled to no pods."),
+        (_, true) => Finding::fine("All its pods are ready."),
+        _ if object["spec"]["paused"] == true => {
+            Finding::broken(Cause::Paused, "Its rollout is paused.", me.kubectl(format_args!("rollout resume {me}")))
+        }
+        _ => Finding::waiting("Its pods are being made."),
+    }
+}
+
+/// Those of `objects` that one of `owners` has made.
+fn owned(objects: Option<Vec<Value>>, owners: &[&Value]) -> Vec<Value> {
+    let is_owner = |reference: &Value| owners.iter().any(|owner| owner["metadata"]["uid"] == reference["uid"]);
+    objects
+        .into_iter()
+        .flatten()
+        .filter(|object| items(object, "/metadata/ownerReferences").iter().any(is_owner))
+        .collect()
+}
+
+/// The finding about a Job that needs no look at its pods.
+fn of_job(me: &Subject, job: &Value) -> Option<Finding> {
+    if condition(job, "Complete", "True").is_some() {
+        return Some(Finding::fine("It is complete."));
+    }
+    if job["spec"]["suspend"] == true {
+        return Some(Finding::broken(
+            Cause::Paused,
+            "It is suspended.",
+            me.kubectl(format_args!("patch {me} -p '{{\"spec\":{{\"suspend\":false}}}}'")),
+        ));
+    }
+    condition(job, "Failed", "True").filter(|failed| failed["reason"] == "DeadlineExceeded")?;
+    let sentence = format!("It was ended after its deadline of {} s.", number(job, "/spec/activeDeadlineSeconds"));
+    Some(Finding::broken(Cause::Deadline, sentence, "Make it anew with a longer activeDeadlineSeconds."))
+}
+
+/// The finding if the API refuses the workload's pods. Events outlast their cause, so they count only while pods are lacking.
+async fn refusal(inquiry: &mut Inquiry<'_>, me: &Subject, object: &Value, lacks_pods: bool) -> Option<Finding> {
+    let message = match condition(object, "ReplicaFailure", "True") {
+        Some(failure) => text(failure, "/message").to_owned(),
+        None if lacks_pods && me.kind != Kind::Deployment => {
+            let events = inquiry.events(object).await;
+            events
+                .last(&["FailedCreate", "SuccessfulCreate"])
+                .filter(|(reason, _)| *reason == "FailedCreate")?
+                .1
+                .to_owned()
+        }
+        None => return None,
+    };
+    let (_, cause, next) = REFUSALS.iter().find(|(words, ..)| message.contains(words))?;
+    let why = message.split_once("is forbidden: ").map_or(message.as_str(), |(_, why)| why);
+    Some(Finding::broken(
+        *cause,
+        format!("The API refuses its pods: {}.", quoted(why)),
+        next.replace("{}", me.kubectl("").trim_end()),
+    ))
+}
