@@ -34,6 +34,7 @@ fn a_storage_drivers_volumes_follow_their_pods() {
     world.a_claimed_volume();
     world.a_volume_moves();
     world.a_volume_of_a_pod();
+    world.a_volume_that_is_used_later();
     world.a_driver_hangs();
     world.a_block_device();
 }
@@ -186,6 +187,27 @@ impl World {
             left.stdout.is_empty().then_some(())
         });
         assert!(self.volumes.path().join("own/deep").is_dir());
+    }
+
+    fn a_volume_that_is_used_later(&self) {
+        step("a volume that no container uses is mounted when an ephemeral one comes for it");
+        self.drivers[0].asked();
+        let container = |name: &str, script: &str| json!({"name": name, "image": "pintle.local/busybox:1", "command": ["sh", "-c", script]});
+        let volume = json!({"name": "data", "csi": {"driver": DRIVER, "volumeAttributes": {"word": "later"}}});
+        let spec = json!({"nodeName": "w1", "terminationGracePeriodSeconds": 1, "containers": [container("c", "exec sleep 100000")], "volumes": [volume]});
+        self.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "idle"}, "spec": spec}));
+        self.runs("idle");
+        assert_eq!(self.drivers[0].asked(), [""; 0]);
+        let mut debugger = container("debug", "cat /data/told");
+        debugger["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+        let patch = json!({"spec": {"ephemeralContainers": [debugger]}}).to_string();
+        let path = "/api/v1/namespaces/default/pods/idle/ephemeralcontainers";
+        let (code, told) =
+            self.cluster.curl(path, &["-X", "PATCH", "-H", "Content-Type: application/merge-patch+json", "-d", &patch]);
+        assert_eq!(code, 200, "{told}");
+        self.cluster.until("it has read the volume", 40, || {
+            self.cluster.kubectl(&["logs", "idle", "-c", "debug"]).stdout.contains("later").then_some(())
+        });
     }
 
     fn a_driver_hangs(&self) {

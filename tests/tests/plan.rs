@@ -52,7 +52,9 @@ fn a_plan_changes_nothing_and_comes_true() {
     cluster.kubectl_with(&["apply", "-f", "-"], &low.to_string()).ok();
     cluster.kubectl(&["create", "quota", "few", "--hard=pods=3"]).ok();
     cluster.until("both run", 40, || (nodes(&cluster, "low") == ["w1", "w1"]).then_some(()));
-    cluster.fields("resourcequota/few", ".status.used.pods");
+    cluster.until("both are counted", 40, || {
+        (cluster.fields("resourcequota/few", ".status.used.pods") == ["2"]).then_some(())
+    });
 
     println!("step: pods that replace others have their room and quota");
     let moved = plan(

@@ -200,7 +200,7 @@ pub async fn prepare<'a>(
         context.recorder.warning(about(pod, container), "Failed", format!("Error: {text}"));
         ("CreateContainerConfigError", text)
     };
-    if container.role == Role::Ephemeral && container.volume_mounts.is_some() {
+    if container.role == Role::Ephemeral && lacks_volume(pod, container, dirs) {
         let ready =
             volumes(context, pod, dirs, Stage::Refresh).await.inspect_err(|unready| tell(context, pod, unready));
         ready.map_err(|unready| ("ContainerCreating", unready.to_string()))?;
@@ -255,6 +255,16 @@ pub async fn prepare<'a>(
     let config =
         config::container(pod, container, &context.facts, parts).map_err(|error| config_error(error.to_string()))?;
     Ok(Some(Prepared { sandbox, config, sandbox_config, _turn: context.starts.acquire().await }))
+}
+
+/// Whether the container mounts a volume that no driver was asked for, because no container used it when the pod began.
+fn lacks_volume(pod: &Pod, container: &Member<'_>, dirs: &PodDirs) -> bool {
+    let is_mounted = |volume: &&Volume| container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
+    let mut own = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(is_mounted);
+    own.any(|volume| {
+        (volume.csi.is_some() || claim_of(pod, volume).is_some())
+            && dirs.volume(&volume.name).symlink_metadata().is_err()
+    })
 }
 
 /// Gets the devices that the container asks for.
