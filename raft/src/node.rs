@@ -88,7 +88,7 @@ impl Node {
     ) -> Self {
         let Setup { data_dir, identity, founders, given, lease, heartbeat, callers } = setup;
         let unknown = Status { joining: identity.joining, ..Status::default() };
-        let first = status(&raft.metrics().borrow_watched(), applying.last(), &unknown, lease);
+        let first = status(&raft.metrics().borrow_watched(), applying.last(), &unknown, lease, false);
         Self {
             raft,
             links,
@@ -140,7 +140,8 @@ impl Node {
 
     /// The status by openraft's newest word, not by what was published last.
     pub fn fresh(&self) -> Status {
-        status(&self.raft.metrics().borrow_watched(), self.applying.last(), &self.status.borrow(), self.lease)
+        let silent = self.signs.is_silent();
+        status(&self.raft.metrics().borrow_watched(), self.applying.last(), &self.status.borrow(), self.lease, silent)
     }
 
     /// The newest vote on stable storage; `None` also if the log is closed.
@@ -288,7 +289,7 @@ impl Node {
     pub async fn run_status(self: Arc<Self>) {
         // These change with role, term, leader and members, not with every entry.
         let mut metrics = self.raft.server_metrics();
-        let mut ticker = clock::ticker(self.lease / 4);
+        let mut ticker = clock::ticker(self.lease / Signs::TICKS_IN_LEASE);
         loop {
             tokio::select! {
                 biased;
@@ -301,7 +302,7 @@ impl Node {
                         return;
                     }
                 }
-                _ = ticker.tick() => (),
+                _ = ticker.tick() => self.signs.tick(),
             };
             if !self.publish_status() {
                 return;
@@ -317,7 +318,7 @@ impl Node {
             return false;
         }
         self.status.send_if_modified(|current| {
-            let new = status(&metrics, self.applying.last(), current, self.lease);
+            let new = status(&metrics, self.applying.last(), current, self.lease, self.signs.is_silent());
             if (current.role, current.term, current.leader) != (new.role, new.term, new.leader) {
                 tracing::info!(role = ?new.role, term = new.term, leader = new.leader, "raft role");
             }

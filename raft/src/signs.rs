@@ -16,6 +16,8 @@ pub(crate) struct Signs {
     pub silence: Duration,
     /// Messages that came from leaders.
     spoken: AtomicU64,
+    /// Ticks since the last of them. Not time: a member that was itself stopped must not blame the leader.
+    silent_ticks: AtomicU64,
     /// A stream that a peer had open has ended.
     pub stream_ended: Notify,
     /// The leadership that was found to have ended last, and the messages that had come from leaders by then.
@@ -32,6 +34,8 @@ struct Agreement {
 }
 
 impl Signs {
+    pub const TICKS_IN_LEASE: u32 = 4;
+
     /// `lease` is the shortest silence after which another leader is elected without any other sign. A quarter of it is long enough for a leader
     /// that lives to open a broken connection anew.
     pub fn new(heartbeat: Duration, lease: Duration) -> Self {
@@ -39,6 +43,7 @@ impl Signs {
             heartbeat,
             silence: heartbeat.max(lease / 4),
             spoken: AtomicU64::new(0),
+            silent_ticks: AtomicU64::new(0),
             stream_ended: Notify::new(),
             ended: watch::Sender::new(None),
             agreed: Mutex::new(None),
@@ -48,6 +53,17 @@ impl Signs {
     /// A message has come from a member that leads, or believes so.
     pub fn leader_spoke(&self) {
         self.spoken.fetch_add(1, Ordering::Relaxed);
+        self.silent_ticks.store(0, Ordering::Relaxed);
+    }
+
+    /// Called [`Self::TICKS_IN_LEASE`] times in a lease.
+    pub fn tick(&self) {
+        self.silent_ticks.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether no leader has spoken for two leases, in which another one would have been elected if that were possible.
+    pub fn is_silent(&self) -> bool {
+        self.silent_ticks.load(Ordering::Relaxed) > u64::from(2 * Self::TICKS_IN_LEASE)
     }
 
     /// Number of such messages so far.

@@ -32,7 +32,8 @@ pub struct PeerStatus {
 pub struct Status {
     pub id: u64,
     pub term: u64,
-    /// The leader of `term`, once it is known. None also at a leader that has lost touch with a quorum.
+    /// The leader of `term`, once it is known. None also at a leader that has lost touch with a quorum, and at a follower that has lost touch
+    /// with the leader.
     pub leader: Option<u64>,
     pub role: Role,
     /// Not admitted yet: it receives the log, but does not vote.
@@ -65,7 +66,13 @@ impl Status {
 
 /// Derives the status from openraft's metrics, and from how far is applied: openraft's word is ahead of that. `lease` is how long a leader
 /// may go without hearing from a quorum before it must not call itself one.
-pub(crate) fn status(metrics: &RaftMetrics<TypeConfig>, applied: u64, previous: &Status, lease: Duration) -> Status {
+pub(crate) fn status(
+    metrics: &RaftMetrics<TypeConfig>,
+    applied: u64,
+    previous: &Status,
+    lease: Duration,
+    leader_is_silent: bool,
+) -> Status {
     let membership = metrics.membership_config.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
     let peers: Vec<PeerStatus> =
@@ -78,6 +85,8 @@ pub(crate) fn status(metrics: &RaftMetrics<TypeConfig>, applied: u64, previous: 
         ServerState::Leader if cut_off => (Role::Candidate, None),
         ServerState::Leader => (Role::Leader, Some(metrics.id)),
         ServerState::Candidate => (Role::Candidate, None),
+        // Pre-votes that find no majority leave the term as it is, and openraft goes on naming that term's leader.
+        ServerState::Follower if leader_is_silent => (Role::Follower, None),
         ServerState::Follower => (Role::Follower, metrics.current_leader.filter(|id| *id != metrics.id)),
         ServerState::Learner | ServerState::Shutdown => {
             (Role::Learner, metrics.current_leader.filter(|id| *id != metrics.id))

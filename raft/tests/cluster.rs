@@ -362,6 +362,22 @@ async fn without_a_quorum_nothing_is_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_is_left_alone_names_no_leader_until_there_is_one() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let (other, alone) = ((leader + 1) % 3, (leader + 2) % 3);
+    let handle = cluster.members[alone].handle().clone();
+    eventually("it follows", || handle.status().leader.is_some()).await;
+    cluster.members[other].kill().await;
+    cluster.members[leader].kill().await;
+    eventually("it knows that nobody leads", || handle.status().leader.is_none()).await;
+    cluster.members[leader].start().await;
+    eventually("it knows who leads", || handle.status().leader.is_some()).await;
+    cluster.members[alone].propose("x").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn directories_of_other_members_and_clusters_are_refused() {
     let mut cluster = Cluster::start(1).await;
     cluster.leader().await;
