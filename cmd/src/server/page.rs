@@ -187,7 +187,12 @@ impl pintle_dashboard::Servers for Servers {
     }
 
     fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, String>> {
-        Box::pin(async { self.store.range(request).await.map_err(|error| Chain(&error).to_string()) })
+        Box::pin(async {
+            // What lies behind a page is not counted: that would read the whole store.
+            let found =
+                if request.limit > 0 { self.store.page(request).await } else { self.store.range(request).await };
+            found.map_err(|error| Chain(&error).to_string())
+        })
     }
 
     fn oldest_revision(&self) -> i64 {
