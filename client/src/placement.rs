@@ -99,10 +99,10 @@ impl Term {
 /// True if one of `tolerations` accepts `taint`.
 pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
     tolerations.iter().any(|toleration| {
-        let given = |field: &Option<String>| field.clone().filter(|text| !text.is_empty());
-        let key = given(&toleration.key);
-        given(&toleration.effect).is_none_or(|effect| effect == taint.effect)
-            && key.as_ref().is_none_or(|key| *key == taint.key)
+        let [key, effect] =
+            [&toleration.key, &toleration.effect].map(|field| field.as_deref().filter(|text| !text.is_empty()));
+        effect.is_none_or(|effect| effect == taint.effect)
+            && key.is_none_or(|key| key == taint.key)
             && match toleration.operator.as_deref() {
                 Some("Exists") => true,
                 // Without a key only `Exists` means anything.

@@ -3,15 +3,26 @@
 //! Flow: pre-filter → filter (the promised node, else a sample of nodes, starting where the last cycle ended) → post-filter if
 //! none fits, else pre-score → score → the best node, ties at random.
 
+mod judge;
+mod rating;
+
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use pintle_base::rng;
-
-use crate::framework::{Attempt, CycleState, Preemption, Profile};
+pub use self::judge::{Verdict, judge};
+use self::rating::Rating;
+use crate::framework::{Advice, Attempt, CycleState, EXTENDER, Filters, Preemption, Profile, Rejection};
 use crate::limits;
 use crate::state::{NodeInfo, PodInfo, Snapshot};
+
+/// Said of a node that fits, but was not in the sample that extenders saw.
+pub const NOT_SHOWN: &str = "node(s) were not shown to the extenders";
+
+/// Why the pod gets this node and not the others, in a sentence. A cycle that finds a node leaves it in its state.
+#[derive(Clone, Debug)]
+pub struct Decision(pub String);
 
 /// Where a pod goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,32 +98,72 @@ impl Cycle {
         pod: &PodInfo,
         state: &mut CycleState,
     ) -> Result<Placement, Box<Misfit>> {
-        let mut misfit = Misfit { nodes: snapshot.nodes.len(), ..Misfit::default() };
-        if snapshot.nodes.is_empty() {
+        self.schedule_advised(profile, snapshot, pod, state, None)
+    }
+
+    /// As [`schedule`](Self::schedule), among the nodes that extenders have agreed to.
+    ///
+    /// # Errors
+    /// [`Misfit`] if none of them can run the pod.
+    pub fn schedule_advised(
+        &mut self,
+        profile: &Profile,
+        snapshot: &Snapshot,
+        pod: &PodInfo,
+        state: &mut CycleState,
+        advice: Option<&Advice>,
+    ) -> Result<Placement, Box<Misfit>> {
+        let nodes = snapshot.nodes.len();
+        let mut misfit = Misfit { nodes, ..Misfit::default() };
+        if nodes == 0 {
             return Err(Box::new(misfit));
         }
-        let only = pre_filter(profile, snapshot, pod, state, &mut misfit)?;
-        let only = only.as_ref();
-        if let Some(node) = promised(profile, snapshot, pod, state, only) {
-            return Ok(Placement { node, evaluated: 1, feasible: 1 });
-        }
-        let found = self.find(profile, snapshot, pod, state, only, &mut misfit);
-        let (feasible, evaluated) = (found.feasible, found.evaluated);
-        if feasible.is_empty() {
-            make_room(profile, snapshot, pod, state, &found.crowded, &mut misfit);
-            return Err(Box::new(misfit));
-        }
-        let best = if feasible.len() == 1 { 0 } else { choose(profile, snapshot, pod, state, &feasible) };
-        Ok(Placement { node: feasible[best].name.clone(), evaluated, feasible: feasible.len() })
+        let found = match self.find(profile, snapshot, pod, state, advice) {
+            Ok(found) => found,
+            Err((plugin, rejection)) => {
+                misfit.rejected_by.insert(plugin);
+                misfit.outright = Some(rejection.reasons.join(", "));
+                make_room(profile, snapshot, pod, state, &[], &mut misfit);
+                return Err(Box::new(misfit));
+            }
+        };
+        let feasible = &found.feasible;
+        let (best, why) = match feasible.len() {
+            0 => {
+                misfit.reasons = found.reasons.into_iter().map(|(reason, count)| (reason.into(), count)).collect();
+                misfit.rejected_by = found.rejected_by.into_iter().collect();
+                make_room(profile, snapshot, pod, state, &found.crowded, &mut misfit);
+                return Err(Box::new(misfit));
+            }
+            1 if found.is_promised => (0, "room was made there".to_owned()),
+            1 => (0, "the only node that fits".to_owned()),
+            _ => {
+                let mut rating = Rating::of(profile, snapshot, pod, state, feasible);
+                if let Some(Advice(advice)) = advice {
+                    let points = |node: &Arc<NodeInfo>| advice.get(&node.name)?.as_ref().ok().copied();
+                    rating.add(EXTENDER, feasible.iter().map(|node| points(node).unwrap_or(0)).collect());
+                }
+                rating.choose(feasible)
+            }
+        };
+        state.put(found.decision(why, nodes));
+        Ok(Placement { node: feasible[best].name.clone(), evaluated: found.evaluated, feasible: feasible.len() })
+    }
+
+    /// The nodes that extenders are asked about: a sample of those that pass the filters.
+    pub fn shortlist(&mut self, profile: &Profile, snapshot: &Snapshot, pod: &PodInfo) -> Vec<String> {
+        let found = self.find(profile, snapshot, pod, &mut CycleState::default(), None);
+        found.into_iter().flat_map(|found| found.feasible).map(|node| node.name.clone()).collect()
     }
 
     /// How many fitting nodes are enough.
-    fn wanted(&self, nodes: usize) -> usize {
+    fn wanted(&self, percentage: Option<u8>, nodes: usize) -> usize {
         if nodes < limits::MIN_FEASIBLE_NODES {
             return nodes;
         }
         let adaptive = || 50usize.saturating_sub(nodes / 125).max(limits::MIN_PERCENTAGE);
-        (nodes * self.percentage.unwrap_or_else(adaptive) / 100).clamp(limits::MIN_FEASIBLE_NODES, nodes)
+        let given = percentage.map(usize::from).or(self.percentage).filter(|percentage| *percentage > 0);
+        (nodes * given.unwrap_or_else(adaptive) / 100).clamp(limits::MIN_FEASIBLE_NODES, nodes)
     }
 
     /// Looks for fitting nodes until there are enough.
@@ -121,39 +172,77 @@ impl Cycle {
         profile: &Profile,
         snapshot: &Snapshot,
         pod: &PodInfo,
-        state: &CycleState,
-        only: Option<&BTreeSet<String>>,
-        misfit: &mut Misfit,
-    ) -> Found {
-        let (count, mut found) = (snapshot.nodes.len(), Found::default());
-        let wanted = self.wanted(count);
-        for step in 0..count {
-            let at = (self.start + step) % count;
-            let node = &snapshot.nodes[at];
-            found.evaluated += 1;
-            if only.is_some_and(|only| !only.contains(&node.name)) {
-                *misfit.reasons.entry("node(s) didn't satisfy plugin(s) [NodeAffinity]".to_owned()).or_insert(0) += 1;
-                misfit.rejected_by.insert("NodeAffinity");
-                continue;
-            }
-            match profile.fits(state, pod, node, &snapshot.nominations.before(pod, &node.name)) {
-                Ok(()) => found.feasible.push(Arc::clone(node)),
-                Err((plugin, rejection)) => {
-                    if !rejection.unresolvable {
-                        found.crowded.push(at);
-                    }
-                    misfit.rejected_by.insert(plugin);
-                    for reason in rejection.reasons {
-                        *misfit.reasons.entry(reason).or_insert(0) += 1;
-                    }
-                }
-            }
-            if found.feasible.len() >= wanted {
-                break;
+        state: &mut CycleState,
+        advice: Option<&Advice>,
+    ) -> Result<Found, (&'static str, Rejection)> {
+        let only = pre_filter(profile, snapshot, pod, state)?;
+        let search = Search { filters: profile.filters(state, pod), snapshot, pod, state, advice };
+        let promised = snapshot.nominations.get(&pod.uid).map(|nomination| &nomination.node);
+        let promised = promised.filter(|node| only.as_ref().is_none_or(|only| only.names.contains(*node)));
+        if let Some(at) = promised.and_then(|node| snapshot.place_of(node)) {
+            let found = search.run([at].into_iter(), 1);
+            if !found.feasible.is_empty() {
+                return Ok(Found { is_promised: true, ..found });
             }
         }
-        self.start = (self.start + found.evaluated) % count;
+        let count = snapshot.nodes.len();
+        let Some(only) = only else {
+            let start = self.start % count.max(1);
+            let found = search.run((start..count).chain(0..start), self.wanted(profile.percentage, count));
+            self.start = start + found.evaluated;
+            return Ok(found);
+        };
+        let named: Vec<usize> = only.names.iter().filter_map(|name| snapshot.place_of(name)).collect();
+        let mut found = search.run(named.iter().copied(), self.wanted(profile.percentage, named.len()));
+        if named.len() < count {
+            found.evaluated += count - named.len();
+            found.reasons.insert(only.reason().into(), count - named.len());
+            found.rejected_by.extend(only.plugins);
+        }
+        Ok(found)
+    }
+}
+
+struct Search<'a> {
+    filters: Filters<'a>,
+    snapshot: &'a Snapshot,
+    pod: &'a PodInfo,
+    state: &'a CycleState,
+    advice: Option<&'a Advice>,
+}
+
+impl Search<'_> {
+    /// Looks at the nodes at `places` until `wanted` of them fit.
+    fn run(&self, places: impl Iterator<Item = usize>, wanted: usize) -> Found {
+        let mut found = Found::default();
+        for at in places {
+            found.evaluated += 1;
+            let node = &self.snapshot.nodes[at];
+            let Err((plugin, rejection)) = self.fits(node) else {
+                found.feasible.push(Arc::clone(node));
+                if found.feasible.len() >= wanted {
+                    break;
+                }
+                continue;
+            };
+            if !rejection.unresolvable {
+                found.crowded.push(at);
+            }
+            if !found.rejected_by.contains(&plugin) {
+                found.rejected_by.push(plugin);
+            }
+            rejection.reasons.into_iter().for_each(|reason| *found.reasons.entry(reason).or_insert(0) += 1);
+        }
         found
+    }
+
+    fn fits(&self, node: &NodeInfo) -> Result<(), (&'static str, Rejection)> {
+        self.filters.fits(self.state, self.pod, node, &self.snapshot.nominations.before(self.pod, &node.name))?;
+        match self.advice.map(|advice| advice.0.get(&node.name)) {
+            None | Some(Some(Ok(_))) => Ok(()),
+            Some(Some(Err(rejection))) => Err((EXTENDER, rejection.clone())),
+            Some(None) => Err((EXTENDER, Rejection::unresolvable(NOT_SHOWN))),
+        }
     }
 }
 
@@ -162,23 +251,32 @@ impl Cycle {
 struct Found {
     /// Fitting nodes in the order they were found.
     feasible: Vec<Arc<NodeInfo>>,
+    /// The one fitting node is that on which room was made for the pod.
+    is_promised: bool,
     /// Places of nodes that do not fit, but might with fewer pods.
     crowded: Vec<usize>,
     /// How many were looked at.
     evaluated: usize,
+    /// Nodes per reason.
+    reasons: BTreeMap<Cow<'static, str>, usize>,
+    rejected_by: Vec<&'static str>,
 }
 
-/// The node on which room was made for the pod, if it fits there now.
-fn promised(
-    profile: &Profile,
-    snapshot: &Snapshot,
-    pod: &PodInfo,
-    state: &CycleState,
-    only: Option<&BTreeSet<String>>,
-) -> Option<String> {
-    let nomination = snapshot.nominations.get(&pod.uid)?;
-    let node = snapshot.get(&nomination.node).filter(|node| only.is_none_or(|only| only.contains(&node.name)))?;
-    profile.fits(state, pod, node, &snapshot.nominations.before(pod, &node.name)).ok().map(|()| node.name.clone())
+impl Found {
+    /// `why` the node was chosen, and what became of the others of the cluster's `nodes`.
+    fn decision(&self, mut why: String, nodes: usize) -> Decision {
+        let mut reasons: Vec<_> = self.reasons.iter().collect();
+        reasons.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+        let unseen = (nodes > self.evaluated).then(|| format!("{} not looked at", nodes - self.evaluated));
+        for part in unseen.into_iter().chain(reasons.into_iter().map(|(reason, count)| format!("{count} {reason}"))) {
+            if why.len() + part.len() > limits::DECISION_BYTES {
+                why.push_str("; and more");
+                break;
+            }
+            why.extend(["; ", &part]);
+        }
+        Decision(why)
+    }
 }
 
 /// Asks the post-filters, until one finds a way, how the pod could fit.
@@ -202,57 +300,39 @@ fn make_room(
     }
 }
 
-/// The only nodes that come into question, if plugins know them.
+/// The only nodes that come into question, and the plugins that say so.
+struct Only {
+    names: BTreeSet<String>,
+    plugins: Vec<&'static str>,
+}
+
+impl Only {
+    /// What is said of the other nodes.
+    fn reason(&self) -> String {
+        format!("node(s) didn't satisfy plugin(s) [{}]", self.plugins.join(" "))
+    }
+}
+
 fn pre_filter(
     profile: &Profile,
     snapshot: &Snapshot,
     pod: &PodInfo,
     state: &mut CycleState,
-    misfit: &mut Misfit,
-) -> Result<Option<BTreeSet<String>>, Box<Misfit>> {
-    let mut only: Option<BTreeSet<String>> = None;
+) -> Result<Option<Only>, (&'static str, Rejection)> {
+    let mut only: Option<Only> = None;
     for plugin in &profile.pre_filter {
-        match plugin.pre_filter(state, pod, snapshot) {
-            Ok(None) => (),
-            Ok(Some(names)) => {
-                only = Some(match only {
-                    None => names,
-                    Some(before) => before.intersection(&names).cloned().collect(),
-                });
-            }
-            Err(rejection) => {
-                misfit.rejected_by.insert(plugin.name());
-                misfit.outright = Some(rejection.reasons.join(", "));
-                return Err(Box::new(std::mem::take(misfit)));
+        let named = plugin.pre_filter(state, pod, snapshot).map_err(|rejection| (plugin.name(), rejection))?;
+        match (&mut only, named) {
+            (_, None) => (),
+            (None, Some(names)) => only = Some(Only { names, plugins: vec![plugin.name()] }),
+            (Some(only), Some(names)) => {
+                only.names.retain(|name| names.contains(name));
+                only.plugins.push(plugin.name());
+                only.plugins.sort_unstable();
             }
         }
     }
     Ok(only)
-}
-
-/// The index of the node with the highest sum of weighted scores.
-fn choose(
-    profile: &Profile,
-    snapshot: &Snapshot,
-    pod: &PodInfo,
-    state: &mut CycleState,
-    nodes: &[Arc<NodeInfo>],
-) -> usize {
-    for plugin in &profile.pre_score {
-        plugin.pre_score(state, pod, snapshot, nodes);
-    }
-    let mut totals = vec![0i64; nodes.len()];
-    for (weight, plugin) in &profile.score {
-        let mut scores: Vec<i64> = nodes.iter().map(|node| plugin.score(state, pod, node, snapshot)).collect();
-        plugin.normalize(state, nodes, &mut scores);
-        for (total, score) in totals.iter_mut().zip(&scores) {
-            debug_assert!((0..=limits::MAX_SCORE).contains(score), "{} scored {score}", plugin.name());
-            *total += weight * score.clamp(&0, &limits::MAX_SCORE);
-        }
-    }
-    let highest = totals.iter().copied().max().unwrap_or(0);
-    let best: Vec<usize> = (0..totals.len()).filter(|at| totals[*at] == highest).collect();
-    best[usize::try_from(rng::below(best.len() as u64)).unwrap_or(0)]
 }
 
 #[cfg(test)]

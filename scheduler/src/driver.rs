@@ -214,7 +214,7 @@ impl Term {
         self.shared.with(|inner| inner.cache.forget(&pod.uid));
         Err(Box::new(Misfit {
             nodes: 1,
-            reasons: reasons.into_iter().map(|reason| (reason, 1)).collect(),
+            reasons: reasons.into_iter().map(|reason| (reason.into(), 1)).collect(),
             rejected_by: [plugin].into(),
             ..Misfit::default()
         }))
@@ -276,8 +276,10 @@ impl Term {
         node: &str,
         state: &CycleState,
     ) -> Result<(), BindError> {
-        let refused =
-            |plugin: &'static str, reasons: Vec<String>| BindError::Refused { plugin, reasons: reasons.join(", ") };
+        let refused = |plugin: &'static str, reasons: crate::framework::Reasons| BindError::Refused {
+            plugin,
+            reasons: reasons.join(", "),
+        };
         for plugin in &profile.permit {
             let until = loop_permit(&**plugin, state, pod, node).await;
             until.map_err(|reasons| refused(plugin.name(), reasons))?;
@@ -286,11 +288,11 @@ impl Term {
             plugin.pre_bind(&self.client, state, pod, node).await?;
         }
         for plugin in &profile.bind {
-            if plugin.bind(&self.client, pod, node).await? {
+            if plugin.bind(&self.client, state, pod, node).await? {
                 return Ok(());
             }
         }
-        Err(refused("Bind", vec!["no plugin binds this pod".to_owned()]))
+        Err(refused("Bind", ["no plugin binds this pod".into()].into()))
     }
 
     /// The pod was not bound, as far as is known: frees the node and tries again after a pause.
@@ -357,13 +359,13 @@ async fn loop_permit(
     state: &CycleState,
     pod: &PodInfo,
     node: &str,
-) -> Result<(), Vec<String>> {
+) -> Result<(), crate::framework::Reasons> {
     let started = clock::now();
     loop {
         match plugin.permit(state, pod, node) {
             Permission::Granted => return Ok(()),
             Permission::Denied(rejection) => return Err(rejection.reasons),
-            Permission::Wait(limit) if started.elapsed() >= limit => return Err(vec!["timed out waiting".to_owned()]),
+            Permission::Wait(limit) if started.elapsed() >= limit => return Err(["timed out waiting".into()].into()),
             Permission::Wait(_) => clock::sleep(limits::PERMIT_PAUSE).await,
         }
     }

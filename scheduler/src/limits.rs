@@ -46,3 +46,12 @@ pub const MIN_PREEMPTION_NODES: usize = 100;
 /// How long a pod waits for its volumes with its place on the node kept. The time that a directory takes, or a quick driver; each pod that
 /// waits takes one of [`BINDINGS`].
 pub const VOLUME_WAIT: Duration = Duration::from_secs(3);
+
+/// Changed promises that are noted one by one for the next snapshot; of more, a copy of all is as quick.
+pub const NOTED_PROMISES: usize = 1024;
+
+/// Label keys for which the domains of all nodes are kept. Clusters use a handful; pods may name any.
+pub const TOPOLOGIES: usize = 64;
+
+/// Length of what is noted on a pod about its placement: every pod carries it.
+pub const DECISION_BYTES: usize = 600;

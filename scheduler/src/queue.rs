@@ -21,6 +21,8 @@ pub struct Waiting {
     pub since: Instant,
     /// Scheduling cycles so far.
     pub attempts: u32,
+    /// What the queue-sort plugin made of it.
+    pub rank: i64,
     /// Changes that may help it; meaningful while unschedulable.
     helped_by: ClusterEvent,
     /// It failed by an error, not for want of a node: its backoff is never cut short.
@@ -29,7 +31,7 @@ pub struct Waiting {
 
 impl Waiting {
     fn new(pod: Arc<PodInfo>, now: Instant) -> Self {
-        Self { pod, since: now, attempts: 0, helped_by: ClusterEvent::empty(), after_error: false }
+        Self { pod, since: now, attempts: 0, rank: 0, helped_by: ClusterEvent::empty(), after_error: false }
     }
 
     fn backoff_ends(&self) -> Instant {

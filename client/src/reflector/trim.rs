@@ -43,13 +43,12 @@ fn of_container(container: &mut Container) {
     };
 }
 
-/// False for what a node makes out of nothing, or of other objects.
+/// False for what a node makes out of nothing, or of other objects. Images stay: a node that has them is the better place.
 fn is_storage(volume: &Volume) -> bool {
     volume.config_map.is_none()
         && volume.downward_api.is_none()
         && volume.empty_dir.is_none()
         && volume.host_path.is_none()
-        && volume.image.is_none()
         && volume.projected.is_none()
         && volume.secret.is_none()
 }

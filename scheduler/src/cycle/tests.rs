@@ -5,7 +5,7 @@ mod preemption;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use pintle_base::clock;
+use pintle_base::{clock, rng};
 use pintle_client::LabelQuery;
 use serde_json::{Value, json};
 
@@ -259,7 +259,7 @@ fn avoidance_works_both_ways_and_attraction_follows() {
 #[test]
 fn large_clusters_are_sampled_and_every_node_gets_its_turn() {
     let cycle = Cycle::new(None);
-    assert_eq!([10, 99, 100, 500, 5000, 20000].map(|nodes| cycle.wanted(nodes)), [10, 99, 100, 230, 500, 1000]);
+    assert_eq!([10, 99, 100, 500, 5000, 20000].map(|nodes| cycle.wanted(None, nodes)), [10, 99, 100, 230, 500, 1000]);
     let mut cluster = Cluster::new();
     for at in 0..300 {
         cluster.node(&format!("n{at:03}"), json!({"status": {"allocatable": {"pods": "1"}}}));

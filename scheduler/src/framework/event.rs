@@ -2,6 +2,24 @@
 
 use std::ops::BitOr;
 
+use crate::state::{NodeInfo, PodInfo};
+
+/// One change, with what it is about as far as that is known.
+#[derive(Clone, Copy, Default)]
+pub struct Change<'a> {
+    pub event: ClusterEvent,
+    /// The node that came or changed, or that of `pod`; as it is after the change.
+    pub node: Option<&'a NodeInfo>,
+    /// The pod that was bound or is gone.
+    pub pod: Option<&'a PodInfo>,
+}
+
+impl From<ClusterEvent> for Change<'_> {
+    fn from(event: ClusterEvent) -> Self {
+        Self { event, ..Self::default() }
+    }
+}
+
 /// A set of kinds of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterEvent(u16);
@@ -16,11 +34,15 @@ impl ClusterEvent {
     pub const POD_ADDED: Self = Self(1 << 4);
     /// A bound pod has changed its labels.
     pub const POD_LABELS: Self = Self(1 << 5);
-    /// A bound pod is gone or has ended.
+    /// A bound pod is gone, has ended, or requests less.
     pub const POD_GONE: Self = Self(1 << 6);
     pub const NODE_GONE: Self = Self(1 << 7);
     /// A claim was bound, a volume came free, or there is a new class of them.
     pub const STORAGE: Self = Self(1 << 8);
+    /// A resource claim, a class of devices or the devices on offer have changed.
+    pub const DEVICES: Self = Self(1 << 9);
+    /// The node's annotations under `pintle.io/`, or the features that it declares.
+    pub const NODE_NOTES: Self = Self(1 << 10);
 
     pub const fn empty() -> Self {
         Self(0)

@@ -5,18 +5,26 @@
 //! points up to Score are pure.
 
 mod event;
+mod extender;
+mod points;
 mod profile;
+mod sources;
 
 use std::any::{Any, TypeId};
+use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use smallvec::{SmallVec, smallvec};
 
-pub use event::ClusterEvent;
-pub use profile::Profile;
+pub use event::{Change, ClusterEvent};
+pub use extender::{Advice, EXTENDER, Extender};
+pub use points::{Build, Points, arguments};
+pub use profile::{Filters, Profile};
+pub use sources::{Sources, Waker};
 
 use crate::queue::Waiting;
 use crate::state::{NodeInfo, PodInfo, Snapshot};
@@ -24,7 +32,8 @@ use crate::state::{NodeInfo, PodInfo, Snapshot};
 /// What plugins of one cycle tell each other and themselves, from one point to the next.
 #[derive(Default)]
 pub struct CycleState {
-    values: HashMap<TypeId, Box<dyn Noted>>,
+    /// A handful, asked for at every node: a search is quicker than a hash.
+    values: Vec<(TypeId, Box<dyn Noted>)>,
 }
 
 /// A value in a [`CycleState`]: of any type that can be copied.
@@ -47,35 +56,39 @@ impl Clone for CycleState {
 
 impl CycleState {
     pub fn put<T: Any + Clone + Send + Sync>(&mut self, value: T) {
-        self.values.insert(TypeId::of::<T>(), Box::new(value));
+        self.values.retain(|(id, _)| *id != TypeId::of::<T>());
+        self.values.push((TypeId::of::<T>(), Box::new(value)));
     }
 
     pub fn get<T: Any>(&self) -> Option<&T> {
-        let value: &dyn Any = &**self.values.get(&TypeId::of::<T>())?;
+        let value: &dyn Any = &*self.values.iter().find(|(id, _)| *id == TypeId::of::<T>())?.1;
         value.downcast_ref()
     }
 
     pub fn get_mut<T: Any>(&mut self) -> Option<&mut T> {
-        let value: &mut dyn Any = &mut **self.values.get_mut(&TypeId::of::<T>())?;
+        let value: &mut dyn Any = &mut *self.values.iter_mut().find(|(id, _)| *id == TypeId::of::<T>())?.1;
         value.downcast_mut()
     }
 }
+
+/// Thousands of nodes are rejected in a cycle, nearly all for one fixed reason: that allocates nothing.
+pub type Reasons = SmallVec<[Cow<'static, str>; 1]>;
 
 /// Why a pod does not fit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
     /// In the words people see, such as `Insufficient cpu`.
-    pub reasons: Vec<String>,
+    pub reasons: Reasons,
     /// Removing pods from the node would not help.
     pub unresolvable: bool,
 }
 
 impl Rejection {
-    pub fn new(reason: impl Into<String>) -> Self {
-        Self { reasons: vec![reason.into()], unresolvable: false }
+    pub fn new(reason: impl Into<Cow<'static, str>>) -> Self {
+        Self { reasons: smallvec![reason.into()], unresolvable: false }
     }
 
-    pub fn unresolvable(reason: impl Into<String>) -> Self {
+    pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self { unresolvable: true, ..Self::new(reason) }
     }
 }
@@ -88,6 +101,11 @@ pub trait Plugin: Send + Sync {
     fn events(&self) -> ClusterEvent {
         ClusterEvent::empty()
     }
+
+    /// Queueing hint: false if `change`, which is one of the [`events`](Self::events), cannot help `pod`. Asked under the queue's lock.
+    fn is_helped(&self, _pod: &PodInfo, _change: &Change<'_>) -> bool {
+        true
+    }
 }
 
 /// Keeps pods out of the queue until they are ready to be scheduled.
@@ -99,6 +117,11 @@ pub trait PreEnqueue: Plugin {
 
 /// Orders waiting pods.
 pub trait QueueSort: Plugin {
+    /// Becomes [`Waiting::rank`] when the pod enters the queue or changes: the order of waiting pods must not change by itself.
+    fn rank(&self, _pod: &PodInfo) -> i64 {
+        0
+    }
+
     fn compare(&self, a: &Waiting, b: &Waiting) -> Ordering;
 }
 
@@ -121,6 +144,11 @@ pub trait PreFilter: Plugin {
 
 /// Rules out one node.
 pub trait Filter: Plugin {
+    /// False if the plugin would let the pod onto every node, whatever pods are there; it is not asked then. Comes after PreFilter.
+    fn filters(&self, _state: &CycleState, _pod: &PodInfo) -> bool {
+        true
+    }
+
     /// # Errors
     /// Why the node cannot run the pod.
     fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection>;
@@ -134,6 +162,10 @@ pub struct Preemption {
     pub victims: Vec<Arc<PodInfo>>,
     /// Less important pods that were promised the node.
     pub displaced: Vec<Arc<PodInfo>>,
+    /// Victims whose budget does not allow it.
+    pub violations: usize,
+    /// The next best ways, in order; only if an extender has a say.
+    pub others: Vec<Preemption>,
 }
 
 /// What became of the attempt to make room.
@@ -157,6 +189,22 @@ pub trait PostFilter: Plugin {
         snapshot: &Snapshot,
         candidates: &[usize],
     ) -> Attempt;
+
+    /// Writes what [`post_filter`](Self::post_filter) has noted in `state` should be changed, after a cycle without a node.
+    fn follow_up<'a>(
+        &'a self,
+        _client: &'a kube::Client,
+        _state: &'a CycleState,
+        _pod: &'a PodInfo,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+}
+
+/// Lets a pod make others go that have the same priority.
+pub trait Precedence: Plugin {
+    /// Never true both ways.
+    fn outranks(&self, pod: &PodInfo, other: &PodInfo) -> bool;
 }
 
 /// Looks at all nodes that fit before they are scored.
@@ -166,6 +214,11 @@ pub trait PreScore: Plugin {
 
 /// Rates one node.
 pub trait Score: Plugin {
+    /// False if the plugin has nothing to say about the pod: upstream's Skip. Every node gets 0 then. Comes after PreScore.
+    fn scores(&self, _state: &CycleState, _pod: &PodInfo) -> bool {
+        true
+    }
+
     /// Any number; [`normalize`](Self::normalize) brings all nodes' into `0..=100`.
     fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo, snapshot: &Snapshot) -> i64;
 
@@ -230,6 +283,7 @@ pub trait Bind: Plugin {
     fn bind<'a>(
         &'a self,
         client: &'a kube::Client,
+        state: &'a CycleState,
         pod: &'a PodInfo,
         node: &'a str,
     ) -> BoxFuture<'a, Result<bool, BindError>>;
@@ -238,4 +292,16 @@ pub trait Bind: Plugin {
 /// Is told of a bound pod.
 pub trait PostBind: Plugin {
     fn post_bind(&self, pod: &PodInfo, node: &str);
+}
+
+/// Moves pods that would be placed better today.
+pub trait Rebalance: Plugin {
+    /// Runs while this server leads. `look` makes a snapshot that is the caller's to change.
+    fn run<'a>(
+        &'a self,
+        client: &'a kube::Client,
+        recorder: &'a pintle_client::Recorder,
+        profile: &'a Arc<Profile>,
+        look: &'a (dyn Fn() -> Snapshot + Send + Sync),
+    ) -> BoxFuture<'a, ()>;
 }

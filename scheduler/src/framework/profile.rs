@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    Bind, ClusterEvent, CycleState, Filter, Permit, PostBind, PostFilter, PreBind, PreEnqueue, PreFilter, PreScore,
-    QueueSort, Rejection, Reserve, Score,
+    Bind, ClusterEvent, CycleState, Extender, Filter, Permit, PostBind, PostFilter, PreBind, PreEnqueue, PreFilter,
+    PreScore, Precedence, QueueSort, Rebalance, Rejection, Reserve, Score,
 };
 use crate::plugins;
 use crate::state::{NodeInfo, PodInfo};
@@ -13,6 +13,8 @@ use crate::state::{NodeInfo, PodInfo};
 pub struct Profile {
     /// Pods with this `schedulerName` are ours.
     pub scheduler_name: String,
+    /// Of how many nodes, in percent, fitting ones are looked for; `None` leaves it to the scheduler's options.
+    pub percentage: Option<u8>,
     pub queue_sort: Arc<dyn QueueSort>,
     pub pre_enqueue: Vec<Arc<dyn PreEnqueue>>,
     pub pre_filter: Vec<Arc<dyn PreFilter>>,
@@ -25,6 +27,10 @@ pub struct Profile {
     pub pre_bind: Vec<Arc<dyn PreBind>>,
     pub bind: Vec<Arc<dyn Bind>>,
     pub post_bind: Vec<Arc<dyn PostBind>>,
+    pub precedence: Vec<Arc<dyn Precedence>>,
+    pub rebalance: Option<Arc<dyn Rebalance>>,
+    /// All extenders of the configuration, as one.
+    pub extender: Option<Arc<dyn Extender>>,
 }
 
 impl Profile {
@@ -36,9 +42,10 @@ impl Profile {
         let affinity = Arc::new(plugins::NodeAffinity);
         let taints = Arc::new(plugins::TaintToleration);
         let spread = Arc::new(plugins::PodTopologySpread::new(defaults));
-        let pods = Arc::new(plugins::InterPodAffinity);
+        let pods = Arc::new(plugins::InterPodAffinity::default());
         Self {
             scheduler_name: scheduler_name.to_owned(),
+            percentage: None,
             queue_sort: Arc::new(plugins::PrioritySort),
             pre_enqueue: vec![Arc::new(plugins::SchedulingGates)],
             pre_filter: vec![affinity.clone(), spread.clone(), pods.clone()],
@@ -68,6 +75,9 @@ impl Profile {
             pre_bind: Vec::new(),
             bind: vec![Arc::new(plugins::DefaultBinder)],
             post_bind: Vec::new(),
+            precedence: Vec::new(),
+            rebalance: None,
+            extender: None,
         }
     }
 
@@ -95,26 +105,18 @@ impl Profile {
         node: &NodeInfo,
         nominated: &[Arc<PodInfo>],
     ) -> Result<(), (&'static str, Rejection)> {
-        if !nominated.is_empty() {
-            let (mut full, mut later) = (node.clone(), state.clone());
-            for other in nominated {
-                self.moved(&mut later, pod, other, node, 1);
-                full.add(Arc::clone(other));
-            }
-            self.filter(&later, pod, &full)?;
-        }
-        // And without them: they may never come, and others may be needed for the pod to fit.
-        self.filter(state, pod, node)
+        self.filters(state, pod).fits(state, pod, node, nominated)
+    }
+
+    /// The filters that have something to say about `pod`, for many nodes.
+    pub fn filters(&self, state: &CycleState, pod: &PodInfo) -> Filters<'_> {
+        let active = self.filter.iter().map(Arc::as_ref).filter(|plugin| plugin.filters(state, pod));
+        Filters { profile: self, active: active.collect() }
     }
 
     /// Tells the plugins that `other` is put on `node` in thought, or taken off it.
     pub fn moved(&self, state: &mut CycleState, pod: &PodInfo, other: &PodInfo, node: &NodeInfo, by: i64) {
         self.pre_filter.iter().for_each(|plugin| plugin.moved(state, pod, other, node, by));
-    }
-
-    fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), (&'static str, Rejection)> {
-        let mut filters = self.filter.iter();
-        filters.try_for_each(|plugin| plugin.filter(state, pod, node).map_err(|why| (plugin.name(), why)))
     }
 
     /// The changes that may help a pod that the plugins named in `rejected_by` turned away.
@@ -125,5 +127,37 @@ impl Profile {
         let events = known.fold(ClusterEvent::empty(), |all, (_, events)| all | events);
         // A plugin that does not say is asked again after every change.
         if events.is_empty() { ClusterEvent::all() } else { events }
+    }
+}
+
+/// The filters of one cycle.
+pub struct Filters<'a> {
+    profile: &'a Profile,
+    active: Vec<&'a dyn Filter>,
+}
+
+impl Filters<'_> {
+    /// As [`Profile::fits`].
+    ///
+    /// # Errors
+    /// The plugin that rejects the node, and why.
+    pub fn fits(
+        &self,
+        state: &CycleState,
+        pod: &PodInfo,
+        node: &NodeInfo,
+        nominated: &[Arc<PodInfo>],
+    ) -> Result<(), (&'static str, Rejection)> {
+        if !nominated.is_empty() {
+            let (mut full, mut later) = (node.clone(), state.clone());
+            for other in nominated {
+                self.profile.moved(&mut later, pod, other, node, 1);
+                full.add(Arc::clone(other));
+            }
+            // Those who come may have wishes that nobody had before.
+            self.profile.filters(&later, pod).fits(&later, pod, &full, &[])?;
+        }
+        // And without them: they may never come, and others may be needed for the pod to fit.
+        self.active.iter().try_for_each(|plugin| plugin.filter(state, pod, node).map_err(|why| (plugin.name(), why)))
     }
 }

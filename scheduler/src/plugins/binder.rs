@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::PostParams;
 
-use crate::framework::{Bind, BindError, Plugin};
+use crate::framework::{Bind, BindError, CycleState, Plugin};
 use crate::state::PodInfo;
 
 pub struct DefaultBinder;
@@ -22,6 +22,7 @@ impl Bind for DefaultBinder {
     fn bind<'a>(
         &'a self,
         client: &'a kube::Client,
+        _: &'a CycleState,
         pod: &'a PodInfo,
         node: &'a str,
     ) -> BoxFuture<'a, Result<bool, BindError>> {

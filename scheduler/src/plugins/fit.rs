@@ -20,14 +20,14 @@ impl Plugin for Fit {
 impl Filter for Fit {
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let (wanted, have, used) = (&pod.requests, &node.allocatable, &node.requested);
-        let mut rejection = Rejection { reasons: Vec::new(), unresolvable: false };
+        let mut rejection = Rejection { reasons: Default::default(), unresolvable: false };
         if i64::try_from(node.pods.len()).unwrap_or(i64::MAX) >= have.pods {
-            rejection.reasons.push("Too many pods".to_owned());
+            rejection.reasons.push("Too many pods".into());
         }
         let mut check = |name: &str, wanted: i64, have: i64, used: i64| {
             if wanted > 0 && wanted > have.saturating_sub(used) {
                 rejection.unresolvable |= wanted > have;
-                rejection.reasons.push(format!("Insufficient {name}"));
+                rejection.reasons.push(format!("Insufficient {name}").into());
             }
         };
         check("cpu", wanted.milli_cpu, have.milli_cpu, used.milli_cpu);

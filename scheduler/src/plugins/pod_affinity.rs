@@ -2,17 +2,52 @@
 //!
 //! Always holds: required avoidance works both ways; a first pod that attracts itself is not kept waiting for itself.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::framework::{ClusterEvent, CycleState, Filter, Plugin, PreFilter, PreScore, Rejection, Score};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::framework::{
+    Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, PreScore, Rejection, Score, Sources, arguments,
+};
 use crate::limits::MAX_SCORE;
-use crate::state::{AffinityTerm, NodeInfo, PodInfo, Snapshot};
+use crate::state::{AffinityTerm, Counts, NodeInfo, PodInfo, Snapshot, Topology, Wish};
 
-/// Weight of others' required attraction when it would be met, as upstream.
-const HARD_WEIGHT: i64 = 1;
+/// Its fields are its `args`.
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct InterPodAffinity {
+    /// Weight of others' required attraction when it would be met.
+    hard_pod_affinity_weight: i64,
+    /// Others' preferences count only for a pod that has some of its own.
+    ignore_preferred_terms_of_existing_pods: bool,
+}
 
-pub struct InterPodAffinity;
+impl Default for InterPodAffinity {
+    fn default() -> Self {
+        Self { hard_pod_affinity_weight: 1, ignore_preferred_terms_of_existing_pods: false }
+    }
+}
+
+impl InterPodAffinity {
+    /// # Errors
+    /// What is wrong with `args`.
+    pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
+        let plugin: Arc<Self> = Arc::new(arguments(args)?);
+        let weight = plugin.hard_pod_affinity_weight;
+        if !(0..=100).contains(&weight) {
+            return Err(format!("hardPodAffinityWeight: Invalid value: {weight}: not in valid range [0, 100]"));
+        }
+        Ok(Points {
+            pre_filter: Some(plugin.clone()),
+            filter: Some(plugin.clone()),
+            pre_score: Some(plugin.clone()),
+            score: Some(plugin),
+            ..Points::default()
+        })
+    }
+}
 
 impl Plugin for InterPodAffinity {
     fn name(&self) -> &'static str {
@@ -21,81 +56,101 @@ impl Plugin for InterPodAffinity {
 
     fn events(&self) -> ClusterEvent {
         ClusterEvent::NODE_ADDED
+            | ClusterEvent::NODE_GONE
             | ClusterEvent::NODE_LABELS
             | ClusterEvent::POD_ADDED
             | ClusterEvent::POD_LABELS
             | ClusterEvent::POD_GONE
     }
+
+    fn is_helped(&self, pod: &PodInfo, change: &Change<'_>) -> bool {
+        let Some(other) = change.pod else { return true };
+        let names =
+            |terms: &[AffinityTerm], whom: &PodInfo| terms.iter().any(|term| term.selector.matches(whom.labels()));
+        match change.event {
+            ClusterEvent::POD_ADDED => names(&pod.affinity, other),
+            // When the last of those that attract it is gone, it may be the first of its kind.
+            ClusterEvent::POD_GONE => {
+                names(&pod.anti_affinity, other) || names(&other.anti_affinity, pod) || names(&pod.affinity, other)
+            }
+            _ => true,
+        }
+    }
 }
 
 type Namespaces = BTreeMap<String, BTreeMap<String, String>>;
 
-/// True if `term` is about `pod`.
-fn concerns(term: &AffinityTerm, pod: &PodInfo, namespaces: &Namespaces) -> bool {
-    let namespace = &pod.key.namespace;
-    let selected = || {
-        let selector = term.namespace_selector.as_ref()?;
-        Some(selector.is_everything() || selector.matches(namespaces.get(namespace)))
-    };
-    term.selector.matches(pod.labels()) && (term.namespaces.contains(namespace) || selected().unwrap_or(false))
+fn covers(term: &AffinityTerm, namespace: &str, namespaces: &Namespaces) -> bool {
+    term.namespaces.iter().any(|named| named == namespace)
+        || term.namespace_selector.as_ref().is_some_and(|selector| selector.matches(namespaces.get(namespace)))
 }
 
-/// A number for each place: topology label, then its value. Places with zero are not kept.
+/// True if `term` is about `pod`.
+fn concerns(term: &AffinityTerm, pod: &PodInfo, namespaces: &Namespaces) -> bool {
+    term.selector.matches(pod.labels()) && covers(term, &pod.key.namespace, namespaces)
+}
+
+/// Calls `each` for the kinds of pods that `term` is about.
+fn concerned(term: &AffinityTerm, snapshot: &Snapshot, mut each: impl FnMut(&PodInfo, &Counts)) {
+    let namespaces: BTreeSet<&str> = match term.namespace_selector {
+        None => term.namespaces.iter().map(String::as_str).collect(),
+        Some(_) => snapshot.pods.namespaces().filter(|name| covers(term, name, &snapshot.namespaces)).collect(),
+    };
+    namespaces.into_iter().for_each(|namespace| snapshot.pods.matching(namespace, &term.selector, &mut each));
+}
+
+/// A number for each domain of some topologies. Copies share the numbers, which are made before any copy is.
 #[derive(Clone, Default)]
-struct Places(HashMap<String, HashMap<String, i64>>);
+struct Places(Vec<(String, Arc<Topology>, Arc<Vec<i64>>)>);
 
 impl Places {
-    /// Adds `by` to where `term` sees `node`.
-    fn add(&mut self, term: &AffinityTerm, node: &NodeInfo, by: i64) {
-        let Some(value) = node.labels.get(&term.topology_key) else { return };
-        let values = self.0.entry(term.topology_key.clone()).or_default();
-        let number = values.entry(value.clone()).or_insert(0);
-        *number = number.saturating_add(by);
-        if *number == 0 {
-            values.remove(value);
-            if values.is_empty() {
-                self.0.remove(&term.topology_key);
+    /// Adds `weight` for each pod in `counts` to its domain of `key`. Returns how many pods are in a domain.
+    fn add(&mut self, key: &str, snapshot: &Snapshot, counts: &Counts, weight: i64) -> i64 {
+        let at = self.0.iter().position(|(known, ..)| known == key).unwrap_or_else(|| {
+            let topology = snapshot.topology(key);
+            let numbers = Arc::new(vec![0; topology.domains]);
+            self.0.push((key.to_owned(), topology, numbers));
+            self.0.len() - 1
+        });
+        let (_, topology, numbers) = &mut self.0[at];
+        let (numbers, mut inside) = (Arc::make_mut(numbers), 0);
+        for (node, count) in counts {
+            if let Some(domain) = topology.domain(*node) {
+                numbers[domain] += weight * i64::from(*count);
+                inside += i64::from(*count);
             }
         }
+        inside
     }
 
-    fn has(&self, term: &AffinityTerm, node: &NodeInfo) -> bool {
-        let value = node.labels.get(&term.topology_key);
-        value.is_some_and(|value| self.0.get(&term.topology_key).is_some_and(|values| values.contains_key(value)))
+    /// The number of the domain of `key` that `node` is in.
+    fn at(&self, key: &str, node: &NodeInfo) -> Option<i64> {
+        let (_, topology, numbers) = self.0.iter().find(|(known, ..)| known == key)?;
+        Some(numbers[topology.domain(node.id)?])
     }
 
-    /// The numbers of all places that `node` is in.
-    fn of<'a>(&'a self, node: &'a NodeInfo) -> impl Iterator<Item = i64> + 'a {
-        self.0.iter().filter_map(|(key, values)| values.get(node.labels.get(key)?).copied())
+    /// The sum over all domains that `node` is in.
+    fn sum(&self, node: &NodeInfo) -> i64 {
+        self.0.iter().filter_map(|(_, topology, numbers)| Some(numbers[topology.domain(node.id)?])).sum()
     }
 }
 
 /// How many pods are where, as far as the pod's and their requirements go.
 #[derive(Clone, Default)]
 struct Relations {
-    /// Pods that match all of the pod's required attractions.
+    /// Pods that match all of the pod's required attractions, once for each of these.
     attract: Places,
+    /// The sum of all numbers in `attract`.
+    attracting: i64,
     /// Pods that match one of its avoidances.
     avoid: Places,
     /// Pods that avoid this one.
     forbidden: Places,
+    /// What moves in thought have added to these three. They concern one node, the only one that is then asked about.
+    moved: [i64; 3],
     /// The pod would match its own attractions: the first of its kind need not wait for another.
     attracts_itself: bool,
     namespaces: Arc<Namespaces>,
-}
-
-impl Relations {
-    fn count(&mut self, pod: &PodInfo, other: &PodInfo, node: &NodeInfo, by: i64) {
-        let namespaces = Arc::clone(&self.namespaces);
-        let about = |term: &&AffinityTerm, whom: &PodInfo| concerns(term, whom, &namespaces);
-        let avoiding = other.anti_affinity.iter().filter(|term| about(term, pod));
-        avoiding.for_each(|term| self.forbidden.add(term, node, by));
-        if !pod.affinity.is_empty() && pod.affinity.iter().all(|term| about(&term, other)) {
-            pod.affinity.iter().for_each(|term| self.attract.add(term, node, by));
-        }
-        let avoided = pod.anti_affinity.iter().filter(|term| about(term, other));
-        avoided.for_each(|term| self.avoid.add(term, node, by));
-    }
 }
 
 impl PreFilter for InterPodAffinity {
@@ -105,42 +160,65 @@ impl PreFilter for InterPodAffinity {
         pod: &PodInfo,
         snapshot: &Snapshot,
     ) -> Result<Option<BTreeSet<String>>, Rejection> {
-        let mut relations = Relations { namespaces: Arc::clone(&snapshot.namespaces), ..Relations::default() };
-        let to_itself = |term: &AffinityTerm| concerns(term, pod, &snapshot.namespaces);
-        relations.attracts_itself = pod.affinity.iter().all(to_itself);
-        if pod.affinity.is_empty() && pod.anti_affinity.is_empty() {
-            // Only those with requirements of their own can have something against it.
-            for node in snapshot.affine_nodes() {
-                node.with_affinity.iter().for_each(|other| relations.count(pod, other, node, 1));
-            }
-        } else {
-            for node in &snapshot.nodes {
-                node.pods.iter().for_each(|other| relations.count(pod, other, node, 1));
+        let namespaces = &snapshot.namespaces;
+        let mut found = Relations { namespaces: Arc::clone(namespaces), ..Relations::default() };
+        let attracts = |other: &PodInfo| pod.affinity.iter().all(|term| concerns(term, other, namespaces));
+        found.attracts_itself = attracts(pod);
+        let keys: BTreeSet<&str> = pod.affinity.iter().map(|term| term.topology_key.as_str()).collect();
+        for key in keys {
+            found.attract.add(key, snapshot, &Counts::default(), 0);
+            concerned(&pod.affinity[0], snapshot, |other, counts| {
+                if attracts(other) {
+                    found.attracting += found.attract.add(key, snapshot, counts, 1);
+                }
+            });
+        }
+        for term in &pod.anti_affinity {
+            concerned(term, snapshot, |_, counts| _ = found.avoid.add(&term.topology_key, snapshot, counts, 1));
+        }
+        for (wish, term, counts) in snapshot.pods.wishes_about(pod) {
+            if wish == Wish::Apart && covers(term, &pod.key.namespace, namespaces) {
+                found.forbidden.add(&term.topology_key, snapshot, counts, 1);
             }
         }
-        state.put(relations);
+        state.put(found);
         Ok(None)
     }
 
     fn moved(&self, state: &mut CycleState, pod: &PodInfo, other: &PodInfo, node: &NodeInfo, by: i64) {
-        if let Some(relations) = state.get_mut::<Relations>() {
-            relations.count(pod, other, node, by);
+        let Some(found) = state.get_mut::<Relations>() else { return };
+        let namespaces = &found.namespaces;
+        let hits = |terms: &[AffinityTerm], whom: &PodInfo| {
+            let inside = terms.iter().filter(|term| node.labels.contains_key(&term.topology_key));
+            inside.filter(|term| concerns(term, whom, namespaces)).map(|_| by).sum::<i64>()
+        };
+        if !pod.affinity.is_empty() && pod.affinity.iter().all(|term| concerns(term, other, namespaces)) {
+            found.moved[0] += by;
+            found.attracting +=
+                found.attract.0.iter().filter(|(_, of, _)| of.domain(node.id).is_some()).map(|_| by).sum::<i64>();
         }
+        found.moved[1] += hits(&pod.anti_affinity, other);
+        found.moved[2] += hits(&other.anti_affinity, pod);
     }
 }
 
 impl Filter for InterPodAffinity {
+    fn filters(&self, state: &CycleState, pod: &PodInfo) -> bool {
+        let is_avoided = |found: &Relations| !found.forbidden.0.is_empty() || found.moved[2] != 0;
+        !pod.affinity.is_empty() || !pod.anti_affinity.is_empty() || state.get().is_some_and(is_avoided)
+    }
+
     fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        let Some(relations) = state.get::<Relations>() else { return Ok(()) };
-        let first = relations.attract.0.is_empty() && relations.attracts_itself;
-        let placed = |term: &AffinityTerm| node.labels.contains_key(&term.topology_key);
-        if !pod.affinity.iter().all(|term| relations.attract.has(term, node) || (first && placed(term))) {
+        let Some(found) = state.get::<Relations>() else { return Ok(()) };
+        let first = found.attracting == 0 && found.attracts_itself;
+        let near = |term: &AffinityTerm| found.attract.at(&term.topology_key, node);
+        if !pod.affinity.iter().all(|term| near(term).is_some_and(|pods| first || pods + found.moved[0] > 0)) {
             return Err(Rejection::unresolvable("node(s) didn't match pod affinity rules"));
         }
-        if relations.avoid.of(node).next().is_some() {
+        if found.avoid.sum(node) + found.moved[1] > 0 {
             return Err(Rejection::new("node(s) didn't match pod anti-affinity rules"));
         }
-        if relations.forbidden.of(node).next().is_some() {
+        if found.forbidden.sum(node) + found.moved[2] > 0 {
             return Err(Rejection::new("node(s) didn't satisfy existing pods anti-affinity rules"));
         }
         Ok(())
@@ -148,45 +226,49 @@ impl Filter for InterPodAffinity {
 }
 
 /// What each place is worth.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 struct Worth(Places);
-
-impl Worth {
-    /// What the wishes of `other`, which is on `node`, say about `pod`.
-    fn add_wishes_of(&mut self, other: &PodInfo, pod: &PodInfo, node: &NodeInfo, namespaces: &Namespaces) {
-        let required = other.affinity.iter().map(|term| (term, HARD_WEIGHT));
-        let preferred = other.preferred_pods.iter().map(|one| (&one.term, one.weight));
-        let about = required.chain(preferred).filter(|(term, _)| concerns(term, pod, namespaces));
-        about.for_each(|(term, weight)| self.0.add(term, node, weight));
-    }
-}
 
 impl PreScore for InterPodAffinity {
     fn pre_score(&self, state: &mut CycleState, pod: &PodInfo, snapshot: &Snapshot, _: &[Arc<NodeInfo>]) {
-        let (mut worth, namespaces) = (Worth::default(), &snapshot.namespaces);
-        let everywhere = if pod.preferred_pods.is_empty() { &[][..] } else { &snapshot.nodes[..] };
-        for node in everywhere {
-            for other in &node.pods {
-                let about = pod.preferred_pods.iter().filter(|one| concerns(&one.term, other, namespaces));
-                about.for_each(|one| worth.0.add(&one.term, node, one.weight));
+        if self.ignore_preferred_terms_of_existing_pods && pod.preferred_pods.is_empty() {
+            return;
+        }
+        let mut worth = Places::default();
+        for one in &pod.preferred_pods {
+            concerned(&one.term, snapshot, |_, counts| {
+                _ = worth.add(&one.term.topology_key, snapshot, counts, one.weight)
+            });
+        }
+        for (wish, term, counts) in snapshot.pods.wishes_about(pod) {
+            let weight = match wish {
+                Wish::Near => self.hard_pod_affinity_weight,
+                Wish::Apart => 0,
+                Wish::Rather(weight) => weight,
+            };
+            if weight != 0 && covers(term, &pod.key.namespace, &snapshot.namespaces) {
+                worth.add(&term.topology_key, snapshot, counts, weight);
             }
         }
-        for node in snapshot.affine_nodes() {
-            node.with_affinity.iter().for_each(|other| worth.add_wishes_of(other, pod, node, namespaces));
-        }
-        state.put(worth);
+        state.put(Worth(worth));
     }
 }
 
 impl Score for InterPodAffinity {
+    fn scores(&self, state: &CycleState, _: &PodInfo) -> bool {
+        state.get::<Worth>().is_some_and(|worth| !worth.0.0.is_empty())
+    }
+
     fn score(&self, state: &CycleState, _: &PodInfo, node: &NodeInfo, _: &Snapshot) -> i64 {
-        state.get::<Worth>().map_or(0, |worth| worth.0.of(node).fold(0, i64::saturating_add))
+        state.get::<Worth>().map_or(0, |worth| worth.0.sum(node))
     }
 
     fn normalize(&self, _: &CycleState, _: &[Arc<NodeInfo>], scores: &mut [i64]) {
         let (lowest, highest) = (scores.iter().copied().min().unwrap_or(0), scores.iter().copied().max().unwrap_or(0));
         for score in scores {
-            *score = if highest > lowest { MAX_SCORE * (*score - lowest) / (highest - lowest) } else { 0 };
+            // With fractions, which round as upstream's do.
+            let share = if highest > lowest { (*score - lowest) as f64 / (highest - lowest) as f64 } else { 0.0 };
+            *score = (MAX_SCORE as f64 * share) as i64;
         }
     }
 }

@@ -82,6 +82,8 @@ impl PostFilter for DefaultPreemption {
                 displaced: snapshot.nominations.after(pod, &best.node),
                 node: best.node,
                 victims: best.victims,
+                violations: best.violations,
+                others: Vec::new(),
             }),
         }
     }
@@ -257,6 +259,6 @@ impl Trial<'_> {
 
     fn fits(&self) -> Result<(), Vec<String>> {
         let fits = self.search.profile.fits(&self.state, self.search.pod, &self.node, &self.nominated);
-        fits.map_err(|(_, rejection)| rejection.reasons)
+        fits.map_err(|(_, rejection)| rejection.reasons.into_iter().map(String::from).collect())
     }
 }

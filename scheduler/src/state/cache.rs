@@ -3,90 +3,60 @@
 //! Always holds: a pod counts on exactly one node; an assumed pod counts until the watch confirms it or the binding is
 //! known to have failed. A snapshot does not change while it is used.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
 use pintle_base::clock::{self, Instant};
 
-use super::node::NodeInfo;
+use super::node::{NodeId, NodeInfo};
 use super::nominations::{Nomination, Nominations};
 use super::pod::PodInfo;
+use super::{Map, Set, Snapshot};
 use crate::limits;
 
 /// Where a pod counts.
 struct Placed {
-    node: String,
+    node: NodeId,
     /// When the binding was acknowledged, for a pod the watch has not shown on its node yet.
     assumed: Option<Option<Instant>>,
 }
 
 #[derive(Default)]
 pub struct Cache {
-    nodes: HashMap<String, Slot>,
-    pods: HashMap<String, Placed>,
-    /// Names of nodes whose information differs from the last snapshot.
-    changed: HashSet<String>,
+    nodes: Map<String, NodeId>,
+    /// By id; those in `unused` are empty.
+    slots: Vec<Slot>,
+    unused: Vec<NodeId>,
+    /// The nodes that exist, by zone and name.
+    zones: BTreeMap<String, BTreeMap<String, NodeId>>,
+    pods: Map<String, Placed>,
+    /// Nodes whose information differs from the last snapshot.
+    changed: Set<NodeId>,
     /// Nodes came, went, or moved to another zone since the last snapshot.
     reordered: bool,
     /// Nodes that have each image.
     image_nodes: HashMap<String, usize>,
     images_changed: bool,
     namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
-    nominations: Arc<Nominations>,
+    nominations: Nominations,
+    /// Uids of the pods whose promise differs from the last snapshot; `None` if those were so many that all are copied.
+    renominated: Option<Set<String>>,
 }
 
 /// A node's information; `exists` is false while only pods of it are known.
+#[derive(Default)]
 struct Slot {
     info: Arc<NodeInfo>,
     exists: bool,
 }
 
-/// The nodes at one moment, in the order they are looked at.
-#[derive(Clone, Default)]
-pub struct Snapshot {
-    pub nodes: Vec<Arc<NodeInfo>>,
-    index: HashMap<String, usize>,
-    /// Places of the nodes with pods that have pod (anti-)affinity.
-    affine: BTreeSet<usize>,
-    pub image_nodes: HashMap<String, usize>,
-    /// The labels of each namespace.
-    pub namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
-    /// Which pods were promised room.
-    pub nominations: Arc<Nominations>,
-}
-
-impl Snapshot {
-    pub fn get(&self, name: &str) -> Option<&Arc<NodeInfo>> {
-        self.index.get(name).map(|at| &self.nodes[*at])
-    }
-
-    /// Where the node called `name` is in [`nodes`](Self::nodes).
-    pub fn place_of(&self, name: &str) -> Option<usize> {
-        self.index.get(name).copied()
-    }
-
-    /// The nodes with pods that have pod (anti-)affinity: most clusters have few.
-    pub fn affine_nodes(&self) -> impl Iterator<Item = &Arc<NodeInfo>> {
-        self.affine.iter().map(|at| &self.nodes[*at])
-    }
-
-    fn put(&mut self, at: usize, info: &Arc<NodeInfo>) {
-        self.nodes[at] = Arc::clone(info);
-        if info.with_affinity.is_empty() {
-            self.affine.remove(&at);
-        } else {
-            self.affine.insert(at);
-        }
-    }
-}
-
 impl Cache {
     pub fn set_node(&mut self, node: &Node) {
-        let name = node.metadata.name.clone().unwrap_or_default();
-        let slot = self.nodes.entry(name.clone()).or_insert_with(empty_slot);
-        let before = (slot.exists, slot.info.zone().to_owned());
-        let images = Arc::clone(&slot.info.images);
+        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let id = self.id_of(name);
+        let slot = &mut self.slots[id as usize];
+        let (zone, images) = (slot.exists.then(|| slot.info.zone().to_owned()), Arc::clone(&slot.info.images));
         Arc::make_mut(&mut slot.info).set_node(node);
         slot.exists = true;
         if !Arc::ptr_eq(&images, &slot.info.images) {
@@ -94,20 +64,62 @@ impl Cache {
             count_images(&mut self.image_nodes, &slot.info.images, true);
             self.images_changed = true;
         }
-        self.reordered |= before != (true, slot.info.zone().to_owned());
-        self.changed.insert(name);
+        if zone.as_deref() != Some(slot.info.zone()) {
+            self.zones.entry(slot.info.zone().to_owned()).or_default().insert(name.to_owned(), id);
+            self.leave_zone(zone.as_deref(), name);
+        }
+        self.changed.insert(id);
     }
 
     pub fn remove_node(&mut self, name: &str) {
-        let Some(slot) = self.nodes.get_mut(name) else { return };
+        let Some(id) = self.node(name).map(|node| node.id) else { return };
+        let slot = &mut self.slots[id as usize];
+        let zone = slot.info.zone().to_owned();
         count_images(&mut self.image_nodes, &slot.info.images, false);
+        self.images_changed |= !slot.info.images.is_empty();
+        slot.exists = false;
+        let info = Arc::make_mut(&mut slot.info);
+        info.set_node(&Node::default());
+        name.clone_into(&mut info.name);
+        self.leave_zone(Some(&zone), name);
+        self.note(id);
+    }
+
+    /// The node of this name, if it exists.
+    pub fn node(&self, name: &str) -> Option<&Arc<NodeInfo>> {
+        let slot = &self.slots[*self.nodes.get(name)? as usize];
+        slot.exists.then_some(&slot.info)
+    }
+
+    fn id_of(&mut self, name: &str) -> NodeId {
+        if let Some(id) = self.nodes.get(name) {
+            return *id;
+        }
+        let id = self.unused.pop().unwrap_or_else(|| {
+            self.slots.push(Slot::default());
+            NodeId::try_from(self.slots.len() - 1).expect("memory ends before ids do")
+        });
+        self.slots[id as usize].info = Arc::new(NodeInfo { id, name: name.to_owned(), ..NodeInfo::default() });
+        self.nodes.insert(name.to_owned(), id);
+        id
+    }
+
+    fn leave_zone(&mut self, zone: Option<&str>, name: &str) {
         self.reordered = true;
-        if slot.info.pods.is_empty() {
-            self.nodes.remove(name);
-        } else {
-            slot.exists = false;
-            Arc::make_mut(&mut slot.info).set_node(&Node::default());
-            Arc::make_mut(&mut slot.info).name = name.to_owned();
+        let Some((zone, nodes)) = zone.and_then(|zone| Some((zone, self.zones.get_mut(zone)?))) else { return };
+        nodes.remove(name);
+        if nodes.is_empty() {
+            self.zones.remove(zone);
+        }
+    }
+
+    /// The node has lost something; its id is free again if nothing is left.
+    fn note(&mut self, id: NodeId) {
+        self.changed.insert(id);
+        let slot = &self.slots[id as usize];
+        if !slot.exists && slot.info.pods.is_empty() {
+            self.nodes.remove(&slot.info.name);
+            self.unused.push(id);
         }
     }
 
@@ -123,7 +135,6 @@ impl Cache {
     /// The watch shows `pod` on its node.
     pub fn set_pod(&mut self, pod: &Arc<PodInfo>) {
         let Some(node) = pod.node() else { return };
-        let node = node.to_owned();
         self.take(&pod.uid);
         self.put(Arc::clone(pod), node, None);
         self.denominate(&pod.uid);
@@ -138,14 +149,22 @@ impl Cache {
     /// Promises `pod` room on `node`; `victims` are the uids of the pods that go for it.
     pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str, victims: BTreeSet<String>) {
         let nomination = Nomination { pod: Arc::clone(pod), node: node.to_owned(), victims };
-        Arc::make_mut(&mut self.nominations).set(nomination);
+        self.nominations.set(nomination);
+        self.renominate(&pod.uid);
     }
 
     /// The promise to the pod is void or kept.
     pub fn denominate(&mut self, uid: &str) {
         if self.nominations.get(uid).is_some() {
-            Arc::make_mut(&mut self.nominations).remove(uid);
+            self.nominations.remove(uid);
+            self.renominate(uid);
         }
+    }
+
+    /// Bounded, since a server that does not lead takes no snapshots.
+    fn renominate(&mut self, uid: &str) {
+        self.renominated.take_if(|uids| uids.len() >= limits::NOTED_PROMISES);
+        self.renominated.iter_mut().for_each(|uids| drop(uids.insert(uid.to_owned())));
     }
 
     /// Takes over what the API says the pod was promised. What this process decided and the API does not show yet stays.
@@ -161,7 +180,7 @@ impl Cache {
     /// Counts `pod` on `node` before it is bound.
     pub fn assume(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.take(&pod.uid);
-        self.put(Arc::clone(pod), node.to_owned(), Some(None));
+        self.put(Arc::clone(pod), node, Some(None));
         self.denominate(&pod.uid);
     }
 
@@ -199,71 +218,73 @@ impl Cache {
         uids.iter().for_each(|uid| self.take(uid));
     }
 
-    fn put(&mut self, pod: Arc<PodInfo>, node: String, assumed: Option<Option<Instant>>) {
-        self.pods.insert(pod.uid.clone(), Placed { node: node.clone(), assumed });
-        let slot = self.nodes.entry(node.clone()).or_insert_with(empty_slot);
-        let info = Arc::make_mut(&mut slot.info);
-        info.name.clone_from(&node);
-        info.add(pod);
-        self.changed.insert(node);
+    fn put(&mut self, pod: Arc<PodInfo>, node: &str, assumed: Option<Option<Instant>>) {
+        let id = self.id_of(node);
+        self.pods.insert(pod.uid.clone(), Placed { node: id, assumed });
+        Arc::make_mut(&mut self.slots[id as usize].info).add(pod);
+        self.changed.insert(id);
     }
 
     fn take(&mut self, uid: &str) {
         let Some(placed) = self.pods.remove(uid) else { return };
-        let Some(slot) = self.nodes.get_mut(&placed.node) else { return };
-        Arc::make_mut(&mut slot.info).remove(uid);
-        if !slot.exists && slot.info.pods.is_empty() {
-            self.nodes.remove(&placed.node);
-        } else {
-            self.changed.insert(placed.node);
-        }
+        Arc::make_mut(&mut self.slots[placed.node as usize].info).remove(uid);
+        self.note(placed.node);
     }
 
     /// Brings `snapshot`, which was last refreshed from this cache, up to date. Costs as much as has changed.
     pub fn refresh(&mut self, snapshot: &mut Snapshot) {
-        if self.reordered {
-            self.reorder(snapshot);
-        } else {
-            for name in &self.changed {
-                if let (Some(at), Some(slot)) = (snapshot.index.get(name), self.nodes.get(name)) {
-                    let at = *at;
-                    snapshot.put(at, &slot.info);
-                }
-            }
+        // Taken, not drained: a set that was once large would be looked through at every refresh.
+        for id in std::mem::take(&mut self.changed) {
+            let slot = &self.slots[id as usize];
+            snapshot.set(id, slot.exists.then(|| Arc::clone(&slot.info)));
         }
-        if self.reordered || self.images_changed {
+        if std::mem::take(&mut self.reordered) {
+            snapshot.order(self.order());
+        }
+        if std::mem::take(&mut self.images_changed) {
             snapshot.image_nodes.clone_from(&self.image_nodes);
         }
         snapshot.namespaces = Arc::clone(&self.namespaces);
-        snapshot.nominations = Arc::clone(&self.nominations);
-        self.changed.clear();
+        let Some(uids) = self.renominated.replace(Set::default()) else {
+            return snapshot.nominations.clone_from(&self.nominations);
+        };
+        for uid in uids {
+            match self.nominations.get(&uid) {
+                Some(nomination) => snapshot.nominations.set(nomination.clone()),
+                None => snapshot.nominations.remove(&uid),
+            }
+        }
+    }
+
+    /// Fills `snapshot` from nothing; it is the one to be refreshed from now on.
+    pub fn refresh_fully(&mut self, snapshot: &mut Snapshot) {
+        *snapshot = self.copy()();
+        (self.changed, self.renominated) = (Set::default(), Some(Set::default()));
         (self.reordered, self.images_changed) = (false, false);
     }
 
-    /// Fills `snapshot` from nothing.
-    pub fn refresh_fully(&mut self, snapshot: &mut Snapshot) {
-        self.reordered = true;
-        self.refresh(snapshot);
-    }
-
-    /// Puts one node of each zone after the other, so that a sample of neighbours spans the zones.
-    fn reorder(&self, snapshot: &mut Snapshot) {
-        let mut zones: BTreeMap<&str, Vec<&Arc<NodeInfo>>> = BTreeMap::new();
-        for slot in self.nodes.values().filter(|slot| slot.exists) {
-            zones.entry(slot.info.zone()).or_default().push(&slot.info);
+    /// What makes a snapshot of this moment that nobody refreshes. Making it takes a look at every pod, for which the cache is not needed.
+    pub fn copy(&self) -> impl FnOnce() -> Snapshot + use<> {
+        let nodes: Vec<_> = self.order().into_iter().map(|id| Arc::clone(&self.slots[id as usize].info)).collect();
+        let mut snapshot = Snapshot::default();
+        snapshot.image_nodes.clone_from(&self.image_nodes);
+        snapshot.nominations.clone_from(&self.nominations);
+        snapshot.namespaces = Arc::clone(&self.namespaces);
+        move || {
+            nodes.iter().for_each(|node| snapshot.set(node.id, Some(Arc::clone(node))));
+            snapshot.order(nodes.iter().map(|node| node.id).collect());
+            snapshot
         }
-        zones.values_mut().for_each(|nodes| nodes.sort_by(|a, b| a.name.cmp(&b.name)));
-        let rounds = zones.values().map(Vec::len).max().unwrap_or(0);
-        let order = (0..rounds).flat_map(|round| zones.values().filter_map(move |nodes| nodes.get(round).copied()));
-        snapshot.nodes = order.cloned().collect();
-        let places = snapshot.nodes.iter().enumerate();
-        snapshot.index = places.clone().map(|(at, node)| (node.name.clone(), at)).collect();
-        snapshot.affine = places.filter(|(_, node)| !node.with_affinity.is_empty()).map(|(at, _)| at).collect();
     }
-}
 
-fn empty_slot() -> Slot {
-    Slot { info: Arc::default(), exists: false }
+    /// One node of each zone after the other, so that a sample of neighbours spans the zones.
+    fn order(&self) -> Vec<NodeId> {
+        let (mut order, mut zones) = (Vec::new(), self.zones.values().map(BTreeMap::values).collect::<Vec<_>>());
+        while !zones.is_empty() {
+            zones.retain_mut(|nodes| nodes.next().map(|id| order.push(*id)).is_some());
+        }
+        order
+    }
 }
 
 fn count_images(counts: &mut HashMap<String, usize>, images: &HashMap<String, i64>, add: bool) {
@@ -365,28 +386,6 @@ mod tests {
         cache.nominate(&pod, "n1", BTreeSet::new());
         cache.assume(&pod, "n1");
         assert_eq!(node(&cache), None);
-    }
-
-    #[test]
-    fn nodes_with_affinity_are_known_without_a_look_at_all() {
-        let (mut cache, mut snapshot) = (Cache::default(), Snapshot::default());
-        ["n1", "n2"].iter().for_each(|name| cache.set_node(&node(name, "")));
-        cache.refresh(&mut snapshot);
-        let term = json!([{"topologyKey": "zone", "labelSelector": {}}]);
-        let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}});
-        let value = json!({"metadata": {"name": "a", "uid": "a"},
-            "spec": {"nodeName": "n2", "containers": [], "affinity": affinity}});
-        let pod: Pod = serde_json::from_value(value).expect("pod");
-        cache.set_pod(&Arc::new(PodInfo::new(Arc::new(pod))));
-        cache.refresh(&mut snapshot);
-        let names = |snapshot: &Snapshot| snapshot.affine_nodes().map(|node| node.name.clone()).collect::<Vec<_>>();
-        assert_eq!(names(&snapshot), ["n2"]);
-        cache.set_node(&node("n0", ""));
-        cache.refresh(&mut snapshot);
-        assert_eq!(names(&snapshot), ["n2"], "places move when nodes come");
-        cache.remove_pod("a");
-        cache.refresh(&mut snapshot);
-        assert!(names(&snapshot).is_empty());
     }
 
     #[test]

@@ -11,11 +11,22 @@ use super::resources::Resources;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 
+/// What begins the annotations of a node that plugins see.
+pub const NOTES: &str = "pintle.io/";
+
+/// A small number that a node keeps for as long as it exists: tables about nodes are vectors.
+pub type NodeId = u32;
+
 /// Everything plugins ask of a node. Copied on write: snapshots share what has not changed.
 #[derive(Clone, Debug, Default)]
 pub struct NodeInfo {
+    pub id: NodeId,
     pub name: String,
     pub labels: Arc<BTreeMap<String, String>>,
+    /// Its annotations that begin with [`NOTES`].
+    pub notes: Arc<BTreeMap<String, String>>,
+    /// `status.declaredFeatures`.
+    pub features: Arc<[String]>,
     pub taints: Vec<Taint>,
     pub unschedulable: bool,
     pub allocatable: Resources,
@@ -23,8 +34,6 @@ pub struct NodeInfo {
     /// Requested CPU (thousandths) and memory with a minimum per container.
     pub estimated: (i64, i64),
     pub pods: Vec<Arc<PodInfo>>,
-    /// Those of `pods` that have pod (anti-)affinity.
-    pub with_affinity: Vec<Arc<PodInfo>>,
     pub images: Arc<HashMap<String, i64>>,
 }
 
@@ -33,6 +42,8 @@ impl NodeInfo {
         let (spec, status) = (node.spec.as_ref(), node.status.as_ref());
         self.name = node.metadata.name.clone().unwrap_or_default();
         self.labels = Arc::new(node.metadata.labels.clone().unwrap_or_default());
+        self.notes = Arc::new(Self::notes_of(node).map(|(key, value)| (key.clone(), value.clone())).collect());
+        self.features = status.and_then(|status| status.declared_features.clone()).unwrap_or_default().into();
         self.taints = spec.and_then(|spec| spec.taints.clone()).unwrap_or_default();
         self.unschedulable = spec.and_then(|spec| spec.unschedulable).unwrap_or(false);
         self.allocatable = Resources::read(status.and_then(|status| status.allocatable.as_ref()));
@@ -49,6 +60,10 @@ impl NodeInfo {
         }
     }
 
+    pub(crate) fn notes_of(node: &Node) -> impl Iterator<Item = (&String, &String)> {
+        node.metadata.annotations.iter().flatten().filter(|(key, _)| key.starts_with(NOTES))
+    }
+
     /// The node's failure domain; nodes without one share the empty one.
     pub fn zone(&self) -> &str {
         self.labels.get(ZONE).map(String::as_str).unwrap_or_default()
@@ -58,16 +73,12 @@ impl NodeInfo {
         self.requested.add(&pod.requests);
         self.estimated.0 = self.estimated.0.saturating_add(pod.estimate.0);
         self.estimated.1 = self.estimated.1.saturating_add(pod.estimate.1);
-        if pod.has_pod_affinity() {
-            self.with_affinity.push(Arc::clone(&pod));
-        }
         self.pods.push(pod);
     }
 
     pub(crate) fn remove(&mut self, uid: &str) {
         let Some(at) = self.pods.iter().position(|pod| pod.uid == uid) else { return };
         let pod = self.pods.swap_remove(at);
-        self.with_affinity.retain(|other| other.uid != uid);
         self.requested.subtract(&pod.requests);
         self.estimated.0 = self.estimated.0.saturating_sub(pod.estimate.0);
         self.estimated.1 = self.estimated.1.saturating_sub(pod.estimate.1);

@@ -1,8 +1,9 @@
 //! Pods that were promised room on a node: others are being deleted there for them.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::Map;
 use super::pod::PodInfo;
 
 /// What one pod was promised.
@@ -17,8 +18,8 @@ pub struct Nomination {
 /// All promises. Bounded by the number of pods without a node.
 #[derive(Clone, Debug, Default)]
 pub struct Nominations {
-    pods: HashMap<String, Nomination>,
-    nodes: HashMap<String, BTreeSet<String>>,
+    pods: Map<String, Nomination>,
+    nodes: Map<String, BTreeSet<String>>,
 }
 
 impl Nominations {
@@ -28,6 +29,9 @@ impl Nominations {
 
     /// Pods that were promised room on `node`, except `pod` itself, and are not less important than it.
     pub fn before(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
+        if self.pods.is_empty() {
+            return Vec::new();
+        }
         self.on(node).filter(|other| other.uid != pod.uid && other.priority >= pod.priority).cloned().collect()
     }
 

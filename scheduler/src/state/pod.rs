@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, PodSpec, Toleration};
+use pintle_client::claims::claims_of;
 use pintle_client::placement::{HostPort, NodeQuery, host_ports};
 use pintle_client::{Key, LabelQuery};
 
 use super::resources::{Resources, estimated_requests, requests};
 
 /// A term of pod (anti-)affinity.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AffinityTerm {
     pub selector: LabelQuery,
     pub namespaces: Vec<String>,
@@ -46,11 +48,15 @@ pub struct PodInfo {
     pub key: Key,
     pub uid: String,
     pub priority: i32,
+    /// When it was started; one that was not yet counts as the youngest.
+    pub started: Timestamp,
     pub requests: Resources,
     /// CPU (thousandths) and memory for comparing nodes.
     pub estimate: (i64, i64),
     pub ports: Vec<HostPort>,
     pub images: Vec<String>,
+    /// Its persistent volume claims, ephemeral ones too.
+    pub claims: Vec<Key>,
     pub tolerations: Vec<Toleration>,
     /// `nodeSelector`, all of which must be on the node.
     pub node_labels: BTreeMap<String, String>,
@@ -77,6 +83,12 @@ impl PodInfo {
             key: Key::of(&pod.metadata),
             uid: pod.metadata.uid.clone().unwrap_or_default(),
             priority: spec.priority.unwrap_or(0),
+            started: pod
+                .status
+                .as_ref()
+                .and_then(|status| status.start_time.as_ref())
+                .map_or(Timestamp::MAX, |time| time.0),
+            claims: claims_of(&pod).into_keys().collect(),
             requests: requests(spec),
             estimate: estimated_requests(spec),
             ports: host_ports(spec),
@@ -107,6 +119,16 @@ impl PodInfo {
     /// The node the pod is bound to.
     pub fn node(&self) -> Option<&str> {
         self.spec()?.node_name.as_deref().filter(|node| !node.is_empty())
+    }
+
+    /// The profile that is to place it.
+    pub fn scheduler_name(&self) -> &str {
+        self.spec().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or("default-scheduler")
+    }
+
+    /// The name of its PodGroup.
+    pub fn group(&self) -> Option<&str> {
+        self.spec()?.scheduling_group.as_ref()?.pod_group_name.as_deref()
     }
 
     pub fn is_terminating(&self) -> bool {

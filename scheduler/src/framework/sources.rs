@@ -1,0 +1,59 @@
+//! What plugins read besides pods and nodes, what they share among profiles, and how they wake pods.
+
+use std::any::{Any, TypeId};
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use pintle_client::reflector::Reflected;
+use pintle_client::{Reflectors, SharedReflector};
+
+use super::ClusterEvent;
+
+/// Cheap to clone. The default one belongs to no cluster: its reflectors hold what is put into them by hand.
+#[derive(Clone, Default)]
+pub struct Sources {
+    reflectors: Option<Reflectors>,
+    made: Arc<Mutex<HashMap<TypeId, Box<dyn Any + Send + Sync>>>>,
+    waker: Waker,
+}
+
+impl Sources {
+    pub fn new(reflectors: &Reflectors) -> Self {
+        Self { reflectors: Some(reflectors.clone()), ..Self::default() }
+    }
+
+    /// All objects of a kind. Asked for while plugins are made: no pod is scheduled before these have their lists.
+    pub fn of<K: Reflected>(&self) -> SharedReflector<K> {
+        self.reflectors.as_ref().map_or_else(|| self.shared(SharedReflector::detached), Reflectors::of)
+    }
+
+    /// The one value of its type for all profiles; `make` is called the first time.
+    pub fn shared<T: Any + Clone + Send + Sync>(&self, make: impl FnOnce() -> T) -> T {
+        let known = self.made.lock().get(&TypeId::of::<T>()).and_then(|value| value.downcast_ref::<T>()).cloned();
+        known.unwrap_or_else(|| {
+            let value = make();
+            self.made.lock().insert(TypeId::of::<T>(), Box::new(value.clone()));
+            value
+        })
+    }
+
+    pub fn waker(&self) -> Waker {
+        self.waker.clone()
+    }
+}
+
+/// Tells the queue of a change that a plugin has seen in its own sources. Not to be called from an extension point.
+#[derive(Clone, Default)]
+pub struct Waker(Arc<OnceLock<Box<dyn Fn(ClusterEvent) + Send + Sync>>>);
+
+impl Waker {
+    pub fn wake(&self, event: ClusterEvent) {
+        self.0.get().inspect(|wake| wake(event));
+    }
+
+    /// Before this, there is no queue, and so nobody to wake.
+    pub fn connect(&self, wake: impl Fn(ClusterEvent) + Send + Sync + 'static) {
+        let _ = self.0.set(Box::new(wake));
+    }
+}

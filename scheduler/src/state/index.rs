@@ -1,0 +1,193 @@
+//! Where pods are, by their labels, their wishes about other pods, and their claims. A part of the snapshot.
+//!
+//! The pods of a workload are alike, so a selector is held against each kind of pod once, and only against kinds that have a label which it
+//! demands. Always holds: a question costs as much as the nodes that are in its answer, however many other pods there are; nothing is kept
+//! of pods that are gone.
+
+use std::hash::{BuildHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use pintle_client::{Key, LabelQuery};
+
+use super::{AffinityTerm, Map, NodeId, PodInfo, Set};
+
+/// Pods on each node; nodes without any are left out.
+pub type Counts = Map<NodeId, i32>;
+
+/// What a pod wants of the pods that a term is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Wish {
+    Near,
+    Apart,
+    /// Positive weights attract, negative ones repel.
+    Rather(i64),
+}
+
+impl Wish {
+    /// All wishes of `pod`.
+    pub fn of(pod: &PodInfo) -> impl Iterator<Item = (Self, &AffinityTerm)> {
+        let near = pod.affinity.iter().map(|term| (Self::Near, term));
+        let apart = pod.anti_affinity.iter().map(|term| (Self::Apart, term));
+        near.chain(apart).chain(pod.preferred_pods.iter().map(|one| (Self::Rather(one.weight), &one.term)))
+    }
+}
+
+#[derive(Default)]
+pub struct PodIndex {
+    namespaces: Map<String, Shelf>,
+    /// Wishes, under the hash of each label of which their selector demands one, or under `None`.
+    wishes: Map<Option<u64>, Map<(Wish, AffinityTerm), Counts>>,
+    claims: Map<Key, Counts>,
+    hasher: foldhash::fast::RandomState,
+}
+
+/// The pods of one namespace.
+#[derive(Default)]
+struct Shelf {
+    kinds: Map<Kind, Counts>,
+    /// By the hash of key and value. Two labels with one hash only cost a look.
+    by_label: Map<u64, Set<Kind>>,
+}
+
+/// Pods with the same labels that are all ending, or all not; one of them stands for all.
+#[derive(Clone)]
+struct Kind {
+    hash: u64,
+    pod: Arc<PodInfo>,
+}
+
+impl Hash for Kind {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(self.hash);
+    }
+}
+
+impl PartialEq for Kind {
+    fn eq(&self, other: &Self) -> bool {
+        let (a, b) = (&self.pod, &other.pod);
+        Arc::ptr_eq(a, b) || (a.labels() == b.labels() && a.is_terminating() == b.is_terminating())
+    }
+}
+
+impl Eq for Kind {}
+
+impl PodIndex {
+    /// Calls `each` for the kinds of pods in `namespace` that `selector` matches, with one such pod and where they all are.
+    pub fn matching(&self, namespace: &str, selector: &LabelQuery, mut each: impl FnMut(&PodInfo, &Counts)) {
+        let Some(shelf) = self.namespaces.get(namespace) else { return };
+        let mut look = |kind: &Kind, counts| {
+            if selector.matches(kind.pod.labels()) {
+                each(&kind.pod, counts);
+            }
+        };
+        let having = |(key, values)| {
+            let sets = self.labels(key, values).into_iter().filter_map(|label| shelf.by_label.get(&label));
+            sets.collect::<Vec<_>>()
+        };
+        match selector.demands().map(having).min_by_key(|sets| sets.iter().map(|set| set.len()).sum::<usize>()) {
+            Some(sets) => sets.into_iter().flatten().for_each(|kind| look(kind, &shelf.kinds[kind])),
+            None => shelf.kinds.iter().for_each(|(kind, counts)| look(kind, counts)),
+        }
+    }
+
+    /// The namespaces that have pods.
+    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
+        self.namespaces.keys().map(String::as_str)
+    }
+
+    /// The wishes whose selector matches the labels of `pod`, each with where the pods are that have it.
+    pub fn wishes_about<'a>(&'a self, pod: &'a PodInfo) -> impl Iterator<Item = (Wish, &'a AffinityTerm, &'a Counts)> {
+        let labels = pod.labels().filter(|_| !self.wishes.is_empty()).into_iter().flatten();
+        let shelves = labels.map(|(key, value)| Some(self.label(key, value))).chain([None]);
+        let wishes = shelves.filter_map(|label| self.wishes.get(&label)).flatten();
+        wishes
+            .filter(|((_, term), _)| term.selector.matches(pod.labels()))
+            .map(|((wish, term), counts)| (*wish, term, counts))
+    }
+
+    /// Where the pods are that use a persistent volume claim.
+    pub fn users_of(&self, claim: &Key) -> Option<&Counts> {
+        self.claims.get(claim)
+    }
+
+    /// The pods of `node` were `before`, and are `after` now.
+    pub(super) fn replace(&mut self, node: NodeId, before: &[Arc<PodInfo>], after: &[Arc<PodInfo>]) {
+        let same = before.iter().zip(after).take_while(|(a, b)| Arc::ptr_eq(a, b)).count();
+        let (before, after) = (&before[same..], &after[same..]);
+        // Additions first: a kind whose only pod was replaced stays on its shelf.
+        for (pods, others, by) in [(after, before, 1), (before, after, -1)] {
+            for pod in pods.iter().filter(|pod| !others.iter().any(|other| Arc::ptr_eq(pod, other))) {
+                self.count_labels(pod, node, by);
+                self.count_wishes(pod, node, by);
+                pod.claims.iter().for_each(|claim| drop(count(&mut self.claims, claim, node, by)));
+            }
+        }
+    }
+
+    fn count_labels(&mut self, pod: &Arc<PodInfo>, node: NodeId, by: i32) {
+        let kind = Kind { hash: self.hasher.hash_one(pod.labels()), pod: Arc::clone(pod) };
+        let namespace = &pod.key.namespace;
+        if !self.namespaces.contains_key(namespace) {
+            self.namespaces.insert(namespace.clone(), Shelf::default());
+        }
+        let Some(shelf) = self.namespaces.get_mut(namespace) else { return };
+        if !count(&mut shelf.kinds, &kind, node, by) {
+            return;
+        }
+        for (key, value) in pod.labels().into_iter().flatten() {
+            let label = self.hasher.hash_one((key.as_str(), value.as_str()));
+            let kinds = shelf.by_label.entry(label).or_default();
+            let _ = if by > 0 { kinds.insert(kind.clone()) } else { kinds.remove(&kind) };
+            if kinds.is_empty() {
+                shelf.by_label.remove(&label);
+            }
+        }
+        if shelf.kinds.is_empty() {
+            self.namespaces.remove(namespace);
+        }
+    }
+
+    fn count_wishes(&mut self, pod: &PodInfo, node: NodeId, by: i32) {
+        for (wish, term) in Wish::of(pod) {
+            let demanded = term.selector.demands().next().map(|(key, values)| self.labels(key, values));
+            let labels = demanded.map_or(vec![None], |labels| labels.into_iter().map(Some).collect());
+            let wish = (wish, term.clone());
+            for label in labels {
+                let wishes = self.wishes.entry(label).or_default();
+                count(wishes, &wish, node, by);
+                if wishes.is_empty() {
+                    self.wishes.remove(&label);
+                }
+            }
+        }
+    }
+
+    fn label(&self, key: &str, value: &str) -> u64 {
+        self.hasher.hash_one((key, value))
+    }
+
+    /// Each once, though a selector may name a value twice.
+    fn labels(&self, key: &str, values: &[String]) -> Vec<u64> {
+        let mut labels: Vec<u64> = values.iter().map(|value| self.label(key, value)).collect();
+        labels.sort_unstable();
+        labels.dedup();
+        labels
+    }
+}
+
+/// Adds `by` to what `node` has under `key`. True if the key came or went by that.
+fn count<K: Clone + Eq + Hash>(all: &mut Map<K, Counts>, key: &K, node: NodeId, by: i32) -> bool {
+    let Some(counts) = all.get_mut(key) else {
+        all.insert(key.clone(), [(node, by)].into_iter().collect());
+        return true;
+    };
+    let count = counts.entry(node).or_insert(0);
+    *count += by;
+    if *count == 0 {
+        counts.remove(&node);
+    }
+    counts.is_empty() && all.remove(key).is_some()
+}
+
+#[cfg(test)]
+mod tests;

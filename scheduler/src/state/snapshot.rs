@@ -1,0 +1,137 @@
+//! The nodes at one moment, in the order they are looked at, with the tables by which plugins find pods and domains without a look at all.
+//!
+//! Always holds: [`Snapshot::pods`] counts exactly the pods of [`Snapshot::nodes`], and a [`Topology`] that is handed out is that of their labels.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::{Map, NodeId, NodeInfo, Nominations, PodIndex, PodInfo};
+use crate::limits;
+
+#[derive(Default)]
+pub struct Snapshot {
+    pub nodes: Vec<Arc<NodeInfo>>,
+    by_id: Vec<Option<Arc<NodeInfo>>>,
+    by_name: Map<String, NodeId>,
+    /// Where each node is in `nodes`, by id.
+    places: Vec<usize>,
+    /// Made when a plugin first asks for the key.
+    topologies: Mutex<Map<String, Arc<Topology>>>,
+    pub pods: PodIndex,
+    pub image_nodes: HashMap<String, usize>,
+    /// The labels of each namespace.
+    pub namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
+    /// Which pods were promised room.
+    pub nominations: Nominations,
+}
+
+/// The values that nodes have for one label, numbered from 0: its domains.
+#[derive(Debug)]
+pub struct Topology {
+    /// By node id; [`Self::OUTSIDE`] for nodes without the label and for unused ids.
+    domain_of: Vec<u32>,
+    pub domains: usize,
+}
+
+impl Topology {
+    const OUTSIDE: u32 = u32::MAX;
+
+    pub fn domain(&self, node: NodeId) -> Option<usize> {
+        self.domain_of.get(node as usize).filter(|domain| **domain != Self::OUTSIDE).map(|domain| *domain as usize)
+    }
+
+    /// The nodes that have the label, each with its domain.
+    pub fn members(&self) -> impl Iterator<Item = (NodeId, usize)> {
+        (0..)
+            .zip(&self.domain_of)
+            .filter(|(_, domain)| **domain != Self::OUTSIDE)
+            .map(|(id, domain)| (id, *domain as usize))
+    }
+}
+
+impl Snapshot {
+    pub fn get(&self, name: &str) -> Option<&Arc<NodeInfo>> {
+        self.by_id(*self.by_name.get(name)?)
+    }
+
+    pub fn by_id(&self, id: NodeId) -> Option<&Arc<NodeInfo>> {
+        self.by_id.get(id as usize)?.as_ref()
+    }
+
+    /// Where the node called `name` is in [`nodes`](Self::nodes).
+    pub fn place_of(&self, name: &str) -> Option<usize> {
+        self.places.get(*self.by_name.get(name)? as usize).copied()
+    }
+
+    /// The domains of the label `key`.
+    pub fn topology(&self, key: &str) -> Arc<Topology> {
+        let mut known = self.topologies.lock();
+        if let Some(topology) = known.get(key) {
+            return Arc::clone(topology);
+        }
+        let mut numbers: Map<&str, u32> = Map::default();
+        let domain_of = self.by_id.iter().map(|node| {
+            let next = u32::try_from(numbers.len()).unwrap_or(Topology::OUTSIDE);
+            let value = node.as_ref().and_then(|node| node.labels.get(key));
+            value.map_or(Topology::OUTSIDE, |value| *numbers.entry(value).or_insert(next))
+        });
+        let topology = Arc::new(Topology { domain_of: domain_of.collect(), domains: numbers.len() });
+        if known.len() >= limits::TOPOLOGIES {
+            known.clear();
+        }
+        known.insert(key.to_owned(), Arc::clone(&topology));
+        topology
+    }
+
+    /// Puts `pod` on `node` in thought. Only for a snapshot that is not refreshed.
+    pub fn put_pod(&mut self, pod: &Arc<PodInfo>, node: &str) {
+        self.change(node, |info| info.add(Arc::clone(pod)));
+    }
+
+    /// Takes the pod with this uid off `node` in thought. Only for a snapshot that is not refreshed.
+    pub fn lift_pod(&mut self, uid: &str, node: &str) {
+        self.change(node, |info| info.remove(uid));
+    }
+
+    fn change(&mut self, node: &str, change: impl FnOnce(&mut NodeInfo)) {
+        let Some(mut info) = self.get(node).map(|info| NodeInfo::clone(info)) else { return };
+        change(&mut info);
+        self.set(info.id, Some(Arc::new(info)));
+    }
+
+    /// What the node `id` is now. After nodes came or went, [`order`](Self::order) must follow.
+    pub(super) fn set(&mut self, id: NodeId, new: Option<Arc<NodeInfo>>) {
+        let at = id as usize;
+        if self.by_id.len() <= at {
+            self.by_id.resize(at + 1, None);
+        }
+        let old = std::mem::replace(&mut self.by_id[at], new.clone());
+        let [before, after] = [&old, &new].map(|node| node.as_ref().map_or(&[][..], |node| &node.pods));
+        self.pods.replace(id, before, after);
+        if let (Some(old), Some(new)) = (&old, &new)
+            && old.name == new.name
+        {
+            if !Arc::ptr_eq(&old.labels, &new.labels) && old.labels != new.labels {
+                self.topologies.get_mut().clear();
+            }
+            self.nodes[self.places[at]] = Arc::clone(new);
+            return;
+        }
+        self.topologies.get_mut().clear();
+        // The name may have come back under another id, which was set before this one.
+        if let Some(old) = old.filter(|old| self.by_name.get(&old.name) == Some(&id)) {
+            self.by_name.remove(&old.name);
+        }
+        self.by_name.extend(new.map(|new| (new.name.clone(), id)));
+    }
+
+    pub(super) fn order(&mut self, ids: Vec<NodeId>) {
+        self.nodes = ids.into_iter().filter_map(|id| self.by_id(id).cloned()).collect();
+        self.places.resize(self.by_id.len(), 0);
+        for (place, node) in self.nodes.iter().enumerate() {
+            self.places[node.id as usize] = place;
+        }
+    }
+}
