@@ -164,7 +164,7 @@ impl Cache {
     /// Bounded, since a server that does not lead takes no snapshots.
     fn renominate(&mut self, uid: &str) {
         self.renominated.take_if(|uids| uids.len() >= limits::NOTED_PROMISES);
-        self.renominated.iter_mut().for_each(|uids| drop(uids.insert(uid.to_owned())));
+        self.renominated.iter_mut().for_each(|uids| _ = uids.insert(uid.to_owned()));
     }
 
     /// Takes over what the API says the pod was promised. What this process decided and the API does not show yet stays.

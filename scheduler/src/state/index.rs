@@ -119,7 +119,7 @@ impl PodIndex {
             for pod in pods.iter().filter(|pod| !others.iter().any(|other| Arc::ptr_eq(pod, other))) {
                 self.count_labels(pod, node, by);
                 self.count_wishes(pod, node, by);
-                pod.claims.iter().for_each(|claim| drop(count(&mut self.claims, claim, node, by)));
+                pod.claims.iter().for_each(|claim| _ = count(&mut self.claims, claim, node, by));
             }
         }
     }
