@@ -34,7 +34,7 @@ PACKAGES = [
     "api/authentication/v1", "api/authorization/v1", "api/autoscaling/v1", "api/autoscaling/v2", "api/batch/v1",
     "api/certificates/v1", "api/coordination/v1", "api/discovery/v1", "api/events/v1", "api/flowcontrol/v1",
     "api/networking/v1", "api/node/v1", "api/policy/v1", "api/rbac/v1", "api/resource/v1", "api/scheduling/v1",
-    "api/storage/v1", "apiextensions-apiserver/pkg/apis/apiextensions/v1",
+    "api/scheduling/v1alpha2", "api/storage/v1", "apiextensions-apiserver/pkg/apis/apiextensions/v1",
 ]
 
 # kube-aggregator has no Debian package; its one small group is written down here.

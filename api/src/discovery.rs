@@ -249,6 +249,9 @@ mod tests {
         let group = api_group(&groups, "autoscaling").unwrap();
         assert_eq!(group["preferredVersion"]["groupVersion"], "autoscaling/v2");
         assert_eq!(group["versions"].as_array().unwrap().len(), 2);
+        let group = api_group(&groups, "scheduling.k8s.io").unwrap();
+        assert_eq!(group["preferredVersion"]["version"], "v1");
+        assert_eq!(group["versions"][1]["version"], "v1alpha2");
         assert!(api_group(&groups, "nope").is_none() && api_resource_list(Kinds::built_in(), "apps", "v2").is_none());
         assert_eq!(api_group_list(&groups)["groups"][0]["name"], "apiregistration.k8s.io");
     }

@@ -50,6 +50,7 @@ const EXCEPTIONS: &[(&str, &str, &str, Reset)] = &[
     ("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration", "status", Reset::These(SPEC_AND_METADATA)),
     ("networking.k8s.io", "ServiceCIDR", "status", Reset::These(SPEC_AND_METADATA)),
     ("resource.k8s.io", "ResourceClaim", "status", Reset::These(SPEC_AND_METADATA)),
+    ("scheduling.k8s.io", "PodGroup", "status", Reset::These(SPEC_AND_METADATA)),
     ("storage.k8s.io", "VolumeAttachment", "status", Reset::These(SPEC_AND_METADATA)),
 ];
 

@@ -1,8 +1,8 @@
 //! Which kinds exist, how they are named, what may be done with them and where they are stored.
 //!
-//! [`KINDS`] is what every server serves: each generally available resource of Kubernetes v1.36. [`BODIES`] are the kinds
-//! that appear only as request or response bodies (options, subresource bodies, `Status`). Both are built once from plain
-//! tables. Custom kinds come and go with their definitions; [`Kinds`] holds all kinds of one moment.
+//! [`KINDS`] is what every server serves: each generally available resource of Kubernetes v1.36, and the alpha kinds of gangs.
+//! [`BODIES`] are the kinds that appear only as request or response bodies (options, subresource bodies, `Status`). Both are built once from
+//! plain tables. Custom kinds come and go with their definitions; [`Kinds`] holds all kinds of one moment.
 
 mod bodies;
 mod custom;

@@ -89,7 +89,7 @@ impl Row {
     }
 }
 
-/// Every generally available resource of v1.36. The first version of a group is its preferred one.
+/// Every generally available resource of v1.36, and those of gangs. The first version of a group is its preferred one.
 pub(super) static ROWS: &[Row] = &[
     namespaced(("", "v1", "Binding"), ("bindings", "binding"), "core.v1.Binding", "").verbs(CREATE),
     cluster(("", "v1", "ComponentStatus"), ("componentstatuses", "componentstatus"), "core.v1.ComponentStatus", "")
@@ -451,6 +451,19 @@ pub(super) static ROWS: &[Row] = &[
         "/registry/priorityclasses",
     )
     .short(&["pc"]),
+    namespaced(
+        ("scheduling.k8s.io", "v1alpha2", "PodGroup"),
+        ("podgroups", "podgroup"),
+        "scheduling.v1alpha2.PodGroup",
+        "/registry/podgroups",
+    )
+    .with(&[status("scheduling.k8s.io", "v1alpha2", "PodGroup")]),
+    namespaced(
+        ("scheduling.k8s.io", "v1alpha2", "Workload"),
+        ("workloads", "workload"),
+        "scheduling.v1alpha2.Workload",
+        "/registry/workloads",
+    ),
     namespaced(
         ("coordination.k8s.io", "v1", "Lease"),
         ("leases", "lease"),

@@ -55,6 +55,7 @@ fn add_version(group: &str, version: &str, g: &mut SchemaGenerator) {
         ("coordination.k8s.io", "v1") => add_all!(g, api::coordination::v1: Lease),
         ("node.k8s.io", "v1") => add_all!(g, api::node::v1: RuntimeClass),
         ("scheduling.k8s.io", "v1") => add_all!(g, api::scheduling::v1: PriorityClass),
+        ("scheduling.k8s.io", "v1alpha2") => add_all!(g, api::scheduling::v1alpha2: PodGroup Workload),
         ("rbac.authorization.k8s.io", "v1") => {
             add_all!(g, api::rbac::v1: ClusterRole ClusterRoleBinding Role RoleBinding)
         }

@@ -149,6 +149,8 @@ static ROWS: &[Row] = &[
     row("apiextensions.k8s.io", "CustomResourceDefinition").counts(SPEC).conditional(),
     // What a priority is worth never changes, so the first generation stays.
     row("scheduling.k8s.io", "PriorityClass").counts(&[]),
+    row("scheduling.k8s.io", "PodGroup").status_keeps(METADATA),
+    row("scheduling.k8s.io", "Workload"),
     row("coordination.k8s.io", "Lease").conditional().created_on_update(),
     row("node.k8s.io", "RuntimeClass").conditional().created_on_update(),
     row("discovery.k8s.io", "EndpointSlice").counts(&["/endpoints", "/ports", "/addressType", "/metadata/labels"]),

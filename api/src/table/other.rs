@@ -1,4 +1,4 @@
-//! Rows of scaling, certificates, admission, flow control, priorities and resource claims.
+//! Rows of scaling, certificates, admission, flow control, priorities, groups of pods and resource claims.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -26,6 +26,8 @@ pub(super) static TABLES: &[Table] = &[
     table_of(FLOW, "FlowSchema", FLOW_SCHEMA, flow_schema),
     table_of(FLOW, "PriorityLevelConfiguration", PRIORITY_LEVEL, priority_level),
     table_of("scheduling.k8s.io", "PriorityClass", PRIORITY_CLASS, priority_class),
+    table_of("scheduling.k8s.io", "PodGroup", POD_GROUP, pod_group),
+    table_of("scheduling.k8s.io", "Workload", PLAIN, plain),
     table_of("node.k8s.io", "RuntimeClass", RUNTIME_CLASS, runtime_class),
     table_of(RESOURCE, "DeviceClass", PLAIN, plain),
     table_of(RESOURCE, "ResourceClaimTemplate", PLAIN, plain),
@@ -102,6 +104,14 @@ static PRIORITY_CLASS: &[Column] = &[
     flag("Global-Default", "Whether pods without a class get it."),
     AGE,
     wide("PreemptionPolicy", "Whether pods of the class push out others."),
+];
+
+static POD_GROUP: &[Column] = &[
+    NAME,
+    text("Policy", "How the pods of the group are scheduled."),
+    text("Workload", "Workload whose template the group was made from."),
+    text("Status", "What became of the group."),
+    AGE,
 ];
 
 static RUNTIME_CLASS: &[Column] = &[NAME, text("Handler", "Configuration of the container runtime."), AGE];
@@ -309,6 +319,19 @@ fn priority_class(object: &Value, now: Timestamp) -> Vec<Value> {
         cells::age(object, now),
         json!(tree::text(object, "/preemptionPolicy")),
     ]
+}
+
+fn pod_group(object: &Value, now: Timestamp) -> Vec<Value> {
+    let policy = if tree::at(object, "/spec/schedulingPolicy/gang").is_some() { "Gang" } else { "Basic" };
+    let condition = |of: &str| tree::list(object, "/status/conditions").iter().find(|one| one["type"] == of);
+    let status = match (condition("DisruptionTarget"), condition("PodGroupScheduled")) {
+        (Some(disrupted), _) => tree::text(disrupted, "/reason"),
+        (None, Some(scheduled)) if scheduled["status"] == "True" => "Scheduled",
+        (None, Some(_)) => "Unschedulable",
+        (None, None) => "Pending",
+    };
+    let workload = cells::text_or(object, "/spec/podGroupTemplateRef/workload/workloadName", NONE);
+    vec![cells::name(object), json!(policy), workload, json!(status), cells::age(object, now)]
 }
 
 fn runtime_class(object: &Value, now: Timestamp) -> Vec<Value> {

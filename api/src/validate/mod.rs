@@ -21,6 +21,7 @@ mod meta;
 mod network;
 mod node;
 mod pod;
+mod pod_group;
 mod pod_update;
 mod policy;
 mod probe;
@@ -127,6 +128,8 @@ static RULES: &[Rules] = &[
     rules("", "ResourceQuota", core::resource_quota),
     rules("coordination.k8s.io", "Lease", core::lease),
     rules("scheduling.k8s.io", "PriorityClass", core::priority_class).step(core::priority_class_step),
+    rules("scheduling.k8s.io", "PodGroup", pod_group::group).step(pod_group::step).status(pod_group::status),
+    rules("scheduling.k8s.io", "Workload", pod_group::workload).step(pod_group::step),
     rules("", "ReplicationController", workload::replication_controller).status(workload::replica_status),
     rules("apps", "ReplicaSet", workload::replica_set).step(workload::selector_step).status(workload::replica_status),
     rules("apps", "Deployment", workload::deployment).step(workload::selector_step).status(workload::deployment_status),

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use super::container::{self, Context, Role};
-use super::{Errors, affinity, checks, resources, security, volume};
+use super::{Errors, affinity, checks, pod_group, resources, security, volume};
 use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
@@ -78,6 +78,7 @@ fn spec(errors: &mut Errors, spec: &Value, path: &Path, of_pod: bool) {
     dns_config(errors, spec, path);
     host_aliases(errors, spec, path);
     gates(errors, spec, path);
+    pod_group::membership(errors, spec, path);
     if let Some(requirements) = tree::at(spec, "/resources") {
         resources::requirements(errors, requirements, &path.child("resources"));
     }

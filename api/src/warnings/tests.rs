@@ -164,10 +164,15 @@ fn updates_speak_of_what_they_change() {
 #[test]
 fn what_is_stored_and_not_enforced_says_so() {
     let said = |group: &str, kind: &str, object: Value| {
-        let of = kinds::by_gvk(group, "v1", kind).expect("known kind");
+        let of = kinds::KINDS.iter().find(|of| of.is(group, kind)).expect("known kind");
         of_write(of, &object, Some(&object)).join("; ")
     };
-    assert!(said("resource.k8s.io", "DeviceClass", json!({})).contains("no device is given to pods"));
+    assert!(said("resource.k8s.io", "ResourceClaim", json!({})).contains("do not hand them to containers"));
+    assert_eq!(said("resource.k8s.io", "DeviceClass", json!({})), "");
+    assert_eq!(said("scheduling.k8s.io", "PodGroup", json!({"spec": {"disruptionMode": "Pod"}})), "");
+    assert!(said("scheduling.k8s.io", "PodGroup", json!({"spec": {"priority": 0}})).contains("no effect"));
+    let templates = json!({"spec": {"podGroupTemplates": [{}, {"disruptionMode": "PodGroup"}]}});
+    assert!(said("scheduling.k8s.io", "Workload", templates).contains("no effect"));
     assert_eq!(said("", "Namespace", json!({"metadata": {"labels": {"a": "b"}}})), "");
     let with = |source: &str, value: Value| json!({"spec": {"template": {"spec": {"volumes": [{"name": "v", source: value}]}}}});
     assert!(said("apps", "Deployment", with("rbd", json!({"image": "d"}))).contains("will not start"));

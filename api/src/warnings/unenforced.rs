@@ -36,10 +36,12 @@ const fn pods(concerns: fn(&Value) -> bool, text: &'static str) -> Row {
 }
 
 const RESOURCE: &str = "resource.k8s.io";
+const SCHEDULING: &str = "scheduling.k8s.io";
 
 const MOUNTED: [&str; 4] = ["hostPath", "local", "nfs", "csi"];
 const DEVICES: &str =
-    "dynamic resource allocation is not done yet: this object is stored, and no device is given to pods";
+    "devices are allocated to claims and pods are placed by them, but agents do not hand them to containers yet";
+const GROUP_FIELDS: &str = "schedulingConstraints, resourceClaims, disruptionMode, priority and priorityClassName of a pod group are stored and have no effect yet";
 
 static ROWS: &[Row] = &[
     Row {
@@ -47,16 +49,27 @@ static ROWS: &[Row] = &[
         concerns: |volume| tree::entries(volume, "/spec").all(|(key, _)| !MOUNTED.contains(&key)),
         text: "volumes are not mounted yet but for csi, local, hostPath and nfs: a pod with this volume will not start",
     },
-    kind(RESOURCE, "DeviceClass", DEVICES),
     kind(RESOURCE, "ResourceClaim", DEVICES),
     kind(RESOURCE, "ResourceClaimTemplate", DEVICES),
-    kind(RESOURCE, "ResourceSlice", DEVICES),
+    Row {
+        about: About::Some(SCHEDULING, "PodGroup"),
+        concerns: |group| has_idle_field(&group["spec"]),
+        text: GROUP_FIELDS,
+    },
+    Row {
+        about: About::Some(SCHEDULING, "Workload"),
+        concerns: |workload| tree::list(workload, "/spec/podGroupTemplates").iter().any(has_idle_field),
+        text: GROUP_FIELDS,
+    },
     pods(has_unmounted_volume, "volumes of this kind are not mounted yet: the pod will not start"),
-    pods(
-        |spec| !tree::list(spec, "/resourceClaims").is_empty(),
-        "dynamic resource allocation is not done yet: the pod gets no device for its resourceClaims",
-    ),
+    pods(|spec| !tree::list(spec, "/resourceClaims").is_empty(), DEVICES),
 ];
+
+/// Whether the spec or template of a group asks for more than a policy. Pods are disrupted one by one, as the mode `Pod` says.
+fn has_idle_field(group: &Value) -> bool {
+    let fields = ["schedulingConstraints", "resourceClaims", "priority", "priorityClassName"];
+    group["disruptionMode"] == "PodGroup" || fields.iter().any(|field| !tree::same(group.get(field), None))
+}
 
 fn has_unmounted_volume(spec: &Value) -> bool {
     let mounted = [
@@ -151,7 +164,11 @@ mod tests {
         ("rbac.authorization.k8s.io", "ClusterRoleBinding"),
         ("rbac.authorization.k8s.io", "Role"),
         ("rbac.authorization.k8s.io", "RoleBinding"),
-        ("scheduling.k8s.io", "PriorityClass"),
+        (RESOURCE, "DeviceClass"),
+        (RESOURCE, "ResourceSlice"),
+        (SCHEDULING, "PodGroup"),
+        (SCHEDULING, "PriorityClass"),
+        (SCHEDULING, "Workload"),
         (STORAGE, "CSIDriver"),
         (STORAGE, "CSINode"),
         (STORAGE, "CSIStorageCapacity"),

@@ -32,6 +32,7 @@ const BUILT_IN: &[(&str, &str, Priority)] = &[
     ("rbac.authorization.k8s.io", "v1", (17_000, 15)),
     ("resource.k8s.io", "v1", (16_200, 21)),
     ("scheduling.k8s.io", "v1", (16_600, 15)),
+    ("scheduling.k8s.io", "v1alpha2", (16_600, 2)),
     ("storage.k8s.io", "v1", (16_800, 15)),
 ];
 

@@ -64,6 +64,10 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         ("get,list,patch,update,watch", "", "persistentvolumeclaims,persistentvolumes"),
         (R, "storage.k8s.io", "csidrivers,csinodes,csistoragecapacities,storageclasses,volumeattachments"),
         (R, "resource.k8s.io", "deviceclasses,resourceclaims,resourceslices"),
+        ("create,delete,patch,update", "resource.k8s.io", "resourceclaims"), ("get,list,patch,update,watch", "resource.k8s.io", "resourceclaims/status"),
+        ("patch,update", "resource.k8s.io", "resourceclaims/binding"), ("update", "", "pods/finalizers"),
+        (R, "scheduling.k8s.io", "podgroups,workloads"), ("patch,update", "scheduling.k8s.io", "podgroups/status"),
+        ("create", "", "pods/eviction"), (R, "batch", "jobs"),
         ("create", "authentication.k8s.io", "tokenreviews"), ("create", "authorization.k8s.io", "subjectaccessreviews"),
     ]),
     ("system:volume-scheduler", &[
@@ -88,6 +92,8 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         (R, "policy", "poddisruptionbudgets,poddisruptionbudgets/status"),
         (R, "networking.k8s.io", "ingresses,ingresses/status,networkpolicies"),
         (R, "events.k8s.io", "events"),
+        (R, "resource.k8s.io", "resourceclaims,resourceclaims/status,resourceclaimtemplates"),
+        (R, "scheduling.k8s.io", "podgroups,podgroups/status,workloads"),
     ]),
     ("system:aggregate-to-edit", &[
         (R, "", "pods/attach,pods/exec,pods/portforward,pods/proxy,secrets,services/proxy"),
@@ -98,6 +104,7 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
         (W, "apps", "daemonsets,deployments,deployments/rollback,deployments/scale,replicasets,replicasets/scale,statefulsets,statefulsets/scale"),
         (W, "autoscaling", "horizontalpodautoscalers"), (W, "batch", "cronjobs,jobs"), (W, "policy", "poddisruptionbudgets"),
         (W, "networking.k8s.io", "ingresses,networkpolicies"), (RW, "coordination.k8s.io", "leases"),
+        (W, "resource.k8s.io", "resourceclaims,resourceclaimtemplates"), (W, "scheduling.k8s.io", "podgroups,workloads"),
     ]),
     ("system:aggregate-to-admin", &[
         ("create", "authorization.k8s.io", "localsubjectaccessreviews"),
@@ -167,7 +174,7 @@ const CONTROLLERS: &[(&str, &[Grant])] = &[
     ]),
     ("job-controller", &[
         ("get,list,patch,update,watch", "batch", "jobs"), ("patch,update", "batch", "jobs/status"), ("update", "batch", "jobs/finalizers"),
-        ("create,delete,list,patch,watch", "", "pods"), EVENTS,
+        ("create,delete,list,patch,watch", "", "pods"), ("create,delete,get,list,watch", "scheduling.k8s.io", "podgroups,workloads"), EVENTS,
     ]),
     ("namespace-controller", &[
         ("delete,get,list,patch,update,watch", "", "namespaces"), ("patch,update", "", "namespaces/finalize,namespaces/status"),
@@ -236,6 +243,9 @@ const ROLES: &[NamespacedRole] = &[
     ("kube-system", "extension-apiserver-authentication-reader", (R, "", "configmaps"), &["extension-apiserver-authentication"],
         &[("User", CONTROLLER_USER), ("User", "system:kube-scheduler")]),
     ("kube-system", "system:controller:token-cleaner", ("delete,get,list,watch", "", "secrets"), &[], &[("User", CONTROLLER_USER)]),
+    ("kube-system", "pintle:scheduler", ("get,patch,update", "", "configmaps"), &["pintle-scheduler"], &[("User", "system:kube-scheduler")]),
+    // The name of a new object is in the body of the request, where no rule sees it.
+    ("kube-system", "pintle:scheduler-create", ("create", "", "configmaps"), &[], &[("User", "system:kube-scheduler")]),
 ];
 
 fn words(list: &str) -> Vec<&str> {
@@ -418,6 +428,11 @@ mod tests {
             ("system:bootstrap:abcdef/system:bootstrappers", "get secrets@kube-system", false),
             ("system:kube-scheduler", "create pods/binding@a", true),
             ("system:kube-scheduler", "get secrets@a", false),
+            ("system:kube-scheduler", "patch podgroups/status.scheduling.k8s.io@a", true),
+            ("system:kube-scheduler", "delete podgroups.scheduling.k8s.io@a", false),
+            ("vic", "list podgroups.scheduling.k8s.io@a", true),
+            ("eve", "create workloads.scheduling.k8s.io@a", true),
+            ("eve", "patch podgroups/status.scheduling.k8s.io@a", false),
             ("system:kube-controller-manager", "delete pods@a", true),
             ("system:serviceaccount:kube-system:replicaset-controller", "create pods@a", true),
             ("system:serviceaccount:kube-system:replicaset-controller", "get secrets@a", false),

@@ -71,10 +71,9 @@ fn a_key_that_is_not_the_certificates_is_told() {
 
 #[test]
 fn answers_carry_warnings() {
-    let at = "/apis/resource.k8s.io/v1/deviceclasses";
-    let want =
-        r#"299 - "dynamic resource allocation is not done yet: this object is stored, and no device is given to pods""#;
-    assert_eq!(warnings(&format!("POST {at}"), r#"{"metadata":{"name":"q"},"spec":{}}"#), [want]);
+    let at = "/apis/resource.k8s.io/v1/namespaces/writes/resourceclaims";
+    let want = r#"299 - "devices are allocated to claims and pods are placed by them, but agents do not hand them to containers yet""#;
+    assert_eq!(warnings(&format!("POST {at}"), r#"{"metadata":{"name":"q"},"spec":{"devices":{}}}"#), [want]);
     assert_eq!(warnings(&format!("PATCH {at}/q {MERGE}"), r#"{"metadata":{"labels":{"a":"b"}}}"#), [want]);
     let pod = r#"{"metadata":{"name":"w"},"spec":{"nodeSelector":{"beta.kubernetes.io/os":"linux"},"containers":[{"name":"c","image":"i"}]}}"#;
     let want =

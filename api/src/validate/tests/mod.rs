@@ -4,6 +4,7 @@ mod api_services;
 mod autoscalers;
 mod flow_control;
 mod jobs;
+mod pod_groups;
 mod pods;
 mod policies;
 mod webhooks;
@@ -16,7 +17,7 @@ use crate::status::FieldError;
 use crate::{defaults, patch, strategy};
 
 fn kind(group: &str, kind: &str) -> &'static std::sync::Arc<Kind> {
-    kinds::by_gvk(group, "v1", kind).expect("known kind")
+    kinds::by_gvk(group, "v1", kind).or_else(|| kinds::by_gvk(group, "v1alpha2", kind)).expect("known kind")
 }
 
 fn good(kind: &Kind) -> Value {
@@ -54,6 +55,8 @@ fn good(kind: &Kind) -> Value {
         "PersistentVolumeClaim" => {
             json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
         }
+        "PodGroup" => json!({"spec": {"schedulingPolicy": {"gang": {"minCount": 2}}}}),
+        "Workload" => json!({"spec": {"podGroupTemplates": [{"name": "a", "schedulingPolicy": {"basic": {}}}]}}),
         "Ingress" => json!({"spec": {"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}}}),
         _ => json!({}),
     };
