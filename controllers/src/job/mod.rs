@@ -2,11 +2,14 @@
 //!
 //! Flow: events of jobs and pods → [`Jobs::reconcile`] → [`plan::look`] → [`plan::step`] → pods made or deleted →
 //! [`status::settle`] → status written → ended pods let go → counters written. [`orphans`] lets go of pods without a job.
+//! A job that asks for a [`gang`] gets its group from [`groups`], between the plan and the pods.
 //! Always holds: a job is looked at only when the caches show everything done for it before, in this term and earlier ones;
 //! each pod counts once ([`status`]).
 
 mod backoff;
 mod facts;
+mod gang;
+mod groups;
 mod indexes;
 mod orphans;
 mod plan;
@@ -21,6 +24,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use kube::Api;
 use kube::api::PostParams;
 use parking_lot::Mutex;
@@ -53,6 +57,7 @@ impl PodOwner for Job {
 
 pub struct Jobs {
     owned: OwnedPods<Job>,
+    groups: SharedReflector<PodGroup>,
     /// Finalizers removed that the cache still shows.
     releases: Arc<Expectations>,
     written: Written,
@@ -61,11 +66,11 @@ pub struct Jobs {
 
 impl Jobs {
     pub fn new(context: &Context) -> Self {
-        Self::over(OwnedPods::new(context, Self::NAME))
+        Self::over(OwnedPods::new(context, Self::NAME), context.reflectors.of())
     }
 
-    fn over(owned: OwnedPods<Job>) -> Self {
-        Self { owned, releases: Arc::default(), written: Written::default(), backoffs: Mutex::default() }
+    fn over(owned: OwnedPods<Job>, groups: SharedReflector<PodGroup>) -> Self {
+        Self { owned, groups, releases: Arc::default(), written: Written::default(), backoffs: Mutex::default() }
     }
 
     /// True if the caches show everything that was done for `job`.
@@ -132,6 +137,7 @@ impl Controller for Jobs {
 
     fn watch(&self, intake: &Intake) {
         self.owned.watch(intake);
+        intake.mapped(&self.groups, groups::job_of);
         let (jobs, releases, intake) = (self.owned.owners.clone(), Arc::clone(&self.releases), intake.clone());
         self.owned.all.on_event(move |event| on_release(&jobs, &releases, &intake, event));
     }

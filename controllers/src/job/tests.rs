@@ -1,5 +1,7 @@
 //! The controller against a server that keeps one job and its pods, by scripts: what happens to pods, and what the status says.
 
+mod gangs;
+
 use std::collections::BTreeMap;
 
 use kube::client::Body;
@@ -15,6 +17,8 @@ struct Server {
     /// By the number of their creation.
     pods: BTreeMap<usize, Value>,
     made: usize,
+    /// The Workload and the PodGroup, by their resource.
+    parts: BTreeMap<String, Value>,
     /// Deleted pods stay until they are told to end.
     slow: bool,
     /// Writes until the connection breaks for good, and whether the last one is done.
@@ -46,10 +50,17 @@ impl Server {
     }
 
     fn serve(&mut self, method: &str, path: &str, mut body: Value) -> Value {
+        if let Some(rest) = path.strip_prefix("/apis/scheduling.k8s.io/v1alpha2/namespaces/ns/") {
+            assert!(self.job["metadata"].get("annotations").is_some(), "a plain job asks for no group");
+            return self.serve_part(method, rest.split('/').next().unwrap_or_default(), body);
+        }
         self.version += 1;
         let name = path.rsplit('/').next().unwrap_or_default();
         match (method, name) {
             ("POST", "pods") => {
+                if let Some(group) = body["metadata"]["ownerReferences"].get(1) {
+                    assert_eq!(group["uid"], self.parts["podgroups"]["metadata"]["uid"], "a pod before its group");
+                }
                 let name = format!("{}{}", body["metadata"]["generateName"].as_str().expect("prefix"), self.made);
                 body["metadata"]["name"] = json!(name);
                 body["metadata"]["namespace"] = json!("ns");
@@ -123,11 +134,11 @@ impl World {
                 let body = request.into_body().collect_bytes().await?;
                 let body = serde_json::from_slice(&body).unwrap_or_default();
                 let answer = serving.lock().answer(&method, &path, body)?;
-                let code = if answer["code"] == 404 { 404 } else { 200 };
+                let code = answer["code"].as_u64().map_or(Ok(200), u16::try_from)?;
                 Ok::<_, tower::BoxError>(http::Response::builder().status(code).body(answer.to_string())?)
             }
         });
-        let jobs = Jobs::over(OwnedPods::detached());
+        let jobs = Jobs::over(OwnedPods::detached(), SharedReflector::detached());
         jobs.watch(&Intake::default());
         Self { server, jobs, lead: Lead { term: 1, client: Clients::in_process(service).fenced(1) } }
     }
@@ -139,6 +150,8 @@ impl World {
         self.jobs.owned.owners.replace(vec![serde_json::from_value(server.job.clone()).expect("job")]);
         let pods = server.pods.values().map(|pod| serde_json::from_value(pod.clone()).expect("pod"));
         self.jobs.owned.all.replace(pods.collect());
+        let group = server.parts.get("podgroups").map(|group| serde_json::from_value(group.clone()).expect("group"));
+        self.jobs.groups.replace(group.into_iter().collect());
     }
 
     async fn reconcile(&self) -> Result<Outcome, ReconcileError> {
@@ -176,6 +189,12 @@ impl World {
             }
             "delete" => drop(server.serve("DELETE", words[1], Value::Null)),
             "slow" => server.slow = true,
+            "gang" => server.job["metadata"]["annotations"] = json!({gang::GANG: words[1]}),
+            "start" => {
+                let started = json!({"type": "PodGroupScheduled", "status": "True", "reason": "Scheduled", "message": "",
+                    "lastTransitionTime": "2026-01-01T00:00:00Z"});
+                server.parts.get_mut("podgroups").expect("group")["status"] = json!({"conditions": [started]});
+            }
             "suspend" => server.job["spec"]["suspend"] = json!(number(1) == 1),
             "size" => {
                 server.job["spec"]["parallelism"] = json!(number(1));

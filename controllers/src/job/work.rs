@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use pintle_client::Key;
@@ -15,7 +16,7 @@ use serde_json::json;
 use super::facts::{TRACKED, is_tracked, uid};
 use super::plan::{Look, Step, number};
 use super::status::Counts;
-use super::{Jobs, template};
+use super::{Jobs, gang, template};
 use crate::limits;
 use crate::runtime::{Lead, ReconcileError, api, delete_same, is_not_found, is_terminating, message, pods};
 
@@ -51,10 +52,15 @@ impl Jobs {
         lead: &Lead,
     ) -> Done {
         let counts = Counts { active: number(look.active.iter()), ready: look.ready, terminating: look.terminating };
-        match step {
+        let (group, trouble) = match self.keep_group(key, job, spec, look, &step, lead).await {
+            Ok(group) => (group, None),
+            Err(error) => (None, Some(error)),
+        };
+        let done = match step {
+            Step::Create(_) if trouble.is_some() => Done { counts, complete: true, error: None },
             Step::Nothing | Step::Wait(_) => Done { counts, complete: true, error: None },
             Step::Create(indexes) => {
-                let (created, error) = self.create(key, job, spec, look, indexes, lead).await;
+                let (created, error) = self.create(key, job, spec, look, indexes, group.as_ref(), lead).await;
                 Done {
                     counts: Counts { active: counts.active.saturating_add(created), ..counts },
                     complete: true,
@@ -63,7 +69,8 @@ impl Jobs {
             }
             Step::Remove(pods) => self.delete(key, job, pods, counts, false, lead).await,
             Step::End(pods) => self.delete(key, job, pods, counts, true, lead).await,
-        }
+        };
+        Done { error: done.error.or(trouble), ..done }
     }
 
     /// Creates pods in batches that double as long as none fails: a quota that is used up costs one refusal, not hundreds.
@@ -74,6 +81,7 @@ impl Jobs {
         spec: &JobSpec,
         look: &Look,
         indexes: Vec<Option<i32>>,
+        group: Option<&PodGroup>,
         lead: &Lead,
     ) -> (i32, Option<ReconcileError>) {
         let (mut created, mut error) = (0i32, None);
@@ -82,7 +90,11 @@ impl Jobs {
             let (now, later) = left.split_at(batch.min(left.len()));
             let results = join_all(now.iter().map(|index| {
                 let before = index.and_then(|index| look.unreplaced.get(&index)).map(|pod| &**pod);
-                self.create_one(key, job, template::pod(job, spec, *index, before), lead)
+                let mut pod = template::pod(job, spec, *index, before);
+                if let Some(group) = group {
+                    gang::join(&mut pod, group);
+                }
+                self.create_one(key, job, pod, lead)
             }));
             for result in results.await {
                 match result {
