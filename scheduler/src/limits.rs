@@ -55,3 +55,12 @@ pub const TOPOLOGIES: usize = 64;
 
 /// Length of what is noted on a pod about its placement: every pod carries it.
 pub const DECISION_BYTES: usize = 600;
+
+/// A pod with more bytes of annotations gets no such note: the API allows 256 KiB.
+pub const ANNOTATED_BYTES: usize = 250 << 10;
+
+/// Ways to make room that an extender may choose from.
+pub const PREEMPTION_WAYS: usize = 100;
+
+/// After a gang was tried in vain, it rests so many times as long as that took: other pods get most of the time.
+pub const GANG_REST: u32 = 10;

@@ -43,6 +43,10 @@ impl ClusterEvent {
     pub const DEVICES: Self = Self(1 << 9);
     /// The node's annotations under `pintle.io/`, or the features that it declares.
     pub const NODE_NOTES: Self = Self(1 << 10);
+    /// A PodGroup came, or its gang has started.
+    pub const GROUPS: Self = Self(1 << 11);
+
+    pub const KINDS: usize = u16::BITS as usize;
 
     pub const fn empty() -> Self {
         Self(0)
@@ -50,6 +54,11 @@ impl ClusterEvent {
 
     pub const fn all() -> Self {
         Self(u16::MAX)
+    }
+
+    /// The number of each kind in the set, below [`Self::KINDS`].
+    pub fn kinds(self) -> impl Iterator<Item = usize> {
+        (0..Self::KINDS).filter(move |kind| self.0 >> kind & 1 == 1)
     }
 
     pub const fn is_empty(self) -> bool {

@@ -18,12 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
+use pintle_client::Key;
 use smallvec::{SmallVec, smallvec};
 
 pub use event::{Change, ClusterEvent};
 pub use extender::{Advice, EXTENDER, Extender};
-pub use points::{Build, Points, arguments};
-pub use profile::{Filters, Profile};
+pub use points::{Build, NoArguments, Points, arguments};
+pub use profile::{Filters, Profile, Profiles};
 pub use sources::{Sources, Waker};
 
 use crate::queue::Waiting;
@@ -113,6 +115,19 @@ pub trait PreEnqueue: Plugin {
     /// # Errors
     /// What the pod waits for.
     fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection>;
+
+    /// The gang that `pod` belongs to, unless that has started.
+    fn gang(&self, _pod: &PodInfo) -> Option<Gang> {
+        None
+    }
+}
+
+/// Pods of which a number must be placed at once.
+#[derive(Clone, Debug)]
+pub struct Gang {
+    pub key: Key,
+    pub group: Arc<PodGroup>,
+    pub least: usize,
 }
 
 /// Orders waiting pods.

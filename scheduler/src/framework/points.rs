@@ -33,6 +33,11 @@ pub struct Points {
     pub rebalance: Option<Arc<dyn Rebalance>>,
 }
 
+/// The `args` of a plugin that has none.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NoArguments {}
+
 /// Reads a plugin's `args`, which may say their own `kind` and `apiVersion`.
 ///
 /// # Errors

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    Bind, ClusterEvent, CycleState, Extender, Filter, Permit, PostBind, PostFilter, PreBind, PreEnqueue, PreFilter,
-    PreScore, Precedence, QueueSort, Rebalance, Rejection, Reserve, Score,
+    Bind, Change, ClusterEvent, CycleState, Extender, Filter, Gang, Permit, Plugin, PostBind, PostFilter, PreBind,
+    PreEnqueue, PreFilter, PreScore, Precedence, QueueSort, Rebalance, Rejection, Reserve, Score,
 };
 use crate::plugins;
 use crate::state::{NodeInfo, PodInfo};
@@ -73,7 +73,7 @@ impl Profile {
             reserve: Vec::new(),
             permit: Vec::new(),
             pre_bind: Vec::new(),
-            bind: vec![Arc::new(plugins::DefaultBinder)],
+            bind: vec![Arc::new(plugins::DefaultBinder::default())],
             post_bind: Vec::new(),
             precedence: Vec::new(),
             rebalance: None,
@@ -119,14 +119,64 @@ impl Profile {
         self.pre_filter.iter().for_each(|plugin| plugin.moved(state, pod, other, node, by));
     }
 
+    /// The gang that `pod` must be placed with.
+    pub fn gang(&self, pod: &PodInfo) -> Option<Gang> {
+        self.pre_enqueue.iter().find_map(|plugin| plugin.gang(pod))
+    }
+
     /// The changes that may help a pod that the plugins named in `rejected_by` turned away.
     pub fn events_for(&self, rejected_by: &[&'static str]) -> ClusterEvent {
-        let filters = self.filter.iter().map(|plugin| (plugin.name(), plugin.events()));
-        let pre_filters = self.pre_filter.iter().map(|plugin| (plugin.name(), plugin.events()));
-        let known = filters.chain(pre_filters).filter(|(name, _)| rejected_by.contains(name));
-        let events = known.fold(ClusterEvent::empty(), |all, (_, events)| all | events);
+        let events = self.rejecting(rejected_by).map(|plugin| plugin.map(Plugin::events).unwrap_or_default());
         // A plugin that does not say is asked again after every change.
-        if events.is_empty() { ClusterEvent::all() } else { events }
+        let events = events.map(|events| if events.is_empty() { ClusterEvent::all() } else { events });
+        events.reduce(|all, events| all | events).unwrap_or(ClusterEvent::all())
+    }
+
+    /// The plugins of these names; `None` for what is no plugin.
+    fn rejecting(&self, names: &[&'static str]) -> impl Iterator<Item = Option<&dyn Plugin>> {
+        names.iter().map(|name| {
+            let filters = self.filter.iter().map(|plugin| &**plugin as &dyn Plugin);
+            let mut all = filters.chain(self.pre_filter.iter().map(|plugin| &**plugin as &dyn Plugin));
+            all.find(|plugin| plugin.name() == *name)
+        })
+    }
+
+    /// Whether `change` may help `pod`, which the plugins named in `rejected_by` turned away.
+    pub fn is_helped(&self, rejected_by: &[&'static str], pod: &PodInfo, change: &Change<'_>) -> bool {
+        let helps = |plugin: &dyn Plugin| {
+            let events = plugin.events();
+            events.is_empty() || (events.meets(change.event) && plugin.is_helped(pod, change))
+        };
+        rejected_by.is_empty() || self.rejecting(rejected_by).any(|plugin| plugin.is_none_or(helps))
+    }
+}
+
+/// The profiles of a scheduler: at least one, all with the same order of waiting pods. Cheap to clone.
+#[derive(Clone)]
+pub struct Profiles(Arc<[Arc<Profile>]>);
+
+impl Profiles {
+    pub fn new(all: Vec<Arc<Profile>>) -> Option<Self> {
+        (!all.is_empty()).then(|| Self(all.into()))
+    }
+
+    pub fn all(&self) -> &[Arc<Profile>] {
+        &self.0
+    }
+
+    pub fn named(&self, scheduler_name: &str) -> Option<&Arc<Profile>> {
+        self.0.iter().find(|profile| profile.scheduler_name == scheduler_name)
+    }
+
+    /// The profile that `pod` names, or the first.
+    pub fn of(&self, pod: &PodInfo) -> &Arc<Profile> {
+        self.named(pod.scheduler_name()).unwrap_or(&self.0[0])
+    }
+}
+
+impl From<Arc<Profile>> for Profiles {
+    fn from(profile: Arc<Profile>) -> Self {
+        Self([profile].into())
     }
 }
 

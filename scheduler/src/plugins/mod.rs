@@ -4,6 +4,7 @@ mod affinity;
 mod basic;
 mod binder;
 mod fit;
+pub mod gangs;
 mod images;
 mod pod_affinity;
 mod preemption;
@@ -14,8 +15,9 @@ pub mod volumes;
 
 pub use affinity::NodeAffinity;
 pub use basic::{NodeName, NodePorts, NodeUnschedulable, PrioritySort, SchedulingGates};
-pub use binder::DefaultBinder;
+pub use binder::{DefaultBinder, PLACEMENT};
 pub use fit::{BalancedAllocation, Fit};
+pub use gangs::GangScheduling;
 pub use images::ImageLocality;
 pub use pod_affinity::InterPodAffinity;
 pub use preemption::{Budget, Budgets, DISRUPTION_TARGET, DefaultPreemption, PREEMPTED};

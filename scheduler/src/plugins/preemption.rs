@@ -1,22 +1,28 @@
 //! DefaultPreemption: when no node fits, finds the node on which the least important pods would have to go, and which.
 //!
 //! Flow: may the pod do that? → dry run on a sample of the nodes where fewer pods might help → the best of them. Pure: the
-//! driver deletes the victims. Always holds: only pods of lower priority go, as few and as unimportant ones as possible, and
+//! driver deletes the victims. Always holds: only pods of lower priority go, or those that a plugin lets the pod outrank; as few and as unimportant ones as possible, and
 //! budgets for disruptions are overdrawn only where there is no other way.
 //! Rule: upstream's order of choice; see the tables in the tests.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use pintle_base::rng;
 use pintle_client::LabelQuery;
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::cycle::Misfit;
-use crate::framework::{Attempt, CycleState, Plugin, PostFilter, Preemption, Profile};
+use crate::framework::{
+    Attempt, CycleState, Filters, Plugin, Points, PostFilter, Preemption, Profile, Reasons, Sources, arguments,
+};
 use crate::limits;
-use crate::state::{NodeInfo, PodInfo, Snapshot};
+use crate::state::{Map, NodeInfo, PodInfo, Snapshot};
 
 /// The condition of pods that have to go, and its reason when the scheduler says so.
 pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
@@ -44,15 +50,65 @@ impl Budgets {
     pub fn none() -> Self {
         Self::new(|_| Vec::new())
     }
+
+    fn of(sources: &Sources) -> Self {
+        let budgets = sources.of::<PodDisruptionBudget>();
+        Self::new(move |namespace| budgets.in_namespace(namespace).iter().filter_map(|budget| read(budget)).collect())
+    }
+}
+
+/// A budget whose controller has not counted yet allows nothing.
+fn read(budget: &PodDisruptionBudget) -> Option<Budget> {
+    let selector = LabelQuery::compile(budget.spec.as_ref()?.selector.as_ref()).ok()?;
+    let status = budget.status.as_ref();
+    let disrupted = status.into_iter().flat_map(|status| status.disrupted_pods.iter().flatten());
+    Some(Budget {
+        selector,
+        allowed: status.and_then(|status| status.disruptions_allowed).map_or(0, i64::from),
+        disrupted: disrupted.map(|(name, _)| name.clone()).collect(),
+    })
 }
 
 pub struct DefaultPreemption {
     budgets: Budgets,
+    sample: Sample,
+}
+
+/// The plugin's `args`: how many candidates are enough.
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Sample {
+    min_candidate_nodes_percentage: usize,
+    min_candidate_nodes_absolute: usize,
+}
+
+impl Default for Sample {
+    fn default() -> Self {
+        Self {
+            min_candidate_nodes_percentage: limits::PREEMPTION_PERCENTAGE,
+            min_candidate_nodes_absolute: limits::MIN_PREEMPTION_NODES,
+        }
+    }
 }
 
 impl DefaultPreemption {
     pub fn new(budgets: Budgets) -> Self {
-        Self { budgets }
+        Self { budgets, sample: Sample::default() }
+    }
+
+    /// # Errors
+    /// What is wrong with `args`.
+    pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
+        let sample: Sample = arguments(args)?;
+        let wrong = match (sample.min_candidate_nodes_percentage, sample.min_candidate_nodes_absolute) {
+            (101.., _) => "not in valid range [0, 100]",
+            (0, 0) => "cannot be zero at the same time as minCandidateNodesAbsolute",
+            _ => {
+                let plugin = Arc::new(Self { budgets: Budgets::of(sources), sample });
+                return Ok(Points { post_filter: Some(plugin), ..Points::default() });
+            }
+        };
+        Err(format!("minCandidateNodesPercentage: Invalid value: {wrong}"))
     }
 }
 
@@ -74,17 +130,24 @@ impl PostFilter for DefaultPreemption {
         if let Err(reason) = may_preempt(pod, snapshot, candidates) {
             return Attempt::Declined(format!("preemption: {reason}"));
         }
-        let search = Search { profile, state, pod, snapshot, budgets: &self.budgets };
-        let (found, misfit) = search.run(candidates);
-        match found.into_iter().min_by_key(Candidate::cost) {
-            None => Attempt::Failed(format!("preemption: {misfit}")),
-            Some(best) => Attempt::Found(Preemption {
-                displaced: snapshot.nominations.after(pod, &best.node),
-                node: best.node,
-                victims: best.victims,
-                violations: best.violations,
+        let enough = candidates.len() * self.sample.min_candidate_nodes_percentage / 100;
+        let filters = profile.filters(state, pod);
+        let mut search =
+            Search { profile, filters, state, pod, snapshot, budgets: &self.budgets, known: Map::default() };
+        let (mut found, misfit) = search.run(candidates, enough.max(self.sample.min_candidate_nodes_absolute));
+        let has_choice = profile.extender.as_ref().is_some_and(|extender| extender.judges_preemption(pod));
+        found.sort_by_cached_key(Candidate::cost);
+        let mut ways =
+            found.into_iter().take(if has_choice { limits::PREEMPTION_WAYS } else { 1 }).map(|one| Preemption {
+                displaced: snapshot.nominations.after(pod, &one.node.name),
+                node: one.node.name.clone(),
+                victims: one.victims.into_iter().cloned().collect(),
+                violations: one.violations,
                 others: Vec::new(),
-            }),
+            });
+        match ways.next() {
+            None => Attempt::Failed(format!("preemption: {misfit}")),
+            Some(best) => Attempt::Found(Preemption { others: ways.collect(), ..best }),
         }
     }
 }
@@ -119,123 +182,130 @@ fn is_preempted(pod: &PodInfo) -> bool {
 }
 
 /// A node on which the pod would fit without `victims`.
-struct Candidate {
-    node: String,
+struct Candidate<'a> {
+    node: &'a NodeInfo,
     /// The most important first.
-    victims: Vec<Arc<PodInfo>>,
+    victims: Vec<&'a Arc<PodInfo>>,
     /// Victims whose budget does not allow it.
     violations: usize,
 }
 
-impl Candidate {
+impl Candidate<'_> {
     /// What is lost: lower is better, each part only where those before are equal.
     fn cost(&self) -> (usize, i64, i64, usize, Reverse<Timestamp>) {
         let highest = self.victims.first().map_or(i64::MIN, |first| i64::from(first.priority));
         // Shifted, so that more victims weigh more also when their priorities are negative.
-        let weight = |victim: &Arc<PodInfo>| i64::from(victim.priority) + i64::from(i32::MAX) + 1;
+        let weight = |victim: &&Arc<PodInfo>| i64::from(victim.priority) + i64::from(i32::MAX) + 1;
         let sum = self.victims.iter().map(weight).fold(0, i64::saturating_add);
-        let important = self.victims.iter().filter(|victim| i64::from(victim.priority) == highest);
-        let earliest = important.map(|victim| started(victim)).min().unwrap_or(Timestamp::MAX);
+        let earliest = self.victims.first().map_or(Timestamp::MAX, |first| first.started);
         (self.violations, highest, sum, self.victims.len(), Reverse(earliest))
     }
 }
 
-/// When the pod was started; one that was not yet counts as the youngest.
-fn started(pod: &PodInfo) -> Timestamp {
-    pod.pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map_or(Timestamp::MAX, |time| time.0)
-}
-
 struct Search<'a> {
     profile: &'a Profile,
+    filters: Filters<'a>,
     state: &'a CycleState,
     pod: &'a PodInfo,
     snapshot: &'a Snapshot,
     budgets: &'a Budgets,
+    /// The budgets of the namespaces met so far.
+    known: Map<&'a str, Vec<Budget>>,
 }
 
-impl Search<'_> {
-    /// Candidates from a sample of the nodes at `places`, and why the others are none.
-    fn run(&self, places: &[usize]) -> (Vec<Candidate>, Misfit) {
+impl<'a> Search<'a> {
+    /// About `enough` candidates among the nodes at `places`, and why the others are none.
+    fn run(&mut self, places: &[usize], enough: usize) -> (Vec<Candidate<'a>>, Misfit) {
         let nodes = self.snapshot.nodes.len();
-        let mut misfit = Misfit { nodes, ..Misfit::default() };
-        let mut note = |reason: &str, count| *misfit.reasons.entry(reason.to_owned()).or_insert(0) += count;
+        let mut reasons: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
         if nodes > places.len() {
-            note("Preemption is not helpful for scheduling", nodes - places.len());
+            reasons.insert("Preemption is not helpful for scheduling".into(), nodes - places.len());
         }
-        let enough = (places.len() * limits::PREEMPTION_PERCENTAGE / 100).max(limits::MIN_PREEMPTION_NODES);
         let start = usize::try_from(rng::below(places.len() as u64)).unwrap_or(0);
-        let mut found: Vec<Candidate> = Vec::new();
+        let (mut found, mut within_budgets) = (Vec::new(), false);
         for at in places[start..].iter().chain(&places[..start]) {
             match self.dry_run(&self.snapshot.nodes[*at]) {
-                Ok(candidate) => found.push(candidate),
-                Err(reasons) => reasons.iter().for_each(|reason| note(reason, 1)),
+                Ok(candidate) => {
+                    within_budgets |= candidate.violations == 0;
+                    found.push(candidate);
+                }
+                Err(why) => why.into_iter().for_each(|reason| *reasons.entry(reason).or_insert(0) += 1),
             }
             // Overdrawing a budget is the last resort, worth a look at every node.
-            if found.len() >= enough && found.iter().any(|candidate| candidate.violations == 0) {
+            if found.len() >= enough && within_budgets {
                 break;
             }
         }
-        (found, misfit)
+        let reasons = reasons.into_iter().map(|(reason, count)| (reason.into(), count)).collect();
+        (found, Misfit { nodes, reasons, ..Misfit::default() })
+    }
+
+    fn outranks(&self, other: &PodInfo) -> bool {
+        let pod = self.pod;
+        other.priority < pod.priority
+            || (other.priority == pod.priority && self.profile.precedence.iter().any(|rule| rule.outranks(pod, other)))
     }
 
     /// Who would have to go from `node`.
     ///
     /// # Errors
     /// Why it would not help.
-    fn dry_run(&self, node: &NodeInfo) -> Result<Candidate, Vec<String>> {
-        let mut lower: Vec<Arc<PodInfo>> =
-            node.pods.iter().filter(|other| other.priority < self.pod.priority).cloned().collect();
+    fn dry_run(&mut self, node: &'a NodeInfo) -> Result<Candidate<'a>, Reasons> {
+        let none = || ["No preemption victims found for incoming pod".into()].into();
+        let mut lower: Vec<&Arc<PodInfo>> = node.pods.iter().filter(|other| self.outranks(other)).collect();
         if lower.is_empty() {
-            return Err(vec!["No preemption victims found for incoming pod".to_owned()]);
+            return Err(none());
         }
+        lower.sort_unstable_by_key(importance);
+        let ordered = self.by_budget(lower);
         let nominated = self.snapshot.nominations.before(self.pod, &node.name);
         let mut trial = Trial { search: self, node: node.clone(), state: self.state.clone(), nominated };
-        lower.iter().for_each(|victim| trial.take(victim));
+        ordered.iter().for_each(|(victim, _)| trial.take(victim));
         trial.fits()?;
-        lower.sort_by_key(importance);
-        let (violating, allowed) = self.by_budget(lower);
-        let mut candidate = Candidate { node: node.name.clone(), victims: Vec::new(), violations: 0 };
-        // Whoever can stay does: first those whose budget does not allow them to go, the most important first.
-        let ordered = violating.into_iter().map(|pod| (pod, 1)).chain(allowed.into_iter().map(|pod| (pod, 0)));
-        for (pod, violation) in ordered {
-            trial.put(&pod);
+        let mut candidate = Candidate { node, victims: Vec::new(), violations: 0 };
+        // Whoever can stay does.
+        for (pod, overdraws) in ordered {
+            trial.put(pod);
             if trial.fits().is_err() {
-                trial.take(&pod);
-                candidate.violations += violation;
+                trial.take(pod);
+                candidate.violations += usize::from(overdraws);
                 candidate.victims.push(pod);
             }
         }
-        candidate.victims.sort_by_key(importance);
-        Ok(candidate)
+        candidate.victims.sort_unstable_by_key(importance);
+        // All can stay where it was an extender that refused the node.
+        if candidate.victims.is_empty() { Err(none()) } else { Ok(candidate) }
     }
 
-    /// Those of `pods` whose going would overdraw a budget, and the others, both in order.
-    fn by_budget(&self, pods: Vec<Arc<PodInfo>>) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
-        let namespaces: BTreeSet<String> = pods.iter().map(|pod| pod.key.namespace.clone()).collect();
-        let mut budgets: Vec<(String, Budget)> = Vec::new();
-        for namespace in namespaces {
-            let own = (self.budgets.0)(&namespace).into_iter().filter(|budget| !budget.selector.is_everything());
-            budgets.extend(own.map(|budget| (namespace.clone(), budget)));
-        }
-        pods.into_iter().partition(|pod| {
-            let about = budgets.iter_mut().filter(|(namespace, budget)| {
-                *namespace == pod.key.namespace
-                    && budget.selector.matches(pod.labels())
+    /// `pods`, each with whether its going would overdraw a budget; those first, else in order.
+    fn by_budget(&mut self, pods: Vec<&'a Arc<PodInfo>>) -> Vec<(&'a Arc<PodInfo>, bool)> {
+        let mut spent: Map<(&str, usize), i64> = Map::default();
+        let mut judge = |pod: &'a Arc<PodInfo>| {
+            let namespace = pod.key.namespace.as_str();
+            let budgets = self.known.entry(namespace).or_insert_with(|| (self.budgets.0)(namespace));
+            let mut overdraws = false;
+            for (at, budget) in budgets.iter().enumerate() {
+                let selector = &budget.selector;
+                if !selector.is_everything()
+                    && selector.matches(pod.labels())
                     && !budget.disrupted.contains(&pod.key.name)
-            });
-            let mut overdrawn = false;
-            for (_, budget) in about {
-                budget.allowed -= 1;
-                overdrawn |= budget.allowed < 0;
+                {
+                    let spent = spent.entry((namespace, at)).or_insert(0);
+                    *spent += 1;
+                    overdraws |= *spent > budget.allowed;
+                }
             }
-            overdrawn
-        })
+            overdraws
+        };
+        let mut judged: Vec<_> = pods.into_iter().map(|pod| (pod, judge(pod))).collect();
+        judged.sort_by_key(|(_, overdraws)| !overdraws);
+        judged
     }
 }
 
 /// Sorts the most important first: by priority, then who has run longer.
-fn importance(pod: &Arc<PodInfo>) -> (Reverse<i32>, Timestamp, String) {
-    (Reverse(pod.priority), started(pod), pod.uid.clone())
+fn importance<'a>(pod: &&'a Arc<PodInfo>) -> (Reverse<i32>, Timestamp, &'a str) {
+    (Reverse(pod.priority), pod.started, &pod.uid)
 }
 
 /// A node from which pods are taken in thought.
@@ -248,7 +318,7 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     fn take(&mut self, other: &Arc<PodInfo>) {
-        self.node.remove(&other.uid);
+        self.node.take(other);
         self.search.profile.moved(&mut self.state, self.search.pod, other, &self.node, -1);
     }
 
@@ -257,8 +327,8 @@ impl Trial<'_> {
         self.search.profile.moved(&mut self.state, self.search.pod, other, &self.node, 1);
     }
 
-    fn fits(&self) -> Result<(), Vec<String>> {
-        let fits = self.search.profile.fits(&self.state, self.search.pod, &self.node, &self.nominated);
-        fits.map_err(|(_, rejection)| rejection.reasons.into_iter().map(String::from).collect())
+    fn fits(&self) -> Result<(), Reasons> {
+        let fits = self.search.filters.fits(&self.state, self.search.pod, &self.node, &self.nominated);
+        fits.map_err(|(_, rejection)| rejection.reasons)
     }
 }

@@ -6,15 +6,29 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use pintle_client::Key;
-use pintle_client::claims::{self, claims_of};
+use parking_lot::RwLock;
+use pintle_client::{Key, claims};
+use serde_json::Value;
 
 use super::Storage;
-use crate::framework::{ClusterEvent, CycleState, Filter, Plugin, PreFilter, Rejection};
-use crate::state::{NodeInfo, PodInfo, Snapshot};
+use crate::framework::{
+    Change, ClusterEvent, CycleState, Filter, NoArguments, Plugin, Points, PreFilter, Rejection, Sources, Waker,
+    arguments,
+};
+use crate::state::{Map, NodeInfo, PodInfo, Snapshot};
 
 pub struct NodeVolumeLimits {
     storage: Storage,
+    /// By the name of the node.
+    nodes: Arc<RwLock<Map<String, Limits>>>,
+}
+
+#[derive(Default)]
+struct Limits {
+    /// How many volumes of each driver the node takes.
+    most: Vec<(String, usize)>,
+    /// The persistent volumes that are attached to it, by the name of the attachment. They stay for a while when their pods are gone.
+    attached: Map<String, String>,
 }
 
 /// A volume, also one that is still to be made: its driver, and a name that no other volume of the driver has.
@@ -26,22 +40,68 @@ struct Brought(Arc<BTreeSet<Mounted>>);
 
 impl NodeVolumeLimits {
     pub fn new(storage: Storage) -> Self {
-        Self { storage }
+        Self::waking(storage, &Waker::default())
     }
 
-    fn mounted(&self, key: &Key, claim: &PersistentVolumeClaim) -> Option<Mounted> {
+    /// # Errors
+    /// It takes no `args`.
+    pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
+        let NoArguments {} = arguments(args)?;
+        let plugin = sources.shared(|| Arc::new(Self::waking(Storage::from(sources), &sources.waker())));
+        Ok(Points { pre_filter: Some(plugin.clone()), filter: Some(plugin), ..Points::default() })
+    }
+
+    fn waking(storage: Storage, waker: &Waker) -> Self {
+        let nodes = Arc::<RwLock<Map<String, Limits>>>::default();
+        let (table, wake) = (Arc::clone(&nodes), waker.clone());
+        storage.node_drivers.on_event(move |event| {
+            let drivers = event.object().spec.drivers.iter().filter(|_| !event.is_deleted());
+            let most =
+                drivers.filter_map(|one| Some((one.name.clone(), one.allocatable.as_ref()?.count?.try_into().ok()?)));
+            let node = event.object().metadata.name.as_deref().unwrap_or_default();
+            change(&table, node, |limits| limits.most = most.collect());
+            wake.wake(ClusterEvent::STORAGE);
+        });
+        let (table, wake) = (Arc::clone(&nodes), waker.clone());
+        storage.attachments.on_event(move |event| {
+            let (name, spec) = (event.object().metadata.name.clone().unwrap_or_default(), &event.object().spec);
+            let volume = spec.source.persistent_volume_name.clone().filter(|_| !event.is_deleted());
+            change(&table, &spec.node_name, |limits| match volume {
+                Some(volume) => _ = limits.attached.insert(name, volume),
+                None => _ = limits.attached.remove(&name),
+            });
+            if event.is_deleted() {
+                wake.wake(ClusterEvent::STORAGE);
+            }
+        });
+        Self { storage, nodes }
+    }
+
+    fn of_volume(&self, name: &str) -> Option<Mounted> {
+        let volume = self.storage.volumes.get(&Key::cluster(name))?;
+        let source = volume.spec.as_ref()?.csi.as_ref()?;
+        Some((source.driver.clone(), source.volume_handle.clone()))
+    }
+
+    fn of_claim(&self, key: &Key, claim: &PersistentVolumeClaim) -> Option<Mounted> {
         if let Some(name) = claims::volume_name(claim) {
-            let volume = self.storage.volumes.get(&Key::cluster(name))?;
-            let source = volume.spec.as_ref()?.csi.as_ref()?;
-            return Some((source.driver.clone(), source.volume_handle.clone()));
+            return self.of_volume(name);
         }
         let class = self.storage.classes.get(&Key::cluster(claims::class_of_claim(claim)))?;
         Some((class.provisioner.clone(), format!("claim {key}")))
     }
 
     fn volumes(&self, pod: &PodInfo) -> BTreeSet<Mounted> {
-        let claims = claims_of(&pod.pod).into_keys();
-        claims.filter_map(|key| self.mounted(&key, &*self.storage.claims.get(&key)?)).collect()
+        pod.claims.iter().filter_map(|key| self.of_claim(key, &*self.storage.claims.get(key)?)).collect()
+    }
+}
+
+fn change(table: &RwLock<Map<String, Limits>>, node: &str, change: impl FnOnce(&mut Limits)) {
+    let mut table = table.write();
+    let limits = table.entry(node.to_owned()).or_default();
+    change(limits);
+    if limits.most.is_empty() && limits.attached.is_empty() {
+        table.remove(node);
     }
 }
 
@@ -52,6 +112,10 @@ impl Plugin for NodeVolumeLimits {
 
     fn events(&self) -> ClusterEvent {
         ClusterEvent::STORAGE | ClusterEvent::NODE_ADDED | ClusterEvent::POD_GONE
+    }
+
+    fn is_helped(&self, _: &PodInfo, change: &Change<'_>) -> bool {
+        change.pod.is_none_or(|gone| !gone.claims.is_empty())
     }
 }
 
@@ -71,26 +135,25 @@ impl PreFilter for NodeVolumeLimits {
 }
 
 impl Filter for NodeVolumeLimits {
+    fn filters(&self, state: &CycleState, _: &PodInfo) -> bool {
+        state.get::<Brought>().is_some()
+    }
+
     fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let Some(Brought(brought)) = state.get::<Brought>() else { return Ok(()) };
-        let Some(limits) = self.storage.node_drivers.get(&Key::cluster(node.name.clone())) else { return Ok(()) };
-        let most = |driver: &str| {
-            let found = limits.spec.drivers.iter().find(|known| known.name == driver);
-            found.and_then(|found| found.allocatable.as_ref()?.count).and_then(|count| usize::try_from(count).ok())
-        };
-        // Most nodes have no limit for the drivers in question: their pods are not looked at.
-        let limited: BTreeSet<&str> =
-            brought.iter().map(|(driver, _)| driver.as_str()).filter(|driver| most(driver).is_some()).collect();
-        if limited.is_empty() {
+        let nodes = self.nodes.read();
+        let Some(limits) = nodes.get(&node.name) else { return Ok(()) };
+        // Most nodes are far from their limit even if all their volumes were of one driver: these are not looked up.
+        let at_most =
+            brought.len() + limits.attached.len() + node.pods.iter().map(|pod| pod.claims.len()).sum::<usize>();
+        if limits.most.iter().all(|(_, most)| at_most <= *most) {
             return Ok(());
         }
-        let mut all: BTreeSet<Mounted> = node.pods.iter().flat_map(|pod| self.volumes(pod)).collect();
-        let before = all.clone();
-        all.extend(brought.iter().cloned());
-        for driver in limited {
-            let count = |all: &BTreeSet<Mounted>| all.iter().filter(|(of, _)| of == driver).count();
-            let is_new = count(&all) > count(&before);
-            if is_new && most(driver).is_some_and(|most| count(&all) > most) {
+        let mut there: BTreeSet<Mounted> = node.pods.iter().flat_map(|pod| self.volumes(pod)).collect();
+        there.extend(limits.attached.values().filter_map(|name| self.of_volume(name)));
+        for (driver, most) in &limits.most {
+            let new = brought.difference(&there).filter(|(of, _)| of == driver).count();
+            if new > 0 && new + there.iter().filter(|(of, _)| of == driver).count() > *most {
                 return Err(Rejection::new("node(s) exceed max volume count"));
             }
         }
@@ -127,7 +190,7 @@ mod tests {
             let pod = json!({"metadata": {"namespace": "x", "name": "p", "uid": claims.join("-")}, "spec": spec});
             Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod"))))
         };
-        let plugin = NodeVolumeLimits::new(storage);
+        let plugin = NodeVolumeLimits::new(storage.clone());
         let takes = |node: &str, has: &[&str], brings: &[&str]| {
             let (mut state, brings) = (CycleState::default(), pod(brings));
             plugin.pre_filter(&mut state, &brings, &Snapshot::default()).expect("goes on");
@@ -137,5 +200,10 @@ mod tests {
         assert!(takes("n", &["a"], &["b"]) && takes("n", &["a", "b"], &["a"]) && takes("n", &["a", "b", "c"], &[]));
         assert!(!takes("n", &["a", "b"], &["c"]) && !takes("n", &["a", "b"], &["open"]));
         assert!(takes("without-limits", &["a", "b"], &["c"]));
+        let spec = json!({"attacher": "d", "nodeName": "n", "source": {"persistentVolumeName": "b"}});
+        storage
+            .attachments
+            .apply(serde_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec})).expect("valid"));
+        assert!(!takes("n", &["a"], &["c"]) && takes("n", &["a"], &["b"]), "one that is still attached counts");
     }
 }

@@ -38,6 +38,7 @@ pub struct PodIndex {
     /// Wishes, under the hash of each label of which their selector demands one, or under `None`.
     wishes: Map<Option<u64>, Map<(Wish, AffinityTerm), Counts>>,
     claims: Map<Key, Counts>,
+    groups: Map<Key, Counts>,
     hasher: foldhash::fast::RandomState,
 }
 
@@ -110,6 +111,11 @@ impl PodIndex {
         self.claims.get(claim)
     }
 
+    /// How many pods of a PodGroup have a node and are not ending.
+    pub fn members_of(&self, group: &Key) -> usize {
+        self.groups.get(group).map_or(0, |counts| counts.values().map(|count| count.unsigned_abs() as usize).sum())
+    }
+
     /// The pods of `node` were `before`, and are `after` now.
     pub(super) fn replace(&mut self, node: NodeId, before: &[Arc<PodInfo>], after: &[Arc<PodInfo>]) {
         let same = before.iter().zip(after).take_while(|(a, b)| Arc::ptr_eq(a, b)).count();
@@ -119,6 +125,7 @@ impl PodIndex {
             for pod in pods.iter().filter(|pod| !others.iter().any(|other| Arc::ptr_eq(pod, other))) {
                 self.count_labels(pod, node, by);
                 self.count_wishes(pod, node, by);
+                pod.group().filter(|_| !pod.is_terminating()).inspect(|key| _ = count(&mut self.groups, key, node, by));
                 pod.claims.iter().for_each(|claim| _ = count(&mut self.claims, claim, node, by));
             }
         }

@@ -15,7 +15,7 @@ pub use nominations::{Nomination, Nominations};
 pub use pintle_client::placement::{HostPort, NodeQuery, tolerates};
 pub use pod::{AffinityTerm, PodInfo, SpreadConstraint, WeightedTerm};
 pub use resources::Resources;
-pub use snapshot::{Snapshot, Topology};
+pub use snapshot::{Snapshot, Thought, Topology};
 
 /// A map that is asked at every node or pod, with a quicker hash than the standard one; seeded at random as that.
 pub type Map<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

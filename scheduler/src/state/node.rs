@@ -76,9 +76,16 @@ impl NodeInfo {
         self.pods.push(pod);
     }
 
-    pub(crate) fn remove(&mut self, uid: &str) {
-        let Some(at) = self.pods.iter().position(|pod| pod.uid == uid) else { return };
-        let pod = self.pods.swap_remove(at);
+    pub(crate) fn remove(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+        let pod = Arc::clone(self.pods.iter().find(|pod| pod.uid == uid)?);
+        self.take(&pod);
+        Some(pod)
+    }
+
+    /// Removes one of [`pods`](Self::pods) without a look into the others.
+    pub(crate) fn take(&mut self, pod: &Arc<PodInfo>) {
+        let Some(at) = self.pods.iter().rposition(|other| Arc::ptr_eq(other, pod)) else { return };
+        self.pods.swap_remove(at);
         self.requested.subtract(&pod.requests);
         self.estimated.0 = self.estimated.0.saturating_sub(pod.estimate.0);
         self.estimated.1 = self.estimated.1.saturating_sub(pod.estimate.1);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, PodSpec, Toleration};
+use k8s_openapi::api::core::v1::{Affinity, Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint};
 use pintle_client::claims::claims_of;
 use pintle_client::placement::{HostPort, NodeQuery, host_ports};
 use pintle_client::{Key, LabelQuery};
@@ -39,6 +39,20 @@ pub struct SpreadConstraint {
     pub honor_affinity: bool,
     /// Nodes with taints the pod does not tolerate do not count.
     pub honor_taints: bool,
+}
+
+impl SpreadConstraint {
+    pub fn new(given: &TopologySpreadConstraint, selector: LabelQuery) -> Self {
+        Self {
+            max_skew: i64::from(given.max_skew),
+            topology_key: given.topology_key.clone(),
+            required: given.when_unsatisfiable == "DoNotSchedule",
+            selector,
+            min_domains: given.min_domains.and_then(|count| usize::try_from(count).ok()).unwrap_or(1),
+            honor_affinity: given.node_affinity_policy.as_deref() != Some("Ignore"),
+            honor_taints: given.node_taints_policy.as_deref() == Some("Honor"),
+        }
+    }
 }
 
 /// A pod and what plugins ask of it.
@@ -126,9 +140,9 @@ impl PodInfo {
         self.spec().and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or("default-scheduler")
     }
 
-    /// The name of its PodGroup.
-    pub fn group(&self) -> Option<&str> {
-        self.spec()?.scheduling_group.as_ref()?.pod_group_name.as_deref()
+    /// Its PodGroup.
+    pub fn group(&self) -> Option<Key> {
+        Some(Key::new(&self.key.namespace, self.spec()?.scheduling_group.as_ref()?.pod_group_name.as_deref()?))
     }
 
     pub fn is_terminating(&self) -> bool {
@@ -193,15 +207,7 @@ fn spread_constraints(spec: &PodSpec, pod: &Pod) -> Vec<SpreadConstraint> {
     constraints
         .filter_map(|one| {
             let selector = LabelQuery::compile(one.label_selector.as_ref()).ok()?;
-            Some(SpreadConstraint {
-                max_skew: i64::from(one.max_skew),
-                topology_key: one.topology_key.clone(),
-                required: one.when_unsatisfiable == "DoNotSchedule",
-                selector: with_own_labels(selector, one.match_label_keys.as_deref(), pod, true),
-                min_domains: one.min_domains.and_then(|count| usize::try_from(count).ok()).unwrap_or(1),
-                honor_affinity: one.node_affinity_policy.as_deref() != Some("Ignore"),
-                honor_taints: one.node_taints_policy.as_deref() == Some("Honor"),
-            })
+            Some(SpreadConstraint::new(one, with_own_labels(selector, one.match_label_keys.as_deref(), pod, true)))
         })
         .collect()
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Map, NodeId, NodeInfo, Nominations, PodIndex, PodInfo};
+use super::{Map, NodeId, NodeInfo, Nomination, Nominations, PodIndex, PodInfo};
 use crate::limits;
 
 #[derive(Default)]
@@ -92,7 +92,17 @@ impl Snapshot {
 
     /// Takes the pod with this uid off `node` in thought. Only for a snapshot that is not refreshed.
     pub fn lift_pod(&mut self, uid: &str, node: &str) {
-        self.change(node, |info| info.remove(uid));
+        self.change(node, |info| _ = info.remove(uid));
+    }
+
+    /// Runs `think`, which may move pods, and then undoes all that.
+    pub fn in_thought<T>(&mut self, think: impl FnOnce(&mut Thought<'_>) -> T) -> T {
+        let mut thought = Thought { snapshot: self, nodes: Map::default(), promises: Vec::new() };
+        let result = think(&mut thought);
+        let Thought { nodes, promises, .. } = thought;
+        nodes.into_iter().for_each(|(id, node)| self.set(id, Some(node)));
+        promises.into_iter().for_each(|promise| self.nominations.set(promise));
+        result
     }
 
     fn change(&mut self, node: &str, change: impl FnOnce(&mut NodeInfo)) {
@@ -133,5 +143,30 @@ impl Snapshot {
         for (place, node) in self.nodes.iter().enumerate() {
             self.places[node.id as usize] = place;
         }
+    }
+}
+
+/// A snapshot that is changed for a moment, with what it was before.
+pub struct Thought<'a> {
+    snapshot: &'a mut Snapshot,
+    nodes: Map<NodeId, Arc<NodeInfo>>,
+    promises: Vec<Nomination>,
+}
+
+impl Thought<'_> {
+    pub fn snapshot(&self) -> &Snapshot {
+        self.snapshot
+    }
+
+    /// Puts `pod` on `node` in place of `victims`. What it was promised counts no more.
+    pub fn put(&mut self, pod: &Arc<PodInfo>, node: &str, victims: &[Arc<PodInfo>]) {
+        let Some(before) = self.snapshot.get(node) else { return };
+        self.nodes.entry(before.id).or_insert_with(|| Arc::clone(before));
+        self.promises.extend(self.snapshot.nominations.get(&pod.uid).cloned());
+        self.snapshot.nominations.remove(&pod.uid);
+        self.snapshot.change(node, |info| {
+            victims.iter().for_each(|victim| info.take(victim));
+            info.add(Arc::clone(pod));
+        });
     }
 }

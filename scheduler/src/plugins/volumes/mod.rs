@@ -4,13 +4,15 @@
 //! chosen ones from other pods → PreBind writes the choice down and waits a moment for the claims to be bound.
 //! Always holds: a pod is bound only when all its claims are. One whose volume takes long leaves the cycle, and comes back when a claim is bound.
 
+mod free;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
@@ -20,14 +22,18 @@ use pintle_client::claims::{self, Place, Search};
 use pintle_client::object::reference;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, LabelQuery, ObjectEvent, Reflectors, SharedReflector};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::framework::{BindError, ClusterEvent, CycleState, Filter, Plugin, PreBind, PreFilter, Rejection, Reserve};
+use self::free::Free;
+use crate::framework::{
+    BindError, ClusterEvent, CycleState, Filter, Plugin, Points, PreBind, PreFilter, Reasons, Rejection, Reserve,
+    Sources, Waker, arguments,
+};
 use crate::limits;
-use crate::state::{NodeInfo, PodInfo, Snapshot};
+use crate::state::{NodeInfo, NodeQuery, PodInfo, Snapshot};
 
 const NAME: &str = "VolumeBinding";
-const ONE_POD: &str = "ReadWriteOncePod";
 
 /// What there is to bind.
 #[derive(Clone)]
@@ -41,26 +47,34 @@ pub struct Storage {
     pub capacities: SharedReflector<CSIStorageCapacity>,
     /// The drivers of each node.
     pub node_drivers: SharedReflector<CSINode>,
+    pub attachments: SharedReflector<VolumeAttachment>,
 }
 
 impl Storage {
     pub fn of(reflectors: &Reflectors) -> Self {
-        let (claims, volumes, classes) = (reflectors.of(), reflectors.of(), reflectors.of());
-        let (drivers, capacities, node_drivers) = (reflectors.of(), reflectors.of(), reflectors.of());
-        Self { claims, volumes, classes, nodes: reflectors.of(), drivers, capacities, node_drivers }
+        Self::from(&Sources::new(reflectors))
     }
 
     #[cfg(test)]
     pub fn detached() -> Self {
-        Self {
-            claims: SharedReflector::detached(),
-            volumes: SharedReflector::detached(),
-            classes: SharedReflector::detached(),
-            nodes: SharedReflector::detached(),
-            drivers: SharedReflector::detached(),
-            capacities: SharedReflector::detached(),
-            node_drivers: SharedReflector::detached(),
-        }
+        Self::from(&Sources::default())
+    }
+
+    /// The one of all profiles, which wakes the pods that wait for volumes.
+    pub(super) fn from(sources: &Sources) -> Self {
+        sources.shared(|| {
+            let (claims, volumes, classes, nodes) = (sources.of(), sources.of(), sources.of(), sources.of());
+            let (drivers, capacities, node_drivers, attachments) =
+                (sources.of(), sources.of(), sources.of(), sources.of());
+            let storage = Self { claims, volumes, classes, nodes, drivers, capacities, node_drivers, attachments };
+            let waker = sources.waker();
+            wake_when(&storage.claims, &waker, claim_helps);
+            wake_when(&storage.volumes, &waker, volume_helps);
+            wake_when(&storage.classes, &waker, |event| !event.is_deleted());
+            wake_when(&storage.capacities, &waker, |event| !event.is_deleted());
+            wake_when(&storage.drivers, &waker, |_| true);
+            storage
+        })
     }
 
     /// What there is for new volumes of a class; `None` if its driver does not say.
@@ -73,20 +87,37 @@ impl Storage {
     }
 }
 
+fn wake_when<K: Reflected>(objects: &SharedReflector<K>, waker: &Waker, helps: fn(&ObjectEvent<K>) -> bool) {
+    let waker = waker.clone();
+    objects.on_event(move |event| {
+        if helps(event) {
+            waker.wake(ClusterEvent::STORAGE);
+        }
+    });
+}
+
 pub struct VolumeBinding {
     storage: Storage,
     /// Free volumes that pods on their way have been given, by name, and the uids of these pods.
     given: Mutex<BTreeMap<String, String>>,
 }
 
-/// What the pod of a cycle wants.
-#[derive(Clone)]
+/// Upstream's `args`. A pod that waits for its volumes holds nothing here, so there is no time to limit.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Arguments {
+    bind_timeout_seconds: i64,
+}
+
+/// What the pod of a cycle wants. Cheap to clone.
+#[derive(Clone, Default)]
 struct Wanted {
-    bound: Vec<Arc<PersistentVolume>>,
+    /// The node affinities of its bound volumes.
+    bound: Arc<Vec<NodeQuery>>,
     /// Claims without a volume, the smallest first.
     open: Vec<Open>,
     /// Volumes that these may get.
-    free: Arc<Vec<Arc<PersistentVolume>>>,
+    free: Arc<Free>,
 }
 
 #[derive(Clone)]
@@ -110,10 +141,27 @@ impl VolumeBinding {
         Self { storage, given: Mutex::default() }
     }
 
+    /// # Errors
+    /// What is wrong with `args`.
+    pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
+        if arguments::<Arguments>(args)?.bind_timeout_seconds < 0 {
+            return Err("bindTimeoutSeconds: Invalid value: should not be a negative value".to_owned());
+        }
+        // One for all profiles, which give from the same volumes.
+        let plugin = sources.shared(|| Arc::new(Self::new(Storage::from(sources))));
+        Ok(Points {
+            pre_filter: Some(plugin.clone()),
+            filter: Some(plugin.clone()),
+            reserve: Some(plugin.clone()),
+            pre_bind: Some(plugin),
+            ..Points::default()
+        })
+    }
+
     /// The pod's claims as the caches know them.
     fn look(&self, pod: &PodInfo) -> Result<Wanted, Rejection> {
         let refused = |text: String| Rejection::unresolvable(text);
-        let mut wanted = Wanted { bound: Vec::new(), open: Vec::new(), free: Arc::default() };
+        let mut wanted = Wanted::default();
         for (key, is_own) in claims::claims_of(&pod.pod) {
             let name = &key.name;
             let Some(claim) = self.storage.claims.get(&key) else {
@@ -142,7 +190,9 @@ impl VolumeBinding {
                         "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)".into(),
                     ));
                 };
-                wanted.bound.push(volume);
+                let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+                let affinity = affinity.map(|required| NodeQuery::compile(&required.node_selector_terms));
+                Arc::make_mut(&mut wanted.bound).extend(affinity);
                 continue;
             }
             let class = self.storage.classes.get(&Key::cluster(claims::class_of_claim(&claim)));
@@ -160,12 +210,15 @@ impl VolumeBinding {
             let classes: BTreeSet<&str> = wanted.open.iter().map(|open| claims::class_of_claim(&open.claim)).collect();
             let promised =
                 |volume: &PersistentVolume| wanted.open.iter().any(|open| claims::is_promised(volume, &open.claim));
-            let mut free = self.storage.volumes.list();
-            // Every node is held against what is left.
-            free.retain(|volume| {
-                (is_free(volume) && classes.contains(claims::class_of_volume(volume)) || promised(volume))
-                    && given.get(name_of(volume)).is_none_or(|uid| *uid == pod.uid)
-            });
+            let mut free = Free::default();
+            for volume in self.storage.volumes.list() {
+                let is_kept = promised(&volume);
+                if (is_kept || is_free(&volume) && classes.contains(claims::class_of_volume(&volume)))
+                    && given.get(name_of(&volume)).is_none_or(|uid| *uid == pod.uid)
+                {
+                    free.add(volume, is_kept);
+                }
+            }
             wanted.free = Arc::new(free);
         }
         Ok(wanted)
@@ -182,7 +235,7 @@ fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
         if selected.is_some_and(|selected| selected != place.name) {
             return Err(NONE_TO_BIND); // its volume is being made elsewhere
         }
-        let found = claims::best(claim, &*wanted.free, Search::At(place), &taken);
+        let found = claims::best(claim, wanted.free.near(place.labels), Search::At(place), &taken);
         if found.is_none() && !can_provision(class, place) {
             return Err(NONE_TO_BIND);
         }
@@ -232,39 +285,27 @@ impl PreFilter for VolumeBinding {
         &self,
         state: &mut CycleState,
         pod: &PodInfo,
-        snapshot: &Snapshot,
+        _: &Snapshot,
     ) -> Result<Option<BTreeSet<String>>, Rejection> {
-        let claims = claims::claims_of(&pod.pod);
-        if claims.is_empty() {
-            return Ok(None);
+        if !pod.claims.is_empty() {
+            state.put(self.look(pod)?);
         }
-        let wanted = self.look(pod)?;
-        for key in claims.keys().filter(|key| is_for_one_pod(self.storage.claims.get(key).as_deref())) {
-            let mut others = snapshot.nodes.iter().flat_map(|node| &node.pods).filter(|other| other.uid != pod.uid);
-            if others.any(|other| claims::claims_of(&other.pod).contains_key(key)) {
-                let text =
-                    "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
-                return Err(Rejection::new(text));
-            }
-        }
-        state.put(wanted);
         Ok(None)
     }
 }
 
-fn is_for_one_pod(claim: Option<&PersistentVolumeClaim>) -> bool {
-    let spec = claim.and_then(|claim| claim.spec.as_ref());
-    spec.into_iter().flat_map(|spec| spec.access_modes.iter().flatten()).any(|mode| mode == ONE_POD)
-}
-
 impl Filter for VolumeBinding {
+    fn filters(&self, state: &CycleState, _: &PodInfo) -> bool {
+        state.get::<Wanted>().is_some_and(|wanted| !wanted.bound.is_empty() || !wanted.open.is_empty())
+    }
+
     fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let Some(wanted) = state.get::<Wanted>() else { return Ok(()) };
-        let place = Place { name: &node.name, labels: &node.labels };
-        if !wanted.bound.iter().all(|volume| claims::reaches(volume, place)) {
-            return Err(Rejection::unresolvable("node(s) didn't match PersistentVolume's node affinity"));
-        }
-        choose(wanted, place).map(drop).map_err(Rejection::unresolvable)
+        let out_of_reach = !wanted.bound.iter().all(|affinity| affinity.matches(&node.name, &node.labels));
+        let conflict = out_of_reach.then_some("node(s) didn't match PersistentVolume's node affinity");
+        let lacking = choose(wanted, Place { name: &node.name, labels: &node.labels }).err();
+        let reasons: Reasons = conflict.into_iter().chain(lacking).map(Into::into).collect();
+        if reasons.is_empty() { Ok(()) } else { Err(Rejection { reasons, unresolvable: true }) }
     }
 }
 
