@@ -5,6 +5,7 @@
 //! Always holds: the queue and cache are warm on every server, pods are scheduled on the leader only, and every binding
 //! carries its term (I9). A pod is assumed on a node before the next one is looked at, so nodes are not filled twice.
 
+pub mod config;
 pub mod cycle;
 mod driver;
 pub mod framework;

@@ -37,9 +37,9 @@ impl Profile {
     /// Upstream's default profile, as far as its plugins exist here. `defaults` tells which pods belong together when a pod
     /// has no spread constraints of its own, `budgets` how many pods of an application may be disrupted.
     pub fn standard(scheduler_name: &str, defaults: plugins::SpreadDefaults, budgets: plugins::Budgets) -> Self {
-        let fit = Arc::new(plugins::Fit);
+        let fit = Arc::new(plugins::Fit::default());
         let ports = Arc::new(plugins::NodePorts);
-        let affinity = Arc::new(plugins::NodeAffinity);
+        let affinity = Arc::new(plugins::NodeAffinity::default());
         let taints = Arc::new(plugins::TaintToleration);
         let spread = Arc::new(plugins::PodTopologySpread::new(defaults));
         let pods = Arc::new(plugins::InterPodAffinity::default());
@@ -60,14 +60,14 @@ impl Profile {
                 pods.clone(),
             ],
             post_filter: vec![Arc::new(plugins::DefaultPreemption::new(budgets))],
-            pre_score: vec![spread.clone(), pods.clone()],
+            pre_score: vec![fit.clone(), spread.clone(), pods.clone(), Arc::new(plugins::ImageLocality)],
             score: vec![
                 (3, taints),
                 (2, affinity),
                 (1, fit),
                 (2, spread),
                 (2, pods),
-                (1, Arc::new(plugins::BalancedAllocation)),
+                (1, Arc::new(plugins::BalancedAllocation::default())),
                 (1, Arc::new(plugins::ImageLocality)),
             ],
             reserve: Vec::new(),

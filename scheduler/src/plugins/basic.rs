@@ -1,14 +1,29 @@
 //! Plugins of a few lines: gates, priority, node marks, names and ports.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
-use crate::framework::{ClusterEvent, CycleState, Filter, Plugin, PreEnqueue, QueueSort, Rejection};
+use serde_json::Value;
+
+use crate::config::field::Field;
+use crate::framework::{
+    Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreEnqueue, QueueSort, Rejection, Sources,
+};
 use crate::plugins::taints;
 use crate::queue::Waiting;
 use crate::state::{NodeInfo, PodInfo};
 
 /// Holds back pods with scheduling gates.
 pub struct SchedulingGates;
+
+impl SchedulingGates {
+    /// # Errors
+    /// There are `args`.
+    pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
+        Field::arguments(args, &[])?;
+        Ok(Points { pre_enqueue: Some(Arc::new(Self)), ..Points::default() })
+    }
+}
 
 impl Plugin for SchedulingGates {
     fn name(&self) -> &'static str {
@@ -34,6 +49,15 @@ impl PreEnqueue for SchedulingGates {
 /// Higher priority first, then who waits longer.
 pub struct PrioritySort;
 
+impl PrioritySort {
+    /// # Errors
+    /// There are `args`.
+    pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
+        Field::arguments(args, &[])?;
+        Ok(Points { queue_sort: Some(Arc::new(Self)), ..Points::default() })
+    }
+}
+
 impl Plugin for PrioritySort {
     fn name(&self) -> &'static str {
         "PrioritySort"
@@ -49,6 +73,15 @@ impl QueueSort for PrioritySort {
 /// Keeps pods off cordoned nodes, unless they tolerate the taint that marks them.
 pub struct NodeUnschedulable;
 
+impl NodeUnschedulable {
+    /// # Errors
+    /// There are `args`.
+    pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
+        Field::arguments(args, &[])?;
+        Ok(Points { filter: Some(Arc::new(Self)), ..Points::default() })
+    }
+}
+
 impl Plugin for NodeUnschedulable {
     fn name(&self) -> &'static str {
         "NodeUnschedulable"
@@ -56,6 +89,10 @@ impl Plugin for NodeUnschedulable {
 
     fn events(&self) -> ClusterEvent {
         ClusterEvent::NODE_ADDED | ClusterEvent::NODE_TAINTS
+    }
+
+    fn is_helped(&self, pod: &PodInfo, change: &Change<'_>) -> bool {
+        change.node.is_none_or(|node| !node.unschedulable || taints::tolerates_unschedulable(pod))
     }
 }
 
@@ -71,6 +108,15 @@ impl Filter for NodeUnschedulable {
 /// Honours `spec.nodeName` of pods that come with one.
 pub struct NodeName;
 
+impl NodeName {
+    /// # Errors
+    /// There are `args`.
+    pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
+        Field::arguments(args, &[])?;
+        Ok(Points { filter: Some(Arc::new(Self)), ..Points::default() })
+    }
+}
+
 impl Plugin for NodeName {
     fn name(&self) -> &'static str {
         "NodeName"
@@ -82,6 +128,10 @@ impl Plugin for NodeName {
 }
 
 impl Filter for NodeName {
+    fn filters(&self, _: &CycleState, pod: &PodInfo) -> bool {
+        pod.node().is_some()
+    }
+
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         if pod.node().is_some_and(|name| name != node.name) {
             return Err(Rejection::unresolvable("node(s) didn't match the requested node name"));
@@ -93,6 +143,15 @@ impl Filter for NodeName {
 /// Keeps host ports from being taken twice.
 pub struct NodePorts;
 
+impl NodePorts {
+    /// # Errors
+    /// There are `args`.
+    pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
+        Field::arguments(args, &[])?;
+        Ok(Points { filter: Some(Arc::new(Self)), ..Points::default() })
+    }
+}
+
 impl Plugin for NodePorts {
     fn name(&self) -> &'static str {
         "NodePorts"
@@ -101,9 +160,18 @@ impl Plugin for NodePorts {
     fn events(&self) -> ClusterEvent {
         ClusterEvent::NODE_ADDED | ClusterEvent::POD_GONE
     }
+
+    fn is_helped(&self, pod: &PodInfo, change: &Change<'_>) -> bool {
+        let Some(gone) = change.pod.filter(|_| change.event == ClusterEvent::POD_GONE) else { return true };
+        gone.ports.iter().any(|freed| pod.ports.iter().any(|port| port.conflicts_with(freed)))
+    }
 }
 
 impl Filter for NodePorts {
+    fn filters(&self, _: &CycleState, pod: &PodInfo) -> bool {
+        !pod.ports.is_empty()
+    }
+
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         if node.has_port_conflict(&pod.ports) {
             return Err(Rejection::new("node(s) didn't have free ports for the requested pod ports"));

@@ -1,11 +1,111 @@
-//! Resources: what must be free, and which node is left in the better state.
+//! NodeResourcesFit: what a pod requests must be free, and a strategy says how full a node should be.
+//!
+//! Always holds: reasons and scores are upstream's, to the integer; a pod without extended resources costs no look into a map.
 
-use crate::framework::{ClusterEvent, CycleState, Filter, Plugin, Rejection, Score};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use pintle_api::names::qualified_name;
+use serde_json::Value;
+
+use crate::config::field::Field;
+use crate::framework::{
+    Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreScore, Reasons, Rejection, Score, Sources,
+};
 use crate::limits::MAX_SCORE;
-use crate::state::{NodeInfo, PodInfo, Snapshot};
+use crate::state::{NodeInfo, PodInfo, Resources, Set, Snapshot};
 
-/// NodeResourcesFit: requests must fit; emptier nodes are better (LeastAllocated).
-pub struct Fit;
+/// The best score in a shape.
+const SHAPE_SCORE: i64 = 10;
+/// Resources that a strategy may name: each is looked at for every node, and a node has a dozen.
+const RESOURCES: usize = 64;
+
+pub struct Fit {
+    /// Extended resources that somebody else looks after, by name and by the part before the slash.
+    ignored: Set<String>,
+    ignored_groups: Set<String>,
+    strategy: Strategy,
+    /// What is scored, with its weight.
+    resources: Vec<(Resource, i64)>,
+}
+
+enum Strategy {
+    LeastAllocated,
+    MostAllocated,
+    /// RequestedToCapacityRatio: the score for each percentage in use, from 0 to 100.
+    Ratio(Vec<i64>),
+}
+
+impl Default for Fit {
+    fn default() -> Self {
+        let resources = vec![(Resource::Cpu, 1), (Resource::Memory, 1)];
+        Self { ignored: Set::default(), ignored_groups: Set::default(), strategy: Strategy::LeastAllocated, resources }
+    }
+}
+
+impl Fit {
+    /// # Errors
+    /// What is wrong with `args`.
+    pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
+        let args = Field::arguments(args, &["ignoredResources", "ignoredResourceGroups", "scoringStrategy"])?;
+        let mut fit = Self::default();
+        for name in args.get("ignoredResources").items()? {
+            fit.ignored.insert(name.checked(qualified_name)?.to_owned());
+        }
+        for group in args.get("ignoredResourceGroups").items()? {
+            if group.text()?.contains('/') {
+                return Err(group.invalid("resource group name can't contain '/'"));
+            }
+            fit.ignored_groups.insert(group.checked(qualified_name)?.to_owned());
+        }
+        let scoring = args.get("scoringStrategy").only(&["type", "resources", "requestedToCapacityRatio"])?;
+        if scoring.is_given() {
+            fit.strategy = Strategy::read(&scoring)?;
+        }
+        fit.resources = Resource::read_list(&scoring.get("resources"), |item, weight| {
+            let name = item.get("name").text()?;
+            let why = || item.get("weight").invalid(format!("resource weight of {name} not in valid range (0, 100]"));
+            (1..=100).contains(&weight).then_some(()).ok_or_else(why)
+        })?;
+        let fit = Arc::new(fit);
+        Ok(Points { filter: Some(fit.clone()), pre_score: Some(fit.clone()), score: Some(fit), ..Points::default() })
+    }
+
+    /// Whether `pod` fits on a node that has `have`, and `pods` that request `used`.
+    fn check(&self, pod: &PodInfo, have: &Resources, used: &Resources, pods: usize) -> Result<(), Rejection> {
+        let wanted = &pod.requests;
+        let (mut reasons, mut unresolvable) = (Reasons::new(), false);
+        if i64::try_from(pods).unwrap_or(i64::MAX) >= have.pods {
+            reasons.push("Too many pods".into());
+        }
+        let mut lacks = |wanted: i64, have: i64, used: i64| {
+            let lacks = wanted > 0 && wanted > have.saturating_sub(used);
+            unresolvable |= lacks && wanted > have;
+            lacks
+        };
+        if lacks(wanted.milli_cpu, have.milli_cpu, used.milli_cpu) {
+            reasons.push("Insufficient cpu".into());
+        }
+        if lacks(wanted.memory, have.memory, used.memory) {
+            reasons.push("Insufficient memory".into());
+        }
+        if lacks(wanted.ephemeral_storage, have.ephemeral_storage, used.ephemeral_storage) {
+            reasons.push("Insufficient ephemeral-storage".into());
+        }
+        for (name, wanted) in &wanted.others {
+            if !self.ignores(name) && lacks(*wanted, have.other(name), used.other(name)) {
+                reasons.push(Cow::Owned(["Insufficient ", name].concat()));
+            }
+        }
+        if reasons.is_empty() { Ok(()) } else { Err(Rejection { reasons, unresolvable }) }
+    }
+
+    /// Only extended resources can be ignored: those with a domain that is not Kubernetes' own.
+    fn ignores(&self, name: &str) -> bool {
+        let named = |group| self.ignored.contains(name) || self.ignored_groups.contains(group);
+        name.split_once('/').is_some_and(|(group, _)| named(group) && !group.ends_with("kubernetes.io"))
+    }
+}
 
 impl Plugin for Fit {
     fn name(&self) -> &'static str {
@@ -15,73 +115,168 @@ impl Plugin for Fit {
     fn events(&self) -> ClusterEvent {
         ClusterEvent::NODE_ADDED | ClusterEvent::NODE_ALLOCATABLE | ClusterEvent::POD_GONE
     }
+
+    /// The node is taken as empty, since preemption may empty it.
+    fn is_helped(&self, pod: &PodInfo, change: &Change<'_>) -> bool {
+        change.node.is_none_or(|node| self.check(pod, &node.allocatable, &Resources::default(), 0).is_ok())
+    }
 }
 
 impl Filter for Fit {
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
-        let (wanted, have, used) = (&pod.requests, &node.allocatable, &node.requested);
-        let mut rejection = Rejection { reasons: Default::default(), unresolvable: false };
-        if i64::try_from(node.pods.len()).unwrap_or(i64::MAX) >= have.pods {
-            rejection.reasons.push("Too many pods".into());
-        }
-        let mut check = |name: &str, wanted: i64, have: i64, used: i64| {
-            if wanted > 0 && wanted > have.saturating_sub(used) {
-                rejection.unresolvable |= wanted > have;
-                rejection.reasons.push(format!("Insufficient {name}").into());
-            }
-        };
-        check("cpu", wanted.milli_cpu, have.milli_cpu, used.milli_cpu);
-        check("memory", wanted.memory, have.memory, used.memory);
-        check("ephemeral-storage", wanted.ephemeral_storage, have.ephemeral_storage, used.ephemeral_storage);
-        for (name, wanted) in &wanted.others {
-            let of = |resources: &crate::state::Resources| resources.others.get(name).copied().unwrap_or(0);
-            check(name, *wanted, of(have), of(used));
-        }
-        if rejection.reasons.is_empty() { Ok(()) } else { Err(rejection) }
+        self.check(pod, &node.allocatable, &node.requested, node.pods.len())
     }
 }
 
-/// CPU and memory of `node` with `pod` on it: what would be used, and what there is.
-fn usage(pod: &PodInfo, node: &NodeInfo) -> [(i64, i64); 2] {
-    [
-        (node.estimated.0.saturating_add(pod.estimate.0), node.allocatable.milli_cpu),
-        (node.estimated.1.saturating_add(pod.estimate.1), node.allocatable.memory),
-    ]
+/// What a pod with requests of its own is scored as: upstream looks only at its containers here.
+#[derive(Clone)]
+struct Containers(Resources);
+
+impl PreScore for Fit {
+    fn pre_score(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot, _: &[Arc<NodeInfo>]) {
+        if pod.spec().is_some_and(|spec| spec.resources.is_some()) {
+            state.put(Containers(Resources::estimated_for_containers(&pod.pod)));
+        }
+    }
 }
 
 impl Score for Fit {
-    fn score(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo, _: &Snapshot) -> i64 {
-        let known: Vec<i64> = usage(pod, node)
-            .into_iter()
-            .filter(|(_, have)| *have > 0)
-            .map(|(used, have)| (i128::from((have - used).max(0)) * i128::from(MAX_SCORE) / i128::from(have)) as i64)
-            .collect();
-        known.iter().sum::<i64>() / i64::try_from(known.len().max(1)).unwrap_or(1)
-    }
-}
-
-/// NodeResourcesBalancedAllocation: CPU and memory should run out at the same time.
-pub struct BalancedAllocation;
-
-impl Plugin for BalancedAllocation {
-    fn name(&self) -> &'static str {
-        "NodeResourcesBalancedAllocation"
-    }
-}
-
-impl Score for BalancedAllocation {
-    fn score(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo, _: &Snapshot) -> i64 {
-        // A pod without requests does not change the balance.
-        if pod.requests.milli_cpu == 0 && pod.requests.memory == 0 {
-            return 0;
+    fn score(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo, _: &Snapshot) -> i64 {
+        let (estimate, requests) = match state.get() {
+            Some(Containers(own)) => ((own.milli_cpu, own.memory), own),
+            None => (pod.estimate, &pod.requests),
+        };
+        let (mut sum, mut weights) = (0, 0);
+        for (resource, weight) in &self.resources {
+            let (wanted, used) = match resource {
+                Resource::Cpu => (estimate.0, node.estimated.0),
+                Resource::Memory => (estimate.1, node.estimated.1),
+                _ => (resource.of(requests), resource.of(&node.requested)),
+            };
+            let Some(have) = resource.offered(wanted, node) else { continue };
+            let used = used.saturating_add(wanted).clamp(0, have);
+            let score = match &self.strategy {
+                Strategy::LeastAllocated => percent(have - used, have),
+                Strategy::MostAllocated => percent(used, have),
+                Strategy::Ratio(scores) => match scores[percent(used, have) as usize] {
+                    // Upstream leaves such a resource out of the mean.
+                    0 => continue,
+                    score => score,
+                },
+            };
+            sum += score * weight;
+            weights += weight;
         }
-        let used = [
-            (node.requested.milli_cpu.saturating_add(pod.requests.milli_cpu), node.allocatable.milli_cpu),
-            (node.requested.memory.saturating_add(pod.requests.memory), node.allocatable.memory),
-        ];
-        let fractions = used.map(|(used, have)| if have > 0 { (used as f64 / have as f64).min(1.0) } else { 1.0 });
-        // The standard deviation of two numbers is half their distance.
-        let deviation = (fractions[0] - fractions[1]).abs() / 2.0;
-        ((1.0 - deviation) * MAX_SCORE as f64) as i64
+        match (weights, &self.strategy) {
+            (0, _) => 0,
+            (_, Strategy::Ratio(_)) => (2 * sum + weights) / (2 * weights),
+            // The usual case needs no division.
+            (2, _) => sum / 2,
+            _ => sum / weights,
+        }
+    }
+}
+
+/// `part`, which is in `0..=whole`, in percent, rounded down.
+fn percent(part: i64, whole: i64) -> i64 {
+    part.checked_mul(100).map_or_else(|| (i128::from(part) * 100 / i128::from(whole)) as i64, |part| part / whole)
+}
+
+impl Strategy {
+    fn read(scoring: &Field<'_>) -> Result<Self, String> {
+        let ratio = scoring.get("requestedToCapacityRatio").only(&["shape"])?;
+        let types =
+            [("LeastAllocated", Some(false)), ("MostAllocated", Some(true)), ("RequestedToCapacityRatio", None)];
+        match (scoring.get("type").one_of(&types)?, ratio.is_given()) {
+            (Some(false), false) => Ok(Self::LeastAllocated),
+            (Some(true), false) => Ok(Self::MostAllocated),
+            (None, true) => read_shape(&ratio.get("shape")).map(Self::Ratio),
+            (None, false) => {
+                Err(ratio.error("Required value: must be specified when type is RequestedToCapacityRatio"))
+            }
+            (Some(_), true) => Err(ratio.error("Forbidden: must be nil when type is not RequestedToCapacityRatio")),
+        }
+    }
+}
+
+/// The score at each percentage from 0 to 100: on straight lines between the points of `shape`, and level outside them.
+pub(super) fn read_shape(shape: &Field<'_>) -> Result<Vec<i64>, String> {
+    let mut points: Vec<(i64, i64)> = Vec::new();
+    for point in shape.items()? {
+        let point = point.only(&["utilization", "score"])?;
+        let read = |name, most| match point.get(name).integer()?.unwrap_or(0) {
+            number if (0..=most).contains(&number) => Ok(number),
+            _ => Err(point.get(name).invalid(format!("not in valid range [0, {most}]"))),
+        };
+        let used = read("utilization", 100)?;
+        if points.last().is_some_and(|(before, _)| *before >= used) {
+            return Err(point.get("utilization").invalid("values must be sorted in increasing order"));
+        }
+        points.push((used, read("score", SHAPE_SCORE)? * (MAX_SCORE / SHAPE_SCORE)));
+    }
+    let last = points.last().ok_or_else(|| shape.error("Required value: at least one point must be specified"))?;
+    let score = |used| match points.iter().position(|(until, _)| used <= *until) {
+        None => last.1,
+        Some(0) => points[0].1,
+        Some(at) => {
+            let (from, to) = (points[at - 1], points[at]);
+            from.1 + (to.1 - from.1) * (used - from.0) / (to.0 - from.0)
+        }
+    };
+    Ok((0..=100).map(score).collect())
+}
+
+/// A resource by which nodes are compared.
+#[derive(PartialEq, Eq)]
+pub(super) enum Resource {
+    Cpu,
+    Memory,
+    Storage,
+    Other(String),
+}
+
+impl Resource {
+    /// A list of names with weights, each of which passes `check`; CPU and memory if it is empty.
+    pub fn read_list(
+        list: &Field<'_>,
+        mut check: impl FnMut(&Field<'_>, i64) -> Result<(), String>,
+    ) -> Result<Vec<(Self, i64)>, String> {
+        let items = list.items()?;
+        if items.len() > RESOURCES {
+            return Err(list.error(format!("Too many: {}: must have at most {RESOURCES} items", items.len())));
+        }
+        if items.is_empty() {
+            return Ok(vec![(Self::Cpu, 1), (Self::Memory, 1)]);
+        }
+        let read = |item: Field<'_>| {
+            let item = item.only(&["name", "weight"])?;
+            let weight = item.get("weight").integer()?.filter(|weight| *weight != 0).unwrap_or(1);
+            check(&item, weight)?;
+            let resource = match item.get("name").name()? {
+                "cpu" => Self::Cpu,
+                "memory" => Self::Memory,
+                "ephemeral-storage" => Self::Storage,
+                other => Self::Other(other.to_owned()),
+            };
+            Ok((resource, weight))
+        };
+        items.into_iter().map(read).collect()
+    }
+
+    pub fn of(&self, resources: &Resources) -> i64 {
+        match self {
+            Self::Cpu => resources.milli_cpu,
+            Self::Memory => resources.memory,
+            Self::Storage => resources.ephemeral_storage,
+            Self::Other(name) => resources.other(name),
+        }
+    }
+
+    /// How much `node` has; nothing if the resource does not count: the node has none, or it is a special one that is not `wanted`.
+    pub fn offered(&self, wanted: i64, node: &NodeInfo) -> Option<i64> {
+        if wanted == 0 && matches!(self, Self::Other(_)) {
+            return None;
+        }
+        Some(self.of(&node.allocatable)).filter(|have| *have > 0)
     }
 }

@@ -1,14 +1,25 @@
 //! Taints keep pods away that do not tolerate them; soft ones make a node less liked.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use k8s_openapi::api::core::v1::{Taint, Toleration};
+use k8s_openapi::api::core::v1::Taint;
+use serde_json::Value;
 
 use super::stretch;
-use crate::framework::{ClusterEvent, CycleState, Filter, Plugin, Rejection, Score};
+use crate::config::field::Field;
+use crate::framework::{Change, ClusterEvent, CycleState, Filter, Plugin, Points, Rejection, Score, Sources};
 use crate::state::{NodeInfo, PodInfo, Snapshot, tolerates};
 
 pub struct TaintToleration;
+
+impl TaintToleration {
+    /// # Errors
+    /// There are `args`.
+    pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
+        Field::arguments(args, &[])?;
+        Ok(Points { filter: Some(Arc::new(Self)), score: Some(Arc::new(Self)), ..Points::default() })
+    }
+}
 
 impl Plugin for TaintToleration {
     fn name(&self) -> &'static str {
@@ -17,6 +28,10 @@ impl Plugin for TaintToleration {
 
     fn events(&self) -> ClusterEvent {
         ClusterEvent::NODE_ADDED | ClusterEvent::NODE_TAINTS
+    }
+
+    fn is_helped(&self, pod: &PodInfo, change: &Change<'_>) -> bool {
+        change.node.is_none_or(|node| untolerated(pod, node).is_none())
     }
 }
 
@@ -28,13 +43,13 @@ pub(super) fn untolerated<'a>(pod: &PodInfo, node: &'a NodeInfo) -> Option<&'a T
 
 /// True if `pod` goes to cordoned nodes.
 pub(super) fn tolerates_unschedulable(pod: &PodInfo) -> bool {
-    let mark = Taint {
+    static MARK: LazyLock<Taint> = LazyLock::new(|| Taint {
         key: "node.kubernetes.io/unschedulable".to_owned(),
         effect: "NoSchedule".to_owned(),
         value: None,
         time_added: None,
-    };
-    tolerates(&pod.tolerations, &mark)
+    });
+    tolerates(&pod.tolerations, &MARK)
 }
 
 impl Filter for TaintToleration {
@@ -48,12 +63,8 @@ impl Filter for TaintToleration {
 
 impl Score for TaintToleration {
     fn score(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo, _: &Snapshot) -> i64 {
-        let soft_ones = |toleration: &&Toleration| {
-            toleration.effect.as_deref().is_none_or(|effect| effect.is_empty() || effect == "PreferNoSchedule")
-        };
         let soft = node.taints.iter().filter(|taint| taint.effect == "PreferNoSchedule");
-        let tolerations: Vec<Toleration> = pod.tolerations.iter().filter(soft_ones).cloned().collect();
-        i64::try_from(soft.filter(|taint| !tolerates(&tolerations, taint)).count()).unwrap_or(i64::MAX)
+        i64::try_from(soft.filter(|taint| !tolerates(&pod.tolerations, taint)).count()).unwrap_or(i64::MAX)
     }
 
     fn normalize(&self, _: &CycleState, _: &[Arc<NodeInfo>], scores: &mut [i64]) {

@@ -9,7 +9,7 @@ use pintle_client::claims::claims_of;
 use pintle_client::placement::{HostPort, NodeQuery, host_ports};
 use pintle_client::{Key, LabelQuery};
 
-use super::resources::{Resources, estimated_requests, requests};
+use super::resources::{Resources, requests};
 
 /// A term of pod (anti-)affinity.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -68,6 +68,7 @@ pub struct PodInfo {
     /// CPU (thousandths) and memory for comparing nodes.
     pub estimate: (i64, i64),
     pub ports: Vec<HostPort>,
+    /// Those of its containers and volumes, named as nodes list them.
     pub images: Vec<String>,
     /// Its persistent volume claims, ephemeral ones too.
     pub claims: Vec<Key>,
@@ -93,6 +94,7 @@ impl PodInfo {
         let required = node.required_during_scheduling_ignored_during_execution;
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let (attract, avoid, preferred_pods) = pod_terms(&affinity, &namespace, &pod);
+        let (requests, estimate) = requests(&pod);
         Self {
             key: Key::of(&pod.metadata),
             uid: pod.metadata.uid.clone().unwrap_or_default(),
@@ -103,10 +105,10 @@ impl PodInfo {
                 .and_then(|status| status.start_time.as_ref())
                 .map_or(Timestamp::MAX, |time| time.0),
             claims: claims_of(&pod).into_keys().collect(),
-            requests: requests(spec),
-            estimate: estimated_requests(spec),
+            requests,
+            estimate,
             ports: host_ports(spec),
-            images: spec.containers.iter().filter_map(|container| container.image.clone()).collect(),
+            images: images(spec),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
             node_labels: spec.node_selector.clone().unwrap_or_default(),
             node_affinity: required.map(|required| NodeQuery::compile(&required.node_selector_terms)),
@@ -152,6 +154,15 @@ impl PodInfo {
     pub fn has_pod_affinity(&self) -> bool {
         !(self.affinity.is_empty() && self.anti_affinity.is_empty() && self.preferred_pods.is_empty())
     }
+}
+
+fn images(spec: &PodSpec) -> Vec<String> {
+    let containers = spec.init_containers.iter().flatten().chain(&spec.containers).map(|one| one.image.as_ref());
+    let volumes = spec.volumes.iter().flatten().map(|volume| volume.image.as_ref()?.reference.as_ref());
+    let with_tag = |image: &String| {
+        if image.rfind(':') > image.rfind('/') { image.clone() } else { format!("{image}:latest") }
+    };
+    containers.chain(volumes).flatten().map(with_tag).collect()
 }
 
 /// Required attraction, required avoidance, and preferences.

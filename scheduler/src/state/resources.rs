@@ -1,8 +1,10 @@
 //! Amounts of resources: what pods request and nodes have.
+//!
+//! Always holds: the requests of a pod are upstream's, and so are added up before they are rounded.
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use pintle_api::quantity::Quantity;
 
@@ -23,10 +25,13 @@ pub struct Resources {
 impl Resources {
     /// Reads a resource list; amounts that are no quantity count as nothing, as validation refuses them.
     pub fn read(list: Option<&BTreeMap<String, Text>>) -> Self {
+        Self::rounded(&parse(list))
+    }
+
+    fn rounded(list: &List<'_>) -> Self {
         let mut resources = Self::default();
-        for (name, text) in list.into_iter().flatten() {
-            let quantity: Quantity = text.0.parse().unwrap_or_default();
-            match name.as_str() {
+        for (name, quantity) in list {
+            match *name {
                 "cpu" => resources.milli_cpu = quantity.milli(),
                 "memory" => resources.memory = quantity.units(),
                 "ephemeral-storage" => resources.ephemeral_storage = quantity.units(),
@@ -35,6 +40,16 @@ impl Resources {
             }
         }
         resources
+    }
+
+    /// What the containers of a pod request, each at least a minimum, with the overhead; requests of the pod as a whole do not count.
+    pub fn estimated_for_containers(pod: &Pod) -> Self {
+        Self::rounded(&Demand { whole: List::new(), ..Demand::of(pod) }.total(&minimum()))
+    }
+
+    /// The amount of an extended or huge-page resource.
+    pub fn other(&self, name: &str) -> i64 {
+        self.others.get(name).copied().unwrap_or(0)
     }
 
     pub fn add(&mut self, other: &Self) {
@@ -59,79 +74,130 @@ impl Resources {
             *own = change(*own, *amount);
         }
     }
-
-    /// Puts the amounts that `list` names in place of the present ones.
-    fn replace(&mut self, list: Option<&BTreeMap<String, Text>>) {
-        let given = Self::read(list);
-        for name in list.into_iter().flatten().map(|(name, _)| name.as_str()) {
-            match name {
-                "cpu" => self.milli_cpu = given.milli_cpu,
-                "memory" => self.memory = given.memory,
-                "ephemeral-storage" => self.ephemeral_storage = given.ephemeral_storage,
-                other => drop(self.others.insert(other.to_owned(), given.others.get(other).copied().unwrap_or(0))),
-            }
-        }
-    }
 }
 
 /// What a pod requests: the containers together, or more if a start-up step needs more; with sidecars and overhead.
-pub fn requests(spec: &PodSpec) -> Resources {
-    let mut total = sum(spec, requested);
-    if let Some(pod_level) = &spec.resources {
-        total.replace(pod_level.requests.as_ref());
+///
+/// And its CPU (thousandths) and memory with a minimum per container, so that pods without requests do not look free when nodes are compared.
+pub fn requests(pod: &Pod) -> (Resources, (i64, i64)) {
+    let demand = Demand::of(pod);
+    let requested = demand.total(&List::new());
+    let mut minimum = minimum();
+    if !demand.whole.is_empty() {
+        minimum.retain(|name, _| !requested.contains_key(name));
     }
-    total.add(&Resources::read(spec.overhead.as_ref()));
-    total
+    let estimate = Resources::rounded(&demand.total(&minimum));
+    (Resources::rounded(&requested), (estimate.milli_cpu, estimate.memory))
 }
 
-/// As [`requests`], with a minimum per container, so that pods without requests do not look free when nodes are compared.
-pub fn estimated_requests(spec: &PodSpec) -> (i64, i64) {
-    let mut total = sum(spec, |container| {
-        let list = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-        let mut resources = Resources::read(list);
-        let names = |name: &str| list.is_some_and(|list| list.contains_key(name));
-        if !names("cpu") {
-            resources.milli_cpu = limits::DEFAULT_MILLI_CPU;
-        }
-        if !names("memory") {
-            resources.memory = limits::DEFAULT_MEMORY;
-        }
-        resources
-    });
-    if let Some(pod_level) = &spec.resources {
-        total.replace(pod_level.requests.as_ref());
-    }
-    total.add(&Resources::read(spec.overhead.as_ref()));
-    (total.milli_cpu, total.memory)
+/// Exact amounts. One that is missing differs from one that is zero.
+type List<'a> = BTreeMap<&'a str, Quantity>;
+
+fn parse(list: Option<&BTreeMap<String, Text>>) -> List<'_> {
+    list.into_iter().flatten().map(|(name, text)| (name.as_str(), text.0.parse().unwrap_or_default())).collect()
 }
 
-fn requested(container: &Container) -> Resources {
-    Resources::read(container.resources.as_ref().and_then(|resources| resources.requests.as_ref()))
+fn requested(resources: Option<&ResourceRequirements>) -> List<'_> {
+    parse(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
-/// Init containers run one after the other, each beside the sidecars started before it; then all containers at once.
-fn sum(spec: &PodSpec, of: impl Fn(&Container) -> Resources) -> Resources {
-    let (mut sidecars, mut highest) = (Resources::default(), Resources::default());
-    for container in spec.init_containers.iter().flatten() {
-        let mut now = of(container);
-        now.add(&sidecars);
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars = now.clone();
+fn minimum() -> List<'static> {
+    let cpu = Quantity::from_milli(limits::DEFAULT_MILLI_CPU);
+    List::from([("cpu", cpu), ("memory", Quantity::from_units(limits::DEFAULT_MEMORY))])
+}
+
+fn merge<'a>(list: &mut List<'a>, other: &List<'a>, both: fn(Quantity, Quantity) -> Quantity) {
+    for (name, amount) in other {
+        list.entry(name).and_modify(|own| *own = both(*own, *amount)).or_insert(*amount);
+    }
+}
+
+/// The parts of a pod that request something.
+#[derive(Default)]
+struct Demand<'a> {
+    /// Init containers, each with whether it stays as a sidecar.
+    steps: Vec<(List<'a>, bool)>,
+    containers: Vec<List<'a>>,
+    /// Of the pod as a whole, in place of what its containers request.
+    whole: List<'a>,
+    overhead: List<'a>,
+}
+
+impl<'a> Demand<'a> {
+    fn of(pod: &'a Pod) -> Self {
+        let Some(spec) = &pod.spec else { return Self::default() };
+        let status = pod.status.as_ref();
+        let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
+        let pending = conditions.find(|condition| condition.type_ == "PodResizePending");
+        let is_refused = pending.is_some_and(|condition| condition.reason.as_deref() == Some("Infeasible"));
+        // During a resize a pod takes the most of what it asks for, was granted and has; a refused wish takes nothing.
+        let resized = |asked: List<'a>, has: Option<&'a ResourceRequirements>, granted| {
+            let Some(has) = has else { return asked };
+            let mut list = if is_refused { List::new() } else { asked };
+            merge(&mut list, &requested(Some(has)), Quantity::max);
+            merge(&mut list, &parse(granted), Quantity::max);
+            list
+        };
+        let lists = status.into_iter().flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
+        let states: BTreeMap<&str, _> = lists.flatten().flatten().map(|state| (state.name.as_str(), state)).collect();
+        let running = |container: &'a Container| match states.get(container.name.as_str()) {
+            Some(state) => {
+                let asked = requested(container.resources.as_ref());
+                resized(asked, state.resources.as_ref(), state.allocated_resources.as_ref())
+            }
+            None => requested(container.resources.as_ref()),
+        };
+        let step = |container: &'a Container| match container.restart_policy.as_deref() {
+            Some("Always") => (running(container), true),
+            _ => (requested(container.resources.as_ref()), false),
+        };
+        let mut whole = requested(spec.resources.as_ref());
+        whole.retain(|name, _| matches!(*name, "cpu" | "memory") || name.starts_with("hugepages-"));
+        if let Some(status) = status.filter(|_| !whole.is_empty()) {
+            let now = resized(whole.clone(), status.resources.as_ref(), status.allocated_resources.as_ref());
+            whole.iter_mut().for_each(|(name, amount)| *amount = now.get(name).copied().unwrap_or_default());
         }
-        highest.raise(&now);
+        Self {
+            steps: spec.init_containers.iter().flatten().map(step).collect(),
+            containers: spec.containers.iter().map(running).collect(),
+            whole,
+            overhead: parse(spec.overhead.as_ref()),
+        }
     }
-    let mut running = sidecars;
-    for container in &spec.containers {
-        running.add(&of(container));
+
+    /// Init containers run one after the other, each beside the sidecars started before it; then all containers at once.
+    /// A container gets of `minimum` what it does not name.
+    fn total(&self, minimum: &List<'a>) -> List<'a> {
+        let filled = |list: &List<'a>| {
+            let mut list = list.clone();
+            merge(&mut list, minimum, |own, _| own);
+            list
+        };
+        let (mut running, mut highest) = (List::new(), List::new());
+        for (step, is_sidecar) in &self.steps {
+            let mut now = filled(step);
+            if *is_sidecar {
+                merge(&mut running, &now, Quantity::plus);
+                continue;
+            }
+            // Of the other resources the sidecars take no more now than in the end.
+            now.iter_mut().for_each(|(name, own)| *own = own.plus(running.get(name).copied().unwrap_or_default()));
+            merge(&mut highest, &now, Quantity::max);
+        }
+        self.containers.iter().for_each(|container| merge(&mut running, &filled(container), Quantity::plus));
+        merge(&mut running, &highest, Quantity::max);
+        running.extend(&self.whole);
+        merge(&mut running, &self.overhead, Quantity::plus);
+        running
     }
-    running.raise(&highest);
-    running
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::{Value, json};
+
+    const MIB: i64 = 1024 * 1024;
 
     fn container(cpu: &str, sidecar: bool) -> Value {
         let mut value = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
@@ -141,14 +207,14 @@ mod tests {
         value
     }
 
+    fn of(spec: Value, status: Value) -> (Resources, (i64, i64)) {
+        requests(&serde_json::from_value(json!({"spec": spec, "status": status})).expect("pod"))
+    }
+
     #[track_caller]
-    fn check(init: &[Value], containers: &[Value], extra: Value, milli: i64) {
-        let mut spec = json!({"initContainers": init, "containers": containers});
-        for (key, value) in extra.as_object().expect("object") {
-            spec[key] = value.clone();
-        }
-        let spec: PodSpec = serde_json::from_value(spec).expect("spec");
-        assert_eq!(requests(&spec).milli_cpu, milli);
+    fn check(init: &[Value], containers: &[Value], mut spec: Value, milli: i64) {
+        (spec["initContainers"], spec["containers"]) = (json!(init), json!(containers));
+        assert_eq!(of(spec, json!({})).0.milli_cpu, milli);
     }
 
     #[test]
@@ -164,10 +230,38 @@ mod tests {
     }
 
     #[test]
+    fn amounts_are_rounded_after_they_are_added() {
+        let half = json!({"name": "a", "resources": {"requests": {"memory": "1500m"}}});
+        assert_eq!(of(json!({"containers": [half, half]}), json!({})).0.memory, 3);
+    }
+
+    #[test]
     fn containers_without_requests_are_estimated() {
-        let spec: PodSpec =
-            serde_json::from_value(json!({"containers": [{"name": "a"}, {"name": "b"}]})).expect("spec");
-        assert_eq!(estimated_requests(&spec), (200, 400 * 1024 * 1024));
-        assert_eq!(requests(&spec), Resources::default());
+        let bare = json!({"name": "a"});
+        assert_eq!(of(json!({"containers": [bare, bare]}), json!({})), (Resources::default(), (200, 400 * MIB)));
+        assert_eq!(of(json!({"containers": [container("0", false)]}), json!({})).1, (0, 200 * MIB));
+        // Beside requests of the whole pod, only a resource that nobody names is estimated.
+        let whole = |list| json!({"containers": [bare, container("1", false)], "resources": {"requests": list}});
+        assert_eq!(of(whole(json!({"memory": "1Mi"})), json!({})).1, (1000, MIB));
+        assert_eq!(of(whole(json!({"cpu": "2"})), json!({})).1, (2000, 400 * MIB));
+    }
+
+    #[test]
+    fn a_pod_that_is_resized_takes_the_most_of_old_and_new_unless_the_new_is_refused() {
+        let refused = json!([{"type": "PodResizePending", "status": "True", "reason": "Infeasible"}]);
+        for (asked, granted, has, conditions, milli) in [
+            ("1", "1", "2", json!([]), 2000),
+            ("1", "3", "2", json!([]), 3000),
+            ("9", "1", "2", json!([]), 9000),
+            ("9", "1", "2", refused, 2000),
+        ] {
+            let (has, granted) = (json!({"requests": {"cpu": has}}), json!({"cpu": granted}));
+            let state = json!({"name": "c", "resources": has, "allocatedResources": granted});
+            let status = json!({"conditions": conditions, "containerStatuses": [state]});
+            assert_eq!(of(json!({"containers": [container(asked, false)]}), status).0.milli_cpu, milli);
+            let status = json!({"conditions": conditions, "resources": has, "allocatedResources": granted});
+            let whole = json!({"containers": [], "resources": {"requests": {"cpu": asked}}});
+            assert_eq!(of(whole, status).0.milli_cpu, milli);
+        }
     }
 }
