@@ -37,7 +37,7 @@ use crate::pressure::{self, Pressed};
 use crate::runtime::{CriRuntime, Runtime, SimulatedRuntime};
 use crate::streams::port::Port;
 use crate::streams::session::Sessions;
-use crate::{balancers, checkpoint, csi, devices, dns, ingress, manifests, network, proxy, streams, volumes};
+use crate::{balancers, checkpoint, csi, devices, dns, ingress, manifests, network, proxy, stalls, streams, volumes};
 
 /// The runtime in use.
 #[derive(Clone)]
@@ -393,6 +393,9 @@ impl Agent {
             self.group.spawn_until_stopped("log-rotation", streams::rotate::run(self.runtime()));
             let pressure = pressure::run(Arc::clone(&context), pods.clone(), options.pressure.clone());
             self.group.spawn_until_stopped("pressure", pressure);
+            let (own, cgroup_root) = (options.node_name.clone(), options.cgroup_root.clone());
+            let stalls = stalls::run(self.client.clone(), own, cgroup_root, views.nodes.clone(), pods.clone());
+            self.group.spawn_until_stopped("stalls", stalls);
         }
         self.start_ingress(views, &context, settings);
         let keeping = keep_logs(Arc::clone(options), Arc::clone(&context), pods.clone());

@@ -31,6 +31,7 @@ pub mod program;
 pub mod proxy;
 pub mod runtime;
 pub mod shutdown;
+mod stalls;
 pub mod streams;
 mod tls;
 pub mod usage;

@@ -1,0 +1,400 @@
+//! Notes on the Node how long tasks stall for processor, memory and disk, and which workloads use most of each. The scheduler's
+//! plugin Interference reads the note.
+//!
+//! Flow: the kernel's stall times → only under pressure, the counters of each pod's cgroup → [`Note`] → the Node's annotation.
+//! Always holds: the Node is written at most once in [`PAUSE`], and only if the note differs; a calm node, and one whose kernel
+//! counts no stalls, has no note.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use pintle_base::clock::{self, Instant};
+use pintle_base::error::Chain;
+use pintle_client::object::controller_of;
+use pintle_client::{Key, SharedReflector};
+use serde_json::json;
+
+use crate::pods::resources::Qos;
+
+/// Such as `cpu=40:UID,UID io=10`: per resource the pressure in percent, and the controllers of the pods that use most.
+const ANNOTATION: &str = "pintle.io/pressure";
+
+/// Between two looks: every write of a Node goes to all who watch nodes.
+const PAUSE: Duration = Duration::from_secs(60);
+
+/// Between the first two readings of the counters, when pressure begins.
+const FIRST_WINDOW: Duration = Duration::from_secs(10);
+
+/// The pressures that a note tells: few, so that it seldom changes.
+const STEPS: [u64; 5] = [10, 20, 40, 60, 80];
+
+/// Workloads that are named for one resource; the scheduler reads no more.
+const NAMED: usize = 4;
+
+struct Resource {
+    /// In the note, and in the names of the kernel's files.
+    name: &'static str,
+    /// Its counter only grows, and use is growth per second.
+    is_rate: bool,
+    /// A pod that uses less is not the cause, though it be the largest on its node.
+    least: u64,
+}
+
+/// In microseconds per second, bytes, and bytes per second.
+const RESOURCES: [Resource; 3] = [
+    Resource { name: "cpu", is_rate: true, least: 250_000 },
+    Resource { name: "memory", is_rate: false, least: 256 << 20 },
+    Resource { name: "io", is_rate: true, least: 1 << 20 },
+];
+
+/// One number for each of [`RESOURCES`].
+type Amounts = [u64; 3];
+
+/// Keeps the note of the node `name` true. Runs until dropped.
+pub async fn run(
+    client: kube::Client,
+    name: String,
+    cgroup_root: String,
+    nodes: SharedReflector<Node>,
+    pods: SharedReflector<Pod>,
+) {
+    let mut meter = Meter::new(Kernel { root: PathBuf::from("/"), cgroup_root }, pods);
+    let (api, key) = (Api::<Node>::all(client), Key::cluster(&name));
+    loop {
+        clock::sleep(PAUSE).await;
+        let wanted = meter.look().await;
+        let Some(node) = nodes.get(&key) else { continue };
+        if node.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION)) == wanted.as_ref() {
+            continue;
+        }
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: wanted}}}));
+        if let Err(error) = api.patch(&name, &PatchParams::default(), &patch).await {
+            tracing::debug!(error = %Chain(&error), "pressure not noted, will retry");
+        }
+    }
+}
+
+/// What lives from one look to the next.
+struct Meter {
+    kernel: Arc<Kernel>,
+    pods: SharedReflector<Pod>,
+    note: Note,
+    /// Of the last look, if there was pressure.
+    earlier: Option<Reading>,
+}
+
+impl Meter {
+    fn new(kernel: Kernel, pods: SharedReflector<Pod>) -> Self {
+        Self { kernel: Arc::new(kernel), pods, note: Note::default(), earlier: None }
+    }
+
+    /// The annotation as it should be now.
+    async fn look(&mut self) -> Option<String> {
+        self.note.press(self.read(Kernel::pressures).await);
+        let earlier = self.earlier.take();
+        if self.note.is_calm() {
+            return None;
+        }
+        let earlier = match earlier {
+            Some(earlier) => earlier,
+            None => {
+                let first = self.reading().await;
+                clock::sleep(FIRST_WINDOW).await;
+                first
+            }
+        };
+        let latest = self.reading().await;
+        self.note.name(&latest.uses_since(&earlier));
+        self.earlier = Some(latest);
+        Some(self.note.text())
+    }
+
+    async fn reading(&self) -> Reading {
+        let pods = self.pods.list();
+        let pods = self.read(move |kernel| pods.iter().filter_map(|pod| kernel.of_pod(pod)).collect()).await;
+        Reading { at: clock::now(), pods }
+    }
+
+    async fn read<T: Default + Send + 'static>(&self, read: impl FnOnce(&Kernel) -> T + Send + 'static) -> T {
+        let kernel = Arc::clone(&self.kernel);
+        tokio::task::spawn_blocking(move || read(&kernel)).await.unwrap_or_default()
+    }
+}
+
+/// The counters of all pods at one moment, by uid.
+struct Reading {
+    at: Instant,
+    pods: BTreeMap<String, Taken>,
+}
+
+struct Taken {
+    /// The uid of the pod's controller.
+    workload: Option<String>,
+    amounts: Amounts,
+}
+
+impl Reading {
+    /// What each pod uses that is in both readings.
+    fn uses_since(&self, earlier: &Self) -> Vec<Taken> {
+        let seconds = self.at.saturating_duration_since(earlier.at).as_secs().max(1);
+        let uses = self.pods.iter().filter_map(|(uid, now)| {
+            let before = earlier.pods.get(uid)?;
+            let amounts = std::array::from_fn(|at| match RESOURCES[at].is_rate {
+                true => now.amounts[at].saturating_sub(before.amounts[at]) / seconds,
+                false => now.amounts[at],
+            });
+            Some(Taken { workload: now.workload.clone(), amounts })
+        });
+        uses.collect()
+    }
+}
+
+/// What is told of each of [`RESOURCES`]. Pure.
+#[derive(Default)]
+struct Note {
+    /// One of [`STEPS`], or 0.
+    steps: Amounts,
+    named: [BTreeSet<String>; 3],
+}
+
+impl Note {
+    /// A step is taken when the pressure reaches it, and left when the pressure is a quarter below it.
+    fn press(&mut self, pressures: Amounts) {
+        for ((step, named), pressure) in self.steps.iter_mut().zip(&mut self.named).zip(pressures) {
+            let holds = |next: &u64| pressure >= if *next <= *step { next - next / 4 } else { *next };
+            *step = STEPS.into_iter().rfind(holds).unwrap_or(0);
+            if *step == 0 {
+                named.clear();
+            }
+        }
+    }
+
+    fn is_calm(&self) -> bool {
+        self.steps == Amounts::default()
+    }
+
+    /// Names the workloads with a pod that uses half as much as the largest. One that is named counts double, so that equals do not take turns.
+    fn name(&mut self, uses: &[Taken]) {
+        for (at, resource) in RESOURCES.iter().enumerate().filter(|(at, _)| self.steps[*at] > 0) {
+            let enough = (uses.iter().map(|pod| pod.amounts[at]).max().unwrap_or(0) / 2).max(resource.least);
+            let weighed = uses.iter().filter_map(|pod| {
+                let workload = pod.workload.as_ref()?;
+                let weight = pod.amounts[at].saturating_mul(if self.named[at].contains(workload) { 2 } else { 1 });
+                (weight >= enough).then_some((Reverse(weight), workload))
+            });
+            let mut named = BTreeSet::new();
+            for (_, workload) in weighed.collect::<BTreeSet<_>>() {
+                if named.len() < NAMED {
+                    named.insert(workload.clone());
+                }
+            }
+            self.named[at] = named;
+        }
+    }
+
+    fn text(&self) -> String {
+        let pressed = RESOURCES.iter().zip(self.steps).zip(&self.named).filter(|((_, step), _)| *step > 0);
+        let parts = pressed.map(|((resource, step), named)| {
+            let named: Vec<&str> = named.iter().map(String::as_str).collect();
+            format!("{}={step}{}{}", resource.name, if named.is_empty() { "" } else { ":" }, named.join(","))
+        });
+        parts.collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// The kernel's files. What cannot be read counts as 0.
+struct Kernel {
+    /// `/` but in tests.
+    root: PathBuf,
+    cgroup_root: String,
+}
+
+impl Kernel {
+    /// Percent of the last minute in which some task stalled: of the pods where cgroup v2 tells that, else of the machine.
+    fn pressures(&self) -> Amounts {
+        RESOURCES.map(|Resource { name, .. }| {
+            let of_pods = self.group_file("", &self.cgroup_root, &format!("{name}.pressure"));
+            let of_machine = || stalled(&fs::read_to_string(self.root.join("proc/pressure").join(name)).ok()?);
+            stalled(&of_pods).or_else(of_machine).unwrap_or(0)
+        })
+    }
+
+    fn of_pod(&self, pod: &Pod) -> Option<(String, Taken)> {
+        let uid = pod.metadata.uid.clone()?;
+        let workload = controller_of(&pod.metadata).map(|owner| owner.uid.clone()).filter(|uid| is_uid(uid));
+        let amounts = self.counters(&Qos::of(pod).cgroup_parent(&self.cgroup_root, &uid));
+        Some((uid, Taken { workload, amounts }))
+    }
+
+    fn counters(&self, group: &str) -> Amounts {
+        let read = |hierarchy, file, key| sum(&self.group_file(hierarchy, group, file), key);
+        if self.root.join("sys/fs/cgroup/cgroup.controllers").exists() {
+            return [
+                read("", "cpu.stat", "usage_usec "),
+                read("", "memory.current", "").saturating_sub(read("", "memory.stat", "inactive_file ")),
+                read("", "io.stat", "rbytes=").saturating_add(read("", "io.stat", "wbytes=")),
+            ];
+        }
+        let idle = read("memory", "memory.stat", "total_inactive_file ");
+        [
+            read("cpuacct", "cpuacct.usage", "") / 1000,
+            read("memory", "memory.usage_in_bytes", "").saturating_sub(idle),
+            read("blkio", "blkio.throttle.io_service_bytes_recursive", "Total "),
+        ]
+    }
+
+    fn group_file(&self, hierarchy: &str, group: &str, file: &str) -> String {
+        let path = self.root.join("sys/fs/cgroup").join(hierarchy).join(group.trim_start_matches('/')).join(file);
+        fs::read_to_string(path).unwrap_or_default()
+    }
+}
+
+/// Whole percent of `some avg60` in a file of stall times.
+fn stalled(text: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix("some "))?;
+    line.split(' ').find_map(|field| field.strip_prefix("avg60="))?.split('.').next()?.parse().ok()
+}
+
+/// The sum of the numbers after `key`: at the start of a line, or of any word if it ends with `=`.
+fn sum(text: &str, key: &str) -> u64 {
+    let parts = text.split(|letter| letter == '\n' || (letter == ' ' && key.ends_with('=')));
+    parts.filter_map(|part| part.strip_prefix(key)?.parse().ok()).fold(0, u64::saturating_add)
+}
+
+/// Whoever makes a pod writes its owner's uid, and could write a note with it.
+fn is_uid(text: &str) -> bool {
+    (1..=40).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn uses(pods: &[(&str, Amounts)]) -> Vec<Taken> {
+        let workload = |name: &str| (!name.is_empty()).then(|| name.to_owned());
+        pods.iter().map(|(name, amounts)| Taken { workload: workload(name), amounts: *amounts }).collect()
+    }
+
+    fn write(kernel: &Kernel, files: &[(&str, &str)]) {
+        for (path, text) in files {
+            let path = kernel.root.join(path.replace("CG", "sys/fs/cgroup").replace("POD", "kubepods/besteffort/podu"));
+            fs::create_dir_all(path.parent().expect("parent")).expect("mkdir");
+            fs::write(path, text).expect("write");
+        }
+    }
+
+    fn kernel(root: &tempfile::TempDir, files: &[(&str, &str)]) -> Kernel {
+        let kernel = Kernel { root: root.path().to_owned(), cgroup_root: "/kubepods".to_owned() };
+        write(&kernel, files);
+        kernel
+    }
+
+    fn stalls(percent: &str) -> String {
+        format!(
+            "some avg10=99.00 avg60={percent} avg300=1.00 total=5\nfull avg10=0.00 avg60=3.00 avg300=0.00 total=0\n"
+        )
+    }
+
+    #[test]
+    fn a_pressure_that_wavers_keeps_its_step() {
+        let mut note = Note::default();
+        let steps = [9, 10, 8, 19, 41, 39, 31, 29, 100, 50, 7].map(|pressure| {
+            note.press([pressure, 0, 0]);
+            note.steps[0]
+        });
+        assert_eq!(steps, [0, 10, 10, 10, 40, 40, 40, 20, 80, 60, 0]);
+    }
+
+    /// The scheduler's tests read the same text.
+    #[test]
+    fn the_note_names_the_largest_users_of_what_is_short() {
+        let mut note = Note::default();
+        note.press([45, 12, 20]);
+        note.name(&uses(&[
+            ("b-2", [2_000_000, MIB, 0]),
+            ("a-1", [1_100_000, MIB, 0]),
+            ("a-1", [1_000_000, MIB, 0]),
+            ("c-3", [600_000, 100 * MIB, 50 * MIB]),
+            ("", [1_500_000, MIB, 60 * MIB]),
+        ]));
+        assert_eq!(note.text(), "cpu=40:a-1,b-2 memory=10 io=20:c-3");
+    }
+
+    #[test]
+    fn equal_workloads_do_not_take_turns() {
+        let mut note = Note::default();
+        note.press([10, 0, 0]);
+        let mut named = |cores: [u64; 5]| {
+            let pods: Vec<_> = ["a", "b", "c", "d", "e"].into_iter().zip(cores.map(|n| [n * 100_000, 0, 0])).collect();
+            note.name(&uses(&pods));
+            note.text()
+        };
+        assert_eq!(named([11, 11, 11, 11, 10]), "cpu=10:a,b,c,d");
+        assert_eq!(named([8, 10, 10, 10, 12]), "cpu=10:a,b,c,d");
+        assert_eq!(named([1, 10, 10, 10, 12]), "cpu=10:b,c,d,e");
+    }
+
+    #[test]
+    fn both_kinds_of_hierarchy_are_read() {
+        let (root, group) = (tempfile::tempdir().expect("directory"), "/kubepods/besteffort/podu");
+        let kernel = kernel(
+            &root,
+            &[
+                ("proc/pressure/cpu", &stalls("21.92")),
+                ("proc/pressure/io", &stalls("100.00")),
+                ("CG/cpuacct/POD/cpuacct.usage", "7000\n"),
+                ("CG/memory/POD/memory.usage_in_bytes", "100\n"),
+                ("CG/memory/POD/memory.stat", "inactive_file 1\ntotal_inactive_file 30\n"),
+                ("CG/blkio/POD/blkio.throttle.io_service_bytes_recursive", "8:0 Read 4\n8:0 Total 9\nTotal 9\n"),
+            ],
+        );
+        assert_eq!((kernel.pressures(), kernel.counters(group)), ([21, 0, 100], [7, 70, 9]));
+        write(
+            &kernel,
+            &[
+                ("CG/cgroup.controllers", "cpu"),
+                ("CG/kubepods/cpu.pressure", &stalls("55.10")),
+                ("CG/POD/cpu.stat", "usage_usec 8\nuser_usec 5\n"),
+                ("CG/POD/memory.current", "200\n"),
+                ("CG/POD/memory.stat", "inactive_file 50\n"),
+                ("CG/POD/io.stat", "8:0 rbytes=1 wbytes=2 rios=9\n8:1 rbytes=10 wbytes=20 dbytes=7\n"),
+            ],
+        );
+        assert_eq!((kernel.pressures(), kernel.counters(group)), ([55, 0, 100], [8, 150, 33]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn there_is_a_note_only_while_there_is_pressure() {
+        let (root, pods) = (tempfile::tempdir().expect("directory"), SharedReflector::<Pod>::detached());
+        let own = |uid: &str| {
+            let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": uid, "controller": true});
+            let pod = json!({"metadata": {"name": "p", "uid": "u", "ownerReferences": [owner]}});
+            pods.apply(serde_json::from_value(pod).expect("pod"));
+        };
+        own("job");
+        let mut meter = Meter::new(kernel(&root, &[]), pods.clone());
+        assert_eq!(meter.look().await, None, "this kernel counts no stalls");
+        write(
+            &meter.kernel,
+            &[("proc/pressure/cpu", &stalls("25.00")), ("CG/cpuacct/POD/cpuacct.usage", "9000000000")],
+        );
+        assert_eq!(meter.look().await.as_deref(), Some("cpu=20"), "the pod was busy earlier only");
+        for (owner, nanos, want) in [("job", "69000000000", "cpu=20:job"), ("a io=80", "129000000000", "cpu=20")] {
+            own(owner);
+            clock::sleep(PAUSE).await;
+            write(&meter.kernel, &[("CG/cpuacct/POD/cpuacct.usage", nanos)]);
+            assert_eq!(meter.look().await.as_deref(), Some(want));
+        }
+        write(&meter.kernel, &[("proc/pressure/cpu", &stalls("2.00"))]);
+        assert_eq!(meter.look().await, None);
+    }
+}
