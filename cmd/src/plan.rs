@@ -5,6 +5,7 @@
 mod manifests;
 mod pods;
 
+pub use pods::trial;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 

@@ -72,6 +72,9 @@ pub struct ServerArgs {
     /// Longest election timeout in milliseconds; overrides the file
     #[arg(long, env = "PINTLE_ELECTION_MAX_MS", value_name = "MS")]
     election_max_ms: Option<u64>,
+    /// A KubeSchedulerConfiguration: profiles, plugins, extenders; overrides the file
+    #[arg(long, env = "PINTLE_SCHEDULER_CONFIG", value_name = "FILE")]
+    scheduler_config: Option<PathBuf>,
     #[command(flatten)]
     security: Security,
 }
@@ -110,6 +113,9 @@ pub struct ServerConfig {
     /// When alerts fire, and who is told.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alerts: Option<records::Alerts>,
+    /// A KubeSchedulerConfiguration, the same on all servers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduler_config: Option<PathBuf>,
     /// Seconds without a sign of life after which a node is lost.
     pub node_grace_seconds: u64,
     /// Seconds between two comparisons of what the servers hold; 0 for never.
@@ -165,6 +171,7 @@ impl Default for ServerConfig {
             acme: None,
             records: None,
             alerts: None,
+            scheduler_config: None,
             node_grace_seconds: 8,
             corrupt_check_seconds: 60,
             heartbeat_ms: 50,
@@ -193,12 +200,23 @@ impl ServerConfig {
         config.heartbeat_ms = args.heartbeat_ms.unwrap_or(config.heartbeat_ms);
         config.election_min_ms = args.election_min_ms.unwrap_or(config.election_min_ms);
         config.election_max_ms = args.election_max_ms.unwrap_or(config.election_max_ms);
+        config.scheduler_config = args.scheduler_config.clone().or(config.scheduler_config);
         config.security = args.security.over(&config.security)?;
         Ok(config)
     }
 
     fn records(&self) -> Result<pintle_records::Options> {
         records::options(self.records.as_ref(), self.alerts.as_ref())
+    }
+
+    fn scheduler(&self) -> Result<pintle_scheduler::Options> {
+        let read = |path: &PathBuf| {
+            let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+            let parsed = text.and_then(|text| pintle_scheduler::config::Configuration::parse(&text));
+            parsed.map_err(|why| anyhow!("scheduler-config: {}: {why}", path.display()))
+        };
+        let configuration = self.scheduler_config.as_ref().map(read).transpose()?;
+        Ok(pintle_scheduler::Options { server: self.name.clone(), configuration, ..Default::default() })
     }
 
     fn webhook(&self) -> Result<Option<Receiver>> {
@@ -446,8 +464,8 @@ fn start_actors(
         acme: config.acme.as_ref().map(Acme::authority).transpose()?,
     };
     pintle_controllers::run(controllers, reflectors.clone(), gate.clone(), options, group);
-    let options = pintle_scheduler::Options { server: config.name.clone(), ..pintle_scheduler::Options::default() };
-    pintle_scheduler::run(scheduler, reflectors.clone(), gate.clone(), &options, group);
+    let started = pintle_scheduler::run(scheduler, reflectors.clone(), gate.clone(), &config.scheduler()?, group);
+    started.map_err(|why| anyhow!("scheduler-config: {why}"))?;
     Ok((reflectors, gate))
 }
 

@@ -3,6 +3,7 @@
 //! Flow: pre-filter → filter (the promised node, else a sample of nodes, starting where the last cycle ended) → post-filter if
 //! none fits, else pre-score → score → the best node, ties at random.
 
+pub mod gang;
 mod judge;
 mod rating;
 
@@ -277,6 +278,23 @@ impl Found {
         }
         Decision(why)
     }
+}
+
+/// Takes what the pod needs besides its node, before the next pod is looked at.
+///
+/// # Errors
+/// What cannot be had; everything is given back then.
+pub fn reserve(profile: &Profile, state: &mut CycleState, pod: &PodInfo, node: &str) -> Result<(), Box<Misfit>> {
+    let mut plugins = profile.reserve.iter();
+    let refused = plugins.find_map(|plugin| Some((plugin.name(), plugin.reserve(state, pod, node).err()?)));
+    let Some((plugin, rejection)) = refused else { return Ok(()) };
+    unreserve(profile, state, pod, node);
+    let reasons = rejection.reasons.into_iter().map(|reason| (reason.into(), 1)).collect();
+    Err(Box::new(Misfit { nodes: 1, reasons, rejected_by: [plugin].into(), ..Misfit::default() }))
+}
+
+pub fn unreserve(profile: &Profile, state: &CycleState, pod: &PodInfo, node: &str) {
+    profile.reserve.iter().rev().for_each(|plugin| plugin.unreserve(state, pod, node));
 }
 
 /// Asks the post-filters, until one finds a way, how the pod could fit.

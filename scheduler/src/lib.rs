@@ -13,12 +13,18 @@ mod intake;
 pub mod limits;
 mod metrics;
 pub mod plugins;
+pub mod published;
 pub mod queue;
 pub mod state;
 pub mod trial;
 
+use std::time::Duration;
+
 use pintle_base::task;
 use pintle_client::{Clients, LeaderGate, Recorder, Reflectors};
+
+use crate::config::Configuration;
+use crate::framework::{Profiles, Sources};
 
 /// What can be set about the scheduler.
 #[derive(Clone, Debug, serde::Deserialize)]
@@ -31,24 +37,46 @@ pub struct Options {
     pub scheduler_name: String,
     /// Of how many nodes, in percent, fitting ones are looked for; 0 adapts it to the size of the cluster.
     pub percentage_of_nodes_to_score: u8,
+    /// Profiles and extenders in place of the default one; its names count, and its percentages where it has any.
+    #[serde(skip)]
+    pub configuration: Option<Configuration>,
 }
 
 impl Default for Options {
     fn default() -> Self {
         let (server, scheduler_name) = (String::new(), "default-scheduler".to_owned());
-        Self { server, scheduler_name, percentage_of_nodes_to_score: 0 }
+        Self { server, scheduler_name, percentage_of_nodes_to_score: 0, configuration: None }
     }
 }
 
 /// Starts the scheduler in `group`; it schedules while `gate` is open.
 ///
 /// `clients` reaches the API as the scheduler's identity; `reflectors` are shared with the controllers.
-pub fn run(clients: Clients, reflectors: Reflectors, gate: LeaderGate, options: &Options, group: &task::Group) {
-    let group = group.child("scheduler");
-    let recorder = Recorder::start(clients.unfenced(), &options.scheduler_name, "", &group);
-    let profile = intake::profile(&reflectors, options);
-    let shared = intake::Shared::new(profile);
-    intake::connect(&reflectors, &shared);
-    let driver = driver::Driver::new(clients, reflectors, recorder, shared, options);
+///
+/// # Errors
+/// What is wrong with the configuration.
+pub fn run(
+    clients: Clients,
+    reflectors: Reflectors,
+    gate: LeaderGate,
+    options: &Options,
+    group: &task::Group,
+) -> Result<(), String> {
+    let (group, sources) = (group.child("scheduler"), Sources::new(&reflectors));
+    let configuration = options.configuration.clone();
+    let configuration = configuration.unwrap_or_else(|| Configuration::default().named(&options.scheduler_name));
+    let (profiles, backoff) = profiles(&configuration, &sources)?;
+    let recorders =
+        profiles.all().iter().map(|one| Recorder::start(clients.unfenced(), &one.scheduler_name, "", &group));
+    let (recorders, shared) = (recorders.collect(), intake::Shared::new(profiles, backoff));
+    intake::connect(&sources, &shared);
+    let driver = driver::Driver::new(clients, reflectors, recorders, shared, options);
     group.spawn("scheduler", driver.run(gate, group.token()));
+    Ok(())
+}
+
+/// The profiles of a configuration, with the first backoff and the longest.
+fn profiles(configuration: &Configuration, sources: &Sources) -> Result<(Profiles, (Duration, Duration)), String> {
+    let setup = configuration.build(sources)?;
+    Ok((Profiles::new(setup.profiles).ok_or("profiles: Required value")?, setup.backoff))
 }

@@ -64,3 +64,6 @@ pub const PREEMPTION_WAYS: usize = 100;
 
 /// After a gang was tried in vain, it rests so many times as long as that took: other pods get most of the time.
 pub const GANG_REST: u32 = 10;
+
+/// Requests under way at once for the pods of one gang, which takes one of [`BINDINGS`].
+pub const GANG_WRITES: usize = 64;

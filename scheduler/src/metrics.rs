@@ -10,15 +10,15 @@ use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Opts, exponential_buckets,
 };
 
+use crate::framework::Profile;
 use crate::state::PodInfo;
-
-/// There is one profile, named as upstream's first.
-const PROFILE: &str = "default-scheduler";
 
 struct Series {
     attempts: IntCounterVec,
     attempt_durations: HistogramVec,
     algorithm: Histogram,
+    /// The same with finer buckets: nearly all decisions are in the first of upstream's.
+    decisions: Histogram,
     sli: HistogramVec,
     tries: Histogram,
     pending: IntGaugeVec,
@@ -45,6 +45,7 @@ static SERIES: LazyLock<Series> = LazyLock::new(|| {
             outcome,
         )),
         algorithm: one(histogram("scheduling_algorithm_duration_seconds", "Time to choose a node.", (0.001, 2.0, 15))),
+        decisions: one(histogram("decision_seconds", "Time to choose a node, finely.", (1e-5, 1.25, 40))),
         sli: registered(HistogramVec::new(
             histogram(
                 "pod_scheduling_sli_duration_seconds",
@@ -80,16 +81,17 @@ pub(crate) enum Outcome {
 
 pub(crate) fn chosen(took: Duration) {
     SERIES.algorithm.observe(took.as_secs_f64());
+    SERIES.decisions.observe(took.as_secs_f64());
 }
 
-pub(crate) fn attempted(outcome: Outcome, took: Duration) {
+pub(crate) fn attempted(profile: &Profile, outcome: Outcome, took: Duration) {
     let result = match outcome {
         Outcome::Scheduled => "scheduled",
         Outcome::Unschedulable => "unschedulable",
         Outcome::Error => "error",
     };
-    SERIES.attempts.with_label_values(&[result, PROFILE]).inc();
-    SERIES.attempt_durations.with_label_values(&[result, PROFILE]).observe(took.as_secs_f64());
+    SERIES.attempts.with_label_values(&[result, &profile.scheduler_name]).inc();
+    SERIES.attempt_durations.with_label_values(&[result, &profile.scheduler_name]).observe(took.as_secs_f64());
 }
 
 /// A pod got its node with its attempt number `attempts`.
@@ -118,10 +120,12 @@ pub(crate) fn pending(counts: [usize; 4]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plugins::{Budgets, SpreadDefaults};
 
     #[test]
     fn dashboards_find_their_series() {
-        attempted(Outcome::Scheduled, Duration::from_millis(3));
+        let profile = Profile::standard("default-scheduler", SpreadDefaults::none(), Budgets::none());
+        attempted(&profile, Outcome::Scheduled, Duration::from_millis(3));
         chosen(Duration::from_millis(1));
         pending([2, 0, 0, 0]);
         preempted(3);

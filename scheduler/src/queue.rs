@@ -4,14 +4,16 @@
 //! the pod comes back. Pure: time comes in as an argument. Bounded by the number of pods.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use pintle_base::clock::Instant;
+use pintle_client::Key;
 
-use crate::framework::{ClusterEvent, Profile};
+use crate::framework::{Change, ClusterEvent, Profile, Profiles};
 use crate::limits;
-use crate::state::PodInfo;
+use crate::state::{Map, PodInfo, Set};
 
 /// A pod in the queue.
 #[derive(Clone)]
@@ -23,7 +25,8 @@ pub struct Waiting {
     pub attempts: u32,
     /// What the queue-sort plugin made of it.
     pub rank: i64,
-    /// Changes that may help it; meaningful while unschedulable.
+    /// The plugins that turned it away, and the changes that may help it; meaningful while unschedulable.
+    rejected_by: Vec<&'static str>,
     helped_by: ClusterEvent,
     /// It failed by an error, not for want of a node: its backoff is never cut short.
     after_error: bool,
@@ -31,12 +34,20 @@ pub struct Waiting {
 
 impl Waiting {
     fn new(pod: Arc<PodInfo>, now: Instant) -> Self {
-        Self { pod, since: now, attempts: 0, rank: 0, helped_by: ClusterEvent::empty(), after_error: false }
+        Self {
+            pod,
+            since: now,
+            attempts: 0,
+            rank: 0,
+            rejected_by: Vec::new(),
+            helped_by: ClusterEvent::empty(),
+            after_error: false,
+        }
     }
 
-    fn backoff_ends(&self) -> Instant {
+    fn backoff_ends(&self, (first, most): (Duration, Duration)) -> Instant {
         let doublings = self.attempts.saturating_sub(1).min(16);
-        self.since + limits::BACKOFF_FIRST.saturating_mul(1 << doublings).min(limits::BACKOFF_MAX)
+        self.since + first.saturating_mul(1 << doublings).min(most)
     }
 }
 
@@ -58,50 +69,64 @@ struct Entry {
 /// A pod being scheduled or bound.
 struct InFlight {
     waiting: Waiting,
-    /// Changes since it was popped.
-    events: ClusterEvent,
+    /// The queue's sequence when it was popped.
+    popped: u64,
+    /// It has changed itself since.
+    changed: bool,
     /// Deleted meanwhile: it must not come back.
     gone: bool,
 }
 
 pub struct Queue {
-    profile: Arc<Profile>,
-    entries: HashMap<String, Entry>,
+    profiles: Profiles,
+    /// The first backoff and the longest.
+    pauses: (Duration, Duration),
+    entries: Map<String, Entry>,
+    /// Uids of the entries of each PodGroup, but for gated ones.
+    groups: Map<Key, Set<String>>,
     /// Uids in the order of the queue-sort plugin, by binary search.
     active: VecDeque<String>,
     /// By what helps them: an event costs as much as it wakes, however many pods wait for something else.
     unschedulable: BTreeMap<ClusterEvent, BTreeMap<u64, String>>,
-    backoff: BTreeMap<(Instant, u64), String>,
-    in_flight: HashMap<String, InFlight>,
+    /// Those that found no node, and those that failed by an error.
+    backoff: [BTreeMap<(Instant, u64), String>; 2],
+    in_flight: Map<String, InFlight>,
     sequence: u64,
+    /// The sequence at the last change of each kind.
+    changes: [u64; ClusterEvent::KINDS],
 }
 
 impl Queue {
     pub fn new(profile: Arc<Profile>) -> Self {
+        Self::of(profile.into(), (limits::BACKOFF_FIRST, limits::BACKOFF_MAX))
+    }
+
+    /// `pauses` are the first backoff and the longest.
+    pub fn of(profiles: Profiles, pauses: (Duration, Duration)) -> Self {
         Self {
-            profile,
-            entries: HashMap::new(),
+            profiles,
+            pauses,
+            entries: Map::default(),
+            groups: Map::default(),
             active: VecDeque::new(),
             unschedulable: BTreeMap::new(),
-            backoff: BTreeMap::new(),
-            in_flight: HashMap::new(),
+            backoff: Default::default(),
+            in_flight: Map::default(),
             sequence: 0,
+            changes: Default::default(),
         }
     }
 
     /// A pod without a node appeared, or changed.
     pub fn set(&mut self, pod: Arc<PodInfo>, now: Instant) {
         if let Some(flight) = self.in_flight.get_mut(&pod.uid) {
-            let changed = flight.waiting.pod.pod.spec != pod.pod.spec || flight.waiting.pod.labels() != pod.labels();
+            flight.changed |= asks_otherwise(&flight.waiting.pod, &pod);
             flight.waiting.pod = pod;
-            if changed {
-                flight.events = ClusterEvent::all();
-            }
             return;
         }
         let Some(entry) = self.take(&pod.uid) else { return self.enqueue(Waiting::new(pod, now)) };
         let mut waiting = entry.waiting;
-        let changed = waiting.pod.pod.spec != pod.pod.spec || waiting.pod.labels() != pod.labels();
+        let changed = asks_otherwise(&waiting.pod, &pod);
         waiting.pod = pod;
         match entry.place {
             Place::Active => self.activate(waiting),
@@ -124,20 +149,46 @@ impl Queue {
     /// The next pod to schedule; it is in flight until [`finish`](Self::finish) or one of the returns.
     pub fn pop(&mut self, now: Instant) -> Option<Waiting> {
         self.release_backoff(now);
+        // With nothing else to do, the pod whose backoff ends first is tried now, unless it failed by an error.
         if self.active.is_empty() {
-            self.cut_backoff_short();
+            self.release_first(0);
         }
-        let uid = self.active.pop_front()?;
-        let mut waiting = self.entries.remove(&uid)?.waiting;
+        let uid = self.active.front()?.clone();
+        self.lift(uid)
+    }
+
+    /// How many pods of a PodGroup could be popped.
+    pub fn waiting_of(&self, group: &Key) -> usize {
+        self.groups.get(group).map_or(0, Set::len)
+    }
+
+    /// Pops them all, whatever they wait for; by name, so that one attempt is like the next.
+    pub fn pop_group(&mut self, group: &Key) -> Vec<Arc<PodInfo>> {
+        let uids = self.groups.remove(group).into_iter().flatten();
+        let mut pods: Vec<_> = uids.filter_map(|uid| Some(self.lift(uid)?.pod)).collect();
+        pods.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        pods
+    }
+
+    fn lift(&mut self, uid: String) -> Option<Waiting> {
+        let mut waiting = self.take(&uid)?.waiting;
         waiting.attempts = waiting.attempts.saturating_add(1);
-        let flight = InFlight { waiting: waiting.clone(), events: ClusterEvent::empty(), gone: false };
-        self.in_flight.insert(uid, flight);
+        self.in_flight
+            .insert(uid, InFlight { waiting: waiting.clone(), popped: self.sequence, changed: false, gone: false });
         Some(waiting)
     }
 
     /// When [`pop`](Self::pop) may next have something by the passing of time alone.
     pub fn next_due(&self) -> Option<Instant> {
-        self.backoff.keys().next().map(|(due, _)| *due)
+        self.backoff.iter().filter_map(|pods| pods.keys().next()).map(|(due, _)| *due).min()
+    }
+
+    /// The pod in flight as it is now. One that was deleted or got a node meanwhile is finished.
+    pub fn current(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+        if self.is_gone(uid) {
+            self.finish(uid);
+        }
+        self.in_flight.get(uid).map(|flight| Arc::clone(&flight.waiting.pod))
     }
 
     /// True if the pod in flight was deleted meanwhile.
@@ -145,9 +196,15 @@ impl Queue {
         self.in_flight.get(uid).is_none_or(|flight| flight.gone)
     }
 
-    /// The pod is bound, or not ours any more.
-    pub fn finish(&mut self, uid: &str) {
-        self.in_flight.remove(uid);
+    /// The pod is bound, or not ours any more. Returns how often it was tried.
+    pub fn finish(&mut self, uid: &str) -> u32 {
+        self.in_flight.remove(uid).map_or(1, |flight| flight.waiting.attempts)
+    }
+
+    /// The pod was not tried after all.
+    pub fn put_back(&mut self, uid: &str) {
+        let Some(flight) = self.in_flight.remove(uid).filter(|flight| !flight.gone) else { return };
+        self.activate(Waiting { attempts: flight.waiting.attempts.saturating_sub(1), ..flight.waiting });
     }
 
     /// No node fits the pod; `rejected_by` are the plugins that said so.
@@ -156,8 +213,9 @@ impl Queue {
         let mut waiting = flight.waiting;
         waiting.since = now;
         waiting.after_error = false;
-        waiting.helped_by = self.profile.events_for(rejected_by);
-        if flight.events.meets(waiting.helped_by) {
+        waiting.helped_by = self.profiles.of(&waiting.pod).events_for(rejected_by);
+        waiting.rejected_by = rejected_by.to_vec();
+        if flight.changed || waiting.helped_by.kinds().any(|kind| self.changes[kind] > flight.popped) {
             self.back_off(waiting)
         } else {
             self.put(waiting, Place::Unschedulable)
@@ -173,10 +231,22 @@ impl Queue {
 
     /// The cluster has changed: wakes the pods it may help.
     pub fn on_event(&mut self, event: ClusterEvent, now: Instant) {
-        for flight in self.in_flight.values_mut() {
-            flight.events = flight.events | event;
-        }
-        let helped = self.unschedulable.iter().filter(|(by, _)| by.meets(event)).flat_map(|(_, pods)| pods);
+        self.on_change(&event.into(), now);
+    }
+
+    /// The same, with what has changed: plugins are asked whether that can help.
+    pub fn on_change(&mut self, change: &Change<'_>, now: Instant) {
+        self.sequence += 1;
+        change.event.kinds().for_each(|kind| self.changes[kind] = self.sequence);
+        let concerned = self.unschedulable.iter().filter(|(by, _)| by.meets(change.event)).flat_map(|(_, pods)| pods);
+        let helped = concerned.filter(|(_, uid)| {
+            let Some(Entry { waiting: Waiting { pod, rejected_by, .. }, .. }) = self.entries.get(*uid) else {
+                return false;
+            };
+            // What was said was about another pod of its gang.
+            pod.spec().is_some_and(|spec| spec.scheduling_group.is_some())
+                || self.profiles.of(pod).is_helped(rejected_by, pod, change)
+        });
         let helped = helped.map(|(order, uid)| (*order, uid.clone())).collect();
         self.wake_all(helped, now);
     }
@@ -226,19 +296,21 @@ impl Queue {
     }
 
     fn enqueue(&mut self, waiting: Waiting) {
-        let gated = self.profile.pre_enqueue.iter().any(|plugin| plugin.pre_enqueue(&waiting.pod).is_err());
+        let gated =
+            self.profiles.of(&waiting.pod).pre_enqueue.iter().any(|plugin| plugin.pre_enqueue(&waiting.pod).is_err());
         if gated { self.put(waiting, Place::Gated) } else { self.activate(waiting) }
     }
 
     fn wake(&mut self, waiting: Waiting, now: Instant) {
-        if waiting.attempts > 0 && waiting.backoff_ends() > now {
+        if waiting.attempts > 0 && waiting.backoff_ends(self.pauses) > now {
             self.back_off(waiting)
         } else {
             self.activate(waiting)
         }
     }
 
-    fn activate(&mut self, waiting: Waiting) {
+    fn activate(&mut self, mut waiting: Waiting) {
+        waiting.rank = self.profiles.all()[0].queue_sort.rank(&waiting.pod);
         let uid = waiting.pod.uid.clone();
         self.put(waiting, Place::Active);
         let at = self.position(&uid);
@@ -246,9 +318,10 @@ impl Queue {
     }
 
     fn back_off(&mut self, waiting: Waiting) {
-        let (uid, due) = (waiting.pod.uid.clone(), waiting.backoff_ends());
+        let (uid, due) = (waiting.pod.uid.clone(), waiting.backoff_ends(self.pauses));
+        let kind = usize::from(waiting.after_error);
         self.put(waiting, Place::Backoff);
-        self.backoff.insert((due, self.sequence), uid);
+        self.backoff[kind].insert((due, self.sequence), uid);
     }
 
     fn put(&mut self, waiting: Waiting, place: Place) {
@@ -258,18 +331,29 @@ impl Queue {
             let alike = self.unschedulable.entry(waiting.helped_by).or_default();
             alike.insert(order, waiting.pod.uid.clone());
         }
+        if let Some(group) = waiting.pod.group().filter(|_| place != Place::Gated) {
+            self.groups.entry(group).or_default().insert(waiting.pod.uid.clone());
+        }
         self.entries.insert(waiting.pod.uid.clone(), Entry { waiting, place, order });
     }
 
     fn take(&mut self, uid: &str) -> Option<Entry> {
         if self.entries.get(uid)?.place == Place::Active {
-            let at = self.position(uid);
+            let at = if self.active.front().is_some_and(|first| first == uid) { 0 } else { self.position(uid) };
             debug_assert!(self.active.get(at).is_some_and(|found| found == uid), "active pods are sorted");
             self.active.remove(at);
         }
         let entry = self.entries.remove(uid)?;
+        if let Some(group) = entry.waiting.pod.group()
+            && self.groups.get_mut(&group).is_some_and(|uids| uids.remove(uid) && uids.is_empty())
+        {
+            self.groups.remove(&group);
+        }
         match entry.place {
-            Place::Backoff => drop(self.backoff.remove(&(entry.waiting.backoff_ends(), entry.order))),
+            Place::Backoff => {
+                let due = entry.waiting.backoff_ends(self.pauses);
+                self.backoff[usize::from(entry.waiting.after_error)].remove(&(due, entry.order));
+            }
             Place::Unschedulable => {
                 if let Some(alike) = self.unschedulable.get_mut(&entry.waiting.helped_by) {
                     alike.remove(&entry.order);
@@ -293,31 +377,35 @@ impl Queue {
     }
 
     fn compare(&self, a: &Entry, b: &Entry) -> Ordering {
-        self.profile.queue_sort.compare(&a.waiting, &b.waiting).then_with(|| a.order.cmp(&b.order))
+        self.profiles.all()[0].queue_sort.compare(&a.waiting, &b.waiting).then_with(|| a.order.cmp(&b.order))
     }
 
     fn release_backoff(&mut self, now: Instant) {
-        while let Some(((due, _), uid)) = self.backoff.first_key_value() {
-            if *due > now {
-                return;
-            }
-            let uid = uid.clone();
-            if let Some(entry) = self.take(&uid) {
-                self.activate(entry.waiting);
+        for kind in 0..self.backoff.len() {
+            while self.backoff[kind].first_key_value().is_some_and(|((due, _), _)| *due <= now) {
+                self.release_first(kind);
             }
         }
     }
 
-    /// With nothing else to do, the pod whose backoff ends first is tried now, unless it failed by an error.
-    fn cut_backoff_short(&mut self) {
-        let uid =
-            self.backoff.values().find(|uid| self.entries.get(*uid).is_some_and(|entry| !entry.waiting.after_error));
-        if let Some(uid) = uid.cloned()
+    fn release_first(&mut self, kind: usize) {
+        if let Some((_, uid)) = self.backoff[kind].pop_first()
             && let Some(entry) = self.take(&uid)
         {
             self.activate(entry.waiting);
         }
     }
+}
+
+/// Whether a change of a waiting pod may change where it fits.
+fn asks_otherwise(old: &PodInfo, new: &PodInfo) -> bool {
+    let (a, b) = (&old.pod, &new.pod);
+    let [made_for_a, made_for_b] =
+        [a, b].map(|pod| pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_ref()));
+    a.spec != b.spec
+        || old.labels() != new.labels()
+        || a.metadata.annotations != b.metadata.annotations
+        || made_for_a != made_for_b
 }
 
 #[cfg(test)]

@@ -1,16 +1,17 @@
-//! Scheduling on trial, for `pintle plan`: the same cycle and plugins as in a server, over a copy of the cluster that only this trial changes.
+//! Scheduling on trial, for `pintle plan` and `pintle why`: the same cycle and plugins as in a server, over a copy of the cluster that only this trial changes.
 //!
-//! Always holds: nothing is bound, evicted or written. Ties between nodes are broken at random, as they will be.
+//! Always holds: nothing is bound, evicted or written. Ties between nodes are broken at random, as they will be. Each pod is placed by itself, whatever its gang.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use pintle_client::{Key, Reflectors};
 
-use crate::cycle::Cycle;
-use crate::framework::{CycleState, Profile};
+use crate::config::Configuration;
+use crate::cycle::{self, Cycle, Verdict};
+use crate::framework::{CycleState, Profiles, Rejection, Sources};
 use crate::state::{Cache, PodInfo, Snapshot};
-use crate::{Options, intake};
 
 /// Where a pod would go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub struct Placed {
 }
 
 pub struct Trial {
-    profile: Arc<Profile>,
+    profiles: Profiles,
     cache: Cache,
     snapshot: Snapshot,
     cycle: Cycle,
@@ -30,7 +31,16 @@ pub struct Trial {
 impl Trial {
     /// Waits until `reflectors` have all that the scheduler reads, and copies it.
     pub async fn of(reflectors: &Reflectors) -> Self {
-        let profile = intake::profile(reflectors, &Options::default());
+        Self::with(reflectors, &Configuration::default()).await.expect("invariant: the default configuration is valid")
+    }
+
+    /// The same by the rules of `configuration`.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub async fn with(reflectors: &Reflectors, configuration: &Configuration) -> Result<Self, String> {
+        // Older servers have no PodGroups.
+        let profiles = crate::profiles(configuration, &Sources::new(reflectors).without::<PodGroup>())?.0;
         let (namespaces, nodes, pods) = (reflectors.of::<Namespace>(), reflectors.of::<Node>(), reflectors.of::<Pod>());
         reflectors.ready().await;
         let mut cache = Cache::default();
@@ -47,7 +57,19 @@ impl Trial {
                 cache.set_pod(&Arc::new(pod));
             }
         }
-        Self { profile, cache, snapshot: Snapshot::default(), cycle: Cycle::new(None) }
+        Ok(Self { profiles, cache, snapshot: Snapshot::default(), cycle: Cycle::new(None) })
+    }
+
+    /// What is said of each node for `pod`, as if it had none yet.
+    ///
+    /// # Errors
+    /// The plugin that rejects the pod before any node is looked at, and why.
+    pub fn judge(&mut self, mut pod: Pod) -> Result<Vec<Verdict>, (&'static str, Rejection)> {
+        pod.spec.iter_mut().for_each(|spec| spec.node_name = None);
+        let pod = alone(pod);
+        self.remove(&pod.uid);
+        self.cache.refresh(&mut self.snapshot);
+        cycle::judge(self.profiles.of(&pod), &self.snapshot, &pod)
     }
 
     /// Takes the pod with this uid from its node.
@@ -60,14 +82,15 @@ impl Trial {
     /// # Errors
     /// The scheduler's sentence, if no node fits.
     pub fn place(&mut self, pod: Pod) -> Result<Placed, String> {
-        let (pod, mut victims) = (Arc::new(PodInfo::new(Arc::new(pod))), Vec::new());
+        let (pod, mut victims) = (alone(pod), Vec::new());
+        let profile = self.profiles.of(&pod);
         // Each round but the last takes pods away, so this ends.
         loop {
             self.cache.refresh(&mut self.snapshot);
             let mut state = CycleState::default();
-            let misfit = match self.cycle.schedule(&self.profile, &self.snapshot, &pod, &mut state) {
+            let misfit = match self.cycle.schedule(profile, &self.snapshot, &pod, &mut state) {
                 Ok(placement) => {
-                    for plugin in &self.profile.reserve {
+                    for plugin in &profile.reserve {
                         plugin
                             .reserve(&mut state, &pod, &placement.node)
                             .map_err(|refused| refused.reasons.join(", "))?;
@@ -86,4 +109,9 @@ impl Trial {
             }
         }
     }
+}
+
+fn alone(mut pod: Pod) -> Arc<PodInfo> {
+    pod.spec.iter_mut().for_each(|spec| spec.scheduling_group = None);
+    Arc::new(PodInfo::new(Arc::new(pod)))
 }

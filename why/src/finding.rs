@@ -34,6 +34,8 @@ pub enum Cause {
     NodeSelector,
     Affinity,
     HostPort,
+    Gang,
+    Devices,
     // It does not start.
     Image,
     MissingReference,

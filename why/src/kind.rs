@@ -123,7 +123,8 @@ impl Subject {
         Self { kind, namespace, name: name.to_owned() }
     }
 
-    pub(crate) fn path(&self) -> String {
+    /// Where the API has it.
+    pub fn path(&self) -> String {
         format!("{}/{}", self.kind.list(&self.namespace), encoded(&self.name))
     }
 

@@ -10,7 +10,10 @@ use crate::kind::{Kind, Subject};
 
 /// Words of the scheduler with their cause. Filters run in the reverse order, and each node names the first that refused it: so the first row that
 /// fits is what stopped the pod on the node where it came furthest.
-const REFUSALS: [(&str, Cause); 13] = [
+const REFUSALS: [(&str, Cause); 16] = [
+    ("PodGroup ", Cause::Gang),
+    ("resourceclaim", Cause::Devices),
+    ("cannot allocate all claims", Cause::Devices),
     ("affinity rules", Cause::Affinity),
     ("topology spread", Cause::Affinity),
     ("volume", Cause::Volume),
@@ -122,6 +125,14 @@ fn words(cause: Cause, pod: &Value, message: &str, nodes: &[Value]) -> (String, 
         Cause::Volume => plain(
             "No node that fits can have its volumes.",
             "Look where they are, and what is free: kubectl get pv -o wide",
+        ),
+        Cause::Gang => (
+            format!("It starts only together with its gang: {}", quoted(message)),
+            "Look whether all its pods exist and have room, or ask for fewer at once: kubectl get podgroups".to_owned(),
+        ),
+        Cause::Devices => plain(
+            "No node that fits can give it the devices that it claims.",
+            "Look at what is claimed and what is on offer: kubectl get resourceclaims,resourceslices",
         ),
         Cause::NoNodes => plain("The cluster has no nodes.", "Let a worker join: pintle token create"),
         _ => (

@@ -33,8 +33,8 @@ pub const BALANCER: &str = "balancer";
 const SIMULATED: &str = "sim";
 /// Nodes for which the default pod range has a /24 each, less some for nodes that are replaced.
 const DEFAULT_RANGE_NODES: usize = 240;
-/// Room for 4,096 nodes, beside the ranges of services and of the bridge.
-const LARGE_RANGE: &str = "10.128.0.0/12";
+/// Room for 16,384 nodes, beside the ranges of services and of the bridge.
+const LARGE_RANGE: &str = "10.128.0.0/10";
 /// What dual stack adds to the ranges of pods and of Services.
 const PODS_V6: &str = ",fd70:244::/48";
 const SERVICES_V6: &str = ",fd70:96::/112";
@@ -56,7 +56,7 @@ pub struct UpArgs {
     #[arg(long, value_enum)]
     pub runtime: Option<Runtime>,
     /// Nodes that only keep books, all in one more process: for scale tests of servers, scheduler and controllers
-    #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=2000))]
+    #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=10_000))]
     pub simulated_nodes: u16,
     /// Pods, Services and workers of a new cluster have IPv6 addresses, too
     #[arg(long)]

@@ -12,6 +12,8 @@ use pintle_api::selector::Labels;
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::Reflectors;
+use pintle_scheduler::config::Configuration;
+use pintle_scheduler::published;
 use pintle_scheduler::trial::Trial;
 use pintle_why::Source;
 use serde::Serialize;
@@ -21,6 +23,7 @@ use super::manifests::{self, Manifest, text};
 use super::segment;
 use crate::access::Access;
 use crate::bench::progress::during;
+use crate::why::plain;
 
 /// Pods of one workload that are tried. Upstream promises clusters of 150,000.
 const TRIED: usize = 150_000;
@@ -203,9 +206,16 @@ impl<'a> Placer<'a> {
             ),
             (spec.get("schedulingGates").is_some(), "its scheduling gates"),
             (spec["schedulerName"] != "default-scheduler", "that another scheduler places it"),
+            (spec.get("resourceClaims").is_some(), "its resource claims"),
+            (
+                spec.get("schedulingGroup").is_some()
+                    || workload["metadata"]["annotations"].get("pintle.io/gang").is_some(),
+                "that its pods start together or not at all",
+            ),
         ];
         pods.left_out.extend(rows.iter().filter(|(is_so, _)| *is_so).map(|(_, what)| (*what).to_owned()));
         pod["spec"]["volumes"] = volumes.into();
+        pod["spec"]["resourceClaims"] = Value::Null;
     }
 
     /// Counts `pod` in the quotas of its namespace; the API's words if one has no room for it.
@@ -249,19 +259,25 @@ impl<'a> Placer<'a> {
     async fn trial(&mut self) -> Result<&mut Trial> {
         let trial = match self.trial.take() {
             Some(trial) => trial,
-            None => {
-                // Reflectors would try for ever.
-                for resource in ["pods", "nodes", "persistentvolumes"] {
-                    self.access
-                        .get(format!("/api/v1/{resource}?limit=1"))
-                        .await
-                        .context("placing pods needs the rights of a scheduler to read the cluster")?;
-                }
-                let reflectors = Reflectors::for_controllers(self.access.client.clone(), &Group::new("plan"));
-                let read = during("reading the cluster", clock::timeout(READING, Trial::of(&reflectors))).await;
-                read.context("the cluster could not be read within a minute; this needs the rights to read of the role system:kube-scheduler")?
-            }
+            None => trial(self.access).await?,
         };
         Ok(self.trial.insert(trial))
     }
+}
+
+/// A copy of the cluster to place pods in, by the rules of its scheduler.
+pub async fn trial(access: &Access) -> Result<Trial> {
+    // Reflectors would try for ever.
+    for resource in ["pods", "nodes", "persistentvolumes"] {
+        let listed = access.get(format!("/api/v1/{resource}?limit=1")).await;
+        listed.context("placing pods needs the rights of a scheduler to read the cluster")?;
+    }
+    let configuration = published::read(&access.client).await.unwrap_or_else(|why| {
+        eprintln!("note: the scheduler's default rules are used, since its own cannot be read: {}", plain(&why));
+        Configuration::default()
+    });
+    let reflectors = Reflectors::for_controllers(access.client.clone(), &Group::new("plan"));
+    let read = during("reading the cluster", clock::timeout(READING, Trial::with(&reflectors, &configuration))).await;
+    let read = read.context("the cluster could not be read within a minute; this needs the rights to read of the role system:kube-scheduler")?;
+    read.map_err(|why| anyhow!("the scheduler's configuration: {why}"))
 }

@@ -35,6 +35,7 @@ pub fn config(config: &ServerConfig) -> Result<()> {
 }
 
 fn possible(config: &ServerConfig) -> Result<()> {
+    config.scheduler()?;
     for member in &config.members {
         let name = &member.name;
         if member.api.parse::<SocketAddr>().is_err() {

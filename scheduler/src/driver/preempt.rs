@@ -3,6 +3,7 @@
 //! Always holds: victims are deleted through the API with their grace, each by its uid; a pod whose victims could not all be
 //! told is promised nothing and tried again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -15,36 +16,92 @@ use pintle_client::object::{reference, time_now};
 use serde_json::json;
 
 use super::Term;
+use super::bind::for_all;
 use crate::cycle::Misfit;
-use crate::framework::Preemption;
+use crate::framework::{Preemption, Profile};
+use crate::metrics;
 use crate::plugins::{DISRUPTION_TARGET, PREEMPTED};
-use crate::state::PodInfo;
+use crate::state::{Map, PodInfo};
+
+/// How room is made for one pod, or for each pod of a gang.
+type Ways = Vec<(Arc<PodInfo>, Preemption)>;
 
 impl Term {
-    /// Carries out what the post-filter found for `pod`, which is in flight, and puts it back into the queue.
-    pub(super) async fn preempt(&self, pod: &PodInfo, misfit: &Misfit, preemption: &Preemption) {
-        let node = preemption.node.as_str();
-        tracing::info!(pod = %pod.key, node, victims = preemption.victims.len(), "preempts");
-        self.tell_misfit(pod, misfit, Some(Some(node))).await;
-        let gone = join_all(preemption.victims.iter().map(|victim| self.evict(pod, victim, node))).await;
-        let failed = gone.into_iter().filter_map(Result::err).next();
-        if let Some(error) = &failed {
-            tracing::warn!(pod = %pod.key, node, error = %Chain(error), "preemption failed, will retry");
-            self.promise_nothing(pod).await;
-        }
-        join_all(preemption.displaced.iter().map(|other| self.promise_nothing(other))).await;
+    /// Notes the promises before the next cycle. None is made if one of the pods was deleted meanwhile: nobody goes for that.
+    pub(super) fn promise(&self, ways: Ways) -> Ways {
         self.shared.with(|inner| {
-            let now = clock::now();
-            match failed {
-                Some(_) => inner.queue.put_back_after_error(&pod.uid, now),
-                None => {
-                    let plugins: Vec<&'static str> = misfit.rejected_by.iter().copied().collect();
-                    inner.queue.put_back_unschedulable(&pod.uid, &plugins, now);
+            if ways.iter().any(|(pod, _)| inner.queue.is_gone(&pod.uid)) {
+                ways.iter().for_each(|(pod, _)| inner.queue.put_back(&pod.uid));
+                return Vec::new();
+            }
+            // A pod of a gang also waits for those who go for the others on its node.
+            let mut victims: Map<&str, BTreeSet<String>> = Map::default();
+            for (_, way) in &ways {
+                victims.entry(&way.node).or_default().extend(way.victims.iter().map(|victim| victim.uid.clone()));
+            }
+            ways.iter().for_each(|(pod, way)| inner.cache.nominate(pod, &way.node, victims[way.node.as_str()].clone()));
+            ways
+        })
+    }
+
+    /// Carries out `ways`, whose pods are in flight until the others were told to go, and puts these pods back into the queue.
+    pub(super) async fn preempt(&self, profile: &Profile, ways: Ways, misfit: &Misfit, message: String) {
+        let pods: Vec<_> = ways.iter().map(|(pod, _)| Arc::clone(pod)).collect();
+        let (ways, mut failed) = match self.agreed(profile, ways).await {
+            Ok(ways) => (ways, false),
+            Err(refusal) => {
+                self.tell_all(&pods, &format!("{message} preemption: {refusal}"), true).await;
+                (Vec::new(), true)
+            }
+        };
+        failed |= for_all(&ways, |(pod, way)| self.make_room(pod, way, &message)).await.contains(&false);
+        let displaced = ways.iter().flat_map(|(_, way)| &way.displaced);
+        let void: Vec<_> = displaced.chain(pods.iter().filter(|_| failed)).collect();
+        for_all(&void, |pod| self.promise_nothing(pod)).await;
+        self.shared.with(|inner| {
+            let (now, plugins) = (clock::now(), misfit.rejected_by.iter().copied().collect::<Vec<_>>());
+            for pod in &pods {
+                match failed {
+                    true => inner.queue.put_back_after_error(&pod.uid, now),
+                    false => inner.queue.put_back_unschedulable(&pod.uid, &plugins, now),
                 }
             }
             // Who lost its promise may fit elsewhere, or make room elsewhere.
-            preemption.displaced.iter().for_each(|other| inner.queue.retry(&other.uid, now));
+            void.iter().for_each(|other| inner.queue.retry(&other.uid, now));
         });
+    }
+
+    /// The ways as extenders will have them.
+    async fn agreed(&self, profile: &Profile, ways: Ways) -> Result<Ways, String> {
+        let (mut agreed, mut is_asked) = (Vec::new(), false);
+        for (pod, mut way) in ways {
+            let extender =
+                profile.extender.as_ref().filter(|one| !way.victims.is_empty() && one.judges_preemption(&pod));
+            if let Some(extender) = extender {
+                let others = std::mem::take(&mut way.others);
+                way = extender.choose(&self.client, &pod, [way].into_iter().chain(others).collect()).await?;
+                is_asked = true;
+            }
+            agreed.push((pod, way));
+        }
+        Ok(if is_asked { self.promise(agreed) } else { agreed })
+    }
+
+    /// False if a victim could not be told.
+    async fn make_room(&self, pod: &PodInfo, way: &Preemption, message: &str) -> bool {
+        let node = way.node.as_str();
+        if !way.victims.is_empty() {
+            tracing::info!(pod = %pod.key, node, victims = way.victims.len(), "preempts");
+            metrics::preempted(way.victims.len());
+        }
+        self.tell(pod, "Unschedulable", message.to_owned(), Some(Some(node))).await;
+        let gone = join_all(way.victims.iter().map(|victim| self.evict(pod, victim, node))).await;
+        let failed = gone.into_iter().find_map(Result::err);
+        failed
+            .inspect(
+                |error| tracing::warn!(pod = %pod.key, node, error = %Chain(error), "preemption failed, will retry"),
+            )
+            .is_none()
     }
 
     /// Says in the victim's status why it goes, and deletes it with its grace.
@@ -52,8 +109,7 @@ impl Term {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &victim.key.namespace);
         let name = &victim.key.name;
         if !victim.is_terminating() {
-            let message =
-                format!("{}: preempting to accommodate a higher priority pod", self.shared.profile.scheduler_name);
+            let message = format!("{}: preempting to accommodate a higher priority pod", pod.scheduler_name());
             let condition = json!({"type": DISRUPTION_TARGET, "status": "True", "reason": PREEMPTED, "message": message,
                 "lastTransitionTime": time_now()});
             let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
@@ -63,12 +119,12 @@ impl Term {
             absent_is_fine(api.delete(name, &params).await.map(drop))?;
         }
         let message = format!("Preempted by pod {} on node {node}", pod.uid);
-        self.recorder.normal(reference(&*victim.pod), "Preempted", message);
+        self.recorder(pod).normal(reference(&*victim.pod), "Preempted", message);
         Ok(())
     }
 
     async fn promise_nothing(&self, pod: &PodInfo) {
-        self.shared.with(|inner| inner.cache.denominate(&pod.uid));
+        self.shared.with(|inner| inner.break_promise(pod, clock::now()));
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.key.namespace);
         let patch = json!({"metadata": {"uid": pod.uid}, "status": {"nominatedNodeName": null}});
         if let Err(error) = api.patch_status(&pod.key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {

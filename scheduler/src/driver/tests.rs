@@ -1,20 +1,25 @@
 //! The driver against a server that accepts or refuses bindings, with events fed by hand.
 
+mod extenders;
+mod gangs;
+
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::client::Body;
 use parking_lot::Mutex;
 use pintle_base::task;
 use pintle_client::{Leadership, SharedReflector};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 
 use super::*;
+use crate::framework::{BindError, CycleState, Sources};
 use crate::intake;
 use crate::plugins::{Budgets, SpreadDefaults};
 
 struct World {
+    sources: Sources,
     nodes: SharedReflector<Node>,
     pods: SharedReflector<Pod>,
     /// Requests as `METHOD last-path-element detail`.
@@ -32,6 +37,10 @@ impl World {
 
     /// A scheduler whose plugins `change` has changed.
     fn with(change: impl FnOnce(&mut Profile)) -> Self {
+        Self::of(Sources::default(), change)
+    }
+
+    fn of(sources: Sources, change: impl FnOnce(&mut Profile)) -> Self {
         let (sent, requests) = mpsc::channel(100);
         let (refuse, refuse_deletes) = (Arc::new(Mutex::new(0u32)), Arc::new(Mutex::new(0u32)));
         let (refusals, deletes) = (Arc::clone(&refuse), Arc::clone(&refuse_deletes));
@@ -57,14 +66,14 @@ impl World {
         let (clients, group) = (Clients::in_process(service), task::Group::new("test"));
         let mut profile = Profile::standard("default-scheduler", SpreadDefaults::none(), Budgets::none());
         change(&mut profile);
-        let (shared, nodes, pods) =
-            (Shared::new(Arc::new(profile)), SharedReflector::detached(), SharedReflector::detached());
-        intake::listen(&nodes, &pods, &shared);
+        let shared = Shared::new(Arc::new(profile).into(), (limits::BACKOFF_FIRST, limits::BACKOFF_MAX));
+        intake::connect(&sources, &shared);
+        let (nodes, pods) = (sources.of(), sources.of());
         let (leadership, receiver) = watch::channel(Leadership::default());
         let reflectors = Reflectors::for_controllers(clients.unfenced(), &group);
-        let driver = Driver::new(clients, reflectors, Recorder::discarding(), shared, &Options::default());
+        let driver = Driver::new(clients, reflectors, vec![Recorder::discarding()], shared, &Options::default());
         group.spawn("scheduler", driver.run(LeaderGate::new(receiver), group.token()));
-        Self { nodes, pods, requests, leadership, group, refuse, refuse_deletes }
+        Self { sources, nodes, pods, requests, leadership, group, refuse, refuse_deletes }
     }
 
     fn lead(&self, leading: bool, term: u64) {
@@ -163,6 +172,20 @@ async fn a_pod_that_does_not_fit_is_told_so_and_tried_again_when_room_is_made() 
     assert!(world.is_quiet().await);
     world.gone("big");
     assert_eq!(world.request().await, "bind next to n1 in 1");
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_cannot_help_a_pod_does_not_wake_it() {
+    let mut world = World::start();
+    world.lead(true, 1);
+    world.node("n1", "1");
+    world.pod("big", "4", None);
+    assert_eq!(world.all().await.len(), 1);
+    world.node("n2", "2");
+    assert_eq!(world.all().await, [""; 0], "or it would be told of two nodes");
+    world.node("n2", "4");
+    assert_eq!(world.request().await, "bind big to n2 in 1");
     world.stop().await;
 }
 

@@ -116,8 +116,8 @@ pub trait PreEnqueue: Plugin {
     /// What the pod waits for.
     fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection>;
 
-    /// The gang that `pod` belongs to, unless that has started.
-    fn gang(&self, _pod: &PodInfo) -> Option<Gang> {
+    /// The gang of a PodGroup, unless that has started.
+    fn gang(&self, _group: &Key) -> Option<Gang> {
         None
     }
 }
@@ -170,7 +170,7 @@ pub trait Filter: Plugin {
 }
 
 /// How room can be made for a pod: who has to go where.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Preemption {
     pub node: String,
     /// Pods on the node that must go, the most important first.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use pintle_client::Key;
+
 use super::{
     Bind, Change, ClusterEvent, CycleState, Extender, Filter, Gang, Permit, Plugin, PostBind, PostFilter, PreBind,
     PreEnqueue, PreFilter, PreScore, Precedence, QueueSort, Rebalance, Rejection, Reserve, Score,
@@ -119,9 +121,9 @@ impl Profile {
         self.pre_filter.iter().for_each(|plugin| plugin.moved(state, pod, other, node, by));
     }
 
-    /// The gang that `pod` must be placed with.
-    pub fn gang(&self, pod: &PodInfo) -> Option<Gang> {
-        self.pre_enqueue.iter().find_map(|plugin| plugin.gang(pod))
+    /// The gang that the pods of a PodGroup must be placed as.
+    pub fn gang(&self, group: &Key) -> Option<Gang> {
+        self.pre_enqueue.iter().find_map(|plugin| plugin.gang(group))
     }
 
     /// The changes that may help a pod that the plugins named in `rejected_by` turned away.

@@ -25,7 +25,14 @@ impl Sources {
 
     /// All objects of a kind. Asked for while plugins are made: no pod is scheduled before these have their lists.
     pub fn of<K: Reflected>(&self) -> SharedReflector<K> {
-        self.reflectors.as_ref().map_or_else(|| self.shared(SharedReflector::detached), Reflectors::of)
+        self.shared(|| self.reflectors.as_ref().map_or_else(SharedReflector::detached, Reflectors::of))
+    }
+
+    /// The same, but for a kind of which there is to be nothing.
+    #[must_use]
+    pub fn without<K: Reflected>(self) -> Self {
+        self.shared(SharedReflector::<K>::detached);
+        self
     }
 
     /// The one value of its type for all profiles; `make` is called the first time.

@@ -32,7 +32,7 @@ impl GangScheduling {
             let (groups, waker) = (sources.of::<PodGroup>(), sources.waker());
             groups.on_event(move |event| match event {
                 ObjectEvent::Added(_) => waker.wake(ClusterEvent::GROUPS),
-                ObjectEvent::Updated { old, new } if has_started(old) != has_started(new) => {
+                ObjectEvent::Updated { old, new } if has_started(old) != has_started(new) || old.spec != new.spec => {
                     waker.wake(ClusterEvent::GROUPS)
                 }
                 _ => (),
@@ -64,10 +64,10 @@ impl PreEnqueue for GangScheduling {
         Ok(())
     }
 
-    fn gang(&self, pod: &PodInfo) -> Option<Gang> {
-        let group = self.groups.get(&pod.group()?).filter(|group| !has_started(group))?;
+    fn gang(&self, key: &Key) -> Option<Gang> {
+        let group = self.groups.get(key).filter(|group| !has_started(group))?;
         let least = usize::try_from(group.spec.scheduling_policy.gang.as_ref()?.min_count).ok()?;
-        Some(Gang { key: Key::of(&group.metadata), group, least })
+        Some(Gang { key: key.clone(), group, least })
     }
 }
 

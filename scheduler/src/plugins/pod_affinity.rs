@@ -12,7 +12,7 @@ use crate::framework::{
     Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, PreScore, Rejection, Score, Sources, arguments,
 };
 use crate::limits::MAX_SCORE;
-use crate::state::{AffinityTerm, Counts, NodeInfo, PodInfo, Snapshot, Topology, Wish};
+use crate::state::{AffinityTerm, Counts, Kind, NodeInfo, PodInfo, Snapshot, Topology, Wish};
 
 /// Its fields are its `args`.
 #[derive(Deserialize)]
@@ -90,13 +90,15 @@ fn concerns(term: &AffinityTerm, pod: &PodInfo, namespaces: &Namespaces) -> bool
     term.selector.matches(pod.labels()) && covers(term, &pod.key.namespace, namespaces)
 }
 
-/// Calls `each` for the kinds of pods that `term` is about.
-fn concerned(term: &AffinityTerm, snapshot: &Snapshot, mut each: impl FnMut(&PodInfo, &Counts)) {
+/// Calls `each` for the kinds of pods that `term` is about, with their namespace.
+fn concerned(term: &AffinityTerm, snapshot: &Snapshot, mut each: impl FnMut((&str, &Kind), &Counts)) {
     let namespaces: BTreeSet<&str> = match term.namespace_selector {
         None => term.namespaces.iter().map(String::as_str).collect(),
         Some(_) => snapshot.pods.namespaces().filter(|name| covers(term, name, &snapshot.namespaces)).collect(),
     };
-    namespaces.into_iter().for_each(|namespace| snapshot.pods.matching(namespace, &term.selector, &mut each));
+    namespaces.into_iter().for_each(|namespace| {
+        snapshot.pods.matching(namespace, &term.selector, |kind, counts| each((namespace, kind), counts))
+    });
 }
 
 /// A number for each domain of some topologies. Copies share the numbers, which are made before any copy is.
@@ -162,8 +164,12 @@ impl PreFilter for InterPodAffinity {
     ) -> Result<Option<BTreeSet<String>>, Rejection> {
         let namespaces = &snapshot.namespaces;
         let mut found = Relations { namespaces: Arc::clone(namespaces), ..Relations::default() };
-        let attracts = |other: &PodInfo| pod.affinity.iter().all(|term| concerns(term, other, namespaces));
-        found.attracts_itself = attracts(pod);
+        let attracts = |(namespace, kind): (&str, &Kind)| {
+            pod.affinity
+                .iter()
+                .all(|term| term.selector.matches(Some(&kind.labels)) && covers(term, namespace, namespaces))
+        };
+        found.attracts_itself = pod.affinity.iter().all(|term| concerns(term, pod, namespaces));
         let keys: BTreeSet<&str> = pod.affinity.iter().map(|term| term.topology_key.as_str()).collect();
         for key in keys {
             found.attract.add(key, snapshot, &Counts::default(), 0);

@@ -49,7 +49,7 @@ impl World {
             }
             ["full", name] => self.queue.put_back_unschedulable(name, &["NodeResourcesFit"], now),
             ["error", name] => self.queue.put_back_after_error(name, now),
-            ["done", name] => self.queue.finish(name),
+            ["done", name] => _ = self.queue.finish(name),
             ["lost", name] => self.out.push(self.queue.is_gone(name).to_string()),
             ["gone"] => self.queue.on_event(ClusterEvent::POD_GONE, now),
             ["labels"] => self.queue.on_event(ClusterEvent::NODE_LABELS, now),

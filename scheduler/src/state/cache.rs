@@ -132,18 +132,19 @@ impl Cache {
         }
     }
 
-    /// The watch shows `pod` on its node.
-    pub fn set_pod(&mut self, pod: &Arc<PodInfo>) {
-        let Some(node) = pod.node() else { return };
-        self.take(&pod.uid);
+    /// The watch shows `pod` on its node. Returns what counted for it before.
+    pub fn set_pod(&mut self, pod: &Arc<PodInfo>) -> Option<Arc<PodInfo>> {
+        let node = pod.node()?;
+        let before = self.take(&pod.uid);
         self.put(Arc::clone(pod), node, None);
         self.denominate(&pod.uid);
+        before
     }
 
-    /// The watch shows that `pod` is gone, or has ended.
-    pub fn remove_pod(&mut self, uid: &str) {
-        self.take(uid);
+    /// The watch shows that `pod` is gone, or has ended. Returns it if it counted on a node.
+    pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         self.denominate(uid);
+        self.take(uid)
     }
 
     /// Promises `pod` room on `node`; `victims` are the uids of the pods that go for it.
@@ -151,6 +152,10 @@ impl Cache {
         let nomination = Nomination { pod: Arc::clone(pod), node: node.to_owned(), victims };
         self.nominations.set(nomination);
         self.renominate(&pod.uid);
+    }
+
+    pub fn nomination(&self, uid: &str) -> Option<&Nomination> {
+        self.nominations.get(uid)
     }
 
     /// The promise to the pod is void or kept.
@@ -215,7 +220,7 @@ impl Cache {
         };
         let uids: Vec<String> =
             self.pods.iter().filter(|(_, placed)| over(placed)).map(|(uid, _)| uid.clone()).collect();
-        uids.iter().for_each(|uid| self.take(uid));
+        uids.iter().for_each(|uid| _ = self.take(uid));
     }
 
     fn put(&mut self, pod: Arc<PodInfo>, node: &str, assumed: Option<Option<Instant>>) {
@@ -225,10 +230,11 @@ impl Cache {
         self.changed.insert(id);
     }
 
-    fn take(&mut self, uid: &str) {
-        let Some(placed) = self.pods.remove(uid) else { return };
-        Arc::make_mut(&mut self.slots[placed.node as usize].info).remove(uid);
+    fn take(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+        let placed = self.pods.remove(uid)?;
+        let pod = Arc::make_mut(&mut self.slots[placed.node as usize].info).remove(uid);
         self.note(placed.node);
+        pod
     }
 
     /// Brings `snapshot`, which was last refreshed from this cache, up to date. Costs as much as has changed.

@@ -4,6 +4,7 @@
 //! demands. Always holds: a question costs as much as the nodes that are in its answer, however many other pods there are; nothing is kept
 //! of pods that are gone.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::sync::Arc;
 
@@ -50,11 +51,12 @@ struct Shelf {
     by_label: Map<u64, Set<Kind>>,
 }
 
-/// Pods with the same labels that are all ending, or all not; one of them stands for all.
-#[derive(Clone)]
-struct Kind {
+/// Pods with the same labels that are all ending, or all not.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Kind {
     hash: u64,
-    pod: Arc<PodInfo>,
+    pub is_terminating: bool,
+    pub labels: Arc<BTreeMap<String, String>>,
 }
 
 impl Hash for Kind {
@@ -63,22 +65,13 @@ impl Hash for Kind {
     }
 }
 
-impl PartialEq for Kind {
-    fn eq(&self, other: &Self) -> bool {
-        let (a, b) = (&self.pod, &other.pod);
-        Arc::ptr_eq(a, b) || (a.labels() == b.labels() && a.is_terminating() == b.is_terminating())
-    }
-}
-
-impl Eq for Kind {}
-
 impl PodIndex {
-    /// Calls `each` for the kinds of pods in `namespace` that `selector` matches, with one such pod and where they all are.
-    pub fn matching(&self, namespace: &str, selector: &LabelQuery, mut each: impl FnMut(&PodInfo, &Counts)) {
+    /// Calls `each` for the kinds of pods in `namespace` that `selector` matches, with where they are.
+    pub fn matching(&self, namespace: &str, selector: &LabelQuery, mut each: impl FnMut(&Kind, &Counts)) {
         let Some(shelf) = self.namespaces.get(namespace) else { return };
         let mut look = |kind: &Kind, counts| {
-            if selector.matches(kind.pod.labels()) {
-                each(&kind.pod, counts);
+            if selector.matches(Some(&kind.labels)) {
+                each(kind, counts);
             }
         };
         let having = |(key, values)| {
@@ -111,6 +104,11 @@ impl PodIndex {
         self.claims.get(claim)
     }
 
+    /// The PodGroups that have pods on nodes.
+    pub fn groups(&self) -> impl Iterator<Item = &Key> {
+        self.groups.keys()
+    }
+
     /// How many pods of a PodGroup have a node and are not ending.
     pub fn members_of(&self, group: &Key) -> usize {
         self.groups.get(group).map_or(0, |counts| counts.values().map(|count| count.unsigned_abs() as usize).sum())
@@ -131,8 +129,9 @@ impl PodIndex {
         }
     }
 
-    fn count_labels(&mut self, pod: &Arc<PodInfo>, node: NodeId, by: i32) {
-        let kind = Kind { hash: self.hasher.hash_one(pod.labels()), pod: Arc::clone(pod) };
+    fn count_labels(&mut self, pod: &PodInfo, node: NodeId, by: i32) {
+        let labels = Arc::new(pod.labels().cloned().unwrap_or_default());
+        let kind = Kind { hash: self.hasher.hash_one(&labels), is_terminating: pod.is_terminating(), labels };
         let namespace = &pod.key.namespace;
         if !self.namespaces.contains_key(namespace) {
             self.namespaces.insert(namespace.clone(), Shelf::default());

@@ -9,7 +9,7 @@ mod resources;
 mod snapshot;
 
 pub use cache::Cache;
-pub use index::{Counts, PodIndex, Wish};
+pub use index::{Counts, Kind, PodIndex, Wish};
 pub use node::{NOTES, NodeId, NodeInfo};
 pub use nominations::{Nomination, Nominations};
 pub use pintle_client::placement::{HostPort, NodeQuery, tolerates};

@@ -105,7 +105,7 @@ impl Scope<'_> {
         // As upstream, for which an empty selector counts nobody.
         if !self.constraint.selector.is_everything() {
             self.snapshot.pods.matching(&self.pod.key.namespace, &self.constraint.selector, |other, counts| {
-                if !other.is_terminating() {
+                if !other.is_terminating {
                     counts.iter().for_each(|(node, count)| each(*node, *count));
                 }
             });

@@ -78,8 +78,8 @@ fn the_index_says_what_a_look_at_every_pod_finds() {
                 cache.set_node(&serde_json::from_value(node).expect("a node"));
             }
             2 => cache.remove_node(pick(&NODES)),
-            3..=5 => cache.set_pod(&pod(rng::below(12))),
-            6 | 7 => cache.remove_pod(&rng::below(12).to_string()),
+            3..=5 => _ = cache.set_pod(&pod(rng::below(12))),
+            6 | 7 => _ = cache.remove_pod(&rng::below(12).to_string()),
             8 => check(&cache.copy()()),
             _ => {
                 cache.refresh(&mut snapshot);
@@ -87,7 +87,7 @@ fn the_index_says_what_a_look_at_every_pod_finds() {
             }
         }
     }
-    (0..12).for_each(|uid: u64| cache.remove_pod(&uid.to_string()));
+    (0..12).for_each(|uid: u64| _ = cache.remove_pod(&uid.to_string()));
     cache.refresh(&mut snapshot);
     let index = &snapshot.pods;
     assert!(index.namespaces.is_empty() && index.wishes.is_empty() && index.claims.is_empty());

@@ -2,10 +2,12 @@
 //!
 //! Always holds: no text of the cluster reaches the terminal with a character that could steer it.
 
+mod nodes;
+
 use std::fmt::Write as _;
 
 use anyhow::Result;
-use pintle_why::{Explanation, Subject, Verdict};
+use pintle_why::{Explanation, Kind, Subject, Verdict};
 
 use crate::access::{Access, AccessArgs};
 use crate::cluster::control::Format;
@@ -24,6 +26,9 @@ pub struct WhyArgs {
     /// Namespace; default: that of the context
     #[arg(short, long)]
     namespace: Option<String>,
+    /// For a pod: what the scheduler says of each node now, with its points
+    #[arg(long)]
+    nodes: bool,
     /// `json` for programs
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -40,6 +45,9 @@ pub async fn run(args: WhyArgs) -> Result<()> {
     let access = Access::open(&args.access).await?;
     let namespace = args.namespace.as_deref().unwrap_or(access.client.default_namespace());
     let subject = Subject::new(kind, namespace, name).map_err(|text| exit::with(Exit::Usage, text))?;
+    if args.nodes && subject.kind != Kind::Pod {
+        return Err(exit::with(Exit::Usage, "--nodes is for a pod, such as: pintle why pod/web-0 --nodes".to_owned()));
+    }
     let explained = crate::bench::progress::during("reading the cluster", pintle_why::explain(&access, &subject)).await;
     let explanation = explained.map_err(|refusal| match refusal.code {
         404 if !subject.namespace.is_empty() => {
@@ -48,6 +56,9 @@ pub async fn run(args: WhyArgs) -> Result<()> {
         404 => exit::with(Exit::NotFound, format!("there is no {subject}")),
         _ => exit::with(Exit::Failure, plain(&refusal.message)),
     })?;
+    if args.nodes {
+        return nodes::run(&access, access.json(subject.path()).await?, args.output).await;
+    }
     match args.output {
         Format::Table => print!("{}", page(&explanation)),
         Format::Json => println!("{}", serde_json::to_string_pretty(&explanation)?),

@@ -1,0 +1,135 @@
+//! The cycle of a gang: its pods are placed one after the other in thought, and that counts only if enough of them fit.
+//!
+//! Always holds: a gang that does not fit leaves the snapshot as it was and has nothing reserved; pods go for it only if it fits as a whole then.
+
+use std::sync::Arc;
+
+use super::{Cycle, Misfit, Placement, reserve, unreserve};
+use crate::framework::{Advice, CycleState, Preemption, Profile};
+use crate::state::{PodInfo, Snapshot, Thought};
+
+/// A pod to be placed, with what extenders have said about it.
+pub struct Member {
+    pub pod: Arc<PodInfo>,
+    pub advice: Option<Advice>,
+}
+
+/// What a member gets.
+pub struct Seat {
+    pub pod: Arc<PodInfo>,
+    pub placement: Placement,
+    pub state: CycleState,
+}
+
+pub enum Outcome {
+    /// These have their node, and what else they need is reserved.
+    Placed(Vec<Seat>),
+    /// The gang fits once pods have gone: the way for each member that is needed, some without victims. Nothing is reserved.
+    AfterPreemption(Vec<(Arc<PodInfo>, Preemption)>, Refusal),
+    Refused(Refusal),
+}
+
+/// How far a gang came.
+pub struct Refusal {
+    /// Members that had a node.
+    pub fitted: usize,
+    /// The first that had none, and why.
+    pub pod: Arc<PodInfo>,
+    pub misfit: Misfit,
+    pub state: CycleState,
+    /// A member waits for pods that are going already: what the gang was promised still holds.
+    pub is_awaiting_room: bool,
+}
+
+struct Try<'a> {
+    cycle: &'a mut Cycle,
+    profile: &'a Profile,
+    members: &'a [Member],
+    needed: usize,
+}
+
+/// Finds nodes for `needed` of `members`, which are at least as many.
+pub fn place(
+    cycle: &mut Cycle,
+    profile: &Profile,
+    snapshot: &mut Snapshot,
+    members: &[Member],
+    needed: usize,
+) -> Outcome {
+    let mut attempt = Try { cycle, profile, members, needed };
+    let give_back =
+        |seats: &[Seat]| seats.iter().for_each(|seat| unreserve(profile, &seat.state, &seat.pod, &seat.placement.node));
+    let (seats, refusal) = snapshot.in_thought(|thought| attempt.as_it_is(thought));
+    let Some(refusal) = refusal.filter(|_| seats.len() < needed) else { return Outcome::Placed(seats) };
+    give_back(&seats);
+    let refusal = Refusal { fitted: seats.len(), ..refusal };
+    if refusal.misfit.preemption.is_none() || refusal.is_awaiting_room {
+        return Outcome::Refused(refusal);
+    }
+    let (ways, seats) = snapshot.in_thought(|thought| attempt.with_preemption(thought));
+    give_back(&seats);
+    if ways.len() < needed { Outcome::Refused(refusal) } else { Outcome::AfterPreemption(ways, refusal) }
+}
+
+impl Try<'_> {
+    /// Whether enough can still be placed when `placed` are, and the members before `next` have been tried.
+    fn is_open(&self, placed: usize, next: usize) -> bool {
+        placed < self.needed && placed + self.members.len() - next >= self.needed
+    }
+
+    fn seat(&mut self, thought: &mut Thought<'_>, member: &Member) -> Result<Seat, (Box<Misfit>, CycleState)> {
+        let (pod, mut state, snapshot) = (&member.pod, CycleState::default(), thought.snapshot());
+        let chosen = self.cycle.schedule_advised(self.profile, snapshot, pod, &mut state, member.advice.as_ref());
+        match chosen.and_then(|placement| reserve(self.profile, &mut state, pod, &placement.node).map(|()| placement)) {
+            Ok(placement) => {
+                thought.put(pod, &placement.node, &[]);
+                Ok(Seat { pod: Arc::clone(pod), placement, state })
+            }
+            Err(misfit) => Err((misfit, state)),
+        }
+    }
+
+    fn as_it_is(&mut self, thought: &mut Thought<'_>) -> (Vec<Seat>, Option<Refusal>) {
+        let (mut seats, mut first) = (Vec::new(), None::<Refusal>);
+        for (at, member) in self.members.iter().enumerate() {
+            if !self.is_open(seats.len(), at) {
+                break;
+            }
+            match self.seat(thought, member) {
+                Ok(seat) => seats.push(seat),
+                Err((misfit, state)) => {
+                    let is_promised = thought.snapshot().nominations.get(&member.pod.uid).is_some();
+                    let awaits = is_promised && !misfit.hopeless && misfit.preemption.is_none();
+                    let pod = Arc::clone(&member.pod);
+                    let refusal = Refusal { fitted: 0, pod, misfit: *misfit, state, is_awaiting_room: false };
+                    first.get_or_insert(refusal).is_awaiting_room |= awaits;
+                }
+            }
+        }
+        (seats, first)
+    }
+
+    fn with_preemption(&mut self, thought: &mut Thought<'_>) -> (Vec<(Arc<PodInfo>, Preemption)>, Vec<Seat>) {
+        let (mut ways, mut seats) = (Vec::new(), Vec::new());
+        for (at, member) in self.members.iter().enumerate() {
+            if !self.is_open(ways.len(), at) {
+                break;
+            }
+            let pod = &member.pod;
+            let way = match self.seat(thought, member) {
+                Ok(seat) => {
+                    let node = seat.placement.node.clone();
+                    seats.push(seat);
+                    Some(Preemption { node, ..Preemption::default() })
+                }
+                Err((misfit, _)) => {
+                    let spares_gang = |way: &Preemption| way.victims.iter().all(|victim| victim.group() != pod.group());
+                    let way = misfit.preemption.filter(spares_gang).map(|way| Preemption { others: Vec::new(), ..way });
+                    way.inspect(|way| thought.put(pod, &way.node, &way.victims))
+                }
+            };
+            ways.extend(way.map(|way| (Arc::clone(pod), way)));
+        }
+        (ways, seats)
+    }
+}

@@ -1,0 +1,254 @@
+//! One attempt for a pod or a gang: who is tried, the cycle, and the task that carries out what it found.
+//!
+//! Always holds: every pod that is taken from the queue goes back or is finished, by this file or by the task that it starts.
+
+use std::sync::Arc;
+
+use pintle_base::clock::{self, Instant};
+use pintle_client::Key;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinSet;
+
+use super::bind::for_all;
+use super::lanes::{Answer, Lanes};
+use super::{Term, Unit};
+use crate::cycle::gang::{self, Member, Refusal, Seat};
+use crate::cycle::{self, Cycle, Misfit, NOT_SHOWN};
+use crate::framework::{CycleState, Gang};
+use crate::limits;
+use crate::metrics::{self, Outcome};
+use crate::plugins::gangs;
+use crate::state::{Map, PodInfo, Set, Snapshot};
+
+/// What the one task that runs cycles has to itself.
+pub(super) struct Attempts {
+    term: Term,
+    cycle: Cycle,
+    snapshot: Snapshot,
+    room: Arc<Semaphore>,
+    /// Until when gangs that were tried in vain are left alone.
+    resting: Map<Key, Instant>,
+    pub lanes: Lanes,
+    pub tasks: JoinSet<()>,
+}
+
+impl Attempts {
+    pub fn new(term: Term, percentage: Option<u8>) -> Self {
+        // With everything in it: the cache tells changes only relative to the snapshot that it refreshed last.
+        let mut snapshot = Snapshot::default();
+        term.shared.inner.lock().cache.refresh_fully(&mut snapshot);
+        let (cycle, room) = (Cycle::new(percentage), Arc::new(Semaphore::new(limits::BINDINGS)));
+        Self { term, cycle, snapshot, room, resting: Map::default(), lanes: Lanes::default(), tasks: JoinSet::new() }
+    }
+
+    fn refresh(&mut self) {
+        self.term.shared.inner.lock().cache.refresh(&mut self.snapshot);
+    }
+
+    /// While no pod comes, the snapshot would keep all those in memory that are gone.
+    pub fn tidy(&mut self) {
+        self.refresh();
+        self.resting.retain(|_, until| *until > clock::now());
+        // A PodGroup's condition may have been lost with a leader. While bindings are under way, they may still fail.
+        if self.tasks.is_empty() {
+            let profiles = self.term.shared.profiles.all();
+            let gangs =
+                self.snapshot.pods.groups().filter_map(|group| profiles.iter().find_map(|profile| profile.gang(group)));
+            let (started, term): (Vec<Gang>, _) =
+                (gangs.filter(|gang| self.needed(gang) == 0).collect(), self.term.clone());
+            self.tasks.spawn(async move { _ = for_all(&started, |gang| term.tell_group(gang, Ok(()))).await });
+        }
+    }
+
+    /// Tries a pod that the queue has given, with the others of its gang.
+    pub async fn begin(&mut self, pod: Arc<PodInfo>) {
+        let Ok(permit) = Arc::clone(&self.room).acquire_owned().await else { return };
+        let profile = Arc::clone(self.term.shared.profiles.of(&pod));
+        let gang = pod.group().and_then(|group| profile.gang(&group));
+        let mut unit = Unit { profile, members: vec![Member { pod, advice: None }], gang };
+        if let Some(gang) = unit.gang.clone() {
+            if self.resting.get(&gang.key).is_some_and(|until| *until > clock::now()) {
+                return self.term.put_back_after_error(&unit.members[0].pod);
+            }
+            self.refresh();
+            let needed = self.needed(&gang);
+            let mut inner = self.term.shared.inner.lock();
+            if needed == 0 {
+                unit.gang = None;
+            } else if inner.queue.waiting_of(&gang.key) + 1 >= needed {
+                let others = inner.queue.pop_group(&gang.key).into_iter();
+                unit.members.extend(others.map(|pod| Member { pod, advice: None }));
+            } else {
+                // Back into the queue at once, where the next pod of the gang finds it.
+                drop(inner);
+                return self.decide(unit, permit);
+            }
+        }
+        let extender = unit.profile.extender.as_ref();
+        match extender.and_then(|extender| unit.members.iter().filter_map(|member| extender.lane(&member.pod)).min()) {
+            None => self.decide(unit, permit),
+            Some(lane) => self.lanes.enter(lane, unit).into_iter().for_each(|unit| self.ask(lane, unit)),
+        }
+    }
+
+    /// How many more pods of a gang must be placed at once.
+    fn needed(&self, gang: &Gang) -> usize {
+        gang.least.saturating_sub(self.snapshot.pods.members_of(&gang.key))
+    }
+
+    fn ask(&mut self, lane: usize, mut unit: Unit) {
+        self.refresh();
+        let shortlist = |member: &Member| self.cycle.shortlist(&unit.profile, &self.snapshot, &member.pod);
+        let (lists, client): (Vec<_>, _) = (unit.members.iter().map(shortlist).collect(), self.term.client.clone());
+        self.lanes.ask(lane, async move {
+            let (extender, mut result) = (unit.profile.extender.clone(), Ok(()));
+            for (member, nodes) in unit.members.iter_mut().zip(lists) {
+                let Some(extender) = extender.as_ref().filter(|one| one.lane(&member.pod).is_some()) else { continue };
+                let advice = if nodes.is_empty() {
+                    Ok(Default::default())
+                } else {
+                    extender.advise(&client, &member.pod, nodes).await
+                };
+                result = advice.map(|advice| member.advice = Some(advice));
+                if result.is_err() {
+                    break;
+                }
+            }
+            (unit, result)
+        });
+    }
+
+    /// Goes on with a unit that extenders have answered for, and asks about the next.
+    pub async fn advised(&mut self, lane: usize, (unit, result): Answer) {
+        let Ok(permit) = Arc::clone(&self.room).acquire_owned().await else { return };
+        match result {
+            Ok(()) => self.decide(unit, permit),
+            Err(message) => self.spawn(permit, |term| async move {
+                metrics::attempted(&unit.profile, Outcome::Error, std::time::Duration::ZERO);
+                for Member { pod, .. } in &unit.members {
+                    term.put_back_after_error(pod);
+                    term.tell(pod, "SchedulerError", message.clone(), None).await;
+                }
+            }),
+        }
+        self.lanes.next(lane).into_iter().for_each(|unit| self.ask(lane, unit));
+    }
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        permit: OwnedSemaphorePermit,
+        work: impl FnOnce(Term) -> F,
+    ) {
+        let work = work(self.term.clone());
+        self.tasks.spawn(async move {
+            work.await;
+            drop(permit);
+        });
+    }
+
+    /// One scheduling cycle; binding, or telling why not, goes on in a task.
+    fn decide(&mut self, mut unit: Unit, permit: OwnedSemaphorePermit) {
+        let started = clock::now();
+        {
+            let inner = &mut *self.term.shared.inner.lock();
+            inner.cache.refresh(&mut self.snapshot);
+            unit.members
+                .retain_mut(|member| inner.queue.current(&member.pod.uid).map(|now| member.pod = now).is_some());
+        }
+        match (unit.gang.take(), unit.members.len()) {
+            (_, 0) => (),
+            (Some(gang), _) => self.decide_gang(unit, gang, started, permit),
+            (None, _) => self.decide_pod(unit, started, permit),
+        }
+    }
+
+    fn decide_pod(&mut self, Unit { profile, mut members, .. }: Unit, started: Instant, permit: OwnedSemaphorePermit) {
+        let (Member { pod, advice }, mut state) = (members.swap_remove(0), CycleState::default());
+        let chosen = self.cycle.schedule_advised(&profile, &self.snapshot, &pod, &mut state, advice.as_ref());
+        metrics::chosen(started.elapsed());
+        match chosen
+            .and_then(|placement| cycle::reserve(&profile, &mut state, &pod, &placement.node).map(|()| placement))
+        {
+            Ok(placement) => {
+                tracing::debug!(pod = %pod.key, node = placement.node, feasible = placement.feasible, "node chosen");
+                self.term.shared.inner.lock().cache.assume(&pod, &placement.node);
+                let seats = vec![Seat { pod, placement, state }];
+                self.spawn(permit, |term| async move { _ = term.bind(&profile, seats, started).await });
+            }
+            Err(mut misfit) => {
+                tracing::debug!(pod = %pod.key, %misfit, "no node fits");
+                metrics::attempted(&profile, Outcome::Unschedulable, started.elapsed());
+                // Nodes that were not shown fit, so nobody has to go.
+                match misfit.preemption.take().filter(|_| !misfit.reasons.contains_key(NOT_SHOWN)) {
+                    Some(way) => {
+                        let ways = self.term.promise(vec![(pod, way)]);
+                        self.spawn(permit, |term| async move {
+                            term.preempt(&profile, ways, &misfit, misfit.to_string()).await
+                        });
+                    }
+                    None if self.term.refuse(&pod, &misfit) => self.spawn(permit, |term| async move {
+                        term.tell(&pod, "Unschedulable", misfit.to_string(), misfit.hopeless.then_some(None)).await;
+                        term.follow_up(&profile, &state, &pod).await;
+                    }),
+                    None => (),
+                }
+            }
+        }
+    }
+
+    fn decide_gang(
+        &mut self,
+        Unit { profile, members, .. }: Unit,
+        gang: Gang,
+        started: Instant,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let needed = self.needed(&gang).max(1);
+        let needs = format!("PodGroup {:?} needs {} pods at once", gang.key.name, gang.least);
+        let mut pods: Vec<_> = members.iter().map(|member| Arc::clone(&member.pod)).collect();
+        if members.len() < needed {
+            // Without their number, or each pod that comes would change what all others are told.
+            let message = format!("{needs}, and not that many are waiting yet.");
+            let misfit = Misfit { rejected_by: [gangs::NAME].into(), hopeless: true, ..Misfit::default() };
+            pods.retain(|pod| self.term.refuse(pod, &misfit));
+            return self.spawn(permit, |term| async move { term.tell_all(&pods, &message, true).await });
+        }
+        let outcome = gang::place(&mut self.cycle, &profile, &mut self.snapshot, &members, needed);
+        let took = started.elapsed();
+        metrics::chosen(took / u32::try_from(members.len()).unwrap_or(u32::MAX));
+        let (ways, refusal) = match outcome {
+            gang::Outcome::Placed(seats) => {
+                self.term.shared.with(|inner| {
+                    seats.iter().for_each(|seat| inner.cache.assume(&seat.pod, &seat.placement.node));
+                    // Those beyond the least come one by one.
+                    pods.retain(|pod| !inner.cache.is_placed(&pod.uid));
+                    pods.iter().for_each(|pod| inner.queue.put_back(&pod.uid));
+                });
+                return self.spawn(permit, |term| async move {
+                    if term.bind(&profile, seats, started).await {
+                        term.tell_group(&gang, Ok(())).await;
+                    }
+                });
+            }
+            gang::Outcome::AfterPreemption(ways, refusal) => (self.term.promise(ways), refusal),
+            gang::Outcome::Refused(refusal) => (Vec::new(), refusal),
+        };
+        self.resting.insert(gang.key.clone(), clock::now() + took * limits::GANG_REST);
+        metrics::attempted(&profile, Outcome::Unschedulable, took);
+        let Refusal { fitted, pod, mut misfit, state, is_awaiting_room } = refusal;
+        let message = format!(
+            "{needs}, and there is room for {}. For one more: {misfit}",
+            fitted + gang.least.saturating_sub(needed)
+        );
+        misfit.hopeless = !is_awaiting_room;
+        misfit.rejected_by.insert(gangs::NAME);
+        let promised: Set<&str> = ways.iter().map(|(pod, _)| pod.uid.as_str()).collect();
+        pods.retain(|pod| !promised.contains(pod.uid.as_str()) && self.term.refuse(pod, &misfit));
+        self.spawn(permit, |term| async move {
+            term.preempt(&profile, ways, &misfit, message.clone()).await;
+            term.tell_all(&pods, &message, misfit.hopeless).await;
+            term.tell_group(&gang, Err(message)).await;
+            term.follow_up(&profile, &state, &pod).await;
+        });
+    }
+}

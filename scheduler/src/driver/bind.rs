@@ -1,0 +1,124 @@
+//! The binding cycle: from a node that is chosen and counted to a pod that is bound, or back in the queue.
+//!
+//! Always holds: no pod of a gang is bound before all of them are prepared; a pod that is not bound gives back all that it took.
+
+use futures::{StreamExt, stream};
+use pintle_base::clock::{self, Instant};
+use pintle_base::error::Chain;
+use pintle_client::object::reference;
+
+use super::Term;
+use crate::cycle::gang::Seat;
+use crate::cycle::unreserve;
+use crate::framework::{BindError, Change, ClusterEvent, Permission, Permit, Profile, Reasons};
+use crate::limits;
+use crate::metrics::{self, Outcome};
+
+/// Runs `work` for each of `items`, a bounded number at once; the results come in their order.
+pub(super) async fn for_all<'a, T, F: Future>(items: &'a [T], work: impl Fn(&'a T) -> F) -> Vec<F::Output> {
+    stream::iter(0..items.len()).map(|at| work(&items[at])).buffered(limits::GANG_WRITES).collect().await
+}
+
+impl Term {
+    /// Binds one pod, or the pods of a gang. True if all are bound.
+    pub(super) async fn bind(&self, profile: &Profile, seats: Vec<Seat>, started: Instant) -> bool {
+        let prepared = for_all(&seats, |seat| self.prepare(profile, seat)).await;
+        let failed = prepared.into_iter().find_map(Result::err);
+        let settle = async |seat: &Seat| {
+            let bound = match &failed {
+                None => self.write(profile, seat).await.map_err(Some),
+                Some(_) => Err(None),
+            };
+            match bound.as_ref().err().and_then(|own| own.as_ref().or(failed.as_ref())) {
+                None => self.confirm(profile, seat),
+                Some(error) => self.give_up(profile, seat, error).await,
+            }
+            metrics::attempted(
+                profile,
+                if bound.is_ok() { Outcome::Scheduled } else { Outcome::Error },
+                started.elapsed(),
+            );
+            bound.is_ok()
+        };
+        !for_all(&seats, &settle).await.contains(&false)
+    }
+
+    async fn prepare(&self, profile: &Profile, seat: &Seat) -> Result<(), BindError> {
+        for plugin in &profile.permit {
+            let refused = |reasons: Reasons| BindError::Refused { plugin: plugin.name(), reasons: reasons.join(", ") };
+            permitted(&**plugin, seat).await.map_err(refused)?;
+        }
+        for plugin in &profile.pre_bind {
+            plugin.pre_bind(&self.client, &seat.state, &seat.pod, &seat.placement.node).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, profile: &Profile, seat: &Seat) -> Result<(), BindError> {
+        for plugin in &profile.bind {
+            if plugin.bind(&self.client, &seat.state, &seat.pod, &seat.placement.node).await? {
+                return Ok(());
+            }
+        }
+        Err(BindError::Refused { plugin: "Bind", reasons: "no plugin binds this pod".to_owned() })
+    }
+
+    fn confirm(&self, profile: &Profile, Seat { pod, placement, .. }: &Seat) {
+        let attempts = {
+            let mut inner = self.shared.inner.lock();
+            inner.cache.bound(&pod.uid);
+            inner.queue.finish(&pod.uid)
+        };
+        metrics::bound(pod, attempts);
+        profile.post_bind.iter().for_each(|plugin| plugin.post_bind(pod, &placement.node));
+        let message = format!("Successfully assigned {} to {}", pod.key, placement.node);
+        self.recorder(pod).normal(reference(&*pod.pod), "Scheduled", message);
+    }
+
+    /// The pod was not bound, as far as is known: frees the node and tries again after a pause.
+    ///
+    /// If it was bound after all, the watch says so, and the API refuses to bind it a second time.
+    async fn give_up(&self, profile: &Profile, Seat { pod, placement, state }: &Seat, error: &BindError) {
+        let node = placement.node.as_str();
+        unreserve(profile, state, pod, node);
+        self.shared.with(|inner| {
+            let now = clock::now();
+            inner.cache.forget(&pod.uid);
+            match error {
+                _ if is_gone(error) => _ = inner.queue.finish(&pod.uid),
+                BindError::Unready { plugin, .. } => inner.queue.put_back_unschedulable(&pod.uid, &[plugin], now),
+                _ => inner.queue.put_back_after_error(&pod.uid, now),
+            }
+            // Others may have been refused for the room that it held.
+            let node = inner.cache.node(node).map(|node| &**node);
+            inner.queue.on_change(&Change { event: ClusterEvent::POD_GONE, node, pod: Some(pod) }, now);
+        });
+        match error {
+            _ if is_gone(error) => (),
+            BindError::Unready { reasons, .. } => self.set_condition(pod, "Unschedulable", reasons.clone(), None).await,
+            _ => {
+                tracing::warn!(pod = %pod.key, node, error = %Chain(error), "pod not bound, will retry");
+                let message = Chain(error).to_string();
+                self.tell(pod, "SchedulerError", message, None).await;
+            }
+        }
+    }
+}
+
+/// Asks a permit plugin until it grants or denies, or its time is over.
+async fn permitted(plugin: &dyn Permit, seat: &Seat) -> Result<(), Reasons> {
+    let started = clock::now();
+    loop {
+        match plugin.permit(&seat.state, &seat.pod, &seat.placement.node) {
+            Permission::Granted => return Ok(()),
+            Permission::Denied(rejection) => return Err(rejection.reasons),
+            Permission::Wait(limit) if started.elapsed() >= limit => return Err(["timed out waiting".into()].into()),
+            Permission::Wait(_) => clock::sleep(limits::PERMIT_PAUSE).await,
+        }
+    }
+}
+
+/// True if there is no pod to bind any more.
+fn is_gone(error: &BindError) -> bool {
+    matches!(error, BindError::Api { source, .. } if matches!(&**source, kube::Error::Api(status) if status.code == 404))
+}

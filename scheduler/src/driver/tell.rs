@@ -1,0 +1,133 @@
+//! Pods without a node: back into the queue, and why they wait into their condition, their events and their PodGroup.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use pintle_base::clock;
+use pintle_base::error::Chain;
+use pintle_client::object::{reference, time_now};
+use serde_json::json;
+
+use super::Term;
+use super::bind::for_all;
+use crate::cycle::{Misfit, NOT_SHOWN};
+use crate::framework::{CycleState, Gang, Profile};
+use crate::plugins::gangs::SCHEDULED;
+use crate::state::PodInfo;
+
+impl Term {
+    /// Puts back a pod for which nobody goes. False if it was deleted meanwhile: then nobody is told.
+    pub(super) fn refuse(&self, pod: &PodInfo, misfit: &Misfit) -> bool {
+        self.shared.with(|inner| {
+            let (is_gone, now) = (inner.queue.is_gone(&pod.uid), clock::now());
+            let plugins: Vec<&'static str> = misfit.rejected_by.iter().copied().collect();
+            if misfit.reasons.contains_key(NOT_SHOWN) {
+                inner.queue.put_back_after_error(&pod.uid, now);
+            } else {
+                inner.queue.put_back_unschedulable(&pod.uid, &plugins, now);
+            }
+            if is_gone || misfit.hopeless {
+                inner.break_promise(pod, now);
+            }
+            !is_gone
+        })
+    }
+
+    pub(super) fn put_back_after_error(&self, pod: &PodInfo) {
+        self.shared.with(|inner| inner.queue.put_back_after_error(&pod.uid, clock::now()));
+    }
+
+    pub(super) async fn follow_up(&self, profile: &Profile, state: &CycleState, pod: &PodInfo) {
+        for plugin in &profile.post_filter {
+            plugin.follow_up(&self.client, state, pod).await;
+        }
+    }
+
+    /// As [`set_condition`](Self::set_condition), with an event.
+    pub(super) async fn tell(&self, pod: &PodInfo, reason: &str, message: String, promise: Option<Option<&str>>) {
+        self.recorder(pod).warning(reference(&*pod.pod), "FailedScheduling", message.clone());
+        self.set_condition(pod, reason, message, promise).await;
+    }
+
+    pub(super) async fn tell_all(&self, pods: &[Arc<PodInfo>], message: &str, voids_promises: bool) {
+        for_all(pods, |pod| self.tell(pod, "Unschedulable", message.to_owned(), voids_promises.then_some(None))).await;
+    }
+
+    /// Says in the PodGroup's condition that its gang has started, or why not.
+    pub(super) async fn tell_group(&self, Gang { key, group, .. }: &Gang, outcome: Result<(), String>) {
+        let (status, reason, message) = match outcome {
+            Ok(()) => ("True", "Scheduled", "enough of its pods have a node".to_owned()),
+            Err(message) => ("False", "Unschedulable", message),
+        };
+        let mut conditions = group.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let old = conditions.find(|old| old.type_ == SCHEDULED && old.status == status);
+        if old.is_some_and(|old| old.message == message) {
+            return;
+        }
+        let since = old.map_or_else(time_now, |old| old.last_transition_time.clone());
+        let condition = json!({"type": SCHEDULED, "status": status, "reason": reason, "message": message,
+            "lastTransitionTime": since, "observedGeneration": group.metadata.generation});
+        let mut patch = json!({"metadata": {"uid": group.metadata.uid}, "status": {"conditions": [condition]}});
+        if status == "False" {
+            // Or a late refusal could take back that the gang has started.
+            patch["metadata"]["resourceVersion"] = json!(group.metadata.resource_version);
+        }
+        let api: Api<PodGroup> = Api::namespaced(self.client.clone(), &key.namespace);
+        if let Err(error) = api.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+            tracing::debug!(group = %key, error = %Chain(&error), "condition not written");
+        }
+    }
+
+    /// Says in `PodScheduled` why the pod has no node, and changes what it is promised if `promise` says what to; nothing is
+    /// written if the pod says so already.
+    pub(super) async fn set_condition(
+        &self,
+        pod: &PodInfo,
+        reason: &str,
+        message: String,
+        promise: Option<Option<&str>>,
+    ) {
+        let condition = scheduled_condition(&pod.pod, reason, message);
+        let shown = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
+        let promise = promise.filter(|promise| *promise != shown);
+        if condition.is_none() && promise.is_none() {
+            return;
+        }
+        let mut status = json!({});
+        if let Some(condition) = condition {
+            status["conditions"] = json!([condition]);
+        }
+        if let Some(promise) = promise {
+            status["nominatedNodeName"] = json!(promise);
+        }
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.key.namespace);
+        let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
+        if let Err(error) = api.patch_status(&pod.key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+            tracing::debug!(pod = %pod.key, error = %Chain(&error), "condition not written");
+        }
+    }
+}
+
+/// The condition for a pod without a node, unless it has it already.
+fn scheduled_condition(pod: &Pod, reason: &str, message: String) -> Option<PodCondition> {
+    const KIND: &str = "PodScheduled";
+    let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
+    let old = conditions.into_iter().flatten().find(|condition| condition.type_ == KIND);
+    if old.is_some_and(|old| {
+        old.status == "False" && old.reason.as_deref() == Some(reason) && old.message.as_deref() == Some(&message)
+    }) {
+        return None;
+    }
+    let transition = old.filter(|old| old.status == "False").and_then(|old| old.last_transition_time.clone());
+    Some(PodCondition {
+        type_: KIND.to_owned(),
+        status: "False".to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message),
+        last_transition_time: Some(transition.unwrap_or_else(time_now)),
+        ..PodCondition::default()
+    })
+}
