@@ -273,6 +273,10 @@ impl Queue {
 
     /// A new term begins: nothing is in flight any more, and every pod may be tried at once.
     pub fn restart(&mut self, now: Instant) {
+        // A rank may rest on objects that were listed after the pod.
+        for uid in std::mem::take(&mut self.active) {
+            self.entries.remove(&uid).into_iter().for_each(|entry| self.activate(entry.waiting));
+        }
         let flights: Vec<InFlight> = self.in_flight.drain().map(|(_, flight)| flight).collect();
         flights.into_iter().filter(|flight| !flight.gone).for_each(|flight| self.activate(flight.waiting));
         let all = self.unschedulable.values().flatten().map(|(order, uid)| (*order, uid.clone())).collect();

@@ -3,6 +3,10 @@
 //! Always holds: the default ones stand in upstream's order, which decides whose reason a rejected node shows.
 
 use self::Point::{Permit, PreEnqueue, PreFilter, PreScore, Score};
+use super::deadlines::Deadlines;
+use super::interference::Interference;
+use super::locality::DataLocality;
+use super::rebalancing::Rebalancing;
 use super::{
     BalancedAllocation, DefaultBinder, DefaultPreemption, Fit, GangScheduling, ImageLocality, InterPodAffinity,
     NodeAffinity, NodeDeclaredFeatures, NodeName, NodePorts, NodeUnschedulable, NodeVolumeLimits, PodTopologySpread,
@@ -31,6 +35,10 @@ pub const PLUGINS: &[Row] = &[
     Row::on("DefaultBinder", 1, DefaultBinder::build),
     Row::on("NodeDeclaredFeatures", 1, NodeDeclaredFeatures::build),
     Row::on("GangScheduling", 1, GangScheduling::build).also(&[PreEnqueue, Permit]),
+    Row::off("Deadlines", 1, Deadlines::build),
+    Row::off("Interference", 1, Interference::build),
+    Row::off("DataLocality", 1, DataLocality::build),
+    Row::off("Rebalancing", 1, Rebalancing::build),
 ];
 
 /// One plugin.
