@@ -138,14 +138,13 @@ impl Budgets {
         true
     }
 
-    /// Full budgets are as good as none. If there is no such one, the oldest object is forgotten: a new one must be heard.
+    /// Full budgets are as good as none. If there are too few, the oldest objects are forgotten: a new one must be heard. Many at once, or each
+    /// pod of a large rollout would cost a look at all.
     fn make_room(&mut self, now: Instant) {
         self.0.retain(|_, budget| refill(budget, now) < limits::EVENT_BURST);
-        if self.0.len() >= limits::EVENT_SERIES
-            && let Some(oldest) = self.0.iter().min_by_key(|(_, budget)| budget.refilled).map(|(name, _)| name.clone())
-        {
-            self.0.remove(&oldest);
-        }
+        let mut by_age: Vec<(String, Budget)> = self.0.drain().collect();
+        by_age.sort_unstable_by_key(|(_, budget)| std::cmp::Reverse(budget.refilled));
+        self.0.extend(by_age.into_iter().take(limits::EVENT_SERIES / 4 * 3));
     }
 }
 
@@ -318,7 +317,7 @@ mod tests {
             let now = start + Duration::from_millis(number as u64);
             assert!(budgets.take(format!("Pod/ns/{number}"), now), "{number}");
         }
-        assert_eq!(budgets.0.len(), limits::EVENT_SERIES);
+        assert!(budgets.0.len() <= limits::EVENT_SERIES);
         let now = start + Duration::from_secs(60);
         let last = format!("Pod/ns/{}", limits::EVENT_SERIES * 2 - 1);
         let left = (0..limits::EVENT_BURST).filter(|_| budgets.take(last.clone(), now)).count();
