@@ -156,7 +156,7 @@ impl Census {
         let bucket = Span { from: unread.span.from.clone(), to: unread.bucket_end.clone() };
         let (mut from, mut end) = (bucket.from.clone(), None);
         let (mut count, mut in_piece, mut beyond) = (0, 0, 0);
-        source.scan(&bucket.interval(), moment.at, &mut |row| {
+        source.scan_once(&bucket.interval(), moment.at, &mut |row| {
             let asked = unread.span.has(row.key);
             // A small piece would be looked up as often as it is read. Large values are not worth reading on for.
             if in_piece >= size || beyond >= limits::CENSUS_BEYOND_BYTES {

@@ -36,6 +36,10 @@ pub(crate) trait Source {
     fn newest(&self, key: &[u8]) -> io::Result<Option<Version>>;
     /// Visits the living keys of `interval` at revision `at`, in key order.
     fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()>;
+    /// The same for rows that nobody has asked for, which are not worth keeping in memory.
+    fn scan_once(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.scan(interval, at, visit)
+    }
     fn lease(&self, id: i64) -> io::Result<Option<LeaseRecord>>;
     /// The keys attached to a lease, in order.
     fn lease_keys(&self, id: i64) -> io::Result<Vec<Bytes>>;

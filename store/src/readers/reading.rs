@@ -72,6 +72,12 @@ impl<'a> Reading<'a> {
         flow
     }
 
+    fn charged(&self, row: Row<'_>, visit: &mut Visit<'_>) -> ControlFlow<()> {
+        let bytes = row.key.len() + row.value.len();
+        visit(row)?;
+        self.spend(bytes)
+    }
+
     /// Whether the read was stopped and has to start again.
     pub fn is_broken_off(&self) -> bool {
         self.broken_off.get() || self.view.has_passed_all()
@@ -104,15 +110,14 @@ impl Source for Reading<'_> {
     }
 
     fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
-        let mut visit = |row: Row<'_>| {
-            let bytes = row.key.len() + row.value.len();
-            visit(row)?;
-            self.spend(bytes)
-        };
         match &self.cache {
-            Some(cache) => cache.scan(&self.view, interval, at, &mut visit),
-            None => self.view.scan(interval, at, &mut visit),
+            Some(cache) => cache.scan(&self.view, interval, at, &mut |row| self.charged(row, visit)),
+            None => self.scan_once(interval, at, visit),
         }
+    }
+
+    fn scan_once(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
+        self.view.scan(interval, at, &mut |row| self.charged(row, visit))
     }
 
     fn lease(&self, id: i64) -> io::Result<Option<LeaseRecord>> {
