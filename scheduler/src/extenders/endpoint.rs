@@ -1,0 +1,304 @@
+//! Posts to one extender, over HTTP/1.1 connections that are kept. The only part of the extenders that touches the network.
+//!
+//! Always holds: an exchange ends within the timeout, from looking up the name to the last byte. Redirects are not followed.
+//! No task is spawned: the call that uses a connection drives it, and a call that is dropped closes it.
+
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Either, select};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use pintle_base::clock::{self, Instant};
+use rustls::CertificateError;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+use super::tls::Tls;
+
+/// How long calls of a verb fail at once after one has timed out: waiting pods must not each take the whole timeout.
+pub(super) const PAUSE: Duration = Duration::from_secs(10);
+
+/// An answer may be this large, and [`ECHO`] times its question on top: it may repeat all nodes, and with indentation.
+pub(super) const ANSWER_BYTES: usize = 4 << 20;
+const ECHO: usize = 4;
+
+/// Unused connections that are kept. Filters need one a lane; bindings come in bursts.
+const IDLE: usize = 32;
+
+/// An older unused connection is not trusted: a firewall may have forgotten it, and the call would time out.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+
+/// An `urlPrefix`, taken apart.
+pub(super) struct Address {
+    /// The URL without credentials.
+    pub name: String,
+    pub is_secure: bool,
+    pub host: String,
+    port: u16,
+    authority: HeaderValue,
+    path: String,
+    authorization: Option<HeaderValue>,
+}
+
+impl Address {
+    /// A user and password in the URL become basic authentication, as in Go.
+    pub fn parse(url: &str) -> Result<Self, &'static str> {
+        const FORM: &str = "must be of the form http[s]://[user:password@]host[:port][/path]";
+        let uri: Uri = url.parse().map_err(|_| FORM)?;
+        let (scheme, usual) = match uri.scheme_str() {
+            Some("http") => ("http", 80),
+            Some("https") => ("https", 443),
+            _ => return Err(FORM),
+        };
+        let whole = uri.authority().ok_or(FORM)?;
+        let (user, authority) = whole.as_str().rsplit_once('@').unwrap_or(("", whole.as_str()));
+        // An `@` in the path is the end of a password with a slash in it, which would be taken for the host and shown.
+        if whole.host().is_empty() || url.contains(['?', '#']) || uri.path().contains('@') {
+            return Err(FORM);
+        }
+        let port = if authority == whole.host() { usual } else { whole.port_u16().ok_or(FORM)? };
+        let path = uri.path().trim_end_matches('/').to_owned();
+        Ok(Self {
+            name: format!("{scheme}://{authority}{path}"),
+            is_secure: scheme == "https",
+            host: whole.host().trim_matches(['[', ']']).to_owned(),
+            port,
+            authority: authority.parse().map_err(|_| FORM)?,
+            path,
+            authorization: (!user.is_empty()).then(|| basic(user).ok_or(FORM)).transpose()?,
+        })
+    }
+}
+
+fn basic(user: &str) -> Option<HeaderValue> {
+    let mut parts = user.split('%');
+    let mut plain = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        plain.push(u8::from_str_radix(digits, 16).ok()?);
+        plain.extend(rest.as_bytes());
+    }
+    plain.extend((!user.contains(':')).then_some(b':'));
+    let mut value: HeaderValue = format!("Basic {}", STANDARD.encode(plain)).parse().ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
+/// One path of an extender. Each has its own pause: scores that hang are ignored, and must not make the filter fail.
+pub(super) struct Verb {
+    pub name: &'static str,
+    path: PathAndQuery,
+    /// It changes nothing, so it is sent again if a kept connection turns out to be closed.
+    is_repeatable: bool,
+    health: Mutex<Health>,
+}
+
+#[derive(Default)]
+struct Health {
+    is_failing: bool,
+    paused_until: Option<Instant>,
+}
+
+impl Verb {
+    pub fn new(name: &'static str, address: &Address, verb: &str) -> Result<Self, &'static str> {
+        let path = format!("{}/{verb}", address.path).parse().map_err(|_| "must be a part of a URL's path")?;
+        Ok(Self { name, path, is_repeatable: true, health: Mutex::default() })
+    }
+
+    pub fn never_repeated(self) -> Self {
+        Self { is_repeatable: false, ..self }
+    }
+
+    /// False during a pause. After it one call goes ahead, and the pause lasts for the others until that call has ended.
+    fn admits(&self, timeout: Duration) -> bool {
+        let (mut health, now) = (self.health.lock(), clock::now());
+        let admits = health.paused_until.is_none_or(|until| until <= now);
+        if admits && let Some(until) = &mut health.paused_until {
+            *until = now + timeout;
+        }
+        admits
+    }
+}
+
+pub(super) struct Endpoint {
+    address: Address,
+    tls: Option<Tls>,
+    timeout: Duration,
+    /// Each with the time of its last use, the latest last.
+    idle: Mutex<Vec<(Instant, Link)>>,
+}
+
+impl Endpoint {
+    pub fn new(address: Address, tls: Option<Tls>, timeout: Duration) -> Self {
+        Self { address, tls, timeout, idle: Mutex::default() }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.address.name
+    }
+
+    /// Returns the body of an answer with status 200. `question` is made only if it is going to be sent.
+    ///
+    /// # Errors
+    /// What went wrong, in words that stay the same for as long as the cause does.
+    pub async fn post(
+        &self,
+        verb: &Verb,
+        question: impl FnOnce() -> serde_json::Result<Vec<u8>>,
+    ) -> Result<String, String> {
+        let late = || format!("no answer within {:?}", self.timeout);
+        if !verb.admits(self.timeout) {
+            return Err(late());
+        }
+        let question = question().map_err(|error| format!("the question cannot be written: {error}"))?;
+        let outcome = clock::timeout(self.timeout, self.exchange(verb, question.into())).await;
+        let paused_until = outcome.is_err().then(|| clock::now() + PAUSE);
+        let outcome = outcome.unwrap_or_else(|_| Err(late()));
+        let was = std::mem::replace(&mut *verb.health.lock(), Health { is_failing: outcome.is_err(), paused_until });
+        match (&outcome, was.is_failing) {
+            (Err(error), false) => tracing::warn!(extender = self.name(), verb = verb.name, error, "an extender fails"),
+            (Ok(_), true) => tracing::info!(extender = self.name(), verb = verb.name, "an extender answers again"),
+            _ => (),
+        }
+        outcome
+    }
+
+    async fn exchange(&self, verb: &Verb, question: Bytes) -> Result<String, String> {
+        let mut kept = self.take_idle();
+        loop {
+            let (link, may_repeat) = match kept.take() {
+                Some(link) => (link, verb.is_repeatable),
+                None => (self.connect().await?, false),
+            };
+            let most = question.len().saturating_mul(ECHO).saturating_add(ANSWER_BYTES);
+            match link.send(self.request(verb, question.clone()), most).await {
+                Ok((answer, link)) => {
+                    let mut idle = self.idle.lock();
+                    let link = link.filter(|_| idle.len() < IDLE);
+                    idle.extend(link.map(|link| (clock::now(), link)));
+                    return Ok(answer);
+                }
+                Err(Failure::Broken(_)) if may_repeat => (),
+                Err(Failure::Broken(error)) => return Err(broken(&error)),
+                Err(Failure::Status(status)) => return Err(format!("the answer has status {}", status.as_u16())),
+                Err(Failure::TooLarge) => return Err("the answer is too large".to_owned()),
+            }
+        }
+    }
+
+    fn take_idle(&self) -> Option<Link> {
+        let (mut idle, now) = (self.idle.lock(), clock::now());
+        idle.retain(|(since, _)| now.duration_since(*since) < IDLE_TIME);
+        std::iter::from_fn(|| idle.pop()).find_map(|(_, mut link)| link.is_open().then_some(link))
+    }
+
+    async fn connect(&self) -> Result<Link, String> {
+        let stream = TcpStream::connect((self.address.host.as_str(), self.address.port)).await;
+        let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        let stream = stream.map_err(|error| format!("no connection: {error}"))?;
+        let Some(tls) = &self.tls else { return Link::over(stream).await };
+        Link::over(tls.connector.connect(tls.name.clone(), stream).await.map_err(|error| refused(&error))?).await
+    }
+
+    fn request(&self, verb: &Verb, question: Bytes) -> Request<Full<Bytes>> {
+        let mut request = Request::new(Full::new(question));
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = verb.path.clone().into();
+        let headers = request.headers_mut();
+        headers.insert(HOST, self.address.authority.clone());
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.extend(self.address.authorization.clone().map(|value| (AUTHORIZATION, value)));
+        request
+    }
+}
+
+/// One connection.
+struct Link {
+    sender: SendRequest<Full<Bytes>>,
+    /// Moves the bytes while it is polled, and ends with the connection.
+    driver: BoxFuture<'static, ()>,
+}
+
+enum Failure {
+    Broken(hyper::Error),
+    Status(StatusCode),
+    TooLarge,
+}
+
+impl Link {
+    async fn over(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<Self, String> {
+        // Go's spelling of header names, for servers that know no other.
+        let shaken = http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await;
+        let (sender, connection) = shaken.map_err(|error| broken(&error))?;
+        Ok(Self { sender, driver: connection.map(drop).boxed() })
+    }
+
+    fn is_open(&mut self) -> bool {
+        (&mut self.driver).now_or_never().is_none()
+    }
+
+    /// The answer, and the connection if it is still open.
+    async fn send(self, request: Request<Full<Bytes>>, most: usize) -> Result<(String, Option<Self>), Failure> {
+        let Self { mut sender, driver } = self;
+        let (answer, driver) = match select(pin!(converse(&mut sender, request, most)), driver).await {
+            Either::Left((answer, driver)) => (answer?, Some(driver)),
+            // What came before the end is still to be read.
+            Either::Right(((), rest)) => (rest.await?, None),
+        };
+        Ok((answer, driver.map(|driver| Self { sender, driver })))
+    }
+}
+
+async fn converse(
+    sender: &mut SendRequest<Full<Bytes>>,
+    request: Request<Full<Bytes>>,
+    most: usize,
+) -> Result<String, Failure> {
+    sender.ready().await.map_err(Failure::Broken)?;
+    let mut response = sender.send_request(request).await.map_err(Failure::Broken)?;
+    if response.status() != StatusCode::OK {
+        return Err(Failure::Status(response.status()));
+    }
+    let mut answer = Vec::new();
+    while let Some(frame) = response.body_mut().frame().await {
+        let data = frame.map_err(Failure::Broken)?.into_data().unwrap_or_default();
+        if answer.len() + data.len() > most {
+            return Err(Failure::TooLarge);
+        }
+        answer.extend_from_slice(&data);
+    }
+    // Go reads over bytes that are no UTF-8.
+    Ok(String::from_utf8(answer).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+}
+
+fn broken(error: &hyper::Error) -> String {
+    tracing::debug!(error = %pintle_base::error::Chain(error), "a connection to an extender broke");
+    if error.is_parse() { "the answer is not HTTP" } else { "the connection ended before the answer did" }.to_owned()
+}
+
+/// Why TLS failed. The texts of rustls tell the time and repeat what the certificate says.
+fn refused(error: &io::Error) -> String {
+    use CertificateError::{ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer};
+    tracing::debug!(%error, "TLS with an extender failed");
+    let why = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(why)) => match why {
+            UnknownIssuer => "its certificate is from an unknown authority",
+            NotValidForNameContext { .. } => "its certificate is for another name",
+            ExpiredContext { .. } | NotValidYetContext { .. } => "its certificate has expired or is not yet valid",
+            _ => "its certificate is not valid",
+        },
+        _ => "the TLS handshake failed",
+    };
+    why.to_owned()
+}

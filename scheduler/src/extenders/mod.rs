@@ -1,0 +1,258 @@
+//! Webhooks that filter and score nodes, judge preemption and bind, by upstream's protocol for extenders.
+//!
+//! Flow: the configuration → `config` → [`Extenders`] → `wire` (the question) → `endpoint` → `wire` (the answer).
+//! Always holds: an answer chooses among the nodes and victims that were offered and adds none. The same failure gives the same
+//! sentence, because each new sentence is a write to the pod.
+
+mod config;
+mod endpoint;
+mod json;
+mod tls;
+mod wire;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::future::{BoxFuture, join_all};
+use futures::{FutureExt, StreamExt, stream};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use pintle_client::{Key, SharedReflector};
+use serde_json::Value;
+
+use crate::framework::{
+    Advice, Bind, BindError, ClusterEvent, CycleState, EXTENDER, Extender, Plugin, Preemption, Sources,
+};
+use crate::limits::MAX_SCORE;
+use crate::state::{Map, PodInfo};
+use endpoint::{Endpoint, Verb};
+
+/// The best score by the protocol. As upstream, higher ones count too: extenders in use give them.
+const BEST: i64 = 10;
+
+/// Points that one extender adds to a node or takes from it at most: more than all plugins together, and far from an overflow.
+const POINTS_MAX: i64 = 1 << 40;
+
+/// Victims that are read at once, for an extender that wants them whole.
+const READS: usize = 16;
+
+/// All extenders of the configuration.
+pub struct Extenders {
+    /// In the order in which they are asked: as upstream, the ignorable ones last.
+    hooks: Vec<Hook>,
+    nodes: SharedReflector<Node>,
+}
+
+/// One extender that has a verb.
+struct Hook {
+    endpoint: Endpoint,
+    filter: Option<Verb>,
+    prioritize: Option<Verb>,
+    preempt: Option<Verb>,
+    bind: Option<Verb>,
+    weight: i64,
+    /// `nodeCacheCapable`: it is told names and uids in place of whole nodes and victims.
+    takes_names: bool,
+    /// It is asked only about pods that name one of these; without any, about all.
+    resources: BTreeSet<String>,
+    is_ignorable: bool,
+}
+
+impl Extenders {
+    /// Reads the `extenders` of a KubeSchedulerConfiguration and the certificate files that they name. Needs no runtime.
+    ///
+    /// # Errors
+    /// The field that is wrong, beginning with `extenders`.
+    pub fn read(list: &Value, sources: &Sources) -> Result<Option<Arc<Self>>, String> {
+        Ok(config::read(list)?.map(|hooks| Arc::new(Self { hooks, nodes: sources.of() })))
+    }
+
+    /// Those that have a verb and are interested in `pod`, each with that verb.
+    fn with<'a>(
+        &'a self,
+        verb: fn(&Hook) -> Option<&Verb>,
+        pod: &'a PodInfo,
+    ) -> impl Iterator<Item = (&'a Hook, &'a Verb)> {
+        self.hooks.iter().filter_map(move |hook| Some((hook, verb(hook).filter(|_| hook.is_interested(pod))?)))
+    }
+
+    async fn ask(&self, hook: &Hook, verb: &Verb, pod: Option<&Pod>, nodes: &[String]) -> Result<String, String> {
+        let pod = pod.ok_or(UNREAD)?;
+        let question = || {
+            if hook.takes_names {
+                return wire::about_names(pod, nodes);
+            }
+            let whole: Vec<_> = nodes.iter().filter_map(|name| self.nodes.get(&Key::cluster(name))).collect();
+            wire::about_nodes(pod, &whole)
+        };
+        hook.endpoint.post(verb, question).await
+    }
+
+    async fn filter_and_score(
+        &self,
+        client: &kube::Client,
+        pod: &PodInfo,
+        mut nodes: Vec<String>,
+    ) -> Result<Advice, String> {
+        let whole = read_whole(client, pod).await;
+        let mut advice = Map::default();
+        for (hook, verb) in self.with(|hook| hook.filter.as_ref(), pod) {
+            if nodes.is_empty() {
+                break;
+            }
+            let answer = self.ask(hook, verb, whole.as_ref(), &nodes).await;
+            let rejected =
+                answer.and_then(|answer| wire::rejected(&answer, &nodes, hook.takes_names, hook.endpoint.name()));
+            advice.extend(hook.settle(verb, rejected)?.into_iter().flatten().map(|(node, why)| (node, Err(why))));
+            nodes.retain(|node| !advice.contains_key(node));
+        }
+        let mut points = vec![0; nodes.len()];
+        // As upstream: of one node there is no choice to make.
+        if nodes.len() > 1 {
+            let scorers = self.with(|hook| hook.prioritize.as_ref(), pod);
+            let calls: Vec<_> = scorers.map(|(hook, verb)| self.points(hook, verb, whole.as_ref(), &nodes)).collect();
+            for more in join_all(calls).await {
+                points.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+            }
+        }
+        advice.extend(nodes.into_iter().zip(points.into_iter().map(Ok)));
+        Ok(Advice(advice))
+    }
+
+    /// What one extender adds to each of `nodes`; empty if the call fails.
+    async fn points(&self, hook: &Hook, verb: &Verb, pod: Option<&Pod>, nodes: &[String]) -> Vec<i64> {
+        let scores = self.ask(hook, verb, pod, nodes).await.and_then(|answer| wire::scores(&answer, nodes));
+        let scores =
+            scores.inspect_err(|error| tracing::debug!(extender = hook.endpoint.name(), error, "going without scores"));
+        let weigh = |score: i64| score.saturating_mul(hook.weight).saturating_mul(MAX_SCORE / BEST);
+        scores.into_iter().flatten().map(|score| weigh(score).clamp(-POINTS_MAX, POINTS_MAX)).collect()
+    }
+
+    async fn agree(
+        &self,
+        client: &kube::Client,
+        pod: &PodInfo,
+        mut ways: Vec<Preemption>,
+    ) -> Result<Preemption, String> {
+        let whole = read_whole(client, pod).await;
+        let judges: Vec<_> = self.with(|hook| hook.preempt.as_ref(), pod).collect();
+        let wanted = if judges.iter().all(|(hook, _)| hook.takes_names) { &[][..] } else { &ways };
+        let victims = read_victims(client, wanted).await;
+        for (hook, verb) in judges {
+            let victims = (!hook.takes_names).then_some(&victims);
+            let answer = match &whole {
+                Some(pod) => hook.endpoint.post(verb, || wire::about_victims(pod, &ways, victims)).await,
+                None => Err(UNREAD.to_owned()),
+            };
+            let agreed = answer.and_then(|answer| wire::agreed(&answer, &ways, hook.is_ignorable));
+            ways = hook.settle(verb, agreed)?.unwrap_or(ways);
+            if ways.is_empty() {
+                return Err(format!("extender {} agrees to no way to make room", hook.endpoint.name()));
+            }
+        }
+        ways.into_iter().next().ok_or_else(|| "extenders were offered no way to make room".to_owned())
+    }
+}
+
+impl Extender for Extenders {
+    /// The lane has one bit for each extender that is asked, so a slow extender holds up no pod that it does not see.
+    fn lane(&self, pod: &PodInfo) -> Option<usize> {
+        let advises = |hook: &Hook| (hook.filter.is_some() || hook.prioritize.is_some()) && hook.is_interested(pod);
+        let lane = self.hooks.iter().enumerate().filter(|(_, hook)| advises(hook)).map(|(at, _)| 1 << at).sum();
+        (lane != 0).then_some(lane)
+    }
+
+    fn advise<'a>(
+        &'a self,
+        client: &'a kube::Client,
+        pod: &'a PodInfo,
+        nodes: Vec<String>,
+    ) -> BoxFuture<'a, Result<Advice, String>> {
+        self.filter_and_score(client, pod, nodes).boxed()
+    }
+
+    fn judges_preemption(&self, pod: &PodInfo) -> bool {
+        self.with(|hook| hook.preempt.as_ref(), pod).next().is_some()
+    }
+
+    fn choose<'a>(
+        &'a self,
+        client: &'a kube::Client,
+        pod: &'a PodInfo,
+        ways: Vec<Preemption>,
+    ) -> BoxFuture<'a, Result<Preemption, String>> {
+        self.agree(client, pod, ways).boxed()
+    }
+}
+
+impl Plugin for Extenders {
+    fn name(&self) -> &'static str {
+        EXTENDER
+    }
+
+    /// Nobody knows what an extender looks at.
+    fn events(&self) -> ClusterEvent {
+        ClusterEvent::all()
+    }
+}
+
+impl Bind for Extenders {
+    /// Also false if an ignorable binder fails. The next binder cannot bind the pod a second time: the API refuses that.
+    fn bind<'a>(
+        &'a self,
+        _: &'a kube::Client,
+        _: &'a CycleState,
+        pod: &'a PodInfo,
+        node: &'a str,
+    ) -> BoxFuture<'a, Result<bool, BindError>> {
+        let binder = self.with(|hook| hook.bind.as_ref(), pod).next();
+        async move {
+            let Some((hook, verb)) = binder else { return Ok(false) };
+            let answer = hook.endpoint.post(verb, || wire::about_binding(pod, node)).await;
+            let bound = hook.settle(verb, answer.and_then(|answer| wire::bound(&answer)));
+            bound.map(|bound| bound.is_some()).map_err(|reasons| BindError::Refused { plugin: EXTENDER, reasons })
+        }
+        .boxed()
+    }
+}
+
+impl Hook {
+    fn is_interested(&self, pod: &PodInfo) -> bool {
+        let containers =
+            pod.spec().into_iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+        let amounts = containers.filter_map(|container| container.resources.as_ref());
+        let mut named = amounts.flat_map(|amounts| amounts.requests.iter().chain(&amounts.limits).flatten());
+        self.resources.is_empty() || named.any(|(name, _)| self.resources.contains(name))
+    }
+
+    /// Makes of a failed call the pod's sentence, or `None` if the extender is ignorable.
+    fn settle<T>(&self, verb: &Verb, outcome: Result<T, String>) -> Result<Option<T>, String> {
+        let extender = self.endpoint.name();
+        match outcome {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if self.is_ignorable => {
+                tracing::debug!(extender, verb = verb.name, error, "skipping an ignorable extender");
+                Ok(None)
+            }
+            Err(error) => Err(format!("extender {extender} failed to {}: {error}", verb.name)),
+        }
+    }
+}
+
+const UNREAD: &str = "the pod could not be read for it";
+
+/// The pod with what the caches leave out; `None` if it is gone, another has its name, or the API fails.
+async fn read_whole(client: &kube::Client, pod: &PodInfo) -> Option<Pod> {
+    let read = kube::Api::<Pod>::namespaced(client.clone(), &pod.key.namespace).get(&pod.key.name).await;
+    let read = read.inspect_err(|error| tracing::debug!(pod = %pod.key, %error, "reading a pod for extenders failed"));
+    read.ok().filter(|whole| whole.metadata.uid.as_deref() == Some(&pod.uid))
+}
+
+/// The victims of `ways` that can be read, by uid.
+async fn read_victims(client: &kube::Client, ways: &[Preemption]) -> Map<String, Pod> {
+    let reads: Vec<_> = ways.iter().flat_map(|way| &way.victims).map(|pod| read_whole(client, pod).boxed()).collect();
+    let read: Vec<Option<Pod>> = stream::iter(reads).buffer_unordered(READS).collect().await;
+    read.into_iter().flatten().filter_map(|pod| Some((pod.metadata.uid.clone()?, pod))).collect()
+}
+
+#[cfg(test)]
+mod tests;

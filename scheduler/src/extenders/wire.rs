@@ -1,0 +1,205 @@
+//! The questions and answers of `k8s.io/kube-scheduler/extender/v1`. Pure.
+//!
+//! Always holds: questions are spelled as Go writes them, with null for what is not used. Of an answer, only what was offered
+//! and a few short lines of text go on.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::json::Json;
+use crate::framework::{Preemption, Rejection};
+use crate::state::{Map, PodInfo, Set};
+
+/// Length of an extender's message, and different messages of one answer: all of them end in the pod's condition.
+pub(super) const MESSAGE_CHARACTERS: usize = 200;
+pub(super) const MESSAGES: usize = 8;
+
+const FOREIGN_NODE: &str = "the answer names a node that was not offered";
+const FOREIGN_VICTIM: &str = "the answer names a victim that was not offered";
+
+type Question = serde_json::Result<Vec<u8>>;
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Args<'a> {
+    pod: &'a Pod,
+    nodes: Option<NodeList<'a>>,
+    node_names: Option<&'a [String]>,
+}
+
+#[derive(Serialize)]
+struct NodeList<'a> {
+    metadata: Value,
+    items: &'a [Arc<Node>],
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct PreemptionArgs<'a> {
+    pod: &'a Pod,
+    node_name_to_victims: Option<BTreeMap<&'a str, Victims<&'a Pod>>>,
+    node_name_to_meta_victims: Option<BTreeMap<&'a str, Victims<Value>>>,
+}
+
+#[derive(Serialize)]
+struct Victims<P> {
+    #[serde(rename = "Pods")]
+    pods: Vec<P>,
+    #[serde(rename = "NumPDBViolations")]
+    violations: usize,
+}
+
+pub(super) fn about_names(pod: &Pod, names: &[String]) -> Question {
+    serde_json::to_vec(&Args { pod, nodes: None, node_names: Some(names) })
+}
+
+pub(super) fn about_nodes(pod: &Pod, items: &[Arc<Node>]) -> Question {
+    serde_json::to_vec(&Args { pod, nodes: Some(NodeList { metadata: json!({}), items }), node_names: None })
+}
+
+/// Without `whole`, victims are named by uid. One that `whole` lacks is sent as the cache has it.
+pub(super) fn about_victims(pod: &Pod, ways: &[Preemption], whole: Option<&Map<String, Pod>>) -> Question {
+    serde_json::to_vec(&PreemptionArgs {
+        pod,
+        node_name_to_victims: whole.map(|whole| by_node(ways, |victim| whole.get(&victim.uid).unwrap_or(&victim.pod))),
+        node_name_to_meta_victims: whole.is_none().then(|| by_node(ways, |victim| json!({"UID": victim.uid}))),
+    })
+}
+
+fn by_node<'a, P>(ways: &'a [Preemption], show: impl Fn(&'a PodInfo) -> P) -> BTreeMap<&'a str, Victims<P>> {
+    let pods = |way: &'a Preemption| way.victims.iter().map(|victim| show(victim)).collect();
+    ways.iter().map(|way| (way.node.as_str(), Victims { pods: pods(way), violations: way.violations })).collect()
+}
+
+pub(super) fn about_binding(pod: &PodInfo, node: &str) -> Question {
+    let (name, namespace) = (&pod.key.name, &pod.key.namespace);
+    serde_json::to_vec(&json!({"PodName": name, "PodNamespace": namespace, "PodUID": pod.uid, "Node": node}))
+}
+
+/// The nodes of `offered` that a filter's answer does not keep.
+///
+/// As upstream: a node that is kept stays whatever else is said of it, and one that is not mentioned is unresolvable.
+pub(super) fn rejected(
+    answer: &str,
+    offered: &[String],
+    takes_names: bool,
+    extender: &str,
+) -> Result<Vec<(String, Rejection)>, String> {
+    let fields = ["Nodes", "NodeNames", "FailedNodes", "FailedAndUnresolvableNodes", "Error"];
+    let [nodes, names, failed, hopeless, error] = Json::parse(answer)?.fields(fields)?;
+    succeeded(error)?;
+    let places = places(offered);
+    let mut verdicts = vec![Some((String::new(), true)); offered.len()];
+    for (messages, unresolvable) in [(failed, false), (hopeless, true)] {
+        messages.members(|node, message| {
+            if let Some(at) = places.get(node) {
+                verdicts[*at] = Some((line(&message.read::<String>()?), unresolvable));
+            }
+            Ok(())
+        })?;
+    }
+    let mut keep = |name: Json<'_>| {
+        verdicts[*places.get(name.read::<String>()?.as_str()).ok_or(FOREIGN_NODE)?] = None;
+        Ok(())
+    };
+    if takes_names && !names.is_null() {
+        names.items(keep)?;
+    } else {
+        nodes.fields(["items"])?[0].items(|node| keep(node.fields(["metadata"])?[0].fields(["name"])?[0]))?;
+    }
+    let shown = commonest(verdicts.iter().flatten().map(|(message, _)| message.as_str()));
+    let other = format!("node(s) were rejected by extender {extender}");
+    let rejected = offered.iter().zip(&verdicts).filter_map(|(node, verdict)| {
+        let (message, unresolvable) = verdict.as_ref()?;
+        let reason = if shown.contains(&message.as_str()) { message } else { &other };
+        Some((node.clone(), Rejection { unresolvable: *unresolvable, ..Rejection::new(reason.clone()) }))
+    });
+    Ok(rejected.collect())
+}
+
+/// The score of each of `offered`. As upstream, other hosts are passed over, and the scores of one host add up.
+pub(super) fn scores(answer: &str, offered: &[String]) -> Result<Vec<i64>, String> {
+    let (places, mut scores) = (places(offered), vec![0i64; offered.len()]);
+    Json::parse(answer)?.items(|item| {
+        let [host, score] = item.fields(["Host", "Score"])?;
+        if let Some(at) = places.get(host.read::<String>()?.as_str()) {
+            scores[*at] = scores[*at].saturating_add(score.read()?);
+        }
+        Ok(())
+    })?;
+    Ok(scores)
+}
+
+/// Those of `ways` that the answer keeps, in their order, with the victims that it keeps.
+///
+/// As upstream, a node without victims is an error, but only left out if the extender is ignorable.
+pub(super) fn agreed(answer: &str, ways: &[Preemption], is_ignorable: bool) -> Result<Vec<Preemption>, String> {
+    let places: Map<&str, usize> = ways.iter().enumerate().map(|(at, way)| (way.node.as_str(), at)).collect();
+    let mut said = vec![None; ways.len()];
+    Json::parse(answer)?.fields(["NodeNameToMetaVictims"])?[0].members(|node, victims| {
+        said[*places.get(node).ok_or(FOREIGN_NODE)?] = Some(victims);
+        Ok(())
+    })?;
+    let mut agreed = Vec::new();
+    for (way, victims) in ways.iter().zip(said).filter_map(|(way, victims)| Some((way, victims?))) {
+        let way = narrowed(way, victims)?;
+        match (way.victims.is_empty(), is_ignorable) {
+            (false, _) => agreed.push(way),
+            (true, true) => (),
+            (true, false) => return Err("the answer names a node without a victim".to_owned()),
+        }
+    }
+    Ok(agreed)
+}
+
+fn narrowed(way: &Preemption, victims: Json<'_>) -> Result<Preemption, &'static str> {
+    let [pods, violations] = victims.fields(["Pods", "NumPDBViolations"])?;
+    let offered: Set<&str> = way.victims.iter().map(|victim| victim.uid.as_str()).collect();
+    let mut kept = Set::default();
+    pods.items(|pod| {
+        kept.insert(*offered.get(pod.fields(["UID"])?[0].read::<String>()?.as_str()).ok_or(FOREIGN_VICTIM)?);
+        Ok(())
+    })?;
+    Ok(Preemption {
+        node: way.node.clone(),
+        victims: way.victims.iter().filter(|victim| kept.contains(victim.uid.as_str())).cloned().collect(),
+        displaced: way.displaced.clone(),
+        violations: usize::try_from(violations.read::<i64>()?).unwrap_or(0).min(kept.len()),
+        others: Vec::new(),
+    })
+}
+
+pub(super) fn bound(answer: &str) -> Result<(), String> {
+    succeeded(Json::parse(answer)?.fields(["Error"])?[0])
+}
+
+fn succeeded(error: Json<'_>) -> Result<(), String> {
+    let error: String = error.read()?;
+    if error.is_empty() { Ok(()) } else { Err(line(&error)) }
+}
+
+fn places(nodes: &[String]) -> Map<&str, usize> {
+    nodes.iter().enumerate().map(|(at, node)| (node.as_str(), at)).collect()
+}
+
+/// The [`MESSAGES`] that most nodes have; ties go by the alphabet, so that the same answer gives the same ones.
+fn commonest<'a>(messages: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let mut counts = BTreeMap::new();
+    messages.filter(|message| !message.is_empty()).for_each(|message| *counts.entry(message).or_insert(0usize) += 1);
+    let mut counts: Vec<_> = counts.into_iter().collect();
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    counts.into_iter().take(MESSAGES).map(|(message, _)| message).collect()
+}
+
+/// One short line, without what steers a terminal or turns the direction of writing.
+fn line(text: &str) -> String {
+    let steers = |one: char| one.is_control() || matches!(one, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let mut characters = text.chars().map(|one| if steers(one) { ' ' } else { one });
+    let line: String = characters.by_ref().take(MESSAGE_CHARACTERS).collect();
+    format!("{}{}", line.trim(), if characters.next().is_some() { "..." } else { "" })
+}
