@@ -1,0 +1,177 @@
+//! One rule of the plugin's `args`: read, checked and compiled once, then evaluated. Pure.
+//!
+//! Always holds: a sentence is made of what the configuration says, never of a pod's or node's data, so there are few of them.
+
+use pintle_cel::{Budget, Environment, EvaluationError, Program, Type, Value as Cel};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::variables::{self, NodeView, PodView, Reads};
+use crate::framework::{ClusterEvent, Rejection, arguments};
+use crate::state::PodInfo;
+
+/// Filters, and scores, of one profile. Each is evaluated for each node.
+const RULES_MAX: usize = 32;
+
+/// What one evaluation may cost. A comparison of two labels costs about 5; this allows a loop over hundreds of entries.
+const EVALUATION_COST: u64 = 10_000;
+
+/// Lengths of what goes into a pod's condition.
+const NAME_BYTES: usize = 63;
+const MESSAGE_BYTES: usize = 200;
+
+/// As the weights of a pod's preferences.
+const WEIGHT_MAX: i64 = 100;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Args {
+    filters: Vec<Value>,
+    scores: Vec<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    name: String,
+    when: Option<String>,
+    expression: String,
+    message: Option<String>,
+    weight: Option<i64>,
+}
+
+pub(super) struct Rule {
+    name: String,
+    when: Option<Expression>,
+    pub expression: Expression,
+    /// What is said of a node for which a filter is false.
+    rejection: String,
+    pub weight: i64,
+}
+
+pub(super) struct Expression {
+    text: String,
+    program: Program,
+    pub reads: Reads,
+}
+
+/// The filters and the scores.
+pub(super) fn read(args: &Value) -> Result<(Vec<Rule>, Vec<Rule>), String> {
+    let Args { filters, scores } = arguments(args)?;
+    Ok((read_list("filters", &filters, &Type::Bool)?, read_list("scores", &scores, &Type::Int)?))
+}
+
+fn read_list(field: &str, list: &[Value], result: &Type) -> Result<Vec<Rule>, String> {
+    if list.len() > RULES_MAX {
+        return Err(format!("{field}: must have at most {RULES_MAX} items"));
+    }
+    let mut rules: Vec<Rule> = Vec::new();
+    for (at, written) in list.iter().enumerate() {
+        let written: Written = arguments(written).map_err(|error| format!("{field}[{at}]: {error}"))?;
+        if rules.iter().any(|rule| rule.name == written.name) {
+            return Err(format!("{field}[{at}].name: Duplicate value: {:?}", written.name));
+        }
+        rules.push(Rule::new(written, result).map_err(|error| format!("{field}[{at}].{error}"))?);
+    }
+    Ok(rules)
+}
+
+impl Rule {
+    /// An error begins with its field.
+    fn new(Written { name, when, expression, message, weight }: Written, result: &Type) -> Result<Self, String> {
+        let is_line = |text: &str, most| (1..=most).contains(&text.len()) && !text.contains(char::is_control);
+        let is_filter = *result == Type::Bool;
+        if !is_line(&name, NAME_BYTES) {
+            return Err(format!("name: must be one line of 1 to {NAME_BYTES} bytes"));
+        }
+        if message.as_ref().is_some_and(|message| !is_filter || !is_line(message.trim(), MESSAGE_BYTES)) {
+            return Err(format!("message: is for filters, and must be one line of 1 to {MESSAGE_BYTES} bytes"));
+        }
+        if weight.is_some_and(|weight| is_filter || !(1..=WEIGHT_MAX).contains(&weight)) {
+            return Err(format!("weight: is for scores, and must be from 1 to {WEIGHT_MAX}"));
+        }
+        let when = when.map(|text| Expression::compile(text, false, &Type::Bool)).transpose();
+        let message = message.map(|message| format!(" ({})", message.trim())).unwrap_or_default();
+        Ok(Self {
+            when: when.map_err(|error| format!("when: {error}"))?,
+            expression: Expression::compile(expression, true, result)
+                .map_err(|error| format!("expression: {error}"))?,
+            rejection: format!("node(s) didn't pass rule {name}{message}"),
+            weight: weight.unwrap_or(1),
+            name,
+        })
+    }
+
+    /// Whether fewer pods on a node can change the value.
+    pub fn is_resolvable(&self) -> bool {
+        self.expression.reads.events().meets(ClusterEvent::POD_GONE)
+    }
+
+    /// # Errors
+    /// The sentence about a `when` that has no value.
+    pub fn applies(&self, view: &mut PodView, pod: &PodInfo, cost: &mut u64) -> Result<bool, String> {
+        let Some(when) = &self.when else { return Ok(true) };
+        view.read(&when.reads, pod);
+        let applies = when.evaluate(view, None, cost).map(|value| value.as_bool() == Some(true));
+        applies.map_err(|error| format!("the condition of rule {} {}", self.name, when.explain(&error)))
+    }
+
+    pub fn filter(&self, pod: &PodView, node: &NodeView<'_>, cost: &mut u64) -> Result<(), Rejection> {
+        let reason = match self.expression.evaluate(pod, Some(node), cost) {
+            Ok(Cel::Bool(true)) => return Ok(()),
+            Ok(_) => self.rejection.clone(),
+            Err(error) => format!("node(s) on which rule {} {}", self.name, self.expression.explain(&error)),
+        };
+        Err(Rejection { unresolvable: !self.is_resolvable(), ..Rejection::new(reason) })
+    }
+
+    pub fn score(&self, pod: &PodView, node: &NodeView<'_>, cost: &mut u64) -> i64 {
+        if let Ok(Cel::Int(score)) = self.expression.evaluate(pod, Some(node), cost) { score } else { 0 }
+    }
+}
+
+impl Expression {
+    fn compile(text: String, sees_node: bool, result: &Type) -> Result<Self, String> {
+        let declared = variables::declared(sees_node);
+        let declare = |all: Environment, (name, schema): &(&str, _)| all.variable(name, Clone::clone(schema));
+        let environment = declared.iter().fold(Environment::new().with_bindings(), declare);
+        let program = environment.compile(&text).map_err(|error| {
+            let (error, names) = (error.to_string(), declared.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+            // Of a misspelt field, the compiler only says that it does not know `pod` or `node`.
+            let is_unknown = error.contains("undeclared reference");
+            if is_unknown { format!("{error}\nthe variables are {}", names.join(", ")) } else { error }
+        })?;
+        if program.result_type() != result {
+            return Err(format!("must evaluate to {result} but got {}", program.result_type()));
+        }
+        Ok(Self { text, reads: Reads::of(&program), program })
+    }
+
+    /// Adds what it costs to `cost`.
+    fn evaluate<'a>(
+        &'a self,
+        pod: &'a PodView,
+        node: Option<&'a NodeView<'a>>,
+        cost: &mut u64,
+    ) -> Result<Cel<'a>, EvaluationError> {
+        let mut budget = Budget::new(EVALUATION_COST);
+        let value = self.program.evaluate(&self.reads.variables(pod, node), &mut budget);
+        *cost += EVALUATION_COST - budget.left;
+        value
+    }
+
+    /// The end of a sentence. The evaluator's own texts quote data, so only a missing key that the expression spells out is told.
+    fn explain(&self, error: &EvaluationError) -> String {
+        let EvaluationError::Failed(why) = error else { return "costs too much".to_owned() };
+        let is_spelt = |key: &str| key.len() <= MESSAGE_BYTES && !key.is_empty() && self.text.contains(key);
+        match why.strip_prefix("no such key: ") {
+            Some(key) if is_spelt(key) => format!("fails (no such key: {})", key.escape_debug()),
+            Some(_) => "fails (no such key)".to_owned(),
+            None => format!("fails ({})", CAUSES.iter().find(|cause| why.contains(**cause)).unwrap_or(&"bad value")),
+        }
+    }
+}
+
+/// Words in the evaluator's errors that say enough without the rest.
+const CAUSES: [&str; 5] =
+    ["division by zero", "modulus by zero", "overflow", "index out of bounds", "type conversion error"];
