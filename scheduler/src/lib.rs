@@ -8,6 +8,7 @@
 pub mod config;
 pub mod cycle;
 mod driver;
+pub mod extenders;
 pub mod framework;
 mod intake;
 pub mod limits;

@@ -48,19 +48,24 @@ fn extender() -> u16 {
     fn serve(stream: &TcpStream) -> Option<()> {
         let mut reader = BufReader::new(stream);
         loop {
-            let head: Vec<String> = (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-            let length = head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok())?;
+            let head: Vec<String> =
+                (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let length =
+                head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok())?;
             let mut body = vec![0; length];
             reader.read_exact(&mut body).ok()?;
             if serde_json::from_slice::<Value>(&body).ok()?["Pod"]["metadata"]["name"] != "stuck" {
-                let answer = json!({"NodeNames": ["w3"], "FailedNodes": {"w1": "no licence", "w2": "no licence"}}).to_string();
+                let answer =
+                    json!({"NodeNames": ["w3"], "FailedNodes": {"w1": "no licence", "w2": "no licence"}}).to_string();
                 write!(&mut &*stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{answer}", answer.len()).ok()?;
             }
         }
     }
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
-    std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(std::thread::spawn(move || serve(&stream)))));
+    std::thread::spawn(move || {
+        listener.incoming().flatten().for_each(|stream| drop(std::thread::spawn(move || serve(&stream))))
+    });
     port
 }
 
@@ -90,7 +95,9 @@ impl World {
     }
 
     fn of_pods(&self, app: &str, path: &str) -> String {
-        self.0.kubectl(&["get", "pods", "-l", &format!("app={app}"), "-o", &format!("jsonpath={{.items[*]{path}}}")]).ok()
+        self.0
+            .kubectl(&["get", "pods", "-l", &format!("app={app}"), "-o", &format!("jsonpath={{.items[*]{path}}}")])
+            .ok()
     }
 
     fn nodes(&self, app: &str) -> Vec<String> {
@@ -98,7 +105,9 @@ impl World {
     }
 
     fn placed(&self, app: &str, count: usize) -> Vec<String> {
-        self.0.until(&format!("{count} pods of {app} have a node"), 40, || Some(self.nodes(app)).filter(|nodes| nodes.len() == count))
+        self.0.until(&format!("{count} pods of {app} have a node"), 40, || {
+            Some(self.nodes(app)).filter(|nodes| nodes.len() == count)
+        })
     }
 
     fn is_told(&self, app: &str, words: &str) {
@@ -131,7 +140,8 @@ impl World {
         self.0.kubectl(&["label", "node", "w2", "certified=yes"]).ok();
         assert_eq!(self.placed("audited", 1), ["w2"]);
         let why = self.why(&["pod/audited", "--nodes"]);
-        let expected = ["It is on w2: the only node that fits", "Now 1 of 3 nodes fit", "Not w1, w3: ", "(Expressions)"];
+        let expected =
+            ["It is on w2: the only node that fits", "Now 1 of 3 nodes fit", "Not w1, w3: ", "(Expressions)"];
         assert!(expected.iter().all(|words| why.contains(words)), "{why}");
     }
 
@@ -159,18 +169,23 @@ impl World {
     }
 
     fn an_urgent_job_makes_another_go(&self) {
-        let soon = jiff::Timestamp::now() + std::time::Duration::from_secs(300);
-        self.apply(&job("urgent", 1, json!({"pintle.io/deadline": soon.to_string()})));
+        let mut urgent = job("urgent", 1, json!({}));
+        urgent["spec"]["activeDeadlineSeconds"] = json!(300);
+        self.apply(&urgent);
         self.placed("urgent", 1);
     }
 
     fn a_device_is_given_to_one_pod_at_a_time(&self) {
         let object = |kind: &str, spec: Value| json!({"apiVersion": "resource.k8s.io/v1", "kind": kind, "metadata": {"name": "gpu"}, "spec": spec});
         let large = json!([{"cel": {"expression": "device.attributes['example.com'].cores > 4"}}]);
-        let devices = [("small", 2), ("large", 8)].map(|(name, cores)| json!({"name": name, "attributes": {"cores": {"int": cores}}}));
+        let devices = [("small", 2), ("large", 8)]
+            .map(|(name, cores)| json!({"name": name, "attributes": {"cores": {"int": cores}}}));
         let pool = json!({"name": "w2", "generation": 1, "resourceSliceCount": 1});
         self.apply(&object("DeviceClass", json!({"selectors": large})));
-        self.apply(&object("ResourceSlice", json!({"driver": "example.com", "nodeName": "w2", "pool": pool, "devices": devices})));
+        self.apply(&object(
+            "ResourceSlice",
+            json!({"driver": "example.com", "nodeName": "w2", "pool": pool, "devices": devices}),
+        ));
         let requests = json!([{"name": "one", "exactly": {"deviceClassName": "gpu"}}]);
         self.apply(&object("ResourceClaimTemplate", json!({"spec": {"devices": {"requests": requests}}})));
         let claims = json!({"resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "gpu"}]});
@@ -189,7 +204,9 @@ impl World {
         self.apply(&json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": spec}));
         assert_eq!(self.placed("web", 3), ["w1"; 3]);
         self.0.kubectl(&["uncordon", "w2", "w3"]).ok();
-        self.0.until("one is on each", 60, || ["w1", "w2", "w3"].iter().all(|node| self.nodes("web").iter().any(|on| on == node)).then_some(()));
+        self.0.until("one is on each", 60, || {
+            ["w1", "w2", "w3"].iter().all(|node| self.nodes("web").iter().any(|on| on == node)).then_some(())
+        });
     }
 }
 
@@ -217,6 +234,7 @@ fn a_configured_scheduler_does_what_its_file_says() {
 
     println!("step: a mistake in the file is named before anything starts");
     world.0.file("scheduler.yaml", configuration(1).replace("MostAllocated", "Fullest").as_bytes());
-    let refused = ran(world.0.command(&pintle()).args(["server", "--config"]).arg(world.0.path("s1/config.yaml"))).fails();
+    let refused =
+        ran(world.0.command(&pintle()).args(["server", "--config"]).arg(world.0.path("s1/config.yaml"))).fails();
     assert!(refused.contains("scheduler-config") && refused.contains("Fullest"), "{refused}");
 }

@@ -15,7 +15,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use self::field::Field;
-use crate::framework::{Extender, Profile, Sources};
+use crate::extenders::Extenders;
+use crate::framework::{Profile, Sources};
 use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX};
 use crate::plugins::registry::{PLUGINS, Row};
 
@@ -98,17 +99,10 @@ impl Configuration {
     /// # Errors
     /// As [`parse`](Self::parse): only if [`named`](Self::named) gave a wrong name, or a file of an extender has changed.
     pub fn build(&self, sources: &Sources) -> Result<Setup, String> {
-        // The extenders of all profiles, made from `self.extenders`.
-        let extender: Option<Arc<dyn Extender>> = None;
-        self.build_from(PLUGINS, sources, extender)
+        self.build_from(PLUGINS, sources, Extenders::read(&self.extenders, sources)?)
     }
 
-    fn build_from(
-        &self,
-        rows: &[Row],
-        sources: &Sources,
-        extender: Option<Arc<dyn Extender>>,
-    ) -> Result<Setup, String> {
+    fn build_from(&self, rows: &[Row], sources: &Sources, extenders: Option<Arc<Extenders>>) -> Result<Setup, String> {
         let file = Field::root(&self.document);
         let percentage = percentage(&file)?;
         let fields = file.get("profiles").items()?;
@@ -127,7 +121,10 @@ impl Configuration {
                 return Err(field.get("plugins").get("queueSort").error(why));
             }
             profile.percentage = profile.percentage.or(percentage);
-            profile.extender.clone_from(&extender);
+            if let Some(extenders) = &extenders {
+                profile.extender = Some(extenders.clone());
+                profile.bind.insert(0, extenders.clone());
+            }
             profiles.push(Arc::new(profile));
         }
         Ok(Setup { profiles, backoff: backoff(&file)? })

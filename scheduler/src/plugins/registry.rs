@@ -8,9 +8,9 @@ use super::interference::Interference;
 use super::locality::DataLocality;
 use super::rebalancing::Rebalancing;
 use super::{
-    BalancedAllocation, DefaultBinder, DefaultPreemption, Fit, GangScheduling, ImageLocality, InterPodAffinity,
-    NodeAffinity, NodeDeclaredFeatures, NodeName, NodePorts, NodeUnschedulable, NodeVolumeLimits, PodTopologySpread,
-    PrioritySort, SchedulingGates, TaintToleration, VolumeBinding, VolumeRestrictions, VolumeZone,
+    BalancedAllocation, DefaultBinder, DefaultPreemption, Expressions, Fit, GangScheduling, ImageLocality,
+    InterPodAffinity, NodeAffinity, NodeDeclaredFeatures, NodeName, NodePorts, NodeUnschedulable, NodeVolumeLimits,
+    PodTopologySpread, PrioritySort, SchedulingGates, TaintToleration, VolumeBinding, VolumeRestrictions, VolumeZone,
 };
 use crate::framework::{Build, Points};
 
@@ -35,6 +35,7 @@ pub const PLUGINS: &[Row] = &[
     Row::on("DefaultBinder", 1, DefaultBinder::build),
     Row::on("NodeDeclaredFeatures", 1, NodeDeclaredFeatures::build),
     Row::on("GangScheduling", 1, GangScheduling::build).also(&[PreEnqueue, Permit]),
+    Row::off("Expressions", 1, Expressions::build),
     Row::off("Deadlines", 1, Deadlines::build),
     Row::off("Interference", 1, Interference::build),
     Row::off("DataLocality", 1, DataLocality::build),

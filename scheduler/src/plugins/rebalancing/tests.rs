@@ -127,7 +127,7 @@ impl World {
     fn snapshot(&self) -> Snapshot {
         let (mut cache, mut snapshot) = (Cache::default(), Snapshot::default());
         self.nodes.values().for_each(|node| cache.set_node(node));
-        self.sources.of::<Pod>().list().into_iter().for_each(|pod| cache.set_pod(&Arc::new(PodInfo::new(pod))));
+        self.sources.of::<Pod>().list().into_iter().for_each(|pod| _ = cache.set_pod(&Arc::new(PodInfo::new(pod))));
         cache.refresh(&mut snapshot);
         snapshot
     }
