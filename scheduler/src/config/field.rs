@@ -70,9 +70,10 @@ impl<'a> Field<'a> {
         })
     }
 
-    /// Of 32 bits, so that sums and products of a few do not overflow.
+    /// Of 32 bits, so that sums and products of a few do not overflow. As upstream, `30.0` is one.
     pub fn integer(&self) -> Result<Option<i64>, String> {
-        self.typed("an integer of 32 bits", |value| value.as_i64().filter(|number| i32::try_from(*number).is_ok()))
+        let whole = |number: &f64| f64::from(*number as i32) == *number;
+        self.typed("an integer of 32 bits", |value| value.as_f64().filter(whole).map(|number| number as i64))
     }
 
     pub fn typed<T>(&self, kind: &str, read: impl FnOnce(&'a Value) -> Option<T>) -> Result<Option<T>, String> {

@@ -156,7 +156,7 @@ fn one_plugin_sorts_the_queue_for_all_profiles() {
 #[test]
 fn a_profile_has_its_own_percentage_or_that_of_the_file() {
     let Setup { profiles, backoff } = setup(&format!(
-        "{HEAD}percentageOfNodesToScore: 30\npodInitialBackoffSeconds: 2\npodMaxBackoffSeconds: 60\nparallelism: 4\n\
+        "{HEAD}percentageOfNodesToScore: 30.0\npodInitialBackoffSeconds: 2\npodMaxBackoffSeconds: 60\nparallelism: 4\n\
          leaderElection: {{leaderElect: false}}\nclientConnection: {{qps: 5.5}}\nenableProfiling: true\n\
          profiles: [{{schedulerName: a}}, {{schedulerName: b, percentageOfNodesToScore: 0}}]"
     ));
@@ -167,6 +167,7 @@ fn a_profile_has_its_own_percentage_or_that_of_the_file() {
 #[test]
 fn mistakes_are_refused_with_their_path() {
     refused("profile: []", "profile: unknown field");
+    refused("parallelism: 1.5", "parallelism: must be an integer of 32 bits");
     refused("profiles: {}", "profiles: must be a list");
     refused("profiles: [3]", "profiles[0]: must be an object");
     refused("leaderElection: {elect: true}", "leaderElection.elect: unknown field");
@@ -257,6 +258,7 @@ fn broken_and_huge_files_are_refused() {
         (format!("{HEAD}parallelism: 1\nparallelism: 2"), "the file is neither"),
         ("[".repeat(100_000), "the file is neither"),
         (bomb, "the file is neither"),
+        (format!("a: &a {}\nb: [{}]", "x".repeat(20_000), "*a, ".repeat(60)), "the file is neither"),
         (" ".repeat(FILE_BYTES + 1), "the file is larger"),
     ] {
         let error = Configuration::parse(&text).expect_err("wrong");

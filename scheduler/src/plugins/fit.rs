@@ -170,8 +170,6 @@ impl Score for Fit {
         match (weights, &self.strategy) {
             (0, _) => 0,
             (_, Strategy::Ratio(_)) => (2 * sum + weights) / (2 * weights),
-            // The usual case needs no division.
-            (2, _) => sum / 2,
             _ => sum / weights,
         }
     }

@@ -313,6 +313,17 @@ fn volumes_are_used_in_the_zones_of_their_labels() {
 }
 
 #[test]
+fn a_volume_that_gets_other_labels_wakes_pods() {
+    let (bench, (wake, woken)) = (Bench::new("VolumeZone", "", &[]), std::sync::mpsc::channel());
+    let volumes = bench.sources.of::<PersistentVolume>();
+    volumes.apply(object("v", "metadata: {resourceVersion: '1'}"));
+    bench.sources.waker().connect(move |event| wake.send(event).expect("open"));
+    volumes.apply(object("v", "metadata: {resourceVersion: '2', annotations: {a: b}}"));
+    volumes.apply(object("v", "metadata: {resourceVersion: '3', labels: {a: b}}"));
+    assert_eq!(woken.try_iter().collect::<Vec<_>>(), [ClusterEvent::STORAGE]);
+}
+
+#[test]
 fn a_needed_feature_must_be_declared_by_a_node_that_declares_any() {
     let nodes =
         ["", "status: {declaredFeatures: [RestartAllContainersOnContainerExits]}", "status: {declaredFeatures: [X]}"];

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Volume};
 use pintle_client::{Key, SharedReflector};
 use serde_json::Value;
 
+use super::Storage;
 use crate::config::field::Field;
 use crate::framework::{Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, Rejection, Sources};
 use crate::state::{NodeInfo, PodInfo, Snapshot};
@@ -35,7 +36,7 @@ impl VolumeRestrictions {
     /// There are `args`.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
-        let plugin = Arc::new(Self { claims: sources.of() });
+        let plugin = Arc::new(Self { claims: Storage::from(sources).claims });
         Ok(Points { pre_filter: Some(plugin.clone()), filter: Some(plugin), ..Points::default() })
     }
 }

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use pintle_client::claims::{class_of_claim, volume_name, waits_for_consumer};
-use pintle_client::{Key, SharedReflector};
+use pintle_client::{Key, ObjectEvent, SharedReflector};
 use serde_json::Value;
 
+use super::Storage;
 use super::volume_restrictions::named_claims;
 use crate::config::field::Field;
 use crate::framework::{ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, Rejection, Sources};
@@ -42,7 +43,15 @@ impl VolumeZone {
     /// There are `args`.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
-        let plugin = Arc::new(Self { claims: sources.of(), volumes: sources.of(), classes: sources.of() });
+        let plugin = sources.shared(|| {
+            let (Storage { claims, volumes, classes, .. }, waker) = (Storage::from(sources), sources.waker());
+            volumes.on_event(move |event| {
+                if matches!(event, ObjectEvent::Updated { old, new } if old.metadata.labels != new.metadata.labels) {
+                    waker.wake(ClusterEvent::STORAGE);
+                }
+            });
+            Arc::new(Self { claims, volumes, classes })
+        });
         Ok(Points { pre_filter: Some(plugin.clone()), filter: Some(plugin), ..Points::default() })
     }
 
