@@ -69,8 +69,8 @@ func (c *cluster) addStorageOf(node string) {
 	}
 	if c.chance(15) {
 		// A volume that is still attached though its pod is gone.
-		source := m{"persistentVolumeName": c.addBoundVolume(namespaces[0], "gone", l{"ReadWriteOnce"})}
-		spec := m{"attacher": plainDriver, "nodeName": node, "source": source}
+		volume, driver := c.addBoundVolume(namespaces[0], "gone", l{"ReadWriteOnce"})
+		spec := m{"attacher": driver, "nodeName": node, "source": m{"persistentVolumeName": volume}}
 		c.add("VolumeAttachment", meta("", c.name("attachment")), m{"spec": spec})
 	}
 }
@@ -127,7 +127,7 @@ func (c *cluster) addClaim(metadata m, pending bool) {
 	} else {
 		phase = "Bound"
 		spec["storageClassName"] = "now"
-		spec["volumeName"] = c.addBoundVolume(metadata["namespace"].(string), metadata["name"].(string), modes)
+		spec["volumeName"], _ = c.addBoundVolume(metadata["namespace"].(string), metadata["name"].(string), modes)
 		metadata["annotations"] = m{"pv.kubernetes.io/bind-completed": "yes"}
 		if pending && c.chance(4) {
 			phase, spec["volumeName"] = pick(c, "Bound", "Lost"), "absent"
@@ -139,8 +139,8 @@ func (c *cluster) addClaim(metadata m, pending bool) {
 	c.add("PersistentVolumeClaim", metadata, m{"spec": spec, "status": m{"phase": phase}})
 }
 
-// addBoundVolume adds the volume of a claim and returns its name.
-func (c *cluster) addBoundVolume(namespace, claim string, modes l) string {
+// addBoundVolume adds the volume of a claim and returns its name and its driver.
+func (c *cluster) addBoundVolume(namespace, claim string, modes l) (string, string) {
 	name := c.name("volume")
 	metadata := meta("", name)
 	c.maybe(30, metadata, "labels", pick(c,
@@ -155,12 +155,14 @@ func (c *cluster) addBoundVolume(namespace, claim string, modes l) string {
 		"accessModes":      modes,
 		"claimRef":         m{"namespace": namespace, "name": claim, "uid": claim},
 	}
+	driver := migratedDriver
 	if c.chance(10) {
 		spec["gcePersistentDisk"] = m{"pdName": name}
 	} else {
-		spec["csi"] = m{"driver": pick(c, plainDriver, plainDriver, measuredDriver), "volumeHandle": name}
+		driver = pick(c, plainDriver, plainDriver, measuredDriver)
+		spec["csi"] = m{"driver": driver, "volumeHandle": name}
 	}
 	c.maybe(35, spec, "nodeAffinity", pick(c, within(zoneKey, some(c, zones...)...), within(hostKey, some(c, c.nodes...)...)))
 	c.add("PersistentVolume", metadata, m{"spec": spec, "status": m{"phase": "Bound"}})
-	return name
+	return name, driver
 }
