@@ -1,6 +1,11 @@
 // A random cluster: nodes, namespaces, what owns and protects pods, and the pods that are there already.
 //
 // Always holds: no two pods have started at the same time, so that upstream's choice of victims has no tie.
+//
+// Left out is what pintle decides otherwise on purpose, as docs/scheduling.md lists it: nodes that declare no feature, volumes of in-tree
+// drivers, a claim with a selected node whose driver tells its capacity, NotIn in a namespaceSelector of the pod to place, and the
+// anti-affinity, empty spread selectors and ending of pods that are moved in thought. So are a claim for one pod that several use, and an
+// open claim that one pod names twice.
 
 package main
 
@@ -13,7 +18,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 )
 
-// Few names, so that selectors often match. Zones have the form from which upstream reads the region of a GCE disk.
+// Few names, so that selectors often match.
 var (
 	namespaces   = []string{"shop", "bank", "lab"}
 	apps         = []string{"web", "db", "cache"}
@@ -48,6 +53,10 @@ type cluster struct {
 	inline, shared int
 	// The claims of each namespace that more pods may use.
 	claims map[string][]string
+	// Those that only the pod to place may ask for once more.
+	ofOnePod map[string][]string
+	// The pod to place is being made.
+	incoming bool
 	// Counts the names that were given.
 	serial int
 }
@@ -94,6 +103,7 @@ func (c *cluster) add(kind string, metadata, fields m) {
 // generate makes the objects of a case, the pod to place, and the configuration.
 func generate(number, seed int) ([]runtime.Object, *v1.Pod, m) {
 	c := &cluster{Rand: rand.New(rand.NewPCG(uint64(seed), uint64(number))), claims: map[string][]string{}}
+	c.ofOnePod = map[string][]string{}
 	c.crowded, c.storage = c.chance(25), c.chance(35)
 	c.inline, c.shared = pick(c, 5, 15, 80), pick(c, 10, 10, 70)
 	for n := range c.between(3, pick(c, 8, 20, 40)) {
@@ -110,6 +120,7 @@ func generate(number, seed int) ([]runtime.Object, *v1.Pod, m) {
 		c.addStorage()
 	}
 	c.addPods()
+	c.incoming = true
 	pod := stored(c.podToPlace()).(*v1.Pod)
 	return c.objects, pod, c.configuration()
 }
@@ -169,7 +180,7 @@ func (c *cluster) addNode(name string, tainted, unlabelled int) {
 			held = append(held, m{"names": l{image.name}, "sizeBytes": image.megabytes << 20})
 		}
 	}
-	status := m{"capacity": room, "images": held}
+	status := m{"capacity": room, "images": held, "declaredFeatures": l{"InPlacePodLevelResourcesVerticalScaling"}}
 	c.maybe(60, status, "declaredFeatures", l{"RestartAllContainersOnContainerExits"})
 	metadata := meta("", name)
 	metadata["labels"] = labels
@@ -196,6 +207,7 @@ func (c *cluster) addPods() {
 		}
 		if c.chance(6) {
 			metadata["deletionTimestamp"], metadata["deletionGracePeriodSeconds"] = moment(9000), 30
+			spec["priority"] = 2_000_000_000
 		}
 		c.add("Pod", metadata, m{"spec": spec, "status": status})
 		namespace := metadata["namespace"].(string)
@@ -204,6 +216,7 @@ func (c *cluster) addPods() {
 	for range pick(c, 0, 0, 0, 0, 0, 1, 4) {
 		metadata, spec := c.pod(wishes)
 		spec["priority"] = pick(c, 0, 100, 5000)
+		delete(spec["affinity"].(m)["podAntiAffinity"].(m), required)
 		c.add("Pod", metadata, m{"spec": spec, "status": m{"phase": "Pending", "nominatedNodeName": pick(c, c.nodes...)}})
 	}
 	for range pick(c, 0, 2, 5) {

@@ -199,7 +199,7 @@ func (c *cluster) podAffinity(wishes int, labels m) m {
 		c.maybe(25, term, "namespaceSelector", pick(c,
 			m{},
 			m{"matchLabels": m{"team": pick(c, "red", "blue")}},
-			m{"matchExpressions": l{expression(v1.LabelMetadataName, "NotIn", pick(c, namespaces...))}},
+			m{"matchExpressions": l{expression(v1.LabelMetadataName, map[bool]string{true: "In", false: "NotIn"}[c.incoming], pick(c, namespaces...))}},
 		))
 		if c.chance(10) {
 			c.byVersion(term, labels, "matchLabelKeys", "In")
@@ -232,7 +232,11 @@ func (c *cluster) constraints(labels m) l {
 			c.maybe(25, constraint, "minDomains", c.between(1, 6))
 		}
 		if labels != nil {
-			constraint["labelSelector"] = c.podSelector()
+			selector := c.podSelector()
+			if when == "DoNotSchedule" && selector != nil && len(selector) == 0 {
+				selector = nil
+			}
+			constraint["labelSelector"] = selector
 			if c.chance(20) {
 				c.byVersion(constraint, labels, "matchLabelKeys", "In")
 			}

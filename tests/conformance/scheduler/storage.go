@@ -6,6 +6,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 
 	v1 "k8s.io/api/core/v1"
 )
@@ -14,8 +15,6 @@ const (
 	plainDriver = "plain.example.com"
 	// This driver publishes its capacity.
 	measuredDriver = "measured.example.com"
-	// This driver serves the volumes of the kind gcePersistentDisk.
-	migratedDriver = "pd.csi.storage.gke.io"
 )
 
 func (c *cluster) addStorage() {
@@ -42,7 +41,7 @@ func (c *cluster) addStorage() {
 
 func (c *cluster) addStorageOf(node string) {
 	drivers := l{}
-	for _, name := range []string{plainDriver, measuredDriver, migratedDriver} {
+	for _, name := range []string{plainDriver, measuredDriver} {
 		driver := m{"name": name, "nodeID": node}
 		c.maybe(75, driver, "allocatable", m{"count": c.between(1, 4)})
 		if c.chance(85) {
@@ -50,9 +49,7 @@ func (c *cluster) addStorageOf(node string) {
 		}
 	}
 	if c.chance(90) {
-		metadata := meta("", node)
-		c.maybe(70, metadata, "annotations", m{v1.MigratedPluginsAnnotationKey: "kubernetes.io/gce-pd"})
-		c.add("CSINode", metadata, m{"spec": m{"drivers": drivers}})
+		c.add("CSINode", meta("", node), m{"spec": m{"drivers": drivers}})
 	}
 	for range pick(c, 0, 1, 1, 2) {
 		metadata := meta("", c.name("volume"))
@@ -92,7 +89,11 @@ func (c *cluster) volume(pod m, pending bool) m {
 		)
 	}
 	claim := meta(namespace, c.name("claim"))
-	switch known := c.claims[namespace]; {
+	known := c.claims[namespace]
+	if pending {
+		known = slices.Concat(known, c.ofOnePod[namespace])
+	}
+	switch {
 	case len(known) > 0 && c.chance(c.shared):
 		claim["name"] = pick(c, known...)
 	case pending && c.chance(2):
@@ -107,13 +108,17 @@ func (c *cluster) volume(pod m, pending bool) m {
 		template := m{"accessModes": l{"ReadWriteOnce"}, "resources": m{"requests": m{"storage": "1Gi"}}}
 		return m{"name": name, "ephemeral": m{"volumeClaimTemplate": m{"spec": template}}}
 	default:
-		c.addClaim(claim, pending)
-		c.claims[namespace] = append(known, claim["name"].(string))
+		mode := c.addClaim(claim, pending)
+		if !pending {
+			among := map[bool]map[string][]string{true: c.ofOnePod, false: c.claims}[mode == "ReadWriteOncePod"]
+			among[namespace] = append(among[namespace], claim["name"].(string))
+		}
 	}
 	return m{"name": name, "persistentVolumeClaim": m{"claimName": claim["name"]}}
 }
 
-func (c *cluster) addClaim(metadata m, pending bool) {
+// addClaim returns the claim's access mode.
+func (c *cluster) addClaim(metadata m, pending bool) any {
 	modes := l{pick(c, "ReadWriteOnce", "ReadWriteOnce", "ReadWriteMany", "ReadWriteOncePod")}
 	spec := m{"accessModes": modes, "resources": m{"requests": m{"storage": pick(c, "1Gi", "1Gi", "3Gi", "8Gi")}}}
 	phase := "Pending"
@@ -121,7 +126,7 @@ func (c *cluster) addClaim(metadata m, pending bool) {
 		spec["storageClassName"] = pick(c, "late", "late", "measured", "measured", "local", "local", "local", pick(c, "now", ""))
 		if spec["storageClassName"] == "local" {
 			c.maybe(25, spec, "selector", m{"matchLabels": m{"speed": "fast"}})
-		} else {
+		} else if spec["storageClassName"] != "measured" {
 			c.maybe(10, metadata, "annotations", m{"volume.kubernetes.io/selected-node": pick(c, c.nodes...)})
 		}
 	} else {
@@ -137,6 +142,7 @@ func (c *cluster) addClaim(metadata m, pending bool) {
 		metadata["deletionTimestamp"], metadata["finalizers"] = moment(9000), l{"kubernetes.io/pvc-protection"}
 	}
 	c.add("PersistentVolumeClaim", metadata, m{"spec": spec, "status": m{"phase": phase}})
+	return modes[0]
 }
 
 // addBoundVolume adds the volume of a claim and returns its name and its driver.
@@ -155,13 +161,8 @@ func (c *cluster) addBoundVolume(namespace, claim string, modes l) (string, stri
 		"accessModes":      modes,
 		"claimRef":         m{"namespace": namespace, "name": claim, "uid": claim},
 	}
-	driver := migratedDriver
-	if c.chance(10) {
-		spec["gcePersistentDisk"] = m{"pdName": name}
-	} else {
-		driver = pick(c, plainDriver, plainDriver, measuredDriver)
-		spec["csi"] = m{"driver": driver, "volumeHandle": name}
-	}
+	driver := pick(c, plainDriver, plainDriver, measuredDriver)
+	spec["csi"] = m{"driver": driver, "volumeHandle": name}
 	c.maybe(35, spec, "nodeAffinity", pick(c, within(zoneKey, some(c, zones...)...), within(hostKey, some(c, c.nodes...)...)))
 	c.add("PersistentVolume", metadata, m{"spec": spec, "status": m{"phase": "Bound"}})
 	return name, driver

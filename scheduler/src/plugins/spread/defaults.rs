@@ -44,10 +44,11 @@ impl SpreadDefaults {
             }
         };
         Self::new(move |pod| {
-            let (labels, mut query) = (pod.labels()?, LabelQuery::everything());
+            let label = |key: &String| pod.labels()?.get(key);
+            let mut query = LabelQuery::everything();
             for service in services.in_namespace(&pod.key.namespace) {
                 let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-                let chosen = selector.filter(|all| all.iter().all(|(key, value)| labels.get(key) == Some(value)));
+                let chosen = selector.filter(|all| all.iter().all(|(key, value)| label(key) == Some(value)));
                 for (key, value) in chosen.into_iter().flatten() {
                     query = query.and(key, std::slice::from_ref(value), true);
                 }

@@ -114,6 +114,8 @@ struct Arguments {
 struct Wanted {
     /// The node affinities of its bound volumes.
     bound: Arc<Vec<NodeQuery>>,
+    /// One of its claims is bound to a volume that there is not.
+    lacks_volume: bool,
     /// Claims without a volume, the smallest first.
     open: Vec<Open>,
     /// Volumes that these may get.
@@ -186,9 +188,8 @@ impl VolumeBinding {
             }
             if claims::is_bound(&claim) {
                 let Some(volume) = self.storage.volumes.get(&Key::cluster(volume)) else {
-                    return Err(refused(
-                        "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)".into(),
-                    ));
+                    wanted.lacks_volume = true;
+                    continue;
                 };
                 let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
                 let affinity = affinity.map(|required| NodeQuery::compile(&required.node_selector_terms));
@@ -236,6 +237,7 @@ fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
             return Err(NONE_TO_BIND); // its volume is being made elsewhere
         }
         let found = claims::best(claim, wanted.free.near(place.labels), Search::At(place), &taken);
+        let found = found.filter(|_| selected.is_none());
         if found.is_none() && !can_provision(class, place) {
             return Err(NONE_TO_BIND);
         }
@@ -296,11 +298,18 @@ impl PreFilter for VolumeBinding {
 
 impl Filter for VolumeBinding {
     fn filters(&self, state: &CycleState, _: &PodInfo) -> bool {
-        state.get::<Wanted>().is_some_and(|wanted| !wanted.bound.is_empty() || !wanted.open.is_empty())
+        state
+            .get::<Wanted>()
+            .is_some_and(|wanted| wanted.lacks_volume || !wanted.bound.is_empty() || !wanted.open.is_empty())
     }
 
     fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let Some(wanted) = state.get::<Wanted>() else { return Ok(()) };
+        if wanted.lacks_volume {
+            return Err(Rejection::unresolvable(
+                "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
+            ));
+        }
         let out_of_reach = !wanted.bound.iter().all(|affinity| affinity.matches(&node.name, &node.labels));
         let conflict = out_of_reach.then_some("node(s) didn't match PersistentVolume's node affinity");
         let lacking = choose(wanted, Place { name: &node.name, labels: &node.labels }).err();
