@@ -1,0 +1,65 @@
+//! Bounds on the work for devices, each with its reason. Those marked "upstream" are part of the API.
+
+use std::time::Duration;
+
+/// Devices in the allocation of one claim. Upstream.
+pub const CLAIM_DEVICES: usize = 32;
+
+/// Entries of a claim's `reservedFor`. Upstream.
+pub const CONSUMERS: usize = 256;
+
+/// Entries of a `firstAvailable` list, and the score of its first. Upstream.
+pub const CHOICES: usize = 8;
+
+/// Constraints of one claim, and selectors of one request or class. Upstream.
+pub const RULES: usize = 32;
+
+/// Length of one selector. Upstream.
+pub const SELECTOR_BYTES: usize = 10 * 1024;
+
+/// Claims, requests and devices of one pod, each: the search recurses once for each request and device.
+pub const POD_DEVICES: usize = 256;
+
+/// Selectors of all requests of one pod, with those of their classes: they are hashed in every cycle.
+pub const POD_SELECTOR_BYTES: usize = 1024 * 1024;
+
+/// Lists of selectors that stay compiled, and their text. A cluster has a few for each kind of workload.
+pub const SIEVES: usize = 1024;
+pub const SIEVE_BYTES: usize = 4 * 1024 * 1024;
+
+/// Lists of selectors whose answers one shelf remembers, at 32 bytes each.
+pub const ANSWERS: usize = 64;
+
+/// About how long a step of the search takes. It turns `filterTimeout` into steps.
+pub const STEP_NANOS: u128 = 30;
+
+/// Steps of one cycle over all nodes. A node gets half of what is left, so that a hard one leaves some to the others.
+pub const CYCLE_STEPS: i64 = 1_000_000;
+
+/// Steps that a node gets when the cycle's are used up: enough for a few devices whose answers are known, too few for a selector.
+pub const NODE_STEPS_MIN: i64 = 64;
+
+/// What selectors take, in steps: an evaluation, each attribute that it is shown, each unit of CEL's cost, each byte to compile.
+pub const EVALUATION_STEPS: i64 = 70;
+pub const ATTRIBUTE_STEPS: i64 = 8;
+pub const COST_STEPS: i64 = 3;
+pub const COMPILE_STEPS: i64 = 50;
+
+/// Time for the selectors of one cycle. It stops those whose work CEL's cost does not show.
+pub const SELECTOR_TIME: Duration = Duration::from_millis(200);
+
+/// Length of a reason: it is copied for each node, and a selector's error may quote the selector.
+pub const REASON_BYTES: usize = 512;
+
+/// How long devices stay taken for a pod that was dropped without a word, or after a write without an answer. The API server
+/// ends a request within this time.
+pub const FLIGHT_TIME: Duration = Duration::from_secs(60);
+
+/// Time between two looks for such devices.
+pub const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+
+/// Writes to one claim for one pod. Two are needed; the others are for conflicts with drivers and the controller.
+pub const WRITES: usize = 8;
+
+/// Slices of a pool that is laid out anew at each change. A larger one waits for the next search, as its slices change together.
+pub const EAGER_SLICES: usize = 4;

@@ -1,0 +1,166 @@
+//! Selectors of devices in CEL: compiled when first needed, evaluated over the variable `device`.
+//!
+//! Always holds: a [`Sieve::id`] stands for one list of expressions for ever, so answers can be remembered by it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
+use pintle_base::clock;
+use pintle_cel::limits::EXPRESSION_COST_MAX;
+use pintle_cel::{Budget, Entries, Environment, EvaluationError, Program, Schema, Special, Type, Value, Variables};
+
+use super::limits;
+use super::steps::{Steps, Stop};
+use crate::state::Map;
+
+static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
+    let by_domain = |of| Schema::map(Schema::string(63), Schema::map(Schema::string(32), Schema::of(of), 32), 32);
+    let fields = [
+        ("driver", Schema::string(63)),
+        ("allowMultipleAllocations", Schema::bool()),
+        ("attributes", by_domain(Type::Any)),
+        ("capacity", by_domain(Type::Named("kubernetes.Quantity"))),
+    ];
+    let device = Schema::object("kubernetes.DRADevice", fields.map(|(name, schema)| (name.to_owned(), schema)));
+    Environment::new().with_bindings().variable("device", device)
+});
+
+/// Versions are made by an expression: CEL has no other door to them.
+static SEMVER: LazyLock<Program> = LazyLock::new(|| {
+    Environment::new().variable("text", Schema::string(0)).compile("semver(text)").expect("a fixed expression compiles")
+});
+
+/// The selectors of a class and then those of a request. A device must pass all.
+#[derive(Debug)]
+pub struct Sieve {
+    pub id: u64,
+    selectors: Vec<(String, OnceLock<Result<Program, String>>)>,
+}
+
+/// Why the selector at `place` in its sieve has no answer.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    pub place: usize,
+    pub text: String,
+}
+
+/// The sieves in use, by their expressions.
+#[derive(Default)]
+pub struct Sieves {
+    known: Map<Vec<String>, Arc<Sieve>>,
+    bytes: usize,
+    made: u64,
+}
+
+impl Sieves {
+    pub fn of(&mut self, expressions: Vec<String>) -> Arc<Sieve> {
+        if let Some(sieve) = self.known.get(&expressions) {
+            return Arc::clone(sieve);
+        }
+        if self.known.len() >= limits::SIEVES || self.bytes >= limits::SIEVE_BYTES {
+            self.known.clear();
+            self.bytes = 0;
+        }
+        self.made += 1;
+        self.bytes += expressions.iter().map(String::len).sum::<usize>();
+        let selectors = expressions.iter().map(|text| (text.clone(), OnceLock::new())).collect();
+        let sieve = Arc::new(Sieve { id: self.made, selectors });
+        self.known.insert(expressions, Arc::clone(&sieve));
+        sieve
+    }
+}
+
+impl Sieve {
+    pub fn is_empty(&self) -> bool {
+        self.selectors.is_empty()
+    }
+
+    /// Whether `device` passes, or the first selector that cannot tell.
+    pub fn passes(&self, driver: &str, device: &Device, steps: &mut Steps) -> Result<Result<bool, Failure>, Stop> {
+        let shown = device.attributes.iter().flatten().count() + device.capacity.iter().flatten().count();
+        steps.take_for_selector(limits::EVALUATION_STEPS + shown as i64 * limits::ATTRIBUTE_STEPS)?;
+        let variables = value_of(driver, device).map(|device| Variables::new().value("device", device));
+        for (place, (text, program)) in self.selectors.iter().enumerate() {
+            let is_new = program.get().is_none();
+            steps.take_for_selector(if is_new { text.len() as i64 * limits::COMPILE_STEPS } else { 1 })?;
+            steps.has_learned |= is_new;
+            let (began, mut budget) = (clock::now(), Budget::new(EXPRESSION_COST_MAX));
+            let answer = match (program.get_or_init(|| compile(text)), &variables) {
+                (Err(why), _) => Err(format!("CEL compile error: {why}")),
+                (_, Err(why)) => Err(format!("CEL runtime error: {why}")),
+                (Ok(program), Ok(variables)) => {
+                    evaluate(program, variables, &mut budget).map_err(|why| format!("CEL runtime error: {why}"))
+                }
+            };
+            steps.owe((EXPRESSION_COST_MAX - budget.left) as i64 * limits::COST_STEPS, began.elapsed());
+            if answer != Ok(true) {
+                return Ok(answer.map_err(|text| Failure { place, text: super::shortened(text) }));
+            }
+        }
+        Ok(Ok(true))
+    }
+}
+
+fn compile(text: &str) -> Result<Program, String> {
+    let program = ENVIRONMENT.compile(text).map_err(|error| error.to_string())?;
+    match program.result_type() {
+        Type::Bool | Type::Any => Ok(program),
+        other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
+    }
+}
+
+fn evaluate<'a>(program: &'a Program, variables: &Variables<'a>, budget: &mut Budget) -> Result<bool, String> {
+    match program.evaluate(variables, budget) {
+        Ok(Value::Bool(answer)) => Ok(answer),
+        Ok(other) => Err(format!("CEL result of type {} could not be converted to bool", other.type_of())),
+        Err(EvaluationError::OutOfBudget) => Err(EvaluationError::TooCostly.to_string()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn value_of<'a>(driver: &'a str, device: &'a Device) -> Result<Value<'a>, String> {
+    let attributes = by_domain(driver, device.attributes.as_ref(), attribute)?;
+    let capacity = by_domain(driver, device.capacity.as_ref(), |capacity| {
+        super::capacity::amount(&capacity.value).map(|amount| Special::Quantity(amount).into())
+    })?;
+    let fields = [
+        ("driver", driver.into()),
+        ("allowMultipleAllocations", Value::Bool(device.allow_multiple_allocations == Some(true))),
+        ("attributes", attributes),
+        ("capacity", capacity),
+    ];
+    Ok(map(fields.into_iter().collect()))
+}
+
+/// A name without a domain is in the driver's. A domain without names is an empty map.
+fn by_domain<'a, T>(
+    driver: &'a str,
+    named: Option<&'a BTreeMap<String, T>>,
+    read: impl Fn(&'a T) -> Result<Value<'a>, String>,
+) -> Result<Value<'a>, String> {
+    static EMPTY: LazyLock<Value<'static>> = LazyLock::new(|| map(Entries::default()));
+    let mut domains: BTreeMap<&str, Vec<(&str, Value<'a>)>> = BTreeMap::new();
+    for (name, value) in named.into_iter().flatten() {
+        let (domain, id) = name.split_once('/').unwrap_or((driver, name));
+        domains.entry(domain).or_default().push((id, read(value).map_err(|why| format!("attribute {name}: {why}"))?));
+    }
+    let domains = domains.into_iter().map(|(domain, values)| (domain, map(values.into_iter().collect())));
+    Ok(map(domains.collect::<Entries<'a>>().otherwise(EMPTY.clone())))
+}
+
+fn attribute(attribute: &DeviceAttribute) -> Result<Value<'_>, String> {
+    match attribute {
+        DeviceAttribute { int: Some(number), .. } => Ok(Value::Int(*number)),
+        DeviceAttribute { bool: Some(truth), .. } => Ok(Value::Bool(*truth)),
+        DeviceAttribute { string: Some(text), .. } => Ok(text.as_str().into()),
+        DeviceAttribute { version: Some(text), .. } => SEMVER
+            .evaluate(&Variables::new().value("text", text.as_str().into()), &mut Budget::new(EXPRESSION_COST_MAX))
+            .map_err(|error| format!("parse semantic version: {error}")),
+        _ => Err("unsupported attribute value".to_owned()),
+    }
+}
+
+fn map(entries: Entries<'_>) -> Value<'_> {
+    Value::Map(pintle_cel::Map::Values(Arc::new(entries)))
+}

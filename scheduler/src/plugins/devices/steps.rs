@@ -1,0 +1,66 @@
+//! What a search may still do, and why it ends early. Steps count work, so a decision does not depend on the machine's load.
+
+use std::time::Duration;
+
+use super::limits;
+
+/// Why a search ended without an answer.
+#[derive(Debug)]
+pub enum Stop {
+    /// The node's steps are used up.
+    Spent,
+    /// The claim is wrong, whatever the node.
+    Failed(String),
+}
+
+/// The steps of one cycle.
+#[derive(Debug)]
+pub struct Steps {
+    /// What is left, not counting the share of the present node.
+    cycle: i64,
+    /// What is left to the present node; below zero after a costly selector.
+    node: i64,
+    node_max: i64,
+    selector_time: Duration,
+    /// Something was found out that the next cycle need not find out again.
+    pub has_learned: bool,
+}
+
+impl Steps {
+    /// No node gets more than `timeout`, unless that is zero.
+    pub fn new(timeout: Duration) -> Self {
+        let steps = i64::try_from(timeout.as_nanos() / limits::STEP_NANOS).unwrap_or(i64::MAX);
+        let node_max = if timeout.is_zero() { i64::MAX } else { steps };
+        Self { cycle: limits::CYCLE_STEPS, node: 0, node_max, selector_time: Duration::ZERO, has_learned: false }
+    }
+
+    pub fn next_node(&mut self) {
+        let left = self.cycle + self.node;
+        self.node = (left / 2).max(limits::NODE_STEPS_MIN).min(self.node_max);
+        self.cycle = left - self.node;
+    }
+
+    /// Pays before the work.
+    pub fn take(&mut self, steps: usize) -> Result<(), Stop> {
+        self.pay(i64::try_from(steps).unwrap_or(i64::MAX))
+    }
+
+    /// Pays before a selector is compiled or evaluated.
+    pub fn take_for_selector(&mut self, steps: i64) -> Result<(), Stop> {
+        if self.selector_time > limits::SELECTOR_TIME { Err(Stop::Spent) } else { self.pay(steps) }
+    }
+
+    /// Pays for what a selector turned out to take.
+    pub fn owe(&mut self, steps: i64, time: Duration) {
+        self.node -= steps;
+        self.selector_time += time;
+    }
+
+    fn pay(&mut self, steps: i64) -> Result<(), Stop> {
+        if self.node < steps {
+            return Err(Stop::Spent);
+        }
+        self.node -= steps;
+        Ok(())
+    }
+}

@@ -1,0 +1,377 @@
+//! The devices on offer and what is taken of them, laid out for the search: slices → pools → shelves, found by node.
+//!
+//! Always holds: only the newest generation of a pool counts, and only if all its slices are there and agree with each other. What
+//! is taken is kept by name, and so outlives the slices.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::NodeSelector;
+use k8s_openapi::api::resource::v1::{AllocationResult, Device, DeviceRequestAllocationResult, ResourceSlice};
+use pintle_api::quantity::Quantity;
+use smallvec::SmallVec;
+
+use super::capacity::{Capacity, amount};
+use super::limits;
+use super::selector::Failure;
+use crate::state::{Map, NodeId, NodeInfo, NodeQuery, Set};
+
+#[derive(Default)]
+pub struct Stock {
+    pub pools: Vec<Pool>,
+    pub shelves: Vec<Shelf>,
+    spare_pools: Vec<usize>,
+    spare_shelves: Vec<usize>,
+    by_name: Map<(String, String), usize>,
+    /// The shelves of one node.
+    by_node: Map<String, Vec<usize>>,
+    /// The shelves of several nodes: those that the query selects, or all.
+    roaming: BTreeMap<usize, Option<NodeQuery>>,
+    /// Pools whose shelves are older than their slices.
+    stale: BTreeSet<usize>,
+    /// By node id.
+    views: Vec<View>,
+    /// Counts changes of the shelves.
+    version: u64,
+}
+
+#[derive(Default)]
+pub struct Pool {
+    /// The driver's name and its own.
+    pub name: (String, String),
+    slices: BTreeMap<String, Arc<ResourceSlice>>,
+    /// By the device's name.
+    pub uses: Map<String, Use>,
+    /// What is left of each shared counter.
+    pub counters: Vec<Quantity>,
+    shelves: Vec<usize>,
+    /// The shelf of each device, and its place there.
+    places: Map<String, (usize, usize)>,
+    /// Some device has binding conditions: such pools are tried last.
+    is_slow: bool,
+}
+
+/// What allocations hold of one device.
+#[derive(Default)]
+pub struct Use {
+    whole: i64,
+    shares: i64,
+    pub consumed: BTreeMap<String, Quantity>,
+}
+
+/// Up to 64 neighbours in a slice that the same nodes reach. A set of them is the bits of a number.
+#[derive(Default)]
+pub struct Shelf {
+    /// Empty if the pool has a flaw.
+    pub all: u64,
+    pub taken: u64,
+    pub shareable: u64,
+    /// The devices without taints, counters and shares.
+    pub plain: u64,
+    pub flaw: Option<Flaw>,
+    pub answers: RefCell<SmallVec<[Answers; 1]>>,
+    pub pool: usize,
+    pub items: Vec<Item>,
+    /// Its place among the shelves of its pool.
+    order: usize,
+    node: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flaw {
+    Incomplete,
+    Invalid,
+}
+
+/// What one sieve said of the devices of a shelf.
+pub struct Answers {
+    pub sieve: u64,
+    pub passed: u64,
+    pub refused: u64,
+    /// The last device for which it had no answer.
+    pub failure: Option<Box<(usize, Failure)>>,
+}
+
+/// One device.
+pub struct Item {
+    pub slice: Arc<ResourceSlice>,
+    at: usize,
+    /// What it takes of its pool's counters.
+    pub counters: Vec<(usize, Quantity)>,
+    pub capacities: Vec<Capacity>,
+}
+
+/// The shelves that a node reaches, in the order in which they are tried.
+#[derive(Default)]
+struct View {
+    version: u64,
+    /// Those of a node that changed are at another address.
+    labels: Option<Arc<BTreeMap<String, String>>>,
+    shelves: SmallVec<[usize; 2]>,
+    name: String,
+}
+
+/// `nodeName`, `nodeSelector` and `allNodes`.
+pub type Reach<'a> = (Option<&'a str>, Option<&'a NodeSelector>, bool);
+
+impl Stock {
+    pub fn add_slice(&mut self, slice: &Arc<ResourceSlice>) {
+        let pool = self.pool(&slice.spec.driver, &slice.spec.pool.name);
+        self.pools[pool].slices.insert(slice.metadata.name.clone().unwrap_or_default(), Arc::clone(slice));
+        self.changed(pool);
+    }
+
+    pub fn remove_slice(&mut self, slice: &ResourceSlice) {
+        let pool = self.pool(&slice.spec.driver, &slice.spec.pool.name);
+        self.pools[pool].slices.remove(slice.metadata.name.as_deref().unwrap_or_default());
+        self.changed(pool);
+    }
+
+    /// Counts the devices of `allocation` as taken (`by` is 1), or no longer (-1). Access for administration takes nothing.
+    pub fn book(&mut self, allocation: &AllocationResult, by: i64) {
+        for result in results(allocation).iter().filter(|result| result.admin_access != Some(true)) {
+            let number = self.pool(&result.driver, &result.pool);
+            let pool = &mut self.pools[number];
+            let was_used = pool.uses.contains_key(&result.device);
+            let used = pool.uses.entry(result.device.clone()).or_default();
+            used.count(result, by);
+            let (is_taken, is_used) = (used.whole > 0, used.whole + used.shares > 0);
+            if !is_used {
+                pool.uses.remove(&result.device);
+            }
+            if let Some(&(shelf, at)) = pool.places.get(&result.device) {
+                let shelf = &mut self.shelves[shelf];
+                shelf.taken = shelf.taken & !(1 << at) | u64::from(is_taken) << at;
+                if was_used != is_used {
+                    shelf.items[at].draw(&mut pool.counters, by);
+                }
+            }
+            self.drop_if_empty(number);
+        }
+    }
+
+    /// Brings [`view`](Self::view) of `node` up to date.
+    pub fn look_from(&mut self, node: &NodeInfo) {
+        while let Some(pool) = self.stale.pop_first() {
+            self.lay_out(pool);
+        }
+        let id = node.id as usize;
+        if self.views.len() <= id {
+            self.views.resize_with(id + 1, View::default);
+        }
+        let view = &self.views[id];
+        if view.version == self.version && view.labels.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, &node.labels)) {
+            return;
+        }
+        let reaches = |query: &Option<NodeQuery>| query.as_ref().is_none_or(|it| it.matches(&node.name, &node.labels));
+        let roaming = self.roaming.iter().filter(|(_, query)| reaches(query)).map(|(shelf, _)| shelf);
+        let mut shelves: SmallVec<_> =
+            self.by_node.get(&node.name).into_iter().flatten().chain(roaming).copied().collect();
+        shelves.sort_unstable_by_key(|shelf: &usize| {
+            let shelf = &self.shelves[*shelf];
+            (self.pools[shelf.pool].is_slow, &self.pools[shelf.pool].name, shelf.order)
+        });
+        let view = &mut self.views[id];
+        (view.version, view.labels, view.shelves) = (self.version, Some(Arc::clone(&node.labels)), shelves);
+        view.name.clone_from(&node.name);
+    }
+
+    /// The shelves that a node reaches. Comes after [`look_from`](Self::look_from).
+    pub fn view(&self, node: NodeId) -> &[usize] {
+        &self.views[node as usize].shelves
+    }
+
+    /// The name and the labels with which the node `id` was last looked from, if it is called `name`.
+    pub fn recall(&self, id: NodeId, name: &str) -> Option<NodeInfo> {
+        let view = self.views.get(id as usize).filter(|view| view.name == name)?;
+        Some(NodeInfo { id, name: name.to_owned(), labels: view.labels.clone()?, ..NodeInfo::default() })
+    }
+
+    fn pool(&mut self, driver: &str, name: &str) -> usize {
+        *self.by_name.entry((driver.to_owned(), name.to_owned())).or_insert_with_key(|name| {
+            put(&mut self.pools, &mut self.spare_pools, Pool { name: name.clone(), ..Pool::default() })
+        })
+    }
+
+    fn changed(&mut self, pool: usize) {
+        if self.pools[pool].slices.len() > limits::EAGER_SLICES {
+            self.stale.insert(pool);
+            return;
+        }
+        self.stale.remove(&pool);
+        self.lay_out(pool);
+        self.drop_if_empty(pool);
+    }
+
+    fn drop_if_empty(&mut self, number: usize) {
+        let pool = &mut self.pools[number];
+        if pool.slices.is_empty() && pool.uses.is_empty() {
+            self.by_name.remove(&std::mem::take(pool).name);
+            self.spare_pools.push(number);
+        }
+    }
+
+    /// Replaces the shelves of a pool by those of its slices.
+    fn lay_out(&mut self, number: usize) {
+        self.version += 1;
+        std::mem::take(&mut self.pools[number].shelves).into_iter().for_each(|shelf| self.remove_shelf(shelf));
+        let pool = &mut self.pools[number];
+        let newest = pool.slices.values().map(|slice| slice.spec.pool.generation).max();
+        let current = pool.slices.values().filter(|slice| Some(slice.spec.pool.generation) == newest);
+        let slices: Vec<_> = current.cloned().collect();
+        let read = read_pool(&slices);
+        let flaw = read.as_ref().err().copied();
+        let (counters, items) = read.unwrap_or_default();
+        pool.is_slow = items.iter().any(|item| item.device().binding_conditions.iter().flatten().next().is_some());
+        pool.counters = counters;
+        pool.places.clear();
+        let mut items = items.into_iter();
+        for slice in &slices {
+            let runs = devices(slice).chunk_by(|a, b| reach(slice, Some(a)) == reach(slice, Some(b)));
+            // A slice without devices still tells its nodes of a flaw.
+            let bare = (devices(slice).is_empty() && flaw.is_some()).then_some(&[][..]);
+            for run in runs.flat_map(|run| run.chunks(u64::BITS as usize)).chain(bare) {
+                let items = items.by_ref().take(run.len()).collect();
+                self.add_shelf(Shelf { flaw, pool: number, items, ..Shelf::default() }, reach(slice, run.first()));
+            }
+        }
+    }
+
+    fn add_shelf(&mut self, shelf: Shelf, reach: Reach<'_>) {
+        let number = put(&mut self.shelves, &mut self.spare_shelves, shelf);
+        let shelf = &mut self.shelves[number];
+        let pool = &mut self.pools[shelf.pool];
+        shelf.order = pool.shelves.len();
+        pool.shelves.push(number);
+        for (at, item) in shelf.items.iter().enumerate() {
+            let device = item.device();
+            let is_shareable = device.allow_multiple_allocations == Some(true);
+            let is_tainted = device.taints.iter().flatten().next().is_some();
+            shelf.all |= 1 << at;
+            shelf.shareable |= u64::from(is_shareable) << at;
+            shelf.plain |= u64::from(!is_shareable && !is_tainted && item.counters.is_empty()) << at;
+            pool.places.insert(device.name.clone(), (number, at));
+            if let Some(used) = pool.uses.get(&device.name) {
+                shelf.taken |= u64::from(used.whole > 0) << at;
+                item.draw(&mut pool.counters, 1);
+            }
+        }
+        match reach {
+            (Some(node), ..) => {
+                shelf.node = Some(node.to_owned());
+                self.by_node.entry(node.to_owned()).or_default().push(number);
+            }
+            (None, _, true) => drop(self.roaming.insert(number, None)),
+            (None, Some(only), _) => {
+                drop(self.roaming.insert(number, Some(NodeQuery::compile(&only.node_selector_terms))))
+            }
+            (None, None, false) => (),
+        }
+    }
+
+    fn remove_shelf(&mut self, number: usize) {
+        self.spare_shelves.push(number);
+        self.roaming.remove(&number);
+        let Some(node) = std::mem::take(&mut self.shelves[number]).node else { return };
+        let Some(shelves) = self.by_node.get_mut(&node) else { return };
+        shelves.retain(|shelf| *shelf != number);
+        if shelves.is_empty() {
+            self.by_node.remove(&node);
+        }
+    }
+}
+
+impl Use {
+    fn count(&mut self, result: &DeviceRequestAllocationResult, by: i64) {
+        if result.share_id.is_none() {
+            self.whole += by;
+            return;
+        }
+        self.shares += by;
+        for (name, written) in result.consumed_capacity.iter().flatten() {
+            let (sum, part) = (self.consumed.entry(name.clone()).or_default(), amount(written).unwrap_or_default());
+            *sum = if by > 0 { sum.plus(part) } else { sum.minus(part) };
+        }
+    }
+}
+
+impl Item {
+    pub fn device(&self) -> &Device {
+        &devices(&self.slice)[self.at]
+    }
+
+    pub fn reach(&self) -> Reach<'_> {
+        reach(&self.slice, Some(self.device()))
+    }
+
+    /// Takes its part of `counters` (`by` is 1), or gives it back (-1).
+    fn draw(&self, counters: &mut [Quantity], by: i64) {
+        for (counter, part) in &self.counters {
+            let left = &mut counters[*counter];
+            *left = if by > 0 { left.minus(*part) } else { left.plus(*part) };
+        }
+    }
+}
+
+pub fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
+    allocation.devices.as_ref().and_then(|devices| devices.results.as_deref()).unwrap_or_default()
+}
+
+fn devices(slice: &ResourceSlice) -> &[Device] {
+    slice.spec.devices.as_deref().unwrap_or_default()
+}
+
+fn reach<'a>(slice: &'a ResourceSlice, device: Option<&'a Device>) -> Reach<'a> {
+    let spec = &slice.spec;
+    let (name, selector, all) = match device.filter(|_| spec.per_device_node_selection == Some(true)) {
+        Some(device) => (&device.node_name, &device.node_selector, device.all_nodes),
+        None => (&spec.node_name, &spec.node_selector, spec.all_nodes),
+    };
+    (name.as_deref().filter(|name| !name.is_empty()), selector.as_ref(), all == Some(true))
+}
+
+/// The shared counters and the devices of the slices of one generation.
+fn read_pool(slices: &[Arc<ResourceSlice>]) -> Result<(Vec<Quantity>, Vec<Item>), Flaw> {
+    if slices.iter().any(|slice| usize::try_from(slice.spec.pool.resource_slice_count) != Ok(slices.len())) {
+        return Err(Flaw::Incomplete);
+    }
+    let (mut counters, mut numbers, mut sets) = (Vec::new(), Map::default(), Set::default());
+    for set in slices.iter().flat_map(|slice| slice.spec.shared_counters.iter().flatten()) {
+        if !sets.insert(&set.name) {
+            return Err(Flaw::Invalid);
+        }
+        for (name, counter) in &set.counters {
+            numbers.insert((&set.name, name), counters.len());
+            counters.push(amount(&counter.value).map_err(|_| Flaw::Invalid)?);
+        }
+    }
+    let mut names = Set::default();
+    let mut read = |slice: &Arc<ResourceSlice>, at, device| {
+        let device: &Device = device;
+        let mut drawn = Vec::new();
+        for part in device.consumes_counters.iter().flatten() {
+            sets.get(&part.counter_set)?;
+            for (name, counter) in &part.counters {
+                drawn.push((*numbers.get(&(&part.counter_set, name))?, amount(&counter.value).ok()?));
+            }
+        }
+        let capacities = device.capacity.iter().flatten().map(|(name, one)| Capacity::read(name, one).ok());
+        let item =
+            Item { slice: Arc::clone(slice), at, counters: drawn, capacities: capacities.collect::<Option<_>>()? };
+        names.insert(&device.name).then_some(item)
+    };
+    let all = slices.iter().flat_map(|slice| devices(slice).iter().enumerate().map(move |(at, one)| (slice, at, one)));
+    let items = all.map(|(slice, at, device)| read(slice, at, device)).collect::<Option<_>>();
+    Ok((counters, items.ok_or(Flaw::Invalid)?))
+}
+
+/// Puts `value` into a spare place, or a new one.
+fn put<T>(values: &mut Vec<T>, spare: &mut Vec<usize>, value: T) -> usize {
+    let Some(at) = spare.pop() else {
+        values.push(value);
+        return values.len() - 1;
+    };
+    values[at] = value;
+    at
+}

@@ -1,0 +1,155 @@
+//! The scheduler's writes to claims: allocate and reserve before binding, give up after a cycle without a node.
+//!
+//! Always holds: a write names the uid and the version that were judged, the finalizer is stored before the allocation, and an
+//! allocation is written only while the ledger has it in flight.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::NodeSelector;
+use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference};
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use parking_lot::Mutex;
+use pintle_client::Key;
+use pintle_client::object::time_now;
+use serde_json::{Value, json};
+
+use super::allocation::{allocation_of, consumers_of};
+use super::ledger::Ledger;
+use super::{IN_USE, NAME, limits};
+use crate::framework::BindError;
+use crate::state::PodInfo;
+
+const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
+
+/// A claim that a pod holds, and the nodes of the allocation by which the pod was placed.
+pub struct Held {
+    pub claim: Arc<ResourceClaim>,
+    pub nodes: Option<NodeSelector>,
+}
+
+enum Write {
+    Finalizer(Value),
+    Allocation(Value),
+    Reservation(Value),
+}
+
+/// Stores the claim's allocation if it is in flight, and the pod as a consumer. Returns the claim as it is then.
+pub async fn reserve(
+    client: &kube::Client,
+    ledger: &Mutex<Ledger>,
+    held: &Held,
+    pod: &PodInfo,
+    node: &str,
+) -> Result<Arc<ResourceClaim>, BindError> {
+    let key = Key::of(&held.claim.metadata);
+    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &key.namespace);
+    let refused = |reasons| BindError::Refused { plugin: NAME, reasons };
+    let failed = |error| BindError::Api { pod: pod.key.to_string(), node: node.to_owned(), source: Box::new(error) };
+    let turn = ledger.lock().same(&held.claim).map(|entry| Arc::clone(&entry.turn)).unwrap_or_default();
+    let _turn = turn.lock().await;
+    let how = PatchParams::default();
+    for _ in 0..limits::WRITES {
+        let write = next(&mut ledger.lock(), held, pod)?;
+        let answer = match &write {
+            Write::Finalizer(patch) => api.patch(&key.name, &how, &Patch::Merge(patch)).await,
+            Write::Allocation(patch) | Write::Reservation(patch) => {
+                api.patch_status(&key.name, &how, &Patch::Merge(patch)).await
+            }
+        };
+        let code = if let Err(kube::Error::Api(status)) = &answer { status.code } else { 0 };
+        if matches!(write, Write::Allocation(_)) && (400..500).contains(&code) && code != 408 {
+            ledger.lock().refused(&held.claim);
+        }
+        let (claim, is_done) = match answer {
+            Ok(claim) => (claim, !matches!(write, Write::Finalizer(_))),
+            Err(_) if code == 409 => (api.get(&key.name).await.map_err(|error| if_gone(error, &key, failed))?, false),
+            Err(error) => return Err(if_gone(error, &key, failed)),
+        };
+        if claim.metadata.uid != held.claim.metadata.uid {
+            return Err(refused(deleted(&key)));
+        }
+        let claim = Arc::new(claim);
+        ledger.lock().note(&claim);
+        if is_done {
+            return Ok(claim);
+        }
+    }
+    Err(refused(format!("claim {key} keeps changing")))
+}
+
+/// Takes the pod out of the claim's consumers, and the allocation off the claim if nobody else has it. Leaves alone a claim that
+/// has changed since it was judged, or that this pod holds again.
+pub async fn give_up(
+    client: &kube::Client,
+    ledger: &Mutex<Ledger>,
+    claim: &ResourceClaim,
+    pod: &str,
+) -> kube::Result<()> {
+    let Some(turn) = ledger.lock().same(claim).map(|entry| Arc::clone(&entry.turn)) else { return Ok(()) };
+    let _turn = turn.lock().await;
+    if ledger.lock().same(claim).is_none_or(|entry| entry.holders().next().is_some()) {
+        return Ok(());
+    }
+    let others: Vec<_> = consumers_of(claim).iter().filter(|one| one.uid != pod).collect();
+    let status = match others[..] {
+        [] => json!({"allocation": null, "devices": null, "reservedFor": null}),
+        _ => json!({"reservedFor": others}),
+    };
+    let key = Key::of(&claim.metadata);
+    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &key.namespace);
+    let patch = Patch::Merge(json!({"metadata": version_of(claim), "status": status}));
+    let answer = api.patch_status(&key.name, &PatchParams::default(), &patch).await?;
+    ledger.lock().note(&Arc::new(answer));
+    Ok(())
+}
+
+/// A reservation that seems to be there is written again: only the write shows that the known version is the stored one.
+fn next(ledger: &mut Ledger, held: &Held, pod: &PodInfo) -> Result<Write, BindError> {
+    let key = Key::of(&held.claim.metadata);
+    let refused = |reasons| Err(BindError::Refused { plugin: NAME, reasons });
+    let entry = ledger.same(&held.claim).filter(|entry| entry.claim().metadata.deletion_timestamp.is_none());
+    let Some(entry) = entry else { return refused(deleted(&key)) };
+    let Some(allocation) = entry.allocation() else {
+        return refused(format!("claim {key} got deallocated elsewhere in the meantime"));
+    };
+    if allocation.node_selector != held.nodes {
+        return refused(format!("claim {key} got allocated elsewhere in the meantime"));
+    }
+    let claim = Arc::clone(entry.claim());
+    let (mut metadata, mut consumers) = (version_of(&claim), consumers_of(&claim).to_vec());
+    if !consumers.iter().any(|one| one.uid == pod.uid) {
+        if consumers.len() >= limits::CONSUMERS {
+            return Err(BindError::Unready { plugin: NAME, reasons: IN_USE.to_owned() });
+        }
+        let (name, uid) = (pod.key.name.clone(), pod.uid.clone());
+        consumers.push(ResourceClaimConsumerReference { api_group: None, resource: "pods".to_owned(), name, uid });
+    }
+    if allocation_of(&claim).is_some() {
+        return Ok(Write::Reservation(json!({"metadata": metadata, "status": {"reservedFor": consumers}})));
+    }
+    let finalizers = claim.metadata.finalizers.iter().flatten().map(String::as_str);
+    if !finalizers.clone().any(|name| name == FINALIZER) {
+        metadata["finalizers"] = finalizers.chain([FINALIZER]).collect();
+        return Ok(Write::Finalizer(json!({"metadata": metadata})));
+    }
+    let allocation = AllocationResult { allocation_timestamp: Some(time_now()), ..allocation.clone() };
+    ledger.sending(&claim);
+    Ok(Write::Allocation(json!({"metadata": metadata, "status": {"allocation": allocation, "reservedFor": consumers}})))
+}
+
+fn version_of(claim: &ResourceClaim) -> Value {
+    json!({"uid": claim.metadata.uid, "resourceVersion": claim.metadata.resource_version})
+}
+
+/// "Not found" is about the claim here; as an error of the API it would be taken to be about the pod.
+fn if_gone(error: kube::Error, key: &Key, otherwise: impl FnOnce(kube::Error) -> BindError) -> BindError {
+    match &error {
+        kube::Error::Api(status) if status.code == 404 => BindError::Refused { plugin: NAME, reasons: deleted(key) },
+        _ => otherwise(error),
+    }
+}
+
+fn deleted(key: &Key) -> String {
+    format!("claim {key} got deleted in the meantime")
+}
