@@ -57,6 +57,7 @@ pub mod pod_gc;
 pub mod podautoscaler;
 pub mod replicaset;
 pub mod replicationcontroller;
+pub mod resource_claim;
 pub mod resource_quota;
 pub mod root_ca;
 pub mod runtime;
@@ -149,6 +150,8 @@ pub fn run(clients: Clients, reflectors: Reflectors, gate: LeaderGate, options: 
     runtime.add(persistent_volumes::local::Provisioner::new(&context));
     runtime.add(persistent_volumes::local::Remover::new(&context));
     runtime.add(persistent_volumes::ephemeral::EphemeralClaims::new(&context));
+    runtime.add(resource_claim::Templates::new(&context));
+    runtime.add(resource_claim::Reservations::new(&context));
     runtime.add(volume_attachments::Attachments::new(&context));
     runtime.add(volume_attachments::AttachedVolumes::new(&context));
     runtime.add(volume_protection::Claims::new(&context));
