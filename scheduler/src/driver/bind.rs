@@ -86,7 +86,10 @@ impl Term {
             inner.cache.forget(&pod.uid);
             match error {
                 _ if is_gone(error) => _ = inner.queue.finish(&pod.uid),
-                BindError::Unready { plugin, .. } => inner.queue.put_back_unschedulable(&pod.uid, &[plugin], now),
+                // The pods of a gang would wake each other by the room that each gives back.
+                BindError::Unready { plugin, .. } if pod.group().is_none() => {
+                    inner.queue.put_back_unschedulable(&pod.uid, &[plugin], now)
+                }
                 _ => inner.queue.put_back_after_error(&pod.uid, now),
             }
             // Others may have been refused for the room that it held.

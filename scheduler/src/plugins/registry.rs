@@ -8,9 +8,10 @@ use super::interference::Interference;
 use super::locality::DataLocality;
 use super::rebalancing::Rebalancing;
 use super::{
-    BalancedAllocation, DefaultBinder, DefaultPreemption, Expressions, Fit, GangScheduling, ImageLocality,
-    InterPodAffinity, NodeAffinity, NodeDeclaredFeatures, NodeName, NodePorts, NodeUnschedulable, NodeVolumeLimits,
-    PodTopologySpread, PrioritySort, SchedulingGates, TaintToleration, VolumeBinding, VolumeRestrictions, VolumeZone,
+    BalancedAllocation, DefaultBinder, DefaultPreemption, DynamicResources, Expressions, Fit, GangScheduling,
+    ImageLocality, InterPodAffinity, NodeAffinity, NodeDeclaredFeatures, NodeName, NodePorts, NodeUnschedulable,
+    NodeVolumeLimits, PodTopologySpread, PrioritySort, SchedulingGates, TaintToleration, VolumeBinding,
+    VolumeRestrictions, VolumeZone,
 };
 use crate::framework::{Build, Points};
 
@@ -29,6 +30,7 @@ pub const PLUGINS: &[Row] = &[
     Row::on("VolumeZone", 1, VolumeZone::build),
     Row::on("PodTopologySpread", 2, PodTopologySpread::build),
     Row::on("InterPodAffinity", 2, InterPodAffinity::build),
+    Row::on("DynamicResources", 2, DynamicResources::build).also(&[PreEnqueue]),
     Row::on("DefaultPreemption", 1, DefaultPreemption::build).also(&[PreEnqueue]),
     Row::on("NodeResourcesBalancedAllocation", 1, BalancedAllocation::build).also(&[PreScore]),
     Row::on("ImageLocality", 1, ImageLocality::build),

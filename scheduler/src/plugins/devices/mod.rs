@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{NodeSelector, Pod, PodResourceClaim, PodResourceClaimStatus};
+use k8s_openapi::api::core::v1::{Namespace, NodeSelector, Pod, PodResourceClaim, PodResourceClaimStatus};
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use parking_lot::Mutex;
 use pintle_base::clock;
@@ -52,6 +52,7 @@ const TIMED_OUT: &str = "timed out trying to allocate devices";
 pub struct DynamicResources {
     ledger: Arc<Mutex<Ledger>>,
     classes: SharedReflector<DeviceClass>,
+    namespaces: SharedReflector<Namespace>,
     waker: Waker,
     filter_timeout: Duration,
     binding_timeout: Duration,
@@ -111,7 +112,14 @@ impl DynamicResources {
             duration(args.filter_timeout.as_deref().unwrap_or("10s"), Duration::ZERO, "zero or positive");
         let binding_timeout =
             duration(args.binding_timeout.as_deref().unwrap_or("10m"), Duration::from_secs(1), "at least 1 second");
+        let (namespaces, waker) = (sources.of::<Namespace>(), sources.waker());
+        namespaces.on_event(move |event| {
+            if allows_administration(event.object()) {
+                waker.wake(ClusterEvent::DEVICES);
+            }
+        });
         let plugin = Arc::new(Self {
+            namespaces,
             filter_timeout: filter_timeout.map_err(|why| format!("filterTimeout: {why}"))?,
             binding_timeout: binding_timeout.map_err(|why| format!("bindingTimeout: {why}"))?,
             ledger: sources.shared(|| follow(sources)),
@@ -236,10 +244,25 @@ impl PreFilter for DynamicResources {
         _: &Snapshot,
     ) -> Result<Option<BTreeSet<String>>, Rejection> {
         if !references(pod).is_empty() {
-            state.put(Arc::new(self.claims(pod).map_err(rejection)?));
+            let claims = self.claims(pod).map_err(rejection)?;
+            let mut choices = claims.wants.requests.iter().flat_map(|request| &request.choices);
+            let namespace = self.namespaces.get(&Key::cluster(&pod.key.namespace));
+            if choices.any(|choice| choice.is_admin) && !namespace.is_some_and(|one| allows_administration(&one)) {
+                let reason =
+                    format!("resourceclaim with adminAccess needs the label {ADMIN_ACCESS}=true on its namespace");
+                return Err(Rejection::unresolvable(reason));
+            }
+            state.put(Arc::new(claims));
         }
         Ok(None)
     }
+}
+
+/// Without this label, anybody who may make a claim could reach the devices of others.
+const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
+
+fn allows_administration(namespace: &Namespace) -> bool {
+    namespace.metadata.labels.as_ref().and_then(|labels| labels.get(ADMIN_ACCESS)).is_some_and(|value| value == "true")
 }
 
 impl Filter for DynamicResources {

@@ -97,6 +97,8 @@ fn all_needs_every_selected_device_free_but_for_administration() {
     world.offer("n0", plain(2));
     assert_eq!(world.give("one", asking(json!({}))), "n0 r=d0");
     assert_eq!(world.give("all", asking(json!({"allocationMode": "All"}))), NO_DEVICES);
+    assert!(world.give("nosy", asking(json!({"adminAccess": true}))).contains(ADMIN_ACCESS));
+    world.sources.of::<Namespace>().apply(from(json!({"metadata": {"name": "ns", "labels": {ADMIN_ACCESS: "true"}}})));
     assert_eq!(world.give("admin", asking(json!({"allocationMode": "All", "adminAccess": true}))), "n0 r=d0 r=d1");
     assert_eq!(world.give("two", asking(json!({}))), "n0 r=d1");
     world.offer("n0", plain(33));
