@@ -286,7 +286,9 @@ impl<'a> Search<'a> {
             let mut overdraws = false;
             for (at, budget) in budgets.iter().enumerate() {
                 let selector = &budget.selector;
+                // As upstream, for which no budget is about all pods, or about one without labels.
                 if !selector.is_everything()
+                    && pod.labels().is_some_and(|labels| !labels.is_empty())
                     && selector.matches(pod.labels())
                     && !budget.disrupted.contains(&pod.key.name)
                 {

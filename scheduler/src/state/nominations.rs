@@ -19,7 +19,7 @@ pub struct Nomination {
 #[derive(Clone, Debug, Default)]
 pub struct Nominations {
     pods: Map<String, Nomination>,
-    nodes: Map<String, BTreeSet<String>>,
+    nodes: Map<String, Vec<Arc<PodInfo>>>,
 }
 
 impl Nominations {
@@ -41,22 +41,21 @@ impl Nominations {
     }
 
     fn on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
-        let uids = self.nodes.get(node).into_iter().flatten();
-        uids.filter_map(|uid| self.pods.get(uid).map(|nomination| &nomination.pod))
+        self.nodes.get(node).into_iter().flatten()
     }
 
     pub(super) fn set(&mut self, nomination: Nomination) {
         let uid = nomination.pod.uid.clone();
         self.remove(&uid);
-        self.nodes.entry(nomination.node.clone()).or_default().insert(uid.clone());
+        self.nodes.entry(nomination.node.clone()).or_default().push(Arc::clone(&nomination.pod));
         self.pods.insert(uid, nomination);
     }
 
     pub(super) fn remove(&mut self, uid: &str) {
         let Some(old) = self.pods.remove(uid) else { return };
-        if let Some(uids) = self.nodes.get_mut(&old.node) {
-            uids.remove(uid);
-            if uids.is_empty() {
+        if let Some(pods) = self.nodes.get_mut(&old.node) {
+            pods.retain(|pod| !Arc::ptr_eq(pod, &old.pod));
+            if pods.is_empty() {
                 self.nodes.remove(&old.node);
             }
         }

@@ -197,10 +197,21 @@ func (c *cluster) addPods() {
 	for _, node := range c.nodes {
 		places = append(places, slices.Repeat([]string{node}, c.between(low, high))...)
 	}
-	running := map[string][]string{}
+	running, taken := map[string][]string{}, map[string]bool{}
 	for at, second := range c.Perm(len(places)) {
 		metadata, spec := c.pod(wishes)
 		spec["nodeName"] = places[at]
+		// No two pods of a node have the same port.
+		first, _ := spec["initContainers"].(l)
+		for _, container := range slices.Concat(spec["containers"].(l), first) {
+			if ports, ok := container.(m)["ports"].(l); ok {
+				port := fmt.Sprint(places[at], ":", ports[0].(m)["hostPort"])
+				if taken[port] {
+					delete(container.(m), "ports")
+				}
+				taken[port] = true
+			}
+		}
 		status := m{"phase": "Running", "startTime": moment(second)}
 		if c.chance(4) {
 			c.resize(spec, status)

@@ -206,7 +206,11 @@ impl VolumeBinding {
             }
         }
         if !wanted.open.is_empty() {
-            wanted.open.sort_by_key(|open| claims::request_of(&open.claim));
+            let position = |open: &Open| {
+                let mut volumes = pod.spec().into_iter().flat_map(|spec| spec.volumes.iter().flatten());
+                volumes.position(|volume| claims::claim_of(&pod.pod, volume) == open.claim.metadata.name)
+            };
+            wanted.open.sort_by_cached_key(|open| (claims::request_of(&open.claim), position(open)));
             let given = self.given.lock();
             let classes: BTreeSet<&str> = wanted.open.iter().map(|open| claims::class_of_claim(&open.claim)).collect();
             let promised =
