@@ -77,7 +77,8 @@ pub(super) fn device_claim_limited_by(name: &str) -> bool {
 
 pub(super) fn device_claim_usage(claim: &Value) -> Amounts {
     let devices = |request: &Value| match tree::text(request, "/allocationMode") {
-        "ExactCount" => usize::try_from(tree::int(request, "/count").unwrap_or(0)).unwrap_or(0),
+        // A request without a count gets one device.
+        "ExactCount" => usize::try_from(tree::int(request, "/count").unwrap_or(1)).unwrap_or(1).max(1),
         "All" => ALL_DEVICES,
         _ => 0,
     };

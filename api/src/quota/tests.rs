@@ -98,9 +98,10 @@ fn storage_is_counted_by_class_too() {
     assert!(!PODS.is_limited_by("gold.storageclass.storage.k8s.io/requests.storage"));
     let devices = json!({"spec": {"devices": {"requests": [
         {"exactly": {"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 2}},
+        {"exactly": {"deviceClassName": "gpu", "allocationMode": "ExactCount"}},
         {"firstAvailable": [{"deviceClassName": "gpu", "allocationMode": "All"}, {"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1}]},
     ]}}});
-    let want = "count/resourceclaims.resource.k8s.io=1,gpu.deviceclass.resource.k8s.io/devices=34";
+    let want = "count/resourceclaims.resource.k8s.io=1,gpu.deviceclass.resource.k8s.io/devices=35";
     assert_eq!(DEVICE_CLAIMS.usage(&devices, now()).to_string(), want);
 }
 
