@@ -109,14 +109,24 @@ pub fn remove(value: &mut Value, key: &str) -> Option<Value> {
     value.as_object_mut().and_then(|object| object.shift_remove(key))
 }
 
-/// Whether two fields are the same to the API: absent, null, `""`, `{}` and `[]` are all "not set", and order of keys
-/// does not count.
+/// Fields whose keys are users' own. An entry with an empty value is one, as in `node-role.kubernetes.io/worker: ""`.
+const MAPS: [&str; 5] = ["labels", "annotations", "matchLabels", "nodeSelector", "selector"];
+
+/// Whether two fields are the same to the API: absent, null, `""`, `{}` and `[]` are all "not set", but for the entries of maps such as labels
+/// within them, and order of keys does not count.
 pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
-    match (left.filter(|v| !is_unset(v)), right.filter(|v| !is_unset(v))) {
+    same_as(left, right, false)
+}
+
+fn same_as(left: Option<&Value>, right: Option<&Value>, is_map: bool) -> bool {
+    match (left.filter(|v| !is_unset(v, is_map)), right.filter(|v| !is_unset(v, is_map))) {
         (None, None) => true,
         (Some(Value::Object(left)), Some(Value::Object(right))) => {
-            left.iter().all(|(key, value)| same(Some(value), right.get(key)))
-                && right.keys().all(|key| left.contains_key(key) || same(None, right.get(key)))
+            let mut keys = left.keys().chain(right.keys().filter(|key| !left.contains_key(*key)));
+            keys.all(|key| match (left.get(key), right.get(key)) {
+                (a, b) if is_map && a.into_iter().chain(b).any(Value::is_string) => a == b,
+                (a, b) => same_as(a, b, MAPS.contains(&key.as_str())),
+            })
         }
         (Some(Value::Array(left)), Some(Value::Array(right))) => {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| same(Some(left), Some(right)))
@@ -125,12 +135,14 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
     }
 }
 
-fn is_unset(value: &Value) -> bool {
+fn is_unset(value: &Value, is_map: bool) -> bool {
     match value {
         Value::Null => true,
         Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
-        Value::Object(fields) => fields.values().all(is_unset),
+        Value::Object(fields) => fields
+            .iter()
+            .all(|(key, value)| !(is_map && value.is_string()) && is_unset(value, MAPS.contains(&key.as_str()))),
         Value::Bool(_) | Value::Number(_) => false,
     }
 }
@@ -139,6 +151,15 @@ fn is_unset(value: &Value) -> bool {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_label_with_an_empty_value_is_a_label() {
+        assert!(!same(Some(&json!({"matchLabels": {"a": ""}})), None));
+        let spec = |selector: Value| json!({"hostname": "", "nodeSelector": selector});
+        assert!(!same(Some(&spec(json!({"a": "1", "role": ""}))), Some(&spec(json!({"a": "1"})))));
+        assert!(same(Some(&spec(json!({"role": ""}))), Some(&json!({"nodeSelector": {"role": ""}}))));
+        assert!(same(Some(&spec(json!({}))), None) && same(Some(&json!({"selector": {"matchLabels": {}}})), None));
+    }
 
     #[test]
     fn wrong_types_read_as_absent() {
