@@ -238,12 +238,7 @@ impl Search<'_> {
     }
 
     fn fits(&self, node: &NodeInfo) -> Result<(), (&'static str, Rejection)> {
-        // First as it is, which is much quicker: in a full cluster, that rules out most nodes.
-        self.filters.fits(self.state, self.pod, node, &[])?;
-        let nominated = self.snapshot.nominations.before(self.pod, &node.name);
-        if !nominated.is_empty() {
-            self.filters.fits(self.state, self.pod, node, &nominated)?;
-        }
+        self.filters.fits(self.state, self.pod, node, &self.snapshot.nominations.before(self.pod, &node.name))?;
         match self.advice.map(|advice| advice.0.get(&node.name)) {
             None | Some(Some(Ok(_))) => Ok(()),
             Some(Some(Err(rejection))) => Err((EXTENDER, rejection.clone())),
