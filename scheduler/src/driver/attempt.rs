@@ -186,11 +186,13 @@ impl Attempts {
                             term.preempt(&profile, ways, &misfit, misfit.to_string()).await
                         });
                     }
-                    None if self.term.refuse(&pod, &misfit) => self.spawn(permit, |term| async move {
+                    // In flight until it is told, or what the next attempt says could be written before this.
+                    None => self.spawn(permit, |term| async move {
                         term.tell(&pod, "Unschedulable", misfit.to_string(), misfit.hopeless.then_some(None)).await;
-                        term.follow_up(&profile, &state, &pod).await;
+                        if term.refuse(&pod, &misfit) {
+                            term.follow_up(&profile, &state, &pod).await;
+                        }
                     }),
-                    None => (),
                 }
             }
         }

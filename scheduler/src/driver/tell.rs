@@ -19,7 +19,7 @@ use crate::plugins::gangs::SCHEDULED;
 use crate::state::PodInfo;
 
 impl Term {
-    /// Puts back a pod for which nobody goes. False if it was deleted meanwhile: then nobody is told.
+    /// Puts back a pod for which nobody goes. False if it was deleted meanwhile.
     pub(super) fn refuse(&self, pod: &PodInfo, misfit: &Misfit) -> bool {
         self.shared.with(|inner| {
             let (is_gone, now) = (inner.queue.is_gone(&pod.uid), clock::now());

@@ -55,6 +55,9 @@ impl World {
                 let refused = refused
                     || (request.method() == http::Method::DELETE && std::mem::replace(&mut *deletes.lock(), 0) > 0);
                 if let Some(line) = describe(request).await {
+                    if line.contains("condition tardy") {
+                        clock::sleep(Duration::from_secs(if line.contains("0/1") { 2 } else { 1 })).await;
+                    }
                     sent.send(line).await?;
                 }
                 let (code, body) =
@@ -186,6 +189,21 @@ async fn a_change_that_cannot_help_a_pod_does_not_wake_it() {
     assert_eq!(world.all().await, [""; 0], "or it would be told of two nodes");
     world.node("n2", "4");
     assert_eq!(world.request().await, "bind big to n2 in 1");
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_word_about_a_pod_is_that_of_its_last_attempt() {
+    let mut world = World::start();
+    world.lead(true, 1);
+    world.node("n1", "2");
+    world.pod("big", "2", Some("n1"));
+    world.pod("tardy", "2", None);
+    assert!(world.is_quiet().await);
+    world.pod("bigger", "2", Some("n2"));
+    world.node("n2", "2");
+    assert!(world.request().await.contains("0/1 nodes"));
+    assert!(world.request().await.contains("0/2 nodes"));
     world.stop().await;
 }
 
