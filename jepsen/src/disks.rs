@@ -88,6 +88,11 @@ impl Disk {
     /// If it cannot be mounted, or the cut lost nothing.
     pub fn power_up(&self) -> Result<()> {
         must(Command::new("umount").arg(&self.at))?;
+        // Each mount namespace that was made meanwhile, as for a worker or a container, has a copy of the mount. That keeps the file system which
+        // was shut down, with its cache, and `mount` would take it again. Removing the directory ends the copies.
+        fs::remove_dir(&self.at)
+            .and_then(|()| fs::create_dir(&self.at))
+            .with_context(|| format!("make {} anew", self.at.display()))?;
         self.mount()?;
         let left = fs::metadata(self.unsynced()).map_or(0, |file| file.len());
         if left > 0 {

@@ -245,7 +245,8 @@ impl World {
         std::os::unix::fs::symlink(&device.0, self.volumes.path().join("raw")).expect("linked");
         self.claim("raw", "Block");
         let volume = json!({"persistentVolumeClaim": {"claimName": "raw"}, "block": true});
-        self.pod("raw", "w1", &volume, "echo written > /dev/data && sync && exec sleep 100000");
+        // Not `sync`: it would reach the disks of other tests, too.
+        self.pod("raw", "w1", &volume, "echo written | dd of=/dev/data conv=fsync && exec sleep 100000");
         self.attach("raw", "w1");
         self.runs("raw");
         self.cluster.until("it is written", 20, || read(&file).starts_with(b"written\n").then_some(()));

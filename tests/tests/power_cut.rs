@@ -4,8 +4,9 @@
 //! Needs root, loop devices, mkfs.ext4, filefrag and perl (for one ioctl); says so where it cannot run.
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -245,6 +246,17 @@ async fn read_all(address: &str) -> BTreeMap<String, String> {
     let found = client.range(range).await.expect("read").into_inner();
     let text = |bytes: &bytes::Bytes| String::from_utf8_lossy(bytes).into_owned();
     found.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value))).collect()
+}
+
+#[test]
+fn a_cut_holds_while_another_mount_namespace_has_the_disk() {
+    let Some(mut powered) = Powered::new(1) else { return };
+    let mut other = Command::new("unshare");
+    other.args(["--mount", "sh", "-c", "echo; read end"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut other = other.spawn().expect("unshare");
+    other.stdout.take().expect("piped").read_exact(&mut [0]).expect("it has its namespace");
+    powered.cut(&[0]);
+    other.wait().expect("it ends with its input");
 }
 
 #[test]
