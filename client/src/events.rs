@@ -317,7 +317,7 @@ mod tests {
             let now = start + Duration::from_millis(number as u64);
             assert!(budgets.take(format!("Pod/ns/{number}"), now), "{number}");
         }
-        assert!(budgets.0.len() <= limits::EVENT_SERIES);
+        assert_eq!(budgets.0.len(), limits::EVENT_SERIES, "a quarter was forgotten four times, and has filled again");
         let now = start + Duration::from_secs(60);
         let last = format!("Pod/ns/{}", limits::EVENT_SERIES * 2 - 1);
         let left = (0..limits::EVENT_BURST).filter(|_| budgets.take(last.clone(), now)).count();

@@ -19,6 +19,9 @@ use super::{Reflected, SharedReflector};
 use crate::object::resource_version;
 use crate::{Key, limits};
 
+/// With a list, pintle's servers tell a revision since which its kind has not changed.
+const CHANGED_HEADER: &str = "pintle-changed-at";
+
 /// Which objects of a kind are reflected; everything by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Selection {
@@ -178,12 +181,31 @@ fn version_of(list: &ListMeta) -> Option<u64> {
 
 /// Resolves once `reflector` knows at least what a consistent list, begun now, shows.
 ///
-/// A new leader calls this before it decides anything: its cache may be behind the last writes of its predecessor.
+/// A new leader calls this before it decides anything: its cache may be behind the last writes of its predecessor. Listing a large kind takes
+/// seconds, so having seen its last change is enough. A cache that was listed after that change may never see it, and goes by the list.
 pub(super) async fn catch_up<K: Reflected>(
     client: kube::Client,
     selection: &Selection,
     reflector: &SharedReflector<K>,
 ) {
+    let is_large = *selection == Selection::all() && reflector.len() > limits::LIST_PAGE as usize;
+    let changed = if is_large { changed_at::<K>(&client).await } else { None };
+    let Some(changed) = changed else { return cover_list(client, selection, reflector).await };
+    tokio::select! {
+        biased;
+        () = reflector.reach(changed) => (),
+        () = cover_list(client, selection, reflector) => (),
+    }
+}
+
+/// A revision since which a consistent list shows no change of the kind, if the server tells it.
+async fn changed_at<K: Reflected>(client: &kube::Client) -> Option<u64> {
+    let request = kube::core::Request::new(K::url_path(&(), None)).list_metadata(&Selection::all().page(1)).ok()?;
+    let response = client.send(request.map(Into::into)).await.ok()?;
+    response.headers().get(CHANGED_HEADER)?.to_str().ok()?.parse().ok()
+}
+
+async fn cover_list<K: Reflected>(client: kube::Client, selection: &Selection, reflector: &SharedReflector<K>) {
     let api: Api<K> = Api::all(client);
     let mut backoff = Backoff::new(limits::RELIST_FIRST, limits::RELIST_MAX);
     let (listed, version) = loop {

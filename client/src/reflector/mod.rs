@@ -101,7 +101,7 @@ impl<K: Reflected> SharedReflector<K> {
 
     /// Starts a feed for a cache made by [`detached`](Self::detached); it ends with `group`.
     pub fn follow(&self, client: kube::Client, selection: Selection, group: &task::Group) {
-        group.spawn_until_stopped("reflector", feed::run(client, selection, self.clone(), trim::managers));
+        group.spawn_until_stopped("reflector", Box::pin(feed::run(client, selection, self.clone(), trim::managers)));
     }
 
     /// A cache that nothing feeds but [`replace`](Self::replace), [`apply`](Self::apply) and [`remove`](Self::remove).
@@ -266,6 +266,13 @@ impl<K: Reflected> SharedReflector<K> {
             dispatch(&handlers, &[ObjectEvent::Deleted(Arc::new(object))]);
         }
         self.inner.advance(version);
+    }
+
+    /// Resolves once the cache has seen a change at `version` or later.
+    async fn reach(&self, version: u64) {
+        let has_seen = |progress: &Progress| progress.synced && !progress.renumbered && progress.version >= version;
+        // The sender lives in `self`: this cannot fail.
+        let _ = self.inner.progress.subscribe().wait_for(has_seen).await;
     }
 
     /// True once the cache holds everything of `listed` (keys and versions of a consistent list at `version`) and nothing

@@ -9,15 +9,33 @@ use super::Reflected;
 /// Who set which field is of no use to a reader, and often half of the object.
 pub(super) fn managers<K: Reflected>(object: &mut K) {
     object.meta_mut().managed_fields = None;
+    shrink(&mut object.meta_mut().owner_references);
+    let Some(pod) = (object as &mut dyn Any).downcast_mut::<Pod>() else { return };
+    if let Some(spec) = &mut pod.spec {
+        spec.containers.shrink_to_fit();
+        shrink(&mut spec.volumes);
+        shrink(&mut spec.tolerations);
+    }
+    if let Some(status) = &mut pod.status {
+        shrink(&mut status.conditions);
+        shrink(&mut status.container_statuses);
+        shrink(&mut status.init_container_statuses);
+        shrink(&mut status.pod_ips);
+        shrink(&mut status.host_ips);
+    }
+}
+
+/// A decoded list has room for four elements at least, and those of pods are large.
+fn shrink<T>(list: &mut Option<Vec<T>>) {
+    list.iter_mut().for_each(Vec::shrink_to_fit);
 }
 
 /// Leaves of a pod what decides where it runs and how it is: with all that only its node needs, a decoded pod takes three times the memory.
 pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
     managers(object);
-    let pod = (object as &mut dyn Any).downcast_mut::<Pod>();
-    let Some(spec) = pod.and_then(|pod| pod.spec.as_mut()) else { return };
+    let Some(pod) = (object as &mut dyn Any).downcast_mut::<Pod>() else { return };
+    let Some(spec) = pod.spec.as_mut() else { return };
     spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(of_container);
-    spec.containers.shrink_to_fit();
     spec.security_context = None;
     spec.dns_config = None;
     spec.host_aliases = None;
@@ -25,8 +43,8 @@ pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
         volumes.retain(is_storage);
         volumes.shrink_to_fit();
     }
-    if let Some(tolerations) = &mut spec.tolerations {
-        tolerations.shrink_to_fit();
+    for status in pod.status.iter_mut().flat_map(|status| status.container_statuses.iter_mut().flatten()) {
+        status.volume_mounts = None;
     }
 }
 

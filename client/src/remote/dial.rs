@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use pintle_base::clock;
 use pintle_base::error::Chain;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::beat::Beat;
 use super::heard::{Heard, Listening};
 use super::patience::Patience;
 use super::{Endpoint, SendBody};
@@ -28,6 +29,7 @@ pub(super) struct Dialed {
     pub sender: http2::SendRequest<SendBody>,
     pub protocol: Protocol,
     pub heard: Heard,
+    pub beat: Beat,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -142,7 +144,7 @@ async fn shake_hands(
     name: ServerName<'static>,
     stream: TcpStream,
 ) -> Result<Dialed, DialError> {
-    let heard = Heard::now();
+    let (heard, beat) = (Heard::now(), Beat::default());
     let stream = Listening { stream, heard: heard.clone() };
     let stream = TlsConnector::from(tls).connect(name, stream).await;
     let stream = stream.map_err(|source| DialError::Tls(endpoint.clone(), source))?;
@@ -150,7 +152,7 @@ async fn shake_hands(
         return Err(DialError::Protocol(endpoint.clone()));
     }
     let (sender, protocol) = http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
+        .timer(beat.clone())
         .keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)
         // How long is waited for the answer is the driver's business; this is for a driver that is stuck.
         .keep_alive_timeout(Patience::LONGEST.ping())
@@ -160,5 +162,5 @@ async fn shake_hands(
         .handshake(TokioIo::new(stream))
         .await
         .map_err(|source| DialError::Handshake(endpoint.clone(), source))?;
-    Ok(Dialed { endpoint: endpoint.clone(), sender, protocol: Box::pin(protocol), heard })
+    Ok(Dialed { endpoint: endpoint.clone(), sender, protocol: Box::pin(protocol), heard, beat })
 }

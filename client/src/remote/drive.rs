@@ -10,6 +10,7 @@ use pintle_base::error::Chain;
 use pintle_base::{clock, rng, task};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::beat::Beat;
 use super::dial::{Dialed, Protocol, dial_any};
 use super::heard::Heard;
 use super::patience::Patience;
@@ -26,7 +27,11 @@ pub(super) struct Driver {
     group: task::Group,
     next_id: u64,
     patience: Patience,
+    /// That of the live connection, or of the last one.
+    beat: Beat,
 }
+
+const RENEWED: &str = "the certificate was renewed";
 
 /// How a connection ended.
 struct End {
@@ -56,17 +61,31 @@ impl Driver {
     ) -> Self {
         let mut ring = options.endpoints.clone();
         rng::shuffle(&mut ring);
-        Self { options, ring, state, current, wishes, group, next_id: 1, patience: Patience::FIRST }
+        Self {
+            options,
+            ring,
+            state,
+            current,
+            wishes,
+            group,
+            next_id: 1,
+            patience: Patience::FIRST,
+            beat: Beat::default(),
+        }
     }
 
     pub(super) async fn run(mut self) {
         let mut backoff = Backoff::new(limits::REDIAL_FIRST, limits::REDIAL_MAX);
         loop {
             let name = self.options.server_name.as_deref();
-            match dial_any(&self.ring, &self.options.tls, name, self.patience).await {
+            match dial_any(&self.ring, &self.options.tls, name, self.patience()).await {
                 Ok(dialed) => {
                     backoff.reset();
-                    self.hold(dialed).await;
+                    if self.hold(dialed).await && self.beat.times() > 1 {
+                        let most = self.beat.interval() * 3 / 2;
+                        let spread = rng::jitter(most, 1.0) - most;
+                        self.take_wishes_for(limits::KEEP_ALIVE_INTERVAL + spread).await;
+                    }
                 }
                 Err(failures) => {
                     if failures.silence {
@@ -82,9 +101,15 @@ impl Driver {
         }
     }
 
-    /// Offers the connection to requests until it ends or is not wanted any more.
-    async fn hold(&mut self, dialed: Dialed) {
-        let Dialed { endpoint, sender, protocol, heard } = dialed;
+    fn patience(&self) -> Patience {
+        self.patience.at_least(self.beat.times())
+    }
+
+    /// Offers the connection to requests until it ends or is not wanted any more. True if its other clients have probably lost the server, too.
+    async fn hold(&mut self, dialed: Dialed) -> bool {
+        let Dialed { endpoint, sender, protocol, heard, beat } = dialed;
+        beat.set(self.beat.interval());
+        self.beat = beat;
         let id = self.next_id;
         self.next_id += 1;
         let (abandon, abandoned) = oneshot::channel();
@@ -95,7 +120,7 @@ impl Driver {
         self.current.send_replace(Some(endpoint.clone()));
         let (mut proven, mut since) = (clock::now() + limits::PATIENCE_PROVEN, clock::now());
         let End { why, silence } = loop {
-            let patience = limits::KEEP_ALIVE_INTERVAL + self.patience.ping();
+            let patience = self.beat.interval() + self.patience().ping();
             tokio::select! {
                 biased;
                 end = &mut ended => break end.unwrap_or_else(|_| End::left("closed")),
@@ -130,6 +155,7 @@ impl Driver {
         self.current.send_replace(None);
         tracing::info!(%endpoint, why, "left server");
         self.put_last(&endpoint);
+        why != RENEWED
     }
 
     /// Runs the connection's protocol in a task of its own; the receiver tells why it ended.
@@ -163,7 +189,11 @@ impl Driver {
             Wish::Abandon(abandoned) => (abandoned == id).then_some("it takes no more requests"),
             Wish::Tls(tls) => {
                 self.options.tls = tls;
-                Some("the certificate was renewed")
+                Some(RENEWED)
+            }
+            Wish::Beat(beat) => {
+                self.beat.set(beat);
+                None
             }
             Wish::Endpoints(endpoints) => {
                 self.replace_ring(endpoints);
@@ -193,6 +223,7 @@ impl Driver {
         loop {
             match clock::timeout(until.saturating_duration_since(clock::now()), self.wishes.recv()).await {
                 Ok(Some(Wish::Abandon(_))) => (),
+                Ok(Some(Wish::Beat(beat))) => self.beat.set(beat),
                 Ok(Some(Wish::Tls(tls))) => return self.options.tls = tls,
                 Ok(Some(Wish::Endpoints(endpoints))) => return self.replace_ring(endpoints),
                 Ok(None) | Err(_) => return clock::sleep_until(until).await,

@@ -4,8 +4,9 @@
 //! connection carries REST requests of `kube` and gRPC calls of tonic.
 //! Always holds: a request is sent again only if it provably was not sent; one that may have been is reported as lost, with
 //! its outcome unknown. A dead server is noticed within 2 s and the next one is in use within 3 s, unless servers were slow
-//! just before ([`patience`]).
+//! just before ([`patience`]) or have thousands of clients ([`beat`]).
 
+mod beat;
 mod dial;
 mod drive;
 mod endpoint;
@@ -16,6 +17,7 @@ pub mod unverified;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -71,7 +73,7 @@ pub enum StartError {
 pub enum RequestError {
     /// Nothing was sent: the request may be repeated.
     #[error("no server reachable within {waited:?}; last failure: {last}")]
-    Unavailable { waited: std::time::Duration, last: String },
+    Unavailable { waited: Duration, last: String },
     /// The request may have been processed: its outcome is unknown.
     #[error("connection to {endpoint} lost while waiting for the response")]
     Lost {
@@ -113,6 +115,7 @@ enum Wish {
     Abandon(u64),
     Endpoints(Vec<Endpoint>),
     Tls(Arc<rustls::ClientConfig>),
+    Beat(Duration),
 }
 
 /// The connection. Cheap to clone; a tower service for any body, always ready: requests wait for a live connection.
@@ -162,6 +165,12 @@ impl Connection {
     /// Uses `tls` (a renewed certificate) from now on, on a new connection.
     pub async fn set_tls(&self, tls: Arc<rustls::ClientConfig>) {
         let _ = self.wishes.send(Wish::Tls(tls)).await;
+    }
+
+    /// Pings after `beat` of silence instead of a second, and is as many times more patient: for one of thousands of clients. When such a client
+    /// loses its server it lets the others elect a leader first, and comes at a random time: after a second, and up to one and a half beats.
+    pub async fn set_beat(&self, beat: Duration) {
+        let _ = self.wishes.send(Wish::Beat(beat)).await;
     }
 
     /// A `kube::Client` on this connection. Must be called inside a tokio runtime.

@@ -16,6 +16,11 @@ impl Patience {
     pub const FIRST: Self = Self(1);
     pub const LONGEST: Self = Self(limits::PATIENCE_MAX);
 
+    /// No less than `times` the first.
+    pub fn at_least(self, times: u32) -> Self {
+        Self(self.0.max(times))
+    }
+
     /// For the handshakes of TLS and HTTP/2 together.
     pub fn dial(self) -> Duration {
         limits::DIAL_TIMEOUT * self.0

@@ -162,6 +162,27 @@ async fn requests_move_to_the_other_server_when_one_falls_silent() {
 }
 
 #[tokio::test]
+async fn one_of_many_clients_is_patient_and_lets_the_others_elect_a_leader() {
+    let authority = Authority::new();
+    let (a, b) = (Server::start("a", &authority).await, Server::start("b", &authority).await);
+    let group = task::Group::new("client");
+    let (first, freeze) = freezable(a.address, &group).await;
+    let connection = Connection::start(Options::new(vec![first.into()], authority.client_config()), &group);
+    let connection = connection.expect("starts");
+    ask(&connection).await.expect("an answer");
+    connection.set_endpoints(vec![first.into(), b.address.into()]).await;
+    connection.set_beat(Duration::from_secs(2)).await;
+    let (mut current, frozen) = (connection.current(), clock::now());
+    freeze.send_replace(true);
+    current.wait_for(Option::is_none).await.expect("it leaves");
+    assert!(frozen.elapsed() > Duration::from_secs(3), "a beat, and as long for the answer: {:?}", frozen.elapsed());
+    clock::sleep(Duration::from_millis(500)).await;
+    assert!(current.borrow().is_none());
+    assert_eq!(ask_again(&connection).await, "b /where -");
+    group.stop(DEADLINE).await.expect("client stops");
+}
+
+#[tokio::test]
 async fn a_server_that_restarts_is_met_although_a_slow_one_is_waited_for() {
     let authority = Authority::new();
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");

@@ -197,3 +197,23 @@ async fn a_cache_catches_up_with_a_consistent_list() {
     reflector.remove(serde_json::from_str(&object("a", 5)).expect("object"));
     clock::timeout(Duration::from_secs(5), waiting).await.expect("in time").expect("ends");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_cache_catches_up_by_the_last_change_of_its_kind() {
+    let parsed = |name: &str, version| serde_json::from_str::<ConfigMap>(&object(name, version)).expect("object");
+    let reflector = SharedReflector::detached();
+    reflector.replace((1..=1000).map(|number| parsed(&number.to_string(), number)).collect());
+    let service = tower::service_fn(|request: Request<Body>| async move {
+        if !request.uri().to_string().ends_with("limit=1") {
+            std::future::pending::<()>().await; // a whole list takes for ever
+        }
+        Response::builder().header(CHANGED_HEADER, "1002").body(Full::new(Bytes::from(list(1005, &[]))))
+    });
+    let (watched, client) = (reflector.clone(), in_process(service, None));
+    let waiting = tokio::spawn(async move { watched.catch_up(client).await });
+    reflector.apply(parsed("1", 1001));
+    clock::sleep(Duration::from_secs(1)).await;
+    assert!(!waiting.is_finished(), "one change is still on its way");
+    reflector.remove(parsed("2", 1002));
+    clock::timeout(Duration::from_secs(5), waiting).await.expect("in time").expect("ends");
+}

@@ -1,0 +1,59 @@
+//! How often a quiet connection is pinged.
+//!
+//! The HTTP/2 library takes that time once, before a server has said how many clients it has. So it gets a timer that runs late by the difference.
+//! Always holds: a beat is at least [`limits::KEEP_ALIVE_INTERVAL`], and at most [`limits::PATIENCE_MAX`] times that.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use hyper::rt::{Sleep, Timer};
+use hyper_util::rt::TokioTimer;
+
+use crate::limits;
+
+/// Cheap to clone; clones are the same.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Beat {
+    /// Usual intervals that are left out.
+    skipped: Arc<AtomicU32>,
+}
+
+impl Beat {
+    pub fn set(&self, beat: Duration) {
+        let times = u32::try_from(beat.as_millis() / limits::KEEP_ALIVE_INTERVAL.as_millis()).unwrap_or(u32::MAX);
+        self.skipped.store(times.clamp(1, limits::PATIENCE_MAX) - 1, Ordering::Relaxed);
+    }
+
+    /// How many times the usual interval it is.
+    pub fn times(&self) -> u32 {
+        self.skipped.load(Ordering::Relaxed) + 1
+    }
+
+    pub fn interval(&self) -> Duration {
+        limits::KEEP_ALIVE_INTERVAL * self.times()
+    }
+
+    fn late(&self) -> Duration {
+        self.interval() - limits::KEEP_ALIVE_INTERVAL
+    }
+}
+
+impl Timer for Beat {
+    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
+        TokioTimer::new().sleep(duration + self.late())
+    }
+
+    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
+        TokioTimer::new().sleep_until(deadline + self.late())
+    }
+
+    fn now(&self) -> Instant {
+        TokioTimer::new().now()
+    }
+
+    fn reset(&self, sleep: &mut Pin<Box<dyn Sleep>>, deadline: Instant) {
+        TokioTimer::new().reset(sleep, deadline + self.late());
+    }
+}
