@@ -109,6 +109,7 @@ fn reach(ctx: &Arc<Ctx>, live: Arc<dyn Live>, issuer: Arc<Issuer>, authorizer: A
     let service = Service {
         sessions: sessions.clone(),
         directory: directory.clone(),
+        cache: Arc::clone(&ctx.cache),
         server_name: config.server_name.clone(),
         server_id: config.server_id,
         tasks: Group::new("node-sessions"),

@@ -1,10 +1,11 @@
-//! Gzip for large answers, where the client asks and the whole body is at hand (streams are never held up by it).
+//! Gzip for large answers, where the client asks and all of the content is at hand (watches and streams are never held up by it).
 
-use std::io::Write;
+use std::io::{self, Write};
 
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::{Stream, StreamExt, stream};
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, VARY};
 use http::{HeaderMap, HeaderValue};
 use http_body::Body as _;
@@ -13,30 +14,66 @@ use http_body_util::BodyExt;
 use crate::limits;
 use crate::terms::{Body, Response};
 
+/// Marks a large answer that comes in pieces, all of which are at hand.
+#[derive(Clone, Copy)]
+pub struct InPieces;
+
 /// Compresses `response` if that is wanted and worth it.
 pub async fn compress(request: &HeaderMap, response: Response) -> Response {
     let size = response.body().size_hint().exact().and_then(|size| usize::try_from(size).ok());
-    let worth =
-        size.is_some_and(|size| size >= limits::GZIP_FROM) && !response.headers().contains_key(CONTENT_ENCODING);
-    if !worth || !accepts_gzip(request) {
+    let in_pieces = response.extensions().get::<InPieces>().is_some();
+    let worth = in_pieces || size.is_some_and(|size| size >= limits::GZIP_FROM);
+    if !worth || response.headers().contains_key(CONTENT_ENCODING) || !accepts_gzip(request) {
         return response;
     }
-    let (mut parts, body) = response.into_parts();
-    let plain = match body.collect().await {
-        Ok(collected) => collected.to_bytes(),
-        Err(_) => Bytes::new(),
-    };
-    // Level 1, as upstream: most of the gain at a third of the time.
-    let mut encoder = GzEncoder::new(Vec::with_capacity(plain.len() / 4), Compression::fast());
-    match encoder.write_all(&plain).and_then(|()| encoder.finish()) {
-        Ok(packed) => {
-            parts.headers.remove(CONTENT_LENGTH);
-            parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            parts.headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
-            Response::from_parts(parts, Body::from(packed))
-        }
-        Err(_) => Response::from_parts(parts, Body::from(plain)),
+    let (mut parts, mut body) = response.into_parts();
+    if in_pieces {
+        body = piecewise(body.into_data_stream());
+    } else {
+        let plain = body.collect().await.map(|collected| collected.to_bytes()).unwrap_or_default();
+        body = match plain.len() {
+            limits::GZIP_IN_PIECES.. => piecewise(pieces_of(plain)),
+            _ => match whole(&plain) {
+                Ok(packed) => Body::from(packed),
+                Err(_) => return Response::from_parts(parts, Body::from(plain)),
+            },
+        };
     }
+    parts.headers.remove(CONTENT_LENGTH);
+    parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    parts.headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
+    Response::from_parts(parts, body)
+}
+
+/// Level 1, as upstream: most of the gain at a third of the time.
+fn encoder(room: usize) -> GzEncoder<Vec<u8>> {
+    GzEncoder::new(Vec::with_capacity(room), Compression::fast())
+}
+
+fn whole(plain: &[u8]) -> io::Result<Vec<u8>> {
+    let mut encoder = encoder(plain.len() / 4);
+    encoder.write_all(plain)?;
+    encoder.finish()
+}
+
+fn pieces_of(plain: Bytes) -> impl Stream<Item = Result<Bytes, axum::Error>> + Send + Unpin {
+    let firsts = (0..plain.len()).step_by(limits::GZIP_FROM);
+    stream::iter(firsts.map(move |first| Ok(plain.slice(first..plain.len().min(first + limits::GZIP_FROM)))))
+}
+
+/// Other requests have their turn between two pieces.
+fn piecewise(pieces: impl Stream<Item = Result<Bytes, axum::Error>> + Send + Unpin + 'static) -> Body {
+    Body::from_stream(stream::try_unfold((pieces, Some(encoder(0))), |(mut pieces, encoder)| async move {
+        let Some(mut encoder) = encoder else { return io::Result::Ok(None) };
+        while let Some(piece) = pieces.next().await {
+            tokio::task::yield_now().await;
+            encoder.write_all(&piece.map_err(io::Error::other)?)?;
+            if !encoder.get_ref().is_empty() {
+                return Ok(Some((std::mem::take(encoder.get_mut()), (pieces, Some(encoder)))));
+            }
+        }
+        Ok(Some((encoder.finish()?, (pieces, None))))
+    }))
 }
 
 pub fn accepts_gzip(request: &HeaderMap) -> bool {

@@ -33,7 +33,7 @@ use crate::authz::rules::Action;
 use crate::authz::{self, Authorizer};
 use crate::context::Config;
 use crate::contract::Streams;
-use crate::node_session::directory::Directory;
+use crate::node_session::directory::{Directory, Read};
 use crate::node_session::{self, AgentStream, OpenError, Sessions};
 use crate::request::Query;
 use crate::terms::{Body, Request, RequestInfo, Response, UserInfo};
@@ -122,14 +122,14 @@ impl Reach {
     async fn elsewhere(&self, node: &str, passes: usize) -> Result<Option<terms::PeerServer>, Status> {
         let deadline = clock::now() + limits::AGENT_MOVES;
         loop {
-            match self.holder(node, passes).await {
+            match self.holder(node, passes, Read::Newest).await {
                 Err(status) if status.code == 503 && clock::now() < deadline => clock::sleep(limits::AGENT_LOOK).await,
                 found => return found,
             }
         }
     }
 
-    async fn holder(&self, node: &str, passes: usize) -> Result<Option<terms::PeerServer>, Status> {
+    async fn holder(&self, node: &str, passes: usize, read: Read) -> Result<Option<terms::PeerServer>, Status> {
         if self.sessions.holds(node) {
             return Ok(None);
         }
@@ -137,7 +137,7 @@ impl Reach {
         if passes >= limits::PASSES {
             return Err(unreachable());
         }
-        let holder = self.directory.holder(node).await.map_err(|error| crate::storage::status_of(&error))?;
+        let holder = self.directory.look_up(node, read).await.map_err(|error| crate::storage::status_of(&error))?;
         if holder == Some(self.config.server_id) {
             // Whoever holds the session enters it as soon as this is gone.
             let _ = self.directory.disown(node, &self.sessions).await;

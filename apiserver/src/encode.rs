@@ -3,6 +3,7 @@
 //! Pure. The common case, a stored object as JSON, is a copy of shared bytes; protobuf forms are made once per version
 //! and shared.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -129,19 +130,7 @@ impl Form {
     /// A page of a list as a whole answer.
     pub fn list(&self, page: &Page) -> Bytes {
         match (self.accepted.view, self.accepted.format) {
-            (View::Full, Format::Json) if !self.accepted.pretty => {
-                self.list_json(&self.kind.api_version(), self.kind.list_kind(), page, |object, out| {
-                    if !is_stored_form(&self.kind) || !object.write_untyped(self.accepted.managed, out) {
-                        out.extend_from_slice(&serde_json::to_vec(&self.item(object)).unwrap_or_default());
-                    }
-                })
-            }
-            (View::Partial, Format::Json) if !self.accepted.pretty => {
-                let version = format!("meta.k8s.io/{}", self.accepted.meta_version);
-                self.list_json(&version, "PartialObjectMetadataList", page, |object, out| {
-                    self.write_partial(object, out)
-                })
-            }
+            _ if self.lists_in_pieces() => self.list_piece(page, 0..page.objects.len()),
             (View::Full, Format::Protobuf) => {
                 let items: Vec<Bytes> = page.objects.iter().map(|object| self.message(object)).collect();
                 codec::list_protobuf(&self.kind, &list_meta(page), items.iter().map(|item| &**item))
@@ -170,25 +159,38 @@ impl Form {
         json!({ "kind": kind, "apiVersion": api_version, "metadata": list_meta(page), "items": items })
     }
 
-    /// A JSON list whose objects `write` appends.
-    fn list_json(&self, api_version: &str, kind: &str, page: &Page, write: impl Fn(&Object, &mut Vec<u8>)) -> Bytes {
-        let whole = self.accepted.view == View::Full;
-        let size = page.objects.iter().map(|object| if whole { object.size() + 1 } else { 512 }).sum::<usize>();
+    /// True for compact JSON of objects or their metadata: such a list can be sent before all of it is written.
+    pub fn lists_in_pieces(&self) -> bool {
+        self.accepted.view != View::Table && self.accepted.format == Format::Json && !self.accepted.pretty
+    }
+
+    /// The objects at `places` of such a list, with its beginning before the first and its end after the last.
+    pub fn list_piece(&self, page: &Page, places: Range<usize>) -> Bytes {
+        let (whole, objects) = (self.accepted.view == View::Full, &page.objects[places.clone()]);
+        let size = objects.iter().map(|object| if whole { object.size() + 1 } else { 512 }).sum::<usize>();
         let mut out = Vec::with_capacity(256 + size);
-        out.extend_from_slice(b"{\"kind\":\"");
-        out.extend_from_slice(kind.as_bytes());
-        out.extend_from_slice(b"\",\"apiVersion\":\"");
-        out.extend_from_slice(api_version.as_bytes());
-        out.extend_from_slice(b"\",\"metadata\":");
-        out.extend_from_slice(&serde_json::to_vec(&list_meta(page)).unwrap_or_default());
-        out.extend_from_slice(b",\"items\":[");
-        for (index, object) in page.objects.iter().enumerate() {
-            if index > 0 {
+        if places.start == 0 {
+            let (kind, api_version) = match whole {
+                true => (self.kind.list_kind(), self.kind.api_version()),
+                false => ("PartialObjectMetadataList", format!("meta.k8s.io/{}", self.accepted.meta_version)),
+            };
+            let meta = list_meta(page);
+            let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{meta},"items":["#);
+            out.extend_from_slice(head.as_bytes());
+        }
+        for (place, object) in places.clone().zip(objects) {
+            if place > 0 {
                 out.push(b',');
             }
-            write(object, &mut out);
+            if !whole {
+                self.write_partial(object, &mut out);
+            } else if !is_stored_form(&self.kind) || !object.write_untyped(self.accepted.managed, &mut out) {
+                out.extend_from_slice(&serde_json::to_vec(&self.item(object)).unwrap_or_default());
+            }
         }
-        out.extend_from_slice(b"]}\n");
+        if places.end == page.objects.len() {
+            out.extend_from_slice(b"]}\n");
+        }
         out.into()
     }
 

@@ -44,9 +44,9 @@ pub const DRAIN: Duration = Duration::from_secs(3);
 
 /// Connections at once; each costs a task and TLS state (about 50 KiB).
 pub const CONNECTIONS: usize = 10_000;
-/// Connections of one address (of one /64 with IPv6). Generous, for a balancer or a NAT stands for many clients: half, so
-/// that there is always room for the others.
-pub const CONNECTIONS_PER_ADDRESS: usize = CONNECTIONS / 2;
+/// Connections of one address (of one /64 with IPv6). Generous, for a balancer or a NAT stands for many clients: all
+/// 5,000 nodes of a large cluster and its users, but so that there is always room for the others.
+pub const CONNECTIONS_PER_ADDRESS: usize = CONNECTIONS / 5 * 3;
 /// Streams per HTTP/2 connection; kubectl and informers of one client need dozens, agents a hundred.
 pub const STREAMS: u32 = 1_000;
 /// Mutating requests that are in work or wait for their turn; more are told to come back (429). A user alone may have 375 of them: there are load
@@ -68,6 +68,15 @@ pub const NODES_PART: usize = 4;
 
 /// Bytes from which an answer is compressed, if the client asks. Upstream's figure.
 pub const GZIP_FROM: usize = 128 * 1024;
+
+/// Objects from which on a list is not written by the task of its request at once: below, that takes some milliseconds.
+pub const LONG_LIST: usize = 2_000;
+/// Objects of a long list that are written together: a few hundred KB of pods.
+pub const LIST_PIECE: usize = 64;
+/// Long lists that are written at once in a form that must be whole: protobuf, YAML, tables. Others wait.
+pub const LONG_LISTS: usize = 2;
+/// Bytes from which an answer is compressed as the client reads it.
+pub const GZIP_IN_PIECES: usize = 2 * 1024 * 1024;
 
 /// Events kept per kind for watches that resume.
 pub const RING_EVENTS: usize = 8192;
@@ -109,6 +118,8 @@ pub const WATCH_CHUNK: usize = 64 * 1024;
 /// Revisions back from now at which a watch that the cache cannot serve is served from the store's history: reading it
 /// takes a second or two, which is what a new list of a large kind would take.
 pub const PAST_REVISIONS: i64 = 200_000;
+/// The same for a watch of one node's pods, or of one object: all of the history would be read for it, and its new list costs nothing.
+pub const PAST_REVISIONS_OF_FEW: i64 = 500;
 /// Watches that read the store's history at once, each with up to a batch of it in memory; others list anew.
 pub const PAST_WATCHES: usize = 64;
 /// Events a watch looks at before it lets others run: selectors may leave all of them out.

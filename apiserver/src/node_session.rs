@@ -22,7 +22,14 @@ use pintle_proto::node_v1::{Frame, Open, Refused, ServerMessage, server_message}
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
 
+use crate::authz::live::NODES;
+use crate::cache::Cache;
 pub(crate) use service::{PATH_PREFIX, Service};
+
+/// The pace of a cluster with the nodes in `cache`.
+fn pace(cache: &Cache) -> limits::Pace {
+    limits::Pace::of(NODES.kind().map_or(0, |nodes| cache.count(nodes)))
+}
 
 /// Why no stream to a node could be opened.
 #[derive(Debug, thiserror::Error)]

@@ -35,7 +35,7 @@ pub const EXPORT_ANSWER: Duration = Duration::from_secs(60);
 /// Pause between two pulls of lines: after one that brought some, and at most after those that brought none.
 pub const PULL_BUSY: Duration = Duration::from_secs(1);
 pub const PULL_QUIET: Duration = Duration::from_secs(4);
-/// The longest pause for a target that keeps no lines, such as a simulated node.
+/// The longest pause for a target that keeps no lines, such as a simulated node; in a large cluster ten rounds of all nodes.
 pub const PULL_ABSENT: Duration = Duration::from_secs(120);
 /// Nodes that a server asks for lines in a second; in a larger cluster each is asked less often.
 pub const PULLS_A_SECOND: u32 = 50;

@@ -74,7 +74,7 @@ impl Puller {
                 Some(Brought::Part) => continue,
                 Some(Brought::Lines) => limits::PULL_BUSY,
                 Some(Brought::Nothing) | None => (2 * pause).min(limits::PULL_QUIET),
-                Some(Brought::NoSpool) => (2 * pause).min(limits::PULL_ABSENT),
+                Some(Brought::NoSpool) => (2 * pause).min(limits::PULL_ABSENT.max(10 * round())),
             }
             .max(round());
             clock::sleep(pause).await;

@@ -22,8 +22,8 @@ use pintle_api::kinds::Kind;
 use crate::encryption::{Encryption, Sealed};
 pub use layout::Slot;
 pub use object::{DecodeError, Object};
-use state::State;
-pub use state::{Change, Event, Input, Interest, TooOld};
+pub use state::{Change, Event, Input, Interest, Part, TooOld};
+use state::{KindState, State};
 pub use text::Text;
 use watcher::Queue;
 pub use watcher::{Next, Watcher};
@@ -107,19 +107,24 @@ impl Cache {
         Some(Snapshot { revision: state.revision, objects })
     }
 
-    /// Like [`Cache::snapshot`], but only if the kind has not changed since `revision`.
-    pub fn snapshot_at(
-        &self,
-        kind: &Kind,
-        interest: &Interest,
-        after: Option<&str>,
-        revision: i64,
-    ) -> Option<Snapshot> {
-        let slot = layout::slot(kind)?;
+    /// The first `most` objects of `part` as they were at `revision`; `None` if the recent events do not reach back to it.
+    pub fn objects_at(&self, kind: &Kind, part: &Part<'_>, revision: i64, most: usize) -> Option<Vec<Arc<Object>>> {
+        self.at(kind, revision, |kind| kind.objects_at(part, revision, most))
+    }
+
+    /// How many objects `part` had at `revision`; `None` likewise.
+    pub fn count_at(&self, kind: &Kind, part: &Part<'_>, revision: i64) -> Option<usize> {
+        self.at(kind, revision, |kind| kind.count_at(part, revision))
+    }
+
+    /// A revision since which the kind has not changed; that of its last change, if this server has seen one.
+    pub fn changed_at(&self, kind: &Kind) -> Option<i64> {
+        self.at(kind, 0, |kind| Some(kind.changed_at()))
+    }
+
+    fn at<T>(&self, kind: &Kind, revision: i64, read: impl FnOnce(&KindState) -> Option<T>) -> Option<T> {
         let state = self.state.read();
-        let kind = state.kind(slot)?;
-        (revision <= state.revision && kind.changed_at() <= revision)
-            .then(|| Snapshot { revision, objects: kind.objects(interest, after) })
+        read(state.kind(layout::slot(kind)?).filter(|_| revision <= state.revision)?)
     }
 
     /// Number of cached objects of a kind.

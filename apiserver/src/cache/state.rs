@@ -61,6 +61,25 @@ impl Interest {
     }
 }
 
+/// The objects of an interest whose local keys follow `after`.
+#[derive(Debug)]
+pub struct Part<'a> {
+    pub interest: &'a Interest,
+    pub after: Option<&'a str>,
+}
+
+impl Part<'_> {
+    fn holds(&self, object: &Object) -> bool {
+        self.after.is_none_or(|after| &*object.key > after)
+            && match self.interest {
+                Interest::All => true,
+                Interest::Namespace(namespace) => object.namespace() == &**namespace,
+                Interest::Object(key) => object.key == *key,
+                Interest::Node(node) => object.node() == Some(node),
+            }
+    }
+}
+
 fn nodes_of(event: &Event) -> impl Iterator<Item = &str> {
     let new = event.object.node();
     let old = event.previous.as_ref().and_then(|o| o.node()).filter(|old| Some(*old) != new);
@@ -82,6 +101,9 @@ pub(super) struct KindState {
     /// What is stored and cannot be decrypted here. Who would see any of it gets an error, never a list without it.
     sealed: BTreeMap<Box<str>, Arc<Sealed>>,
     by_node: HashMap<Box<str>, BTreeSet<Box<str>>>,
+    /// The revision of each node's last event; others have had none after `nodes_floor`.
+    node_changed: HashMap<Box<str>, i64>,
+    nodes_floor: i64,
     ring: VecDeque<Arc<Event>>,
     ring_bytes: usize,
     /// Events up to and with this revision are not in the ring.
@@ -124,7 +146,7 @@ impl State {
         // No two fills of this process share versions: what was derived from an older state is never taken for current.
         let version = first_version();
         for kind in &mut state.kinds {
-            kind.floor = revision;
+            (kind.floor, kind.nodes_floor) = (revision, revision);
             kind.version = version;
         }
         for object in objects {
@@ -170,6 +192,7 @@ impl State {
             while kind.ring.front().is_some_and(|event| event.revision <= old) {
                 kind.forget_oldest();
             }
+            kind.age_nodes();
         }
         let floor = &mut self.custom_floor;
         self.custom.retain(|_, kind| {
@@ -256,8 +279,33 @@ impl KindState {
         };
         let event = Arc::new(Event { change, revision: input.revision, object, previous });
         self.version += 1;
+        nodes_of(&event).for_each(|node| self.note_change(node, event.revision));
         self.deliver(&event);
         self.remember(event);
+    }
+
+    fn note_change(&mut self, node: &str, revision: i64) {
+        match self.node_changed.get_mut(node) {
+            Some(changed) => *changed = revision,
+            None => drop(self.node_changed.insert(node.into(), revision)),
+        }
+    }
+
+    /// Forgets the last events of nodes without objects, as far as they are older than the ring.
+    fn age_nodes(&mut self) {
+        let gone = self.node_changed.extract_if(|node, at| *at <= self.floor && !self.by_node.contains_key(node));
+        self.nodes_floor = gone.map(|(_, at)| at).fold(self.nodes_floor, i64::max);
+    }
+
+    /// True if it is known without the ring that `interest` has had no event after `revision`. Each of thousands of agents watches a few objects,
+    /// and they come back together when their server dies.
+    fn is_unchanged(&self, revision: i64, interest: &Interest) -> bool {
+        let changed = match interest {
+            Interest::Node(node) => Some(self.node_changed.get(node).copied().unwrap_or(self.nodes_floor)),
+            Interest::Object(key) => self.objects.get(key).map(|object| object.revision),
+            Interest::All | Interest::Namespace(_) => None,
+        };
+        changed.is_some_and(|changed| changed <= revision)
     }
 
     fn deliver(&mut self, event: &Arc<Event>) {
@@ -298,7 +346,8 @@ impl KindState {
     fn forget_all(&mut self, revision: i64) {
         self.ring.clear();
         self.ring_bytes = 0;
-        self.floor = revision;
+        self.node_changed.clear();
+        (self.floor, self.nodes_floor) = (revision, revision);
         self.version += 1;
     }
 
@@ -322,6 +371,9 @@ impl KindState {
 
     /// Events after `revision` that `interest` covers.
     pub fn since(&self, revision: i64, interest: &Interest) -> Result<Vec<Arc<Event>>, TooOld> {
+        if self.is_unchanged(revision, interest) {
+            return Ok(Vec::new());
+        }
         if revision < self.floor {
             return Err(TooOld { oldest: self.floor });
         }
@@ -349,36 +401,131 @@ impl KindState {
 
     /// Objects of `interest` in key order, those after local key `after` only.
     pub fn objects(&self, interest: &Interest, after: Option<&str>) -> Vec<Arc<Object>> {
+        self.walk(interest, after).cloned().collect()
+    }
+
+    /// The first `most` of [`Self::objects`] as they were at `revision`; `None` if the events since then are no longer kept.
+    pub fn objects_at(&self, part: &Part<'_>, revision: i64, most: usize) -> Option<Vec<Arc<Object>>> {
+        let then = self.changed_since(revision)?;
+        let unchanged = self.walk(part.interest, part.after).filter(|object| !then.contains_key(&*object.key));
+        let changed = then.values().flatten().copied().filter(|object| part.holds(object));
+        let mut objects: Vec<_> = unchanged.take(most).chain(changed.take(most)).cloned().collect();
+        if !then.is_empty() {
+            objects.sort_by(|one, other| one.key.cmp(&other.key)); // merges two runs
+        }
+        objects.truncate(most);
+        Some(objects)
+    }
+
+    /// How many there were, without a look at each.
+    pub fn count_at(&self, part: &Part<'_>, revision: i64) -> Option<usize> {
+        let then = self.changed_since(revision)?;
+        let were = then.values().flatten().filter(|object| part.holds(object)).count();
+        let are = then.keys().filter_map(|key| self.objects.get(*key)).filter(|object| part.holds(object)).count();
+        Some(self.walk(part.interest, part.after).count() + were - are)
+    }
+
+    /// The keys that have changed after `revision`, each with what it held then.
+    fn changed_since(&self, revision: i64) -> Option<BTreeMap<&str, Option<&Arc<Object>>>> {
+        let from = self.ring.partition_point(|event| event.revision <= revision);
+        let mut then = BTreeMap::new();
+        for event in (revision >= self.floor).then(|| self.ring.range(from..))? {
+            then.entry(&*event.object.key).or_insert(event.previous.as_ref());
+        }
+        Some(then)
+    }
+
+    fn walk<'a>(
+        &'a self,
+        interest: &Interest,
+        after: Option<&'a str>,
+    ) -> Box<dyn Iterator<Item = &'a Arc<Object>> + 'a> {
         let lower = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let range = |bounds: (Bound<&str>, Bound<&str>)| self.objects.range::<str, _>(bounds).map(|(_, object)| object);
         match interest {
-            Interest::All => {
-                self.objects.range::<str, _>((lower, Bound::Unbounded)).map(|(_, o)| Arc::clone(o)).collect()
+            Interest::All => Box::new(range((lower, Bound::Unbounded))),
+            Interest::Object(key) => {
+                Box::new(self.objects.get(key).filter(|_| after.is_none_or(|after| &**key > after)).into_iter())
             }
-            Interest::Object(key) => self
-                .objects
-                .get(key)
-                .filter(|o| after.is_none_or(|after| &*o.key > after))
-                .map(Arc::clone)
-                .into_iter()
-                .collect(),
             Interest::Node(node) => {
-                let keys = self.by_node.get(node).into_iter().flatten();
-                keys.filter(|key| after.is_none_or(|after| &***key > after))
-                    .filter_map(|key| self.objects.get(key).cloned())
-                    .collect()
+                let keys = self.by_node.get(node).map(|keys| keys.range::<str, _>((lower, Bound::Unbounded)));
+                Box::new(keys.into_iter().flatten().filter_map(|key| self.objects.get(key)))
             }
             Interest::Namespace(namespace) => {
-                let first = format!("{namespace}/");
-                let end = format!("{namespace}0"); // '0' follows '/'
-                let lower = match after {
-                    Some(after) if after > first.as_str() => Bound::Excluded(after),
-                    _ => Bound::Included(first.as_str()),
-                };
-                if after.is_some_and(|after| after >= end.as_str()) {
-                    return Vec::new();
+                let (first, end) = (format!("{namespace}/"), format!("{namespace}0")); // '0' follows '/'
+                match after {
+                    Some(after) if after >= end.as_str() => Box::new(std::iter::empty()),
+                    Some(after) if after > first.as_str() => Box::new(range((lower, Bound::Excluded(&end)))),
+                    _ => Box::new(range((Bound::Included(&first), Bound::Excluded(&end)))),
                 }
-                let range = self.objects.range::<str, _>((lower, Bound::Excluded(end.as_str())));
-                range.map(|(_, o)| Arc::clone(o)).collect()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::authz::live::PODS;
+    use serde_json::json;
+
+    #[test]
+    fn a_node_without_news_resumes_from_before_the_ring() {
+        let slot = layout::slot(PODS.kind().expect("pods")).expect("stored");
+        let mut state = State::filled(10, Vec::new());
+        let mut write = |revision, key: &str, node: Option<&str>| {
+            let tree = node.map(|node| json!({"metadata": {"name": "p"}, "spec": {"nodeName": node}}));
+            let object = tree.and_then(|tree| Object::from_tree(slot, key, revision, tree).ok()).map(Arc::new);
+            state.apply(revision, vec![Input { slot, key: key.into(), revision, object: Ok(object) }]);
+        };
+        write(11, "a/quiet", Some("quiet"));
+        write(12, "a/gone", Some("emptied"));
+        write(13, "a/gone", None);
+        write(14, "a/busy", Some("busy"));
+        state.age();
+        state.age();
+        let kind = state.kind(slot).expect("pods");
+        let first = |interest: Interest| (9..).find(|at| kind.since(*at, &interest).is_ok_and(|told| told.is_empty()));
+        let nodes = ["quiet", "emptied", "busy", "new"].map(|node| first(Interest::Node(node.into())));
+        assert_eq!(nodes, [11, 13, 14, 13].map(Some));
+        assert_eq!(["a/quiet", "a/gone"].map(|key| first(Interest::Object(key.into()))), [11, 14].map(Some));
+    }
+
+    #[test]
+    fn each_part_of_a_revision_that_the_ring_reaches_is_as_it_was_then() {
+        let slot = layout::slot(PODS.kind().expect("pods")).expect("stored");
+        let interests = [
+            Interest::All,
+            Interest::Namespace("b".into()),
+            Interest::Node("n1".into()),
+            Interest::Object("b/2".into()),
+        ];
+        let parts = interests.iter().flat_map(|interest| {
+            [None, Some("a/3"), Some("b/1"), Some("b/2"), Some("z")].map(|after| Part { interest, after })
+        });
+        let parts: Vec<Part<'_>> = parts.collect();
+        let named = |objects: Vec<Arc<Object>>| -> Vec<_> {
+            objects.iter().map(|object| (object.key.clone(), object.revision)).collect()
+        };
+        let (mut kind, mut past, mut seed) = (KindState::default(), Vec::new(), 7u64);
+        for revision in 1..=150 {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let key = format!("{}/{}", ["a", "b", "c"][(seed >> 33) as usize % 3], (seed >> 40) % 5);
+            let tree = json!({"metadata": {"name": "p"}, "spec": {"nodeName": format!("n{}", (seed >> 50) % 2)}});
+            let object = Object::from_tree(slot, &key, revision, tree).ok().filter(|_| seed >> 62 != 0);
+            kind.apply(Input { slot, key: key.into(), revision, object: Ok(object.map(Arc::new)) });
+            let mut all = kind.objects(&Interest::All, None);
+            all.sort_by(|one, other| one.key.cmp(&other.key));
+            past.push((revision, all));
+        }
+        (0..20).for_each(|_| kind.forget_oldest());
+        for ((revision, all), part) in past.iter().flat_map(|then| parts.iter().map(move |part| (then, part))) {
+            let expected = named(all.iter().filter(|object| part.holds(object)).cloned().collect());
+            let expected = (*revision >= kind.floor).then_some(expected);
+            assert_eq!(kind.count_at(part, *revision), expected.as_ref().map(Vec::len), "{revision} {part:?}");
+            for most in [1, 3, usize::MAX] {
+                let first = expected.as_ref().map(|all| all.iter().take(most).cloned().collect());
+                assert_eq!(kind.objects_at(part, *revision, most).map(named), first, "{revision} {part:?} {most}");
             }
         }
     }

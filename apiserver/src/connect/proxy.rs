@@ -24,6 +24,7 @@ use pintle_base::error::Chain;
 
 use super::{Ask, Reach, collecting, forward};
 use crate::authn::{WEBSOCKET_BEARER, proxied};
+use crate::node_session::directory::Read;
 use crate::request;
 use crate::terms::{Body, PeerAddr, Request, Response, UserInfo};
 use crate::webhook::Connection;
@@ -54,7 +55,9 @@ const CORS: [HeaderName; 4] = [
 
 pub(super) async fn serve(reach: &Reach, ask: Ask, mut request: Request) -> Result<Response, Status> {
     let info = &ask.info;
-    let place = place::find(&*reach.live, &info.resource, &info.namespace, &info.name).await?;
+    // Who passed the request on has chosen an endpoint behind this server. A free choice again would send it back and forth.
+    let preferred = |node: &str| ask.passes == 0 || reach.sessions.holds(node);
+    let place = place::find(&*reach.live, &info.resource, &info.namespace, &info.name, preferred).await?;
     let path = request.uri().path().to_owned();
     let (prefix, rest) = path.split_at(request::proxied(&path).unwrap_or(path.len()));
     let is_upgrade = is_upgrade(request.headers());
@@ -64,9 +67,9 @@ pub(super) async fn serve(reach: &Reach, ask: Ask, mut request: Request) -> Resu
     if ask.passes == 0 {
         add_client(&mut request);
     }
-    // A collector comes again by itself, so it does not wait for an agent that is on its way.
+    // A collector comes again by itself, so it waits neither for an agent that is on its way nor for the leader.
     let holder = match collecting::is_own(&request) {
-        true => reach.holder(&place.node, ask.passes).await,
+        true => reach.holder(&place.node, ask.passes, Read::Local).await,
         false => reach.elsewhere(&place.node, ask.passes).await,
     };
     if let Some(peer) = holder? {

@@ -8,6 +8,7 @@ mod body;
 mod connection;
 mod delete;
 mod foreign;
+mod list;
 mod resource;
 mod scale;
 mod window;

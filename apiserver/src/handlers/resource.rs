@@ -22,6 +22,9 @@ use crate::request::Query;
 use crate::terms::{Body, Operation, Response};
 use crate::watch;
 
+/// Of a list: a revision since which its kind has not changed. A new leader whose cache has seen it need not read the whole list.
+const CHANGED_HEADER: &str = "pintle-changed-at";
+
 /// Where a request points, after the path was held against the kinds table.
 pub(super) struct Place {
     pub kind: Arc<Kind>,
@@ -205,7 +208,11 @@ async fn list(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Resp
     if let Some(window) = window {
         window.cut(&mut page);
     }
-    Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), form.list(&page)))
+    let mut response = super::list::answer(form, page).await?;
+    if let Some(changed) = handler.ctx.cache.changed_at(&place.kind) {
+        response.headers_mut().insert(CHANGED_HEADER, changed.into());
+    }
+    Ok(response)
 }
 
 async fn watch(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Response, Status> {

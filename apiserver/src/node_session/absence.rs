@@ -83,7 +83,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), AbsenceError> {
                 for (node, lease) in due {
                     if let Err(error) = look_at(ctx, kind, &directory, &node, lease, term).await {
                         tracing::warn!(node, error = %Chain(&error), "node without a session keeps its Lease, will retry");
-                        absent.insert(node, Absent { due: clock::now() + limits::ABSENCE, lease });
+                        absent.insert(node, Absent { due: clock::now() + limits::Pace::USUAL.absence, lease });
                     }
                 }
             }
@@ -103,7 +103,7 @@ fn note(ctx: &Ctx, kind: &Kind, event: &mvccpb::Event, absent: &mut HashMap<Stri
     let Some(node) = key.and_then(|key| key.strip_prefix(SESSIONS)) else { return };
     if event.r#type == EventType::Delete as i32 {
         let lease = ctx.cache.get(kind, NAMESPACE, node).map_or(0, |lease| lease.revision);
-        absent.insert(node.to_owned(), Absent { due: clock::now() + limits::ABSENCE, lease });
+        absent.insert(node.to_owned(), Absent { due: clock::now() + super::pace(&ctx.cache).absence, lease });
     } else {
         absent.remove(node);
     }

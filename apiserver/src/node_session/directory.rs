@@ -31,6 +31,15 @@ pub(crate) const SERVERS_END: &str = "/pintle/servers0";
 const ATTENTIVE: &str = "/pintle/attentive/";
 const ATTENTIVE_END: &str = "/pintle/attentive0";
 
+/// How new an answer has to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Read {
+    /// The leader is asked.
+    Newest,
+    /// What this server has heard of.
+    Local,
+}
+
 /// This server's part of the directory. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Directory {
@@ -48,7 +57,12 @@ impl Directory {
 
     /// The server that holds the node's session, as far as the store knows.
     pub async fn holder(&self, node: &str) -> Result<Option<u64>, StoreError> {
-        let found = self.store.range(RangeRequest { key: key(node), ..RangeRequest::default() }).await?;
+        self.look_up(node, Read::Newest).await
+    }
+
+    pub async fn look_up(&self, node: &str, read: Read) -> Result<Option<u64>, StoreError> {
+        let request = RangeRequest { key: key(node), serializable: read == Read::Local, ..RangeRequest::default() };
+        let found = self.store.range(request).await?;
         let value = found.kvs.first().and_then(|kv| std::str::from_utf8(&kv.value).ok());
         Ok(value.and_then(|text| text.parse().ok()))
     }

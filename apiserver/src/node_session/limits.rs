@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Sessions on one server: the largest cluster upstream supports, should one server carry it alone.
-pub const SESSIONS: usize = 5_000;
+/// Sessions on one server: as many as it has connections, twice the largest cluster that upstream supports.
+pub const SESSIONS: usize = crate::limits::CONNECTIONS;
 /// Opens waiting in one session's queue. More wait in line with their client.
 pub const OPENS: usize = 64;
 /// Opens of one node that wait for the agent's answer. An agent that answers none must not gather clients.
@@ -16,12 +16,33 @@ pub const FRAME_BYTES: usize = 1024 * 1024;
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for an agent to answer an open: it has to reach its container runtime.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Silence after which a session is over, if its agent said that it tells its life: it does so every second.
-pub const SILENCE: Duration = Duration::from_secs(4);
-/// Time that an agent has to open another session before its Lease is given up for it.
-pub const ABSENCE: Duration = Duration::from_secs(1);
-/// How often an agent with a session renews its Lease: each time is a write on every server's disk. Upstream's period.
-pub const NODE_LEASE_RENEW: u32 = 10;
+/// Nodes up to which a cluster has the pace [`Pace::USUAL`].
+const LARGE_CLUSTER: usize = 500;
+
+/// How closely agents are watched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pace {
+    /// Seconds between two renewals of the Lease of an agent with a session: each is a write on every server's disk. The agent tells its life
+    /// after a sixth of that, in whole seconds.
+    pub lease_renew: u32,
+    /// Silence after which a session is over, if its agent said that it tells its life.
+    pub silence: Duration,
+    /// Time that an agent has to open another session before its Lease is given up for it.
+    pub absence: Duration,
+}
+
+impl Pace {
+    /// With upstream's period for Leases.
+    pub const USUAL: Self = Self { lease_renew: 10, silence: Duration::from_secs(4), absence: Duration::from_secs(1) };
+    /// Thousands of agents that take a busy server for dead, and all come to the next at once, keep the servers busy for ever. Two renewals fit into
+    /// the longest time that controllers wait for one; agents come back within nine seconds.
+    const LARGE: Self = Self { lease_renew: 30, silence: Duration::from_secs(20), absence: Duration::from_secs(15) };
+
+    pub fn of(nodes: usize) -> Self {
+        if nodes > LARGE_CLUSTER { Self::LARGE } else { Self::USUAL }
+    }
+}
+
 /// Revisions before a term in which sessions may have ended unseen.
 pub const ABSENCE_HISTORY: i64 = 1_000;
 /// Life of this server's entries in the directory after its death, in seconds.

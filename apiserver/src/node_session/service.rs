@@ -3,8 +3,8 @@
 //! The user of the connection was authenticated by the edge and must be the node that is spoken of.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures::Stream;
 use pintle_base::clock;
@@ -21,8 +21,10 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::Service as _;
 
 use super::directory::Directory;
-use super::{AgentStream, Sessions, limits};
+use super::limits::{self, Pace};
+use super::{AgentStream, Sessions};
 use crate::authz::node;
+use crate::cache::Cache;
 use crate::terms::{Body, UserInfo};
 
 /// Paths of this service.
@@ -32,6 +34,7 @@ pub(crate) const PATH_PREFIX: &str = "/pintle.node.v1.Node/";
 pub(crate) struct Service {
     pub sessions: Sessions,
     pub directory: Directory,
+    pub cache: Arc<Cache>,
     pub server_name: String,
     pub server_id: u64,
     /// Where session tasks run and end with the server.
@@ -78,10 +81,9 @@ impl Node for Service {
             return Err(Status::permission_denied("the certificate is of another node"));
         }
         let (messages, receiver) = mpsc::channel(limits::OPENS);
-        let lease_renew_seconds = if self.directory.is_attentive().await { limits::NODE_LEASE_RENEW } else { 0 };
-        let welcome = Welcome { server_name: self.server_name.clone(), server_id: self.server_id, lease_renew_seconds };
-        let welcome = ServerMessage { message: Some(server_message::Message::Welcome(welcome)) };
-        let _ = messages.try_send(Ok(welcome));
+        let pace = self.directory.is_attentive().await.then(|| super::pace(&self.cache));
+        let _ = messages.try_send(Ok(self.welcome(pace)));
+        let told = Told { pace, tells_life: hello.tells_life, messages: messages.downgrade() };
         let Some(generation) = self.sessions.enter(&node, messages) else {
             return Err(Status::resource_exhausted("this server has too many sessions"));
         };
@@ -89,11 +91,10 @@ impl Node for Service {
         let stop = self.tasks.token().child_token();
         let guard = stop.clone().drop_guard();
         let service = self.clone();
-        let patience = if hello.tells_life { limits::SILENCE } else { Duration::MAX };
         self.tasks.spawn("node-session", async move {
             tokio::select! {
                 () = stop.cancelled() => (),
-                () = service.listen(&node, &mut inbound, patience) => (),
+                () = service.listen(&node, &mut inbound, told) => (),
             }
             service.end(&node, generation).await;
         });
@@ -116,17 +117,43 @@ impl Node for Service {
     }
 }
 
+/// What was agreed with an agent.
+struct Told {
+    /// `None` while some server would not notice the end of its session.
+    pace: Option<Pace>,
+    tells_life: bool,
+    /// Weak, for the session ends when a newer one takes its place.
+    messages: mpsc::WeakSender<Result<ServerMessage, Status>>,
+}
+
 impl Service {
-    /// Enters the session in the directory, then reads what the agent says until it hangs up, or says nothing for longer than
-    /// `patience`.
-    async fn listen(&self, node: &str, inbound: &mut Streaming<AgentMessage>, patience: Duration) {
+    fn welcome(&self, pace: Option<Pace>) -> ServerMessage {
+        let lease_renew_seconds = pace.map_or(0, |pace| pace.lease_renew);
+        let welcome = Welcome { server_name: self.server_name.clone(), server_id: self.server_id, lease_renew_seconds };
+        ServerMessage { message: Some(server_message::Message::Welcome(welcome)) }
+    }
+
+    /// Welcomes the agent again once the cluster has become large. A session never gets quicker.
+    fn slow_down(&self, told: &mut Told) {
+        let Some(pace) = (told.pace == Some(Pace::USUAL)).then(|| super::pace(&self.cache)) else { return };
+        if pace != Pace::USUAL
+            && told.messages.upgrade().is_some_and(|messages| messages.try_send(Ok(self.welcome(Some(pace)))).is_ok())
+        {
+            told.pace = Some(pace);
+        }
+    }
+
+    /// Enters the session in the directory, then reads what the agent says until it hangs up, or says nothing for too long.
+    async fn listen(&self, node: &str, inbound: &mut Streaming<AgentMessage>, mut told: Told) {
         if let Err(error) = self.directory.enter(node).await {
             tracing::warn!(node, error = %Chain(&error), "session not entered in the directory");
         }
         loop {
-            let next = match patience {
-                Duration::MAX => Ok(inbound.next().await),
-                patience => clock::timeout(patience, inbound.next()).await,
+            self.slow_down(&mut told);
+            let patience = told.pace.unwrap_or_else(|| super::pace(&self.cache)).silence;
+            let next = match told.tells_life {
+                true => clock::timeout(patience, inbound.next()).await,
+                false => Ok(inbound.next().await),
             };
             match next {
                 Err(_) => {
@@ -181,5 +208,44 @@ async fn hello(inbound: &mut Streaming<AgentMessage>) -> Result<Hello, Status> {
     match first.and_then(|message| message.message) {
         Some(agent_message::Message::Hello(hello)) => Ok(hello),
         _ => Err(Status::invalid_argument("a session begins with a hello")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::authz::live::NODES;
+
+    #[test]
+    fn an_agent_is_welcomed_again_once_when_the_cluster_becomes_large() {
+        crate::tests::with_store(async |store| {
+            let service = Service {
+                sessions: Sessions::default(),
+                directory: Directory::new(store, 1, ([127, 0, 0, 1], 1).into()),
+                cache: Cache::stuck(1, Vec::new()),
+                server_name: "s1".into(),
+                server_id: 1,
+                tasks: pintle_base::task::Group::new("sessions"),
+            };
+            let (messages, mut agent) = mpsc::channel(8);
+            let mut told = Told { pace: Some(Pace::USUAL), tells_life: true, messages: messages.downgrade() };
+            let mut welcomes = Vec::new();
+            for nodes in 1..=503 {
+                service.cache.hear(
+                    NODES.kind().expect("nodes"),
+                    &nodes.to_string(),
+                    nodes + 1,
+                    json!({"metadata": {"name": "n"}}),
+                );
+                service.slow_down(&mut told);
+                if let Ok(Ok(ServerMessage { message: Some(server_message::Message::Welcome(one)) })) = agent.try_recv()
+                {
+                    welcomes.push((nodes, one.lease_renew_seconds));
+                }
+            }
+            assert_eq!(welcomes, [(501, 30)]);
+        });
     }
 }

@@ -1,7 +1,8 @@
 //! Get and list, with upstream's rules for resourceVersion, and pages that stay at one revision.
 //!
 //! A consistent read waits for a read barrier and then for the cache to have reached it; pages after the first
-//! come from the cache if the kind has not changed since, else from the store's history.
+//! come from the cache while its recent events reach back, else from the store's history.
+//! Always holds: a page costs what it has looked at, not what follows it.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use pintle_store::StoreError;
 use serde::{Deserialize, Serialize};
 
 use super::{Registry, not_found};
-use crate::cache::{self, Behind, Interest, Object, layout};
+use crate::cache::{self, Behind, Interest, Object, Part, layout};
 use crate::encryption::Sealed;
 use crate::limits;
 use crate::request::Query;
@@ -62,6 +63,31 @@ struct Token {
     rv: i64,
     /// Local key the next page starts after, with a NUL behind it.
     start: String,
+    /// Objects from there on, where that is known: each page would count them again. Upstream has no such field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    left: Option<i64>,
+}
+
+/// Where a page begins.
+#[derive(Clone, Copy, Default)]
+struct Start<'a> {
+    after: Option<&'a str>,
+    left: Option<i64>,
+}
+
+impl Start<'_> {
+    /// Objects after `page`, if the token has told enough.
+    fn left_after(self, page: &Page) -> Option<i64> {
+        self.left?.checked_sub(i64::try_from(page.objects.len()).ok()?).filter(|left| *left > 0)
+    }
+}
+
+impl Page {
+    /// Says that objects follow, and how many.
+    fn go_on(&mut self, remaining: Option<i64>) {
+        let last = self.objects.last().map_or("", |last| &last.key);
+        (self.continue_token, self.remaining) = (Token::encode(self.revision, last, remaining), remaining);
+    }
 }
 
 impl ListOptions {
@@ -140,6 +166,11 @@ impl ListOptions {
             return Interest::Node(node.into());
         }
         if namespace.is_empty() { Interest::All } else { Interest::Namespace(namespace.into()) }
+    }
+
+    /// Objects of a page.
+    fn most(&self) -> usize {
+        if self.limit == 0 { usize::MAX } else { self.limit }
     }
 
     pub fn selects_all(&self) -> bool {
@@ -232,7 +263,7 @@ impl Registry {
 
     /// As [`Registry::list`], where each object is presented before it is known whether it is selected.
     async fn list_presented(&self, kind: &Arc<Kind>, options: &ListOptions) -> Result<Page, Status> {
-        let limit = if options.limit == 0 { usize::MAX } else { options.limit };
+        let limit = options.most();
         let mut step = ListOptions { labels: Labels::default(), fields: Fields::default(), ..options.clone() };
         if options.limit > 0 {
             step.limit = options.limit.max(limits::PRESENTED_STEP);
@@ -246,8 +277,7 @@ impl Registry {
                     continue;
                 }
                 if selected.objects.len() == limit {
-                    let last = selected.objects.last().map_or("", |last| &last.key);
-                    selected.continue_token = Token::encode(selected.revision, last);
+                    selected.go_on(None);
                     return Ok(selected);
                 }
                 selected.objects.push(object);
@@ -272,13 +302,47 @@ impl Registry {
         };
         self.reach(options).await?;
         if exact {
-            return self.page_at(kind, options, version, None).await;
+            return self.page_at(kind, options, version, Start::default()).await;
         }
+        self.newest_page(kind, options, None)
+    }
+
+    fn newest_page(&self, kind: &Arc<Kind>, options: &ListOptions, after: Option<&str>) -> Result<Page, Status> {
         let interest = options.interest(kind);
-        let snapshot = self.cache().snapshot(kind, &interest, None);
-        let snapshot = snapshot.ok_or_else(|| Status::method_not_supported(kind.group(), kind.resource(), "list"))?;
+        let page = match self.cached_page(kind, options, self.cache().revision(), Start { after, left: None }) {
+            Some(page) => page,
+            // A custom kind without objects, or one whose events have passed meanwhile.
+            None => {
+                let unknown = || Status::method_not_supported(kind.group(), kind.resource(), "list");
+                let all = self.cache().snapshot(kind, &interest, after).ok_or_else(unknown)?;
+                let selected = all.objects.into_iter().filter(|object| options.matches(object)).collect();
+                cut(options, all.revision, selected, |_, beyond| Some(beyond))
+            }
+        };
         self.check_readable(kind, &interest)?;
-        Ok(cut(options, snapshot.revision, snapshot.objects))
+        Ok(page)
+    }
+
+    /// A page as of `version`, if the cache reaches back to it.
+    fn cached_page(&self, kind: &Arc<Kind>, options: &ListOptions, version: i64, start: Start<'_>) -> Option<Page> {
+        let (cache, interest, limit) = (self.cache(), &options.interest(kind), options.most());
+        // One object more than fits: only then it is known whether anything follows.
+        let (mut selected, mut most) = (Vec::new(), limit.saturating_add(1));
+        let mut after = start.after.map(Box::<str>::from);
+        while selected.len() <= limit {
+            let step = cache.objects_at(kind, &Part { interest, after: after.as_deref() }, version, most)?;
+            let is_last = step.len() < most;
+            after = step.last().map(|last| last.key.clone());
+            selected.extend(step.into_iter().filter(|object| options.matches(object)));
+            if is_last {
+                break;
+            }
+            most = most.saturating_mul(4);
+        }
+        Some(cut(options, version, selected, |page, _| {
+            let rest = Part { interest, after: page.objects.last().map(|last| &*last.key) };
+            start.left_after(page).or_else(|| cache.count_at(kind, &rest, version)?.try_into().ok())
+        }))
     }
 
     async fn next_page(&self, kind: &Arc<Kind>, options: &ListOptions) -> Result<Page, Status> {
@@ -289,35 +353,34 @@ impl Registry {
             .ok_or_else(|| Status::bad_request("continue key is not valid: illegal base64 or JSON"))?;
         let after = token.start.trim_end_matches('\0');
         if token.rv > 0 {
-            return self.page_at(kind, options, token.rv, Some(after)).await;
+            return self.page_at(kind, options, token.rv, Start { after: Some(after), left: token.left }).await;
         }
         // An inconsistent continuation: the rest as it is now.
         self.reach(&ListOptions::default()).await?;
-        let interest = options.interest(kind);
-        let snapshot = self.cache().snapshot(kind, &interest, Some(after));
-        let snapshot = snapshot.ok_or_else(|| Status::method_not_supported(kind.group(), kind.resource(), "list"))?;
-        self.check_readable(kind, &interest)?;
-        Ok(cut(options, snapshot.revision, snapshot.objects))
+        self.newest_page(kind, options, Some(after))
     }
 
-    /// A page as of `version`, after local key `after`.
+    /// A page as of `version`.
     async fn page_at(
         &self,
         kind: &Arc<Kind>,
         options: &ListOptions,
         version: i64,
-        after: Option<&str>,
+        start: Start<'_>,
     ) -> Result<Page, Status> {
-        let interest = options.interest(kind);
-        if let Some(snapshot) = self.cache().snapshot_at(kind, &interest, after, version) {
-            self.check_readable(kind, &interest)?;
-            return Ok(cut(options, version, snapshot.objects));
+        // Whether a version that others have replaced is too old is the store's to say, the same on each server.
+        let is_kept = version >= self.inner.store.compact_revision()
+            || self.cache().changed_at(kind).is_some_and(|changed| changed <= version);
+        if is_kept && let Some(page) = self.cached_page(kind, options, version, start) {
+            self.check_readable(kind, &options.interest(kind))?;
+            return Ok(page);
         }
+        let after = start.after;
         let expired = || match after {
-            Some(after) => Status::expired_continue(Token::encode(-1, after)),
+            Some(after) => Status::expired_continue(Token::encode(-1, after, None)),
             None => Status::expired(format!("The provided resource version {version} is too old")),
         };
-        let start = after.map_or_else(
+        let first = after.map_or_else(
             || layout::store_key(kind, &options.namespace, ""),
             |after| format!("{}/{after}\0", kind.storage_prefix()),
         );
@@ -325,7 +388,7 @@ impl Registry {
             "" => format!("{}0", kind.storage_prefix()),
             namespace => format!("{}/{namespace}0", kind.storage_prefix()),
         };
-        self.history(options, version, (start.into(), end.into())).await.map_err(|error| match error {
+        self.history(options, version, start, (first.into(), end.into())).await.map_err(|error| match error {
             Unread::Store(StoreError::Compacted { .. }) => expired(),
             Unread::Store(StoreError::FutureRevision) => Status::too_large_resource_version(revision(version), 0),
             Unread::Store(other) => status_of(&other),
@@ -338,6 +401,7 @@ impl Registry {
         &self,
         options: &ListOptions,
         version: i64,
+        start: Start<'_>,
         (mut key, end): (Bytes, Bytes),
     ) -> Result<Page, Unread> {
         let want = if options.limit == 0 { usize::MAX } else { options.limit.min(limits::LIST_PAGE) };
@@ -363,10 +427,8 @@ impl Registry {
             let Some(last) = response.kvs[..seen].last() else { return Ok(page) };
             key = cache::feed::after(&last.key);
             if page.objects.len() == want && (response.more || seen < response.kvs.len()) {
-                if let Some(object) = page.objects.last() {
-                    page.continue_token = Token::encode(version, &object.key);
-                }
-                if options.selects_all() {
+                let mut remaining = start.left_after(&page).filter(|_| options.selects_all());
+                if options.selects_all() && remaining.is_none() {
                     let rest = RangeRequest {
                         key,
                         range_end: end,
@@ -374,8 +436,9 @@ impl Registry {
                         count_only: true,
                         ..RangeRequest::default()
                     };
-                    page.remaining = Some(self.inner.store.range(rest).await.map_err(Unread::Store)?.count);
+                    remaining = Some(self.inner.store.range(rest).await.map_err(Unread::Store)?.count);
                 }
+                page.go_on(remaining);
                 return Ok(page);
             }
             if !response.more {
@@ -395,36 +458,25 @@ fn revision(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 
-/// Filters a snapshot and cuts it to the limit.
-fn cut(options: &ListOptions, revision: i64, objects: Vec<Arc<Object>>) -> Page {
-    let total = objects.len();
-    let limit = if options.limit == 0 { usize::MAX } else { options.limit };
-    let mut page = Page { revision, ..Page::default() };
-    let mut seen = 0;
-    for object in objects {
-        if page.objects.len() == limit {
-            // One object more than fits: only now it is known whether anything follows.
-            if options.matches(&object) {
-                let last = page.objects.last().map_or("", |last| &last.key);
-                page.continue_token = Token::encode(revision, last);
-                let rest = i64::try_from(total - seen).unwrap_or(i64::MAX);
-                page.remaining = options.selects_all().then_some(rest);
-                break;
-            }
-            seen += 1;
-            continue;
-        }
-        seen += 1;
-        if options.matches(&object) {
-            page.objects.push(object);
-        }
+/// Cuts what was selected to the limit. `count` tells how many objects follow the page, given how many of `selected` do.
+fn cut(
+    options: &ListOptions,
+    revision: i64,
+    mut selected: Vec<Arc<Object>>,
+    count: impl FnOnce(&Page, i64) -> Option<i64>,
+) -> Page {
+    let beyond = i64::try_from(selected.len().saturating_sub(options.most())).unwrap_or(i64::MAX);
+    selected.truncate(options.most());
+    let mut page = Page { revision, objects: selected, ..Page::default() };
+    if beyond > 0 {
+        page.go_on(if options.selects_all() { count(&page, beyond) } else { None });
     }
     page
 }
 
 impl Token {
-    fn encode(revision: i64, after: &str) -> String {
-        let token = Self { v: "meta.k8s.io/v1".into(), rv: revision, start: format!("{after}\0") };
+    fn encode(revision: i64, after: &str, left: Option<i64>) -> String {
+        let token = Self { v: "meta.k8s.io/v1".into(), rv: revision, start: format!("{after}\0"), left };
         BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())
     }
 
@@ -442,10 +494,10 @@ mod tests {
 
     #[test]
     fn tokens_come_back_and_foreign_ones_do_not() {
-        let text = Token::encode(7, "default/web");
+        let text = Token::encode(7, "default/web", None);
         assert_eq!(
             Token::decode(&text),
-            Some(Token { v: "meta.k8s.io/v1".into(), rv: 7, start: "default/web\0".into() })
+            Some(Token { v: "meta.k8s.io/v1".into(), rv: 7, start: "default/web\0".into(), left: None })
         );
         for bad in ["", "x", "e30", "eyJ2IjoiYSIsInJ2IjoxLCJzdGFydCI6IiJ9"] {
             assert_eq!(Token::decode(bad), None, "{bad}");

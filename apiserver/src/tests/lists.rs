@@ -47,14 +47,28 @@ fn a_window_is_cut_after_selecting_and_counts_the_rest() {
 
 #[test]
 fn pages_stay_at_one_revision() {
-    fill("lists-page", 5);
-    let at = "/api/v1/namespaces/lists-page/configmaps";
+    pages_of("lists-page", 0);
+}
+
+#[test]
+fn pages_come_from_the_stores_history_when_the_recent_events_have_passed() {
+    pages_of("lists-past", crate::limits::RING_BYTES / 1_000_000 + 2);
+}
+
+/// Reads pages while objects change, and `large` ones of a megabyte come. Of a kind that no other test watches.
+fn pages_of(namespace: &str, large: usize) {
+    let at = &format!("/apis/apps/v1/namespaces/{namespace}/controllerrevisions");
+    let make = |at: &str, name: &str, size: usize| {
+        let body = format!(r#"{{"metadata":{{"name":"{name}"}},"revision":1,"data":{{"a":"{}"}}}}"#, "x".repeat(size));
+        assert_eq!(ask(&format!("POST {at}"), &body).code, 201);
+    };
+    (0..5).for_each(|number| make(at, &format!("c{number}"), 1));
     let first = check(&format!("GET {at}?limit=2"), "", &["/metadata/remainingItemCount"], "200 3");
     let version = first.at("/metadata/resourceVersion");
     assert_eq!(names(&first), "c0 c1");
-    // A change in between: the later pages come from the store's history.
     ask(&format!("DELETE {at}/c3"), "");
-    ask(&format!("POST {at}"), r#"{"metadata":{"name":"c2a"}}"#);
+    make(at, "c2a", 1);
+    (0..large).for_each(|number| make(&at.replace(namespace, "lists-large"), &format!("c{number}"), 1_000_000));
     let second = ask(&format!("GET {at}?limit=2&continue={}", first.at("/metadata/continue")), "");
     assert_eq!((names(&second).as_str(), second.at("/metadata/resourceVersion")), ("c2 c3", version.clone()));
     assert_eq!(second.at("/metadata/remainingItemCount"), "1");

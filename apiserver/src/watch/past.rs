@@ -49,7 +49,11 @@ impl Past {
         static PLACES: Semaphore = Semaphore::const_new(limits::PAST_WATCHES);
         let slot = layout::slot(kind)?;
         let reach = cache.revision().saturating_sub(revision);
-        if revision < store.compact_revision() || reach > limits::PAST_REVISIONS {
+        let most = match interest {
+            Interest::Node(_) | Interest::Object(_) => limits::PAST_REVISIONS_OF_FEW,
+            Interest::All | Interest::Namespace(_) => limits::PAST_REVISIONS,
+        };
+        if revision < store.compact_revision() || reach > most {
             return None;
         }
         let place = PLACES.try_acquire().ok()?;
@@ -78,6 +82,7 @@ impl Past {
         }
         let (encryption, mut events) = (self.cache.encryption.clone(), Vec::with_capacity(batch.events.len()));
         for event in batch.events.iter() {
+            tokio::task::coop::consume_budget().await;
             // Old versions may have a key that is gone.
             events.extend(read(&encryption, self.slot, event).await.map_err(|_| Lost::TooOld)?);
         }

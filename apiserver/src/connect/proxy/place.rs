@@ -62,12 +62,18 @@ impl Place {
     }
 }
 
-/// Finds what the request names.
+/// Finds what the request names. Of a service's endpoints, those on nodes that are `preferred` come first.
 ///
 /// # Errors
 /// Upstream's: 400 for what cannot be meant or may not be reached, 404 for what is not there, 503 for a service without
 /// endpoints.
-pub(super) async fn find(live: &dyn Live, resource: &str, namespace: &str, id: &str) -> Result<Place, Status> {
+pub(super) async fn find(
+    live: &dyn Live,
+    resource: &str,
+    namespace: &str,
+    id: &str,
+    preferred: impl Fn(&str) -> bool,
+) -> Result<Place, Status> {
     let kind = resource.trim_end_matches('s');
     let asked = Asked::read(id).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {id:?}")))?;
     match resource {
@@ -81,7 +87,13 @@ pub(super) async fn find(live: &dyn Live, resource: &str, namespace: &str, id: &
         }
         "services" => {
             let service = get_or_fresh(live, SERVICES, namespace, asked.name).await;
-            of_service(live, &*service.ok_or_else(|| Status::not_found("", "services", asked.name))?, asked, id)
+            of_service(
+                live,
+                &*service.ok_or_else(|| Status::not_found("", "services", asked.name))?,
+                asked,
+                id,
+                preferred,
+            )
         }
         _ => {
             let node = get_or_fresh(live, NODES, "", asked.name).await;
@@ -98,7 +110,7 @@ pub(super) async fn of_port(live: &dyn Live, namespace: &str, name: &str, port: 
     let service = get_or_fresh(live, SERVICES, namespace, name).await;
     let service = service.ok_or_else(|| Status::not_found("", "services", name))?;
     let port = port.to_string();
-    of_service(live, &service, Asked { is_tls: true, name, port: &port }, name)
+    of_service(live, &service, Asked { is_tls: true, name, port: &port }, name, |_| true)
 }
 
 fn of_pod(pod: &Value, asked: Asked<'_>) -> Result<Place, Status> {
@@ -119,7 +131,13 @@ fn of_pod(pod: &Value, asked: Asked<'_>) -> Result<Place, Status> {
     Ok(Place::new(node, Some(pod), address, port, asked.is_tls))
 }
 
-fn of_service(live: &dyn Live, service: &Value, asked: Asked<'_>, id: &str) -> Result<Place, Status> {
+fn of_service(
+    live: &dyn Live,
+    service: &Value,
+    asked: Asked<'_>,
+    id: &str,
+    preferred: impl Fn(&str) -> bool,
+) -> Result<Place, Status> {
     let name = match asked.port.parse::<i64>() {
         Err(_) => asked.port,
         Ok(number) => {
@@ -141,7 +159,7 @@ fn of_service(live: &dyn Live, service: &Value, asked: Asked<'_>, id: &str) -> R
         ready.extend(endpoints.map(|endpoint| (endpoint, port)));
     }
     rng::shuffle(&mut ready);
-    let place = ready.into_iter().find_map(|(endpoint, port)| {
+    let mut places = ready.into_iter().filter_map(|(endpoint, port)| {
         let (address, target) = (text(endpoint, "/addresses/0"), &endpoint["targetRef"]);
         if target["kind"] != "Pod" || text(target, "/namespace") != namespace {
             return None;
@@ -152,7 +170,10 @@ fn of_service(live: &dyn Live, service: &Value, asked: Asked<'_>, id: &str) -> R
         (own && !node.is_empty() && check(address).is_ok())
             .then(|| Place::new(node, Some(&*pod), address, port, asked.is_tls))
     });
-    place.ok_or_else(|| Status::service_unavailable(format!("no endpoints available for service {id:?}")))
+    let first = places.next();
+    let first =
+        first.ok_or_else(|| Status::service_unavailable(format!("no endpoints available for service {id:?}")))?;
+    Ok(if preferred(&first.node) { first } else { places.find(|place| preferred(&place.node)).unwrap_or(first) })
 }
 
 fn of_node(node: &Value, asked: Asked<'_>) -> Result<Place, Status> {
@@ -212,10 +233,23 @@ mod tests {
             .with(SERVICES, service("claimed"))
             .with(SERVICES, service("starting"))
             .with(SLICES, slice("web", json!([{"addresses": ["10.1.0.5"], "targetRef": target}])))
+            .with(PODS, json!({"metadata": {"name": "web-2", "namespace": "a"}, "spec": {"nodeName": "n2"}, "status": {"podIPs": [{"ip": "10.2.0.5"}]}}))
+            .with(SERVICES, service("both"))
+            .with(SLICES, slice("both", json!([{"addresses": ["10.1.0.5"], "targetRef": target},
+                {"addresses": ["10.2.0.5"], "targetRef": {"kind": "Pod", "namespace": "a", "name": "web-2"}}])))
             // Endpoints made by hand: an address without a pod, and one that is not its pod's.
             .with(SLICES, slice("claimed", json!([{"addresses": ["10.0.0.9"]}, {"addresses": ["10.0.0.9"], "targetRef": target}])))
             .with(SLICES, slice("starting", json!([{"addresses": ["10.1.0.5"], "targetRef": target, "conditions": {"ready": false}}])));
         Arc::new(live)
+    }
+
+    #[tokio::test]
+    async fn a_request_that_was_passed_on_stays_with_the_server_that_has_an_endpoint() {
+        let live = cluster();
+        for here in ["n1", "n2"].repeat(20) {
+            let place = find(&*live, "services", "a", "both:80", |node| node == here).await.expect("an endpoint");
+            assert_eq!(place.node, here);
+        }
     }
 
     #[tokio::test]
@@ -246,7 +280,7 @@ mod tests {
             ("nodes n2", "404"),
         ] {
             let (resource, id) = request.split_once(' ').expect("two words");
-            let got = match find(&*live, resource, "a", id).await {
+            let got = match find(&*live, resource, "a", id, |_| false).await {
                 Ok(place) => {
                     assert_eq!(place.open.pod.is_empty(), resource == "nodes");
                     format!("{} {}{}", place.node, place.authority, if place.is_tls { " tls" } else { "" })
