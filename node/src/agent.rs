@@ -167,6 +167,7 @@ impl Agent {
             pressed: self.pressed.subscribe(),
             drivers: Arc::clone(&self.drivers),
             devices: self.devices.counts(),
+            plugins: Arc::clone(&self.devices),
         };
         self.group.spawn_until_stopped("heartbeat", heartbeat.run());
     }

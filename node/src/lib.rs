@@ -49,6 +49,7 @@ use pintle_base::clock;
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
 use pintle_client::{Connection, remote as client_remote};
+use tokio::sync::Semaphore;
 
 pub use checkpoint::forget_secrets;
 pub use join::JoinError;
@@ -121,9 +122,11 @@ fn make_data_dir(path: &Path) -> io::Result<()> {
 
 /// Servers may come up after the agent: what can pass by itself is tried again.
 async fn join_patiently(options: &AgentOptions, group: &Group) -> Result<Identity, AgentError> {
+    static JOINS: Semaphore = Semaphore::const_new(limits::JOINS);
+    let _turn = JOINS.acquire().await;
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
     loop {
-        match join::identity(options, group).await {
+        match Box::pin(join::identity(options, group)).await {
             Ok(identity) => return Ok(identity),
             Err(error) if error.is_transient() => tracing::warn!(error = %Chain(&error), "not joined yet, will retry"),
             Err(error) => return Err(AgentError::Join(error)),

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-/// How often a session tells the server that the node lives.
+/// How often a session tells the server that the node lives, unless the cluster is large.
 pub const SESSION_BEAT: Duration = Duration::from_secs(1);
+/// Nodes of one process that join at once. Thousands of simulated ones would wait for each other until all give up.
+pub const JOINS: usize = 32;
 /// Pods one agent runs at once unless told otherwise; upstream's default, and a /24 holds 254 addresses.
 pub const MAX_PODS: usize = 110;
 /// Containers of one pod the agent looks at. Larger specs are refused by the API server long before.
@@ -40,6 +42,8 @@ pub const RELIST: Duration = Duration::from_secs(1);
 pub const SILENCE_TOLD: Duration = Duration::from_secs(60);
 /// A pod worker looks at its pod at least this often, whatever happens.
 pub const RESYNC: Duration = Duration::from_secs(60);
+/// A simulated node looks at itself and its pods this many times less often when it has no reason: thousands share a processor.
+pub const SIMULATED_CALM: u32 = 15;
 /// How often a pod is asked for again whose new size did not fit.
 pub const RESIZE_RETRY: Duration = Duration::from_secs(10);
 /// Crash-loop and image-pull backoff.

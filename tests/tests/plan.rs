@@ -43,9 +43,11 @@ fn nodes(cluster: &Cluster, app: &str) -> Vec<String> {
 #[test]
 fn a_plan_changes_nothing_and_comes_true() {
     let cluster = Cluster::up("plan", &["--port", "0", "--servers", "1", "--agents", "2", "--runtime", "simulated"]);
-    let seats = json!({"status": {"capacity": {SEAT: "2"}, "allocatable": {SEAT: "2"}}}).to_string();
+    let seats = json!({"status": {"capacity": {SEAT: "2"}}}).to_string();
     for node in ["w1", "w2"] {
         cluster.kubectl(&["patch", "node", node, "--subresource=status", "--type=merge", "-p", &seats]).ok();
+        let offered = || cluster.kubectl(&["get", "node", node, "-o", "jsonpath={.status.allocatable}"]).ok();
+        cluster.until("the agent offers the seats to pods", 20, || offered().contains(SEAT).then_some(()));
     }
     let on = |node: &str| json!({"nodeSelector": {"kubernetes.io/hostname": node}});
     let low = deployment("default", "low", 2, on("w1"));

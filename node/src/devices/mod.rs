@@ -86,6 +86,11 @@ impl Devices {
         self.counts.subscribe()
     }
 
+    /// Whether a plugin has ever served `resource` here.
+    pub fn knows(&self, resource: &str) -> bool {
+        self.shelf.lock().knows(resource)
+    }
+
     fn count(&self) {
         let plugins = self.plugins.lock();
         let all = plugins.iter().map(|(resource, plugin)| {

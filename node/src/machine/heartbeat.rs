@@ -20,7 +20,8 @@ use tokio::sync::watch;
 use super::Machine;
 use super::node::{self, Situation};
 use crate::csi::Drivers;
-use crate::devices::Counts;
+use crate::devices::{Counts, Devices};
+use crate::limits;
 use crate::options::AgentOptions;
 use crate::pressure::Pressed;
 use crate::runtime::Runtime;
@@ -44,6 +45,7 @@ pub struct Heartbeat {
     pub pressed: watch::Receiver<Pressed>,
     pub drivers: Arc<Drivers>,
     pub devices: watch::Receiver<Counts>,
+    pub plugins: Arc<Devices>,
 }
 
 /// Creates the Node object, or brings an existing one up to date. Tries until it succeeds.
@@ -123,19 +125,30 @@ impl Heartbeat {
                     amounts.get_or_insert_default().insert(resource.clone(), Quantity(amount.to_string()));
                 }
             }
+            node::offer_patched(&mut status, &old, |resource| self.plugins.knows(resource));
+            let withdrawn = node::withdrawn(&old, &status);
+            let owes = node::offers_more(&old, &status) || !withdrawn.is_empty();
             let age = told.at.map(|at| at.elapsed());
             let due = match age {
                 None => true,
                 // Pods wait for this.
                 Some(_) if told.plugged != plugged => true,
+                Some(age) if owes => age >= LOOK / 4,
                 Some(age) if URGENT.iter().any(|kind| state(&old, kind) != state(&status, kind)) => age >= LOOK / 4,
                 Some(age) => age >= REPORT_ANYWAY || (age >= REPORT_CHANGED && node::differs(&old, &status)),
             };
             if due {
-                self.report(status.clone(), &mut told, plugged).await;
+                self.report(&status, withdrawn, &mut told, plugged).await;
             }
+            // Once all is told, nothing happens to a simulated node that it is not woken for.
+            let is_settled = || !self.runtime.is_real() && !due && !node::differs(&old, &status) && !owes;
+            let pause = match state(&status, "Ready") {
+                Some("True") if is_settled() => LOOK * limits::SIMULATED_CALM,
+                Some("True") => LOOK,
+                _ => LOOK / 10,
+            };
             tokio::select! {
-                () = clock::sleep(if state(&status, "Ready") == Some("True") { LOOK } else { LOOK / 10 }) => (),
+                () = clock::sleep(pause) => (),
                 () = changes.changed() => clock::sleep(LOOK / 10).await,
                 true = async { self.pressed.changed().await.is_ok() } => (),
                 true = async { in_use.changed().await.is_ok() } => (),
@@ -149,9 +162,10 @@ impl Heartbeat {
         }
     }
 
-    async fn report(&self, status: NodeStatus, told: &mut Told, plugged: Plugged) {
+    async fn report(&self, status: &NodeStatus, withdrawn: Vec<&str>, told: &mut Told, plugged: Plugged) {
         let api: Api<Node> = Api::all(self.client.clone());
-        let body = json!({ "status": status });
+        let mut body = json!({ "status": status });
+        withdrawn.into_iter().for_each(|resource| body["status"]["allocatable"][resource] = json!(null));
         match api.patch_status(&self.options.node_name, &PatchParams::default(), &Patch::Merge(body)).await {
             Ok(_) => {
                 self.drivers.reported(plugged.0.clone());

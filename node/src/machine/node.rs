@@ -169,6 +169,35 @@ pub fn differs(old: &NodeStatus, new: &NodeStatus) -> bool {
     plain(old) != plain(new) || (new.addresses.is_some() && old.addresses != new.addresses)
 }
 
+/// Offers to pods the extended resources that an administrator has patched into the capacity, as a kubelet does. Not those of a
+/// device plugin that has yet to come back: only it knows which devices are healthy.
+pub fn offer_patched(status: &mut NodeStatus, old: &NodeStatus, is_of_plugin: impl Fn(&str) -> bool) {
+    let is_ours = |name: &str| has(&status.capacity, name) || is_of_plugin(name);
+    let patched = old.capacity.iter().flatten().filter(|(name, _)| name.contains('/') && !is_ours(name));
+    let patched: Vec<_> = patched.map(|(name, amount)| (name.clone(), amount.clone())).collect();
+    status.allocatable.get_or_insert_default().extend(patched);
+}
+
+/// Extended resources that pods are still offered, although the capacity has them no more.
+pub fn withdrawn<'a>(old: &'a NodeStatus, new: &NodeStatus) -> Vec<&'a str> {
+    let offered = old.allocatable.iter().flatten().map(|(name, _)| name.as_str());
+    offered.filter(|name| name.contains('/') && !has(&old.capacity, name) && !has(&new.capacity, name)).collect()
+}
+
+fn has(amounts: &Option<BTreeMap<String, Quantity>>, name: &str) -> bool {
+    amounts.as_ref().is_some_and(|amounts| amounts.contains_key(name))
+}
+
+/// Whether `new` has an amount of an extended resource for pods that `old` does not tell.
+pub fn offers_more(old: &NodeStatus, new: &NodeStatus) -> bool {
+    let mut extended = new.allocatable.iter().flatten().filter(|(name, _)| name.contains('/'));
+    // A server writes 1000 as 1k.
+    let number = |amount: &Quantity| amount.0.parse::<pintle_api::quantity::Quantity>().ok().map(|one| one.milli());
+    extended.any(|(name, amount)| {
+        old.allocatable.as_ref().and_then(|told| told.get(name)).map(number) != Some(number(amount))
+    })
+}
+
 /// The largest images, as the Node object shows them.
 pub fn images(found: Vec<Image>) -> Vec<ContainerImage> {
     let mut found: Vec<Image> =
@@ -237,6 +266,22 @@ mod tests {
         let mut grown = fourth.clone();
         grown.capacity.get_or_insert_default().insert("example.com/gold".into(), Quantity("1".into()));
         assert!(!differs(&grown, &fourth), "what an administrator adds is no reason to report");
+    }
+
+    #[test]
+    fn what_is_patched_into_the_capacity_is_offered_until_it_is_taken_out() {
+        let ours = || status(&options(), &Machine::default(), &Situation::default(), &[], &at(1));
+        let (mut old, mut new) = (ours(), ours());
+        let patched = [("example.com/gold", "1000"), ("example.com/gpu", "2")];
+        old.capacity.get_or_insert_default().extend(patched.map(|(name, n)| (name.into(), Quantity(n.into()))));
+        offer_patched(&mut new, &old, |resource| resource.ends_with("gpu"));
+        assert!(offers_more(&old, &new));
+        assert_eq!(new.allocatable.as_ref().expect("amounts")["example.com/gold"].0, "1000");
+        assert!(!has(&new.allocatable, "example.com/gpu"));
+        old.allocatable.get_or_insert_default().insert("example.com/gold".into(), Quantity("1k".into()));
+        assert!(!offers_more(&old, &new) && withdrawn(&old, &new).is_empty());
+        old.capacity = ours().capacity;
+        assert_eq!(withdrawn(&old, &ours()), ["example.com/gold"]);
     }
 
     #[test]

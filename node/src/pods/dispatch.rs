@@ -72,6 +72,8 @@ pub struct Dispatch {
     finished: BTreeSet<String>,
     /// What the runtime showed of each pod last time.
     shown: BTreeMap<String, u64>,
+    /// The runtime's [state](crate::runtime::Runtime::state) then, if no pod or worker has changed since.
+    state: Option<u64>,
     silence: Silence,
     /// CPU shares that the classes of service were given last.
     weighed: BTreeMap<String, i64>,
@@ -92,6 +94,7 @@ impl Dispatch {
             ends,
             finished: BTreeSet::new(),
             shown: BTreeMap::new(),
+            state: None,
             silence: Silence::default(),
             weighed: BTreeMap::new(),
             bounded: false,
@@ -106,16 +109,19 @@ impl Dispatch {
         let mut swept = false;
         loop {
             let confirmed = self.pods.is_ready();
-            self.reconcile();
+            if self.state.is_none() {
+                self.reconcile();
+            }
             if confirmed && !swept {
                 self.sweep().await;
                 swept = true;
             }
             tokio::select! {
-                () = changes.changed() => (),
+                () = changes.changed() => self.state = None,
                 Some(uid) = self.ends.recv() => {
                     self.workers.remove(&uid);
                     self.finished.insert(uid);
+                    self.state = None;
                 }
                 _ = relist.tick() => {
                     let looked = self.relist().await;
@@ -222,8 +228,9 @@ impl Dispatch {
             return;
         };
         let (ended, finished) = (self.ended.clone(), uid.clone());
+        let work = Box::pin(worker.run());
         self.group.spawn_until_stopped("pod", async move {
-            worker.run().await;
+            work.await;
             // The receiver lives as long as the dispatcher; without it nobody needs to know.
             ended.send(finished).unwrap_or_default();
         });
@@ -276,7 +283,10 @@ impl Dispatch {
 
     /// Compares what the runtime runs with the last time and wakes the workers concerned.
     async fn relist(&mut self) -> Result<(), RuntimeError> {
-        let confirmed = self.pods.is_ready();
+        let (confirmed, state) = (self.pods.is_ready(), self.context.runtime.state());
+        if state.is_some() && state == self.state {
+            return Ok(());
+        }
         let sandboxes = self.context.runtime.sandboxes(None).await?;
         let containers = self.context.runtime.containers(None).await?;
         // The list may have come, or grown, since workers were given out: a pod that it names is none to end.
@@ -300,7 +310,7 @@ impl Dispatch {
                 running.wake.notify_one();
             }
         }
-        self.shown = shown;
+        (self.shown, self.state) = (shown, state);
         for (uid, pod) in orphans {
             tracing::info!(
                 uid,

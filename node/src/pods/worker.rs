@@ -57,6 +57,15 @@ enum RoundError {
     Volumes(#[from] MountError),
 }
 
+/// What follows a round.
+enum Next {
+    Round,
+    /// For news of the pod, at most this long.
+    Wait(Arc<Pod>, Duration),
+    /// The pod is gone.
+    End,
+}
+
 pub struct Worker {
     context: Arc<Context>,
     id: PodId,
@@ -125,11 +134,15 @@ impl Worker {
         let mut told = String::new();
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
-            match self.round(&wanted).await {
-                Ok(true) => return,
-                Ok(false) => {
+            // In a box, for a worker waits nearly always and would keep the room for a round meanwhile.
+            match Box::pin(self.round(&wanted)).await {
+                Ok(Next::End) => return,
+                Ok(next) => {
                     backoff.reset();
                     told.clear();
+                    if let Next::Wait(pod, limit) = next {
+                        self.wait(&pod, limit).await;
+                    }
                 }
                 Err(error) => {
                     if let RoundError::Volumes(cause) = &error {
@@ -156,14 +169,14 @@ impl Worker {
         }
     }
 
-    /// One look and what follows from it; true if the pod is gone.
+    /// One look and what follows from it.
     #[tracing::instrument(skip_all, fields(pod = %self.id.name, namespace = %self.id.namespace))]
-    async fn round(&mut self, wanted: &Wanted) -> Result<bool, RoundError> {
+    async fn round(&mut self, wanted: &Wanted) -> Result<Next, RoundError> {
         let seen = self.context.look(&self.id.uid).await?;
         let pod = &self.sized(&wanted.pod, &seen).await?;
         if let Some(status) = self.parting.clone().filter(|_| !seen.anything_runs()) {
-            self.clean_up(wanted, &seen, status).await?;
-            return Ok(true);
+            Box::pin(self.clean_up(wanted, &seen, status)).await?;
+            return Ok(Next::End);
         }
         self.judge(pod, &seen).await?;
         let ending = pod.metadata.deletion_timestamp.is_some();
@@ -176,15 +189,15 @@ impl Worker {
         self.read_last_words(pod, &seen).await;
         let status = self.report(pod, &seen);
         if !plan.actions.is_empty() {
-            self.act(pod, &seen, plan).await?;
-            return Ok(false);
+            Box::pin(self.act(pod, &seen, plan)).await?;
+            return Ok(Next::Round);
         }
         if ending || wanted.gone {
-            self.clean_up(wanted, &seen, status).await?;
-            return Ok(true);
+            Box::pin(self.clean_up(wanted, &seen, status)).await?;
+            return Ok(Next::End);
         }
         if self.settle() {
-            return Ok(false);
+            return Ok(Next::Round);
         }
         // Others may need them on another node, while this pod is only there to be looked at.
         if !self.released && plan::is_over(pod) && !seen.anything_runs() {
@@ -193,8 +206,7 @@ impl Worker {
             exclusive::release(&self.dirs).map_err(RoundError::Traces)?;
             self.released = true;
         }
-        self.wait(pod, &seen, &plan).await;
-        Ok(false)
+        Ok(Next::Wait(Arc::clone(pod), self.longest_wait(pod, &seen, &plan)))
     }
 
     /// The pod with the resources that it has on this node: those of its spec, if there is room for them.
@@ -425,10 +437,10 @@ impl Worker {
         news
     }
 
-    async fn wait(&mut self, pod: &Arc<Pod>, seen: &Seen, plan: &Plan) {
+    fn longest_wait(&self, pod: &Pod, seen: &Seen, plan: &Plan) -> Duration {
         let now = nanos();
         let until = |at: i64| Duration::from_nanos(u64::try_from(at.saturating_sub(now)).unwrap_or(0));
-        let mut limit = limits::RESYNC;
+        let mut limit = limits::RESYNC * if self.context.runtime.is_real() { 1 } else { limits::SIMULATED_CALM };
         for at in
             plan.wake.into_iter().chain(deadline(pod).filter(|_| self.memory.verdict.is_none() && !plan::is_over(pod)))
         {
@@ -440,6 +452,10 @@ impl Worker {
         if initializing(pod, seen) {
             limit = limit.min(INIT_LOOK);
         }
+        limit
+    }
+
+    async fn wait(&mut self, pod: &Arc<Pod>, mut limit: Duration) {
         // Somebody else may have changed the status (a controller that took this node for dead). What was sent has
         // normally come back by then; it is sent again once per state of the object.
         let foreign = pod.status != self.told && self.restored != pod.metadata.resource_version;
@@ -462,7 +478,7 @@ impl Worker {
         }
         if self.refreshed.elapsed() >= limits::RESYNC && !plan::is_over(pod) {
             self.refreshed = clock::now();
-            let refreshing = start::volumes(&self.context, pod, &self.dirs, Stage::Refresh);
+            let refreshing = Box::pin(start::volumes(&self.context, pod, &self.dirs, Stage::Refresh));
             if let Some(Err(text)) = until_deleted(&mut self.wanted, refreshing).await {
                 tracing::warn!(pod = %self.id.name, namespace = %self.id.namespace, error = %text, "volumes not brought up to date");
             }

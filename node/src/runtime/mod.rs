@@ -112,6 +112,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn endpoint(&self) -> String;
     async fn conditions(&self) -> Result<Vec<cri_api::RuntimeCondition>, RuntimeError>;
     async fn features(&self) -> Result<Features, RuntimeError>;
+    /// A number that stays the same while no sandbox or container changes, if the runtime can tell that without listing them.
+    fn state(&self) -> Option<u64> {
+        None
+    }
 
     /// Starts a sandbox by the handler that a RuntimeClass names, or by the default one, which has no name.
     async fn run_sandbox(&self, config: cri_api::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError>;

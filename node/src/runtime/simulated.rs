@@ -3,6 +3,7 @@
 //! The agent above is the real one. `nodeInfo.containerRuntimeVersion` says `simulated`, so nobody mistakes it.
 
 use std::collections::{BTreeMap, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -25,8 +26,8 @@ const STOPPED: i32 = 143;
 struct Books {
     /// With dual stack: a sandbox has the address in this block that ends with its IPv4 address.
     second: Option<ipnet::IpNet>,
-    sandboxes: BTreeMap<String, SimulatedSandbox>,
-    containers: BTreeMap<String, SimulatedContainer>,
+    sandboxes: BTreeMap<String, Box<SimulatedSandbox>>,
+    containers: BTreeMap<String, Box<SimulatedContainer>>,
     /// First and last usable address of the node's pod range.
     range: Option<(u32, u32)>,
     used: BTreeMap<u32, String>,
@@ -43,6 +44,8 @@ struct SimulatedSandbox {
 struct SimulatedContainer {
     sandbox_id: String,
     config: api::ContainerConfig,
+    /// What [`end_of`] says of its command.
+    end: Option<(i64, i32)>,
     state: api::ContainerState,
     created_at: i64,
     started_at: i64,
@@ -87,7 +90,8 @@ impl Books {
     }
 
     fn container(&mut self, call: &'static str, id: &str) -> Result<&mut SimulatedContainer, RuntimeError> {
-        self.containers.get_mut(id).ok_or_else(|| RuntimeError::NotFound { call, message: id.to_owned() })
+        let found = self.containers.get_mut(id).map(Box::as_mut);
+        found.ok_or_else(|| RuntimeError::NotFound { call, message: id.to_owned() })
     }
 }
 
@@ -148,6 +152,16 @@ impl Runtime for SimulatedRuntime {
         Ok(Features { strict_groups: true, user_namespaces: any(), recursive_read_only: any(), image_mounts: true })
     }
 
+    fn state(&self) -> Option<u64> {
+        let (mut books, now, mut hasher) = (self.books.lock(), nanos(), DefaultHasher::new());
+        books.sandboxes.values().for_each(|sandbox| (sandbox.created_at, sandbox.ready).hash(&mut hasher));
+        for container in books.containers.values_mut() {
+            container.pass(now);
+            (container.created_at, container.state).hash(&mut hasher);
+        }
+        Some(hasher.finish())
+    }
+
     async fn run_sandbox(&self, config: api::PodSandboxConfig, _handler: &str) -> Result<String, RuntimeError> {
         let id = rng::uuid().replace('-', "");
         let mut books = self.books.lock();
@@ -162,7 +176,8 @@ impl Runtime for SimulatedRuntime {
             };
             Some(books.allocate(&id).ok_or_else(refused)?)
         };
-        books.sandboxes.insert(id.clone(), SimulatedSandbox { config, address, ready: true, created_at: nanos() });
+        let sandbox = SimulatedSandbox { config, address, ready: true, created_at: nanos() };
+        books.sandboxes.insert(id.clone(), Box::new(sandbox));
         Ok(id)
     }
 
@@ -236,8 +251,10 @@ impl Runtime for SimulatedRuntime {
             return Err(RuntimeError::NotFound { call: "CreateContainer", message: sandbox_id.to_owned() });
         }
         let id = rng::uuid().replace('-', "");
+        let command: Vec<&str> = config.command.iter().chain(&config.args).map(String::as_str).collect();
         let container = SimulatedContainer {
             sandbox_id: sandbox_id.to_owned(),
+            end: end_of(&command),
             config,
             state: api::ContainerState::ContainerCreated,
             created_at: nanos(),
@@ -245,7 +262,7 @@ impl Runtime for SimulatedRuntime {
             finished_at: 0,
             exit_code: 0,
         };
-        books.containers.insert(id.clone(), container);
+        books.containers.insert(id.clone(), Box::new(container));
         Ok(id)
     }
 
@@ -404,8 +421,7 @@ impl SimulatedContainer {
         if self.state != api::ContainerState::ContainerRunning {
             return;
         }
-        let command: Vec<&str> = self.config.command.iter().chain(&self.config.args).map(String::as_str).collect();
-        if let Some((seconds, code)) = end_of(&command) {
+        if let Some((seconds, code)) = self.end {
             let end = self.started_at.saturating_add(seconds.saturating_mul(1_000_000_000));
             if end <= now {
                 self.exit(end, code);

@@ -60,10 +60,12 @@ impl Sessions {
 
     pub async fn run(self: Arc<Self>) {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-        let alone = *self.pace.borrow();
+        let (alone, mut heard) = (*self.pace.borrow(), clock::now());
         loop {
-            let served = self.serve(&mut backoff).await;
-            if *self.pace.borrow() != alone {
+            let served = self.serve(&mut backoff, &mut heard).await;
+            // In a large cluster servers wait for the next session, and thousands of renewals would keep them from it.
+            let beat = beat(*self.pace.borrow());
+            if *self.pace.borrow() != alone && (beat == limits::SESSION_BEAT || heard.elapsed() > beat * 3) {
                 self.pace.send_replace(alone);
             }
             match served {
@@ -74,7 +76,7 @@ impl Sessions {
         }
     }
 
-    async fn serve(self: &Arc<Self>, backoff: &mut Backoff) -> Result<(), tonic::Status> {
+    async fn serve(self: &Arc<Self>, backoff: &mut Backoff, heard: &mut clock::Instant) -> Result<(), tonic::Status> {
         let (out, messages) = mpsc::channel(limits::STREAM_FRAMES);
         let hello = Hello {
             node_name: self.context.node_name.clone(),
@@ -85,11 +87,12 @@ impl Sessions {
         out.send(hello).await.map_err(|_| tonic::Status::internal("session queue closed"))?;
         let mut client: Client = NodeClient::new(self.connection.clone());
         let mut wishes = client.session(ReceiverStream::new(messages)).await?.into_inner();
-        let mut beat = clock::ticker(limits::SESSION_BEAT);
+        let mut beats = clock::ticker(limits::SESSION_BEAT);
         loop {
             let next = tokio::select! {
                 next = wishes.message() => next?,
-                _ = beat.tick() => {
+                _ = beats.tick() => {
+                    *heard = clock::now();
                     // A full queue is a sign of life, too.
                     let _ = out.try_send(AgentMessage { message: Some(agent_message::Message::Alive(Alive {})) });
                     continue;
@@ -100,8 +103,12 @@ impl Sessions {
                 Some(server_message::Message::Welcome(welcome)) => {
                     backoff.reset();
                     tracing::info!(server = %welcome.server_name, "session open");
+                    // An overloaded server may name no pace, and is the last one to lose patience with.
                     if welcome.lease_renew_seconds > 0 {
-                        self.pace.send_replace(Pace::every(Duration::from_secs(welcome.lease_renew_seconds.into())));
+                        let pace = Pace::every(Duration::from_secs(welcome.lease_renew_seconds.into()));
+                        self.pace.send_replace(pace);
+                        beats = clock::ticker(beat(pace));
+                        self.connection.set_beat(beat(pace)).await;
                     }
                 }
                 Some(server_message::Message::Open(open)) => {
@@ -421,6 +428,11 @@ impl Sessions {
         finish(out, answers).await;
         Ok(())
     }
+}
+
+/// How often the node and its server hear of each other: servers of large clusters ask for fewer renewals, and wait longer.
+fn beat(pace: Pace) -> Duration {
+    Duration::from_secs(pace.renew.as_secs() / 6).max(limits::SESSION_BEAT)
 }
 
 /// Connects to what a proxied request asks for. `own`: it must be an address of this node.
