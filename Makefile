@@ -13,7 +13,7 @@ export LD_LIBRARY_PATH := $(ROCKSDB_LIB_DIR)$(if $(LD_LIBRARY_PATH),:$(LD_LIBRAR
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help setup link build up down check test parts page pictures package fuzz differential foreign-clients failover jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-store conformance gateways operators corpus
+.PHONY: help setup link build up down check test parts page pictures package fuzz differential foreign-clients failover jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -106,6 +106,10 @@ bench-logs: build ## 50 million kept lines at 10,000 a second, 83 minutes (FLUEN
 bench-scheduler: setup ## The scheduler against upstream's code, built the first time: 2,000 decisions, and speed on 5,000 nodes
 	scripts/figures decisions scripts/bench-scheduler equal
 	scripts/figures scheduler scripts/bench-scheduler speed
+
+bench-scale: build ## 5,000 simulated nodes with 100,000 pods: 25 minutes, 11 GB (SERVERS=3 adds a failover)
+	$(CARGO) build --release --locked -p pintle-jepsen
+	scripts/figures scale scripts/bench-scale
 
 ETCD ?= $(PINTLE_TOOLS)/sid/usr/bin/etcd
 BENCH_STORE ?=

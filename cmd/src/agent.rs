@@ -34,6 +34,9 @@ use crate::yaml;
 pub async fn run(args: AgentArgs) -> Result<()> {
     let config = AgentConfig::load(args)?;
     let (options, group) = (options(&config)?, Group::new("agent"));
+    if config.nodes > 1 {
+        crate::member::allow_files()?; // each node has a connection of its own
+    }
     let shutdown = options.shutdown.clone();
     crate::signals::stop_after(&group, async move {
         if !shutdown.periods.all.is_zero() && machine_stops().await {

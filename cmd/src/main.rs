@@ -51,6 +51,9 @@ pub static ALLOCATOR_SETTINGS: &[u8; 23] = b"background_thread:true\0";
 
 /// Polls of tasks between two looks at the sockets.
 const EVENT_INTERVAL: u32 = 8;
+/// Polls between two looks at the queue that all threads share. Tasks wait there that Raft has woken, and those for which a thread's own queue of 256
+/// had no room. By default a busy thread gives them a tenth of its time or less, and some connection stays silent for many seconds.
+const SHARED_QUEUE_INTERVAL: u32 = 2;
 
 /// A Kubernetes-compatible control plane in one binary, with its own replicated store.
 ///
@@ -315,7 +318,8 @@ fn block_on(command: impl Future<Output = Result<()>>) -> Result<()> {
     // Sockets are looked at after so few polls of tasks: with the usual 61, connections that always have more to say, whose polls are
     // long, made everybody else wait for a tenth of a second each time.
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.event_interval(EVENT_INTERVAL).enable_all().build().context("start the runtime")?;
+    runtime.event_interval(EVENT_INTERVAL).global_queue_interval(SHARED_QUEUE_INTERVAL);
+    let runtime = runtime.enable_all().build().context("start the runtime")?;
     let result = runtime.block_on(command);
     // What still blocks a thread (a lookup, a read) must not hold up the end of the command.
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));

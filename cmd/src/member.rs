@@ -15,7 +15,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use pintle_base::task::Group;
 use pintle_raft as raft;
 use pintle_store::{Store, StoreMachine, StoreOptions, etcd};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
 use crate::{pki, service};
@@ -66,6 +66,17 @@ pub fn allow_files() -> Result<()> {
 
 pub async fn listen(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| taken(address))
+}
+
+/// As [`listen`], with room for thousands of agents that come at once. The usual 128 would have the others wait for seconds.
+pub fn listen_for_many(address: SocketAddr) -> Result<TcpListener> {
+    let listen = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(4096)
+    };
+    listen().with_context(|| taken(address))
 }
 
 /// What to do about an address that cannot be listened on.

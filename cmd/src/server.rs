@@ -244,7 +244,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     member::allow_files()?;
     let identity = identify(&config, &me)?;
     let (api_listener, client_listener) =
-        (member::listen(config.listen_api).await?, member::listen(config.listen_client).await?);
+        (member::listen_for_many(config.listen_api)?, member::listen(config.listen_client).await?);
 
     let server = Group::new("server");
     crate::signals::stop_on_signal(&server)?;

@@ -12,12 +12,12 @@ use http::Request;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
-use kube::api::PostParams;
+use kube::api::{PartialObjectMeta, PostParams};
 use parking_lot::Mutex;
 use pintle_base::task::Group;
 use pintle_base::{clock, sample};
+use pintle_client::SharedReflector;
 use pintle_client::reflector::Selection;
-use pintle_client::{ObjectEvent, SharedReflector};
 use serde_json::{Value, json};
 
 use super::{Common, Target, make_namespace, remove_namespace, usage, write_json};
@@ -33,12 +33,18 @@ pub struct Args {
     /// Pods to run
     #[arg(long, default_value_t = 5000)]
     pods: u32,
+    /// Make no further Deployment while so many pods have yet to start; without it all are made at once
+    #[arg(long, value_name = "PODS", value_parser = clap::value_parser!(u32).range(1..))]
+    starting: Option<u32>,
     /// How long the API is asked once all pods run
     #[arg(long, default_value_t = 20, value_name = "SECONDS")]
     seconds: u64,
     /// Give up when not all pods run after this many seconds
     #[arg(long, default_value_t = 900, value_name = "SECONDS")]
     limit: u64,
+    /// Leave the pods running, in the namespace pintle-bench-scale
+    #[arg(long)]
+    keep: bool,
 }
 
 pub async fn run(args: Args) -> Result<()> {
@@ -52,27 +58,23 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     make_namespace(&client, NAMESPACE, Duration::from_secs(30)).await?;
     let (term, idle) = (target.term().await?, usage::read(target));
 
-    let running = Arc::new(AtomicUsize::new(0));
-    let pods = count_running(&client, &running, &target.group);
-    pods.ready().await;
+    let selection = Selection::fields(format!("metadata.namespace={NAMESPACE},status.phase=Running"));
+    let running = Running::start(client.clone(), selection, &target.group);
+    running.ready().await;
     let (busy, load) = (Latencies::default(), target.group.child("load"));
-    let started = clock::now();
-    make_deployments(&client, args.pods).await?;
-    let created = started.elapsed();
-    ask(target, &busy, &load)?;
-    wait_for(&running, args.pods, limit).await?;
-    let all = started.elapsed();
+    ask(target, args.pods, &busy, &load)?;
+    let (created, all) = start_pods(&client, &running, args).await?;
     let full = usage::read(target);
     load.stop(super::STOP).await.context("end the load")?;
 
     eprintln!("\n{} pods run; asking the API for {} s ...", args.pods, args.seconds);
     let (quiet, load, settled) = (Latencies::default(), target.group.child("load"), clock::now());
-    ask(target, &quiet, &load)?;
+    ask(target, args.pods, &quiet, &load)?;
     clock::sleep(Duration::from_secs(args.seconds)).await;
     load.stop(super::STOP).await.context("end the load")?;
     let (after, quiet_time) = (usage::read(target), settled.elapsed());
     let elections = target.term().await? - term;
-    let removed = remove_namespace(&client, NAMESPACE, limit).await?;
+    let removed = if args.keep { None } else { Some(remove_namespace(&client, NAMESPACE, limit).await?) };
 
     println!("{nodes} nodes, {} pods", args.pods);
     println!("{:<34} {:>6.1} s", "create requests answered", created.as_secs_f64());
@@ -82,7 +84,9 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
         all.as_secs_f64(),
         f64::from(args.pods) / all.as_secs_f64()
     );
-    println!("{:<34} {:>6.1} s", "namespace with all pods removed", removed.as_secs_f64());
+    if let Some(removed) = removed {
+        println!("{:<34} {:>6.1} s", "namespace with all pods removed", removed.as_secs_f64());
+    }
     busy.print("while pods start");
     quiet.print("while all run");
     println!("processes while pods start");
@@ -91,7 +95,8 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     print!("{}", usage::lines(&full, &after, quiet_time.as_secs_f64()));
     println!("{:<34} {elections}", "elections");
     let figures = json!({
-        "nodes": nodes, "pods": args.pods, "running_seconds": all.as_secs_f64(), "removed_seconds": removed.as_secs_f64(),
+        "nodes": nodes, "pods": args.pods, "running_seconds": all.as_secs_f64(),
+        "removed_seconds": removed.map(|removed| removed.as_secs_f64()),
         "busy": busy.figures(), "quiet": quiet.figures(), "elections": elections,
         "processes_busy": usage::figures(&idle, &full, all.as_secs_f64()),
         "processes_quiet": usage::figures(&full, &after, quiet_time.as_secs_f64()),
@@ -99,65 +104,62 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     write_json(args.common.json.as_deref(), &figures)
 }
 
-/// Keeps `running` at the number of pods whose phase is Running, as a watching client learns it.
-fn count_running(client: &kube::Client, running: &Arc<AtomicUsize>, group: &Group) -> SharedReflector<Pod> {
-    let pods: SharedReflector<Pod> = SharedReflector::start(client.clone(), Selection::all(), group);
-    let running = Arc::clone(running);
-    let runs = |pod: &Pod| {
-        pod.metadata.namespace.as_deref() == Some(NAMESPACE)
-            && pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running")
-    };
-    pods.on_event(move |event| {
-        let (before, after) = match event {
-            ObjectEvent::Added(pod) => (false, runs(pod)),
-            ObjectEvent::Updated { old, new } => (runs(old), runs(new)),
-            ObjectEvent::Deleted(pod) => (runs(pod), false),
-        };
-        match (before, after) {
-            (false, true) => drop(running.fetch_add(1, Ordering::Relaxed)),
-            (true, false) => drop(running.fetch_sub(1, Ordering::Relaxed)),
-            _ => (),
-        }
-    });
-    pods
-}
+/// The pods whose phase is Running, as a watching client learns of them. Whole pods would take more memory than a server.
+type Running = SharedReflector<PartialObjectMeta<Pod>>;
 
-async fn make_deployments(client: &kube::Client, pods: u32) -> Result<()> {
-    let deployments: Api<Deployment> = Api::namespaced(client.clone(), NAMESPACE);
-    for (number, first) in (0..pods).step_by(REPLICAS as usize).enumerate() {
-        let name = format!("scale-{number}");
-        let deployment: Deployment = serde_json::from_value(json!({
-            "metadata": {"name": name},
-            "spec": {"replicas": REPLICAS.min(pods - first), "selector": {"matchLabels": {"app": name}}, "template": {
-                "metadata": {"labels": {"app": name}},
-                "spec": {"containers": [{"name": "c", "image": "pintle.local/busybox:1",
-                    "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}}}]}}}}))?;
-        deployments.create(&PostParams::default(), &deployment).await.with_context(|| format!("create {name}"))?;
-    }
-    Ok(())
-}
-
-async fn wait_for(running: &AtomicUsize, pods: u32, limit: Duration) -> Result<()> {
+/// Makes Deployments until `args.pods` run. Returns when the last one was made, and when all ran.
+async fn start_pods(client: &kube::Client, running: &Running, args: &Args) -> Result<(Duration, Duration)> {
     let (started, mut told) = (clock::now(), clock::now());
+    let (mut made, mut created) = (0, Duration::ZERO);
     loop {
-        let now = running.load(Ordering::Relaxed);
-        if now >= pods as usize {
-            return Ok(());
+        let runs = u32::try_from(running.len()).unwrap_or(u32::MAX);
+        if runs >= args.pods {
+            return Ok((created, started.elapsed()));
         }
-        if started.elapsed() > limit {
-            bail!("{now} of {pods} pods run after {} s", limit.as_secs());
+        if started.elapsed().as_secs() > args.limit {
+            bail!("{runs} of {} pods run after {} s", args.pods, args.limit);
         }
         if told.elapsed() >= Duration::from_secs(2) {
-            eprintln!("  {now:>6} of {pods} pods run   {:>5.0} s", started.elapsed().as_secs_f64());
+            eprintln!("  {runs:>6} of {} pods run   {:>5.0} s", args.pods, started.elapsed().as_secs_f64());
             told = clock::now();
         }
-        clock::sleep(Duration::from_millis(20)).await;
+        if made == args.pods || args.starting.is_some_and(|most| made.saturating_sub(runs) >= most) {
+            clock::sleep(Duration::from_millis(20)).await;
+            continue;
+        }
+        let replicas = REPLICAS.min(args.pods - made);
+        if make_deployment(client, &format!("scale-{}", made / REPLICAS), replicas).await? {
+            (made, created) = (made + replicas, started.elapsed());
+        }
+    }
+}
+
+/// False if it is not known to be there, and is to be made again: an overloaded server loses its clients.
+async fn make_deployment(client: &kube::Client, name: &str, replicas: u32) -> Result<bool> {
+    let deployment: Deployment = serde_json::from_value(json!({
+        "metadata": {"name": name},
+        "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": {
+            "metadata": {"labels": {"app": name}},
+            "spec": {"containers": [{"name": "c", "image": "pintle.local/busybox:1",
+                "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}}}]}}}}))?;
+    match Api::namespaced(client.clone(), NAMESPACE).create(&PostParams::default(), &deployment).await {
+        Ok(_) => Ok(true),
+        Err(kube::Error::Api(status)) if status.code == 409 => Ok(true),
+        Err(kube::Error::Api(status)) if status.code < 429 => bail!("create {name}: {}", status.message),
+        Err(error) => {
+            eprintln!("  {name} is made again: {error}");
+            clock::sleep(Duration::from_secs(1)).await;
+            Ok(false)
+        }
     }
 }
 
 /// What is asked of the API, how often a second, and with what.
 const QUESTIONS: [(&str, u64); 4] =
     [("create a ConfigMap", 10), ("get a Deployment", 10), ("list 500 pods", 2), ("list all pods", 1)];
+
+/// Pods up to which the last question is asked that often. With more it is asked less often, so that its bytes a second stay the same.
+const LISTED: u32 = 5000;
 
 /// Latencies of each question, in the order of [`QUESTIONS`], and how many answers were errors.
 #[derive(Clone, Default)]
@@ -185,10 +187,11 @@ impl Latencies {
 }
 
 /// Starts one asker per question, each with a connection of its own. An answer that is late delays the next question.
-fn ask(target: &Target, latencies: &Latencies, group: &Group) -> Result<()> {
+fn ask(target: &Target, pods: u32, latencies: &Latencies, group: &Group) -> Result<()> {
     for (index, (_, rate)) in QUESTIONS.iter().enumerate() {
         let (client, latencies) = (target.client()?, latencies.clone());
-        let mut ticker = clock::ticker(Duration::from_secs(1) / u32::try_from(*rate).unwrap_or(1));
+        let seconds = if index == QUESTIONS.len() - 1 { (pods / LISTED).max(1) } else { 1 };
+        let mut ticker = clock::ticker(Duration::from_secs(seconds.into()) / u32::try_from(*rate).unwrap_or(1));
         let mut number = 0u64;
         group.spawn_until_stopped("asker", async move {
             loop {
@@ -196,8 +199,8 @@ fn ask(target: &Target, latencies: &Latencies, group: &Group) -> Result<()> {
                 number += 1;
                 let Ok(request) = question(index, number) else { continue };
                 let started = clock::now();
-                match client.request_text(request).await {
-                    Ok(_) => latencies.samples.lock()[index].push(started.elapsed()),
+                match read(&client, request).await {
+                    Ok(()) => latencies.samples.lock()[index].push(started.elapsed()),
                     Err(error) => {
                         tracing::debug!(%error, "a question failed");
                         latencies.failed.fetch_add(1, Ordering::Relaxed);
@@ -206,6 +209,12 @@ fn ask(target: &Target, latencies: &Latencies, group: &Group) -> Result<()> {
             }
         });
     }
+    Ok(())
+}
+
+/// Reads an answer to its end, and keeps nothing of it.
+async fn read(client: &kube::Client, request: Request<Vec<u8>>) -> Result<()> {
+    futures::io::copy_buf(client.request_stream(request).await?, &mut futures::io::sink()).await?;
     Ok(())
 }
 

@@ -293,6 +293,7 @@ impl Up {
             for agent in &state.agents {
                 self.alive(&agent.name)?;
             }
+            let asked = clock::now();
             let ready = ready_nodes(https, state.balancer).await.unwrap_or_default();
             let waiting: Vec<&str> =
                 state.agents.iter().filter(|agent| !agent.is_ready(&ready)).map(|agent| agent.name.as_str()).collect();
@@ -300,7 +301,8 @@ impl Up {
                 break;
             }
             self.progress.waiting(&step, &format!("waiting for {} ({} nodes Ready)", waiting.join(" "), ready.len()));
-            clock::sleep(POLL).await;
+            // A list of thousands of nodes takes the time that they need to join.
+            clock::sleep(POLL.max(asked.elapsed() * u32::try_from(ready.len() / 500).unwrap_or(0))).await;
         }
         let names: Vec<&str> = state.agents.iter().map(|agent| agent.name.as_str()).collect();
         let nodes: u32 = state.agents.iter().map(|agent| u32::from(agent.nodes)).sum();
@@ -424,7 +426,7 @@ pub fn start_agent(layout: &Layout, agent: &AgentState, config: &AgentConfig, bi
 
 /// Names of the nodes whose Ready condition is True.
 pub async fn ready_nodes(https: &Https, server: SocketAddr) -> Result<BTreeSet<String>> {
-    let (status, body) = clock::timeout(Duration::from_secs(2), https.get(server, "/api/v1/nodes")).await??;
+    let (status, body) = clock::timeout(Duration::from_secs(5), https.get(server, "/api/v1/nodes")).await??;
     if status != 200 {
         bail!("list nodes: HTTP {status}");
     }
