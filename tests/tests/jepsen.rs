@@ -1,11 +1,13 @@
 //! The fault injection program as its users run it: real members, real faults, a verdict, and nothing left behind.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use pintle_jepsen::history::{Answer, Change, Event, Outcome, Reader};
 use pintle_jepsen::{disks, hosts};
 use pintle_tests::store::Store;
 use pintle_tests::{Cluster, Ran, home, pintle, ran};
@@ -35,6 +37,27 @@ fn left(dir: &Path) -> Vec<PathBuf> {
 fn verdict(out: &Path) -> Value {
     let text = std::fs::read_to_string(out.join("verdict.json")).expect("a verdict");
     serde_json::from_str::<Value>(&text).expect("JSON")[0].take()
+}
+
+/// The revision of a put that was acknowledged before a watch showed a later one. Without such a revision the first violation is its loss; without
+/// another it may be a later write that built on it, which takes long to shrink.
+fn acknowledged_in_time(history: &Path) -> i64 {
+    let (mut reader, mut newest) = (Reader::open(history).expect("a history"), 0);
+    let (mut acknowledged, mut puts) = (BTreeSet::new(), BTreeSet::new());
+    while let Some(record) = reader.next_record().expect("a record") {
+        match record.event {
+            Event::Shown { revision, changes, .. } => {
+                newest = newest.max(revision);
+                puts.extend(matches!(changes[..], [Change::Put(_)]).then_some(revision));
+            }
+            Event::End { outcome: Outcome::Done { revision, answer }, .. } if revision >= newest => {
+                let wrote = matches!(answer, Answer::Put);
+                acknowledged.extend(wrote.then_some(revision));
+            }
+            _ => (),
+        }
+    }
+    *acknowledged.intersection(&puts).find(|revision| **revision > 150).expect("such a put")
 }
 
 #[test]
@@ -67,10 +90,7 @@ fn a_store_under_faults_keeps_its_promises_and_the_history_shows_it() {
     let again = ran(Command::new(program()).arg("check").arg(&history));
     assert_eq!(again.code, 0, "{again:?}");
     let text = std::fs::read_to_string(&history).expect("a history");
-    let shown = text.lines().filter(|line| line.contains("\"shown\"") && line.contains("\"put\""));
-    let lost =
-        shown.filter_map(|line| serde_json::from_str::<Value>(line).ok()?["shown"]["revision"].as_u64()).nth(500);
-    let lost = format!("\"revision\":{},\"changes\"", lost.expect("revisions"));
+    let lost = format!("\"revision\":{},\"changes\"", acknowledged_in_time(&history));
     let without: Vec<&str> = text.lines().filter(|line| !line.contains(&lost)).collect();
     std::fs::write(&history, without.join("\n") + "\n").expect("write");
     let again = ran(Command::new(program()).arg("check").arg(&history));
