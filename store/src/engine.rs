@@ -16,8 +16,9 @@ use pintle_base::durable::{self, sync_dir};
 use pintle_proto::store_v1::StateRecord;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    DBCompressionType, FlushOptions, IteratorMode, Options, Range, SliceTransform, WriteBatch, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
+    CompactOptions, DB, DBCompressionType, FlushOptions, IteratorMode, LruCacheOptions, Options, Range, SliceTransform,
+    WriteBatch, WriteOptions,
 };
 use tokio::sync::watch;
 
@@ -390,7 +391,13 @@ pub(crate) fn read_state(raw: Option<&[u8]>) -> io::Result<StateRecord> {
 
 fn rocksdb_options(options: &EngineOptions) -> (Options, Options, (Cache, usize)) {
     let mut table = BlockBasedOptions::default();
-    let blocks = Cache::new_lru_cache(options.block_cache_bytes);
+    // A block that is larger than its shard of the cache is read and unpacked for each seek. So there are few shards, for the filters, and
+    // the index of a table, which has megabytes if its values pack well, is in parts of 4 KB.
+    let mut cache = LruCacheOptions::default();
+    cache.set_capacity(options.block_cache_bytes);
+    cache.set_num_shard_bits(3);
+    let blocks = Cache::new_lru_cache_opts(&cache);
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_block_cache(&blocks);
     table.set_block_size(16 << 10);
     table.set_cache_index_and_filter_blocks(true);
@@ -544,6 +551,34 @@ fn copy_checkpoint(from: &Path, to: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_read_does_not_load_the_whole_index_of_a_table() {
+        let dir = tempfile::tempdir().expect("directory");
+        let open = || {
+            let options = EngineOptions { block_cache_bytes: 1 << 20, ..EngineOptions::default() };
+            Engine::open(dir.path(), options).expect("open").current()
+        };
+        // A block for each row, and keys that the index cannot shorten: it has 1.5 MB.
+        let mut start = vec![0; 1000];
+        pintle_base::rng::fill(&mut start);
+        let key = |row: u32| [&start[..], &row.to_be_bytes(), &[0; REVISION_BYTES]].concat();
+        let generation = open();
+        let (db, family) = (generation.db(), generation.family(KV).expect("family"));
+        (0..1500).for_each(|row| db.put_cf(family, key(row), [0; 16 << 10]).expect("put"));
+        generation.flush().expect("flush");
+        db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+        // Until then the table keeps its index in memory, as a recent one does.
+        drop(generation);
+        let generation = open();
+        let (db, family) = (generation.db(), generation.family(KV).expect("family"));
+        let mut counts = rocksdb::PerfContext::default();
+        rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
+        counts.reset();
+        (0..100).for_each(|row| assert!(db.get_cf(family, key(row * 15)).expect("get").is_some()));
+        let read = counts.metric(rocksdb::PerfMetric::BlockReadByte);
+        assert!((1..1 << 20).contains(&read), "{read}");
+    }
 
     #[test]
     fn blocks_of_deleted_data_are_dropped() {
