@@ -238,7 +238,9 @@ impl Search<'_> {
     }
 
     fn fits(&self, node: &NodeInfo) -> Result<(), (&'static str, Rejection)> {
-        self.filters.fits(self.state, self.pod, node, &self.snapshot.nominations.before(self.pod, &node.name))?;
+        // In a full cluster nearly all fail here, and their promises need not be looked up.
+        self.filters.fits_now(self.state, self.pod, node)?;
+        self.filters.fits_later(self.state, self.pod, node, &self.snapshot.nominations.before(self.pod, &node.name))?;
         match self.advice.map(|advice| advice.0.get(&node.name)) {
             None | Some(Some(Ok(_))) => Ok(()),
             Some(Some(Err(rejection))) => Err((EXTENDER, rejection.clone())),

@@ -167,6 +167,14 @@ pub trait Filter: Plugin {
     /// # Errors
     /// Why the node cannot run the pod.
     fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection>;
+
+    /// A shortcut that spares a copy of the node: may refuse what [`filter`](Self::filter) would refuse with `coming` on it.
+    ///
+    /// # Errors
+    /// As `filter` then.
+    fn filter_early(&self, _pod: &PodInfo, _node: &NodeInfo, _coming: &[Arc<PodInfo>]) -> Result<(), Rejection> {
+        Ok(())
+    }
 }
 
 /// How room can be made for a pod: who has to go where.

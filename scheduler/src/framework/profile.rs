@@ -200,16 +200,40 @@ impl Filters<'_> {
         node: &NodeInfo,
         nominated: &[Arc<PodInfo>],
     ) -> Result<(), (&'static str, Rejection)> {
-        if !nominated.is_empty() {
-            let (mut full, mut later) = (node.clone(), state.clone());
-            for other in nominated {
-                self.profile.moved(&mut later, pod, other, node, 1);
-                full.add(Arc::clone(other));
-            }
-            // Those who come may have wishes that nobody had before.
-            self.profile.filters(&later, pod).fits(&later, pod, &full, &[])?;
-        }
-        // And without them: they may never come, and others may be needed for the pod to fit.
+        self.fits_now(state, pod, node)?;
+        self.fits_later(state, pod, node, nominated)
+    }
+
+    /// Without the pods that were promised room: they may never come, and others may be needed for the pod to fit.
+    pub(crate) fn fits_now(
+        &self,
+        state: &CycleState,
+        pod: &PodInfo,
+        node: &NodeInfo,
+    ) -> Result<(), (&'static str, Rejection)> {
         self.active.iter().try_for_each(|plugin| plugin.filter(state, pod, node).map_err(|why| (plugin.name(), why)))
+    }
+
+    /// With them.
+    pub(crate) fn fits_later(
+        &self,
+        state: &CycleState,
+        pod: &PodInfo,
+        node: &NodeInfo,
+        nominated: &[Arc<PodInfo>],
+    ) -> Result<(), (&'static str, Rejection)> {
+        if nominated.is_empty() {
+            return Ok(());
+        }
+        for plugin in &self.active {
+            plugin.filter_early(pod, node, nominated).map_err(|why| (plugin.name(), why))?;
+        }
+        let (mut full, mut later) = (node.clone(), state.clone());
+        for other in nominated {
+            self.profile.moved(&mut later, pod, other, node, 1);
+            full.add(Arc::clone(other));
+        }
+        // Those who come may have wishes that nobody had before.
+        self.profile.filters(&later, pod).fits_now(&later, pod, &full)
     }
 }

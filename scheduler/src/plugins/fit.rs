@@ -126,6 +126,12 @@ impl Filter for Fit {
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         self.check(pod, &node.allocatable, &node.requested, node.pods.len())
     }
+
+    fn filter_early(&self, pod: &PodInfo, node: &NodeInfo, coming: &[Arc<PodInfo>]) -> Result<(), Rejection> {
+        let mut used = node.requested.clone();
+        coming.iter().for_each(|other| used.add(&other.requests));
+        self.check(pod, &node.allocatable, &used, node.pods.len() + coming.len())
+    }
 }
 
 /// What a pod with requests of its own is scored as: upstream looks only at its containers here.

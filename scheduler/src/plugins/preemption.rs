@@ -6,7 +6,7 @@
 //! Rule: upstream's order of choice; see the tables in the tests.
 
 use std::borrow::Cow;
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -39,11 +39,15 @@ pub struct Budget {
 
 /// The budgets of each namespace.
 #[derive(Clone)]
-pub struct Budgets(Arc<dyn Fn(&str) -> Vec<Budget> + Send + Sync>);
+pub struct Budgets {
+    of: Arc<dyn Fn(&str) -> Vec<Budget> + Send + Sync>,
+    /// False if no namespace has any.
+    exist: Arc<dyn Fn() -> bool + Send + Sync>,
+}
 
 impl Budgets {
     pub fn new(of: impl Fn(&str) -> Vec<Budget> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(of))
+        Self { of: Arc::new(of), exist: Arc::new(|| true) }
     }
 
     /// Every pod may be disrupted.
@@ -53,7 +57,10 @@ impl Budgets {
 
     fn of(sources: &Sources) -> Self {
         let budgets = sources.of::<PodDisruptionBudget>();
-        Self::new(move |namespace| budgets.in_namespace(namespace).iter().filter_map(|budget| read(budget)).collect())
+        let all = budgets.clone();
+        let of =
+            move |namespace: &str| budgets.in_namespace(namespace).iter().filter_map(|budget| read(budget)).collect();
+        Self { exist: Arc::new(move || !all.is_empty()), ..Self::new(of) }
     }
 }
 
@@ -132,11 +139,11 @@ impl PostFilter for DefaultPreemption {
         }
         let enough = candidates.len() * self.sample.min_candidate_nodes_percentage / 100;
         let filters = profile.filters(state, pod);
-        let mut search =
-            Search { profile, filters, state, pod, snapshot, budgets: &self.budgets, known: Map::default() };
+        let budgets = Some(&self.budgets).filter(|budgets| (budgets.exist)());
+        let mut search = Search { profile, filters, state, pod, snapshot, budgets, known: Map::default() };
         let (mut found, misfit) = search.run(candidates, enough.max(self.sample.min_candidate_nodes_absolute));
         let has_choice = profile.extender.as_ref().is_some_and(|extender| extender.judges_preemption(pod));
-        found.sort_by_cached_key(Candidate::cost);
+        found.sort_by_key(|candidate| candidate.cost);
         let mut ways =
             found.into_iter().take(if has_choice { limits::PREEMPTION_WAYS } else { 1 }).map(|one| Preemption {
                 displaced: snapshot.nominations.after(pod, &one.node.name),
@@ -188,17 +195,19 @@ struct Candidate<'a> {
     victims: Vec<&'a Arc<PodInfo>>,
     /// Victims whose budget does not allow it.
     violations: usize,
+    /// What is lost: lower is better, each part only where those before are equal.
+    cost: (usize, i64, i64, usize, Reverse<Timestamp>),
 }
 
-impl Candidate<'_> {
-    /// What is lost: lower is better, each part only where those before are equal.
-    fn cost(&self) -> (usize, i64, i64, usize, Reverse<Timestamp>) {
-        let highest = self.victims.first().map_or(i64::MIN, |first| i64::from(first.priority));
+impl<'a> Candidate<'a> {
+    fn new(node: &'a NodeInfo, mut victims: Vec<&'a Arc<PodInfo>>, violations: usize) -> Self {
+        victims.sort_unstable_by(importance);
+        let highest = victims.first().map_or(i64::MIN, |first| i64::from(first.priority));
         // Shifted, so that more victims weigh more also when their priorities are negative.
         let weight = |victim: &&Arc<PodInfo>| i64::from(victim.priority) + i64::from(i32::MAX) + 1;
-        let sum = self.victims.iter().map(weight).fold(0, i64::saturating_add);
-        let earliest = self.victims.first().map_or(Timestamp::MAX, |first| first.started);
-        (self.violations, highest, sum, self.victims.len(), Reverse(earliest))
+        let sum = victims.iter().map(weight).fold(0, i64::saturating_add);
+        let earliest = victims.first().map_or(Timestamp::MAX, |first| first.started);
+        Self { node, cost: (violations, highest, sum, victims.len(), Reverse(earliest)), victims, violations }
     }
 }
 
@@ -208,7 +217,7 @@ struct Search<'a> {
     state: &'a CycleState,
     pod: &'a PodInfo,
     snapshot: &'a Snapshot,
-    budgets: &'a Budgets,
+    budgets: Option<&'a Budgets>,
     /// The budgets of the namespaces met so far.
     known: Map<&'a str, Vec<Budget>>,
 }
@@ -256,33 +265,33 @@ impl<'a> Search<'a> {
         if lower.is_empty() {
             return Err(none());
         }
-        lower.sort_unstable_by_key(importance);
+        lower.sort_unstable_by(importance);
         let ordered = self.by_budget(lower);
         let nominated = self.snapshot.nominations.before(self.pod, &node.name);
         let mut trial = Trial { search: self, node: node.clone(), state: self.state.clone(), nominated };
         ordered.iter().for_each(|(victim, _)| trial.take(victim));
         trial.fits()?;
-        let mut candidate = Candidate { node, victims: Vec::new(), violations: 0 };
+        let (mut victims, mut violations) = (Vec::new(), 0);
         // Whoever can stay does.
         for (pod, overdraws) in ordered {
             trial.put(pod);
             if trial.fits().is_err() {
                 trial.take(pod);
-                candidate.violations += usize::from(overdraws);
-                candidate.victims.push(pod);
+                violations += usize::from(overdraws);
+                victims.push(pod);
             }
         }
-        candidate.victims.sort_unstable_by_key(importance);
         // All can stay where it was an extender that refused the node.
-        if candidate.victims.is_empty() { Err(none()) } else { Ok(candidate) }
+        if victims.is_empty() { Err(none()) } else { Ok(Candidate::new(node, victims, violations)) }
     }
 
     /// `pods`, each with whether its going would overdraw a budget; those first, else in order.
     fn by_budget(&mut self, pods: Vec<&'a Arc<PodInfo>>) -> Vec<(&'a Arc<PodInfo>, bool)> {
+        let Some(Budgets { of, .. }) = self.budgets else { return pods.into_iter().map(|pod| (pod, false)).collect() };
         let mut spent: Map<(&str, usize), i64> = Map::default();
         let mut judge = |pod: &'a Arc<PodInfo>| {
             let namespace = pod.key.namespace.as_str();
-            let budgets = self.known.entry(namespace).or_insert_with(|| (self.budgets.0)(namespace));
+            let budgets = self.known.entry(namespace).or_insert_with(|| of(namespace));
             let mut overdraws = false;
             for (at, budget) in budgets.iter().enumerate() {
                 let selector = &budget.selector;
@@ -306,8 +315,8 @@ impl<'a> Search<'a> {
 }
 
 /// Sorts the most important first: by priority, then who has run longer.
-fn importance<'a>(pod: &&'a Arc<PodInfo>) -> (Reverse<i32>, Timestamp, &'a str) {
-    (Reverse(pod.priority), pod.started, &pod.uid)
+fn importance(one: &&Arc<PodInfo>, other: &&Arc<PodInfo>) -> Ordering {
+    other.priority.cmp(&one.priority).then(one.started.cmp(&other.started)).then_with(|| one.uid.cmp(&other.uid))
 }
 
 /// A node from which pods are taken in thought.

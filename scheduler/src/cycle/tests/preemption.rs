@@ -148,6 +148,17 @@ fn promised_room_is_kept_from_lesser_pods_and_used_by_the_pod_itself() {
 }
 
 #[test]
+fn a_promise_also_keeps_what_is_no_amount() {
+    let mut cluster = Cluster::new();
+    cluster.node("a", json!({}));
+    let port = json!({"spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]}});
+    let waiting = cluster.info(pod("waiting", "1", 10, port.clone()));
+    cluster.cache.nominate(&waiting, "a", BTreeSet::new());
+    assert_eq!(cluster.attempt(pod("plain", "1", 5, json!({}))), "a");
+    assert!(cluster.attempt(pod("same", "1", 5, port)).starts_with("preemption:"));
+}
+
+#[test]
 fn a_pod_waits_for_its_victims_instead_of_looking_for_more() {
     let mut cluster = Cluster::new();
     cluster.node("a", json!({})).node("b", json!({}));
