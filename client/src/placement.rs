@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration};
 
+/// The annotation of a pod that says why it got its node. It is written with the binding, so no decision goes untold.
+pub const PLACEMENT: &str = "pintle.io/placement";
+
 /// One requirement on a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Test {

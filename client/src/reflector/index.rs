@@ -9,11 +9,11 @@ use super::{ObjectEvent, Reflected, SharedReflector};
 use crate::Key;
 use crate::object::controller_of;
 
-/// Which keys have a value, and which values a key was put under.
+/// Which keys have a value, and which values a key was put under. Each text is there once: a server has several indexes of all pods.
 #[derive(Default)]
 pub(super) struct Places {
-    keys: HashMap<String, HashSet<Key>>,
-    values: HashMap<Key, Vec<String>>,
+    keys: HashMap<Arc<str>, HashSet<Arc<Key>>>,
+    values: HashMap<Arc<Key>, Box<[Arc<str>]>>,
 }
 
 /// Cheap to clone. Register an index before the handlers that read it: handlers run in that order.
@@ -61,7 +61,7 @@ impl<K: Reflected> Index<K> {
 
     /// The objects with `value`, ordered by key.
     pub fn get(&self, value: &str) -> Vec<Arc<K>> {
-        let mut keys: Vec<Key> = self.places.read().keys.get(value).into_iter().flatten().cloned().collect();
+        let mut keys: Vec<Arc<Key>> = self.places.read().keys.get(value).into_iter().flatten().cloned().collect();
         keys.sort_unstable();
         keys.iter().filter_map(|key| self.reflector.get(key)).collect()
     }
@@ -92,7 +92,7 @@ fn orphans(namespace: &str) -> String {
 impl Places {
     /// Moves `key` from where it was to `values`.
     fn put(&mut self, key: Key, values: Vec<String>) {
-        if self.values.get(&key).is_some_and(|before| *before == values) {
+        if self.values.get(&key).is_some_and(|before| before.iter().map(|value| &**value).eq(&values)) {
             return;
         }
         for before in self.values.remove(&key).into_iter().flatten() {
@@ -103,12 +103,18 @@ impl Places {
                 }
             }
         }
-        for value in &values {
-            self.keys.entry(value.clone()).or_default().insert(key.clone());
+        if values.is_empty() {
+            return;
         }
-        if !values.is_empty() {
-            self.values.insert(key, values);
-        }
+        let key = Arc::new(key);
+        let shared = values.into_iter().map(|value| {
+            let entry = self.keys.entry(value.into());
+            let value = Arc::clone(entry.key());
+            entry.or_default().insert(Arc::clone(&key));
+            value
+        });
+        let shared = shared.collect();
+        self.values.insert(key, shared);
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::any::Any;
 
-use k8s_openapi::api::core::v1::{Container, Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, Volume};
 
 use super::Reflected;
+use crate::placement::PLACEMENT;
 
 /// Who set which field is of no use to a reader, and often half of the object.
 pub(super) fn managers<K: Reflected>(object: &mut K) {
@@ -34,6 +35,8 @@ fn shrink<T>(list: &mut Option<Vec<T>>) {
 pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
     managers(object);
     let Some(pod) = (object as &mut dyn Any).downcast_mut::<Pod>() else { return };
+    // It is for people, and often the only one: the map takes a kilobyte with it.
+    pod.metadata.annotations.take_if(|notes| notes.remove(PLACEMENT).is_some() && notes.is_empty());
     let Some(spec) = pod.spec.as_mut() else { return };
     spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(of_container);
     spec.security_context = None;
@@ -45,7 +48,18 @@ pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
     }
     for status in pod.status.iter_mut().flat_map(|status| status.container_statuses.iter_mut().flatten()) {
         status.volume_mounts = None;
+        if spec.containers.iter().any(|container| has_what_it_asks(container, status)) {
+            (status.resources, status.allocated_resources) = (None, None);
+        }
     }
+}
+
+/// True outside of a resize. Readers take a status without resources to mean the same, and each of these maps has room for eleven.
+fn has_what_it_asks(container: &Container, status: &ContainerStatus) -> bool {
+    let asked = container.resources.as_ref();
+    container.name == status.name
+        && asked == status.resources.as_ref()
+        && asked.and_then(|asked| asked.requests.as_ref()) == status.allocated_resources.as_ref()
 }
 
 fn of_container(container: &mut Container) {
@@ -77,8 +91,24 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn controllers_see_the_resources_in_a_status_during_a_resize_only() {
+        let kept = |has: &str, granted: &str| {
+            let status = json!({"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0,
+                "resources": {"requests": {"cpu": has}}, "allocatedResources": {"cpu": granted}});
+            let asking = |name, cpu| json!({"name": name, "resources": {"requests": {"cpu": cpu}}});
+            let pod = json!({"spec": {"containers": [asking("b", "2"), asking("c", "1")]}, "status": {"containerStatuses": [status]}});
+            let mut pod: Pod = serde_json::from_value(pod).expect("a pod");
+            for_controllers(&mut pod);
+            let status = pod.status.and_then(|status| status.container_statuses?.pop()).expect("a status");
+            status.resources.is_some() && status.allocated_resources.is_some()
+        };
+        assert_eq!([kept("1", "1"), kept("2", "1"), kept("1", "2"), kept("2", "2")], [false, true, true, true]);
+    }
+
+    #[test]
     fn controllers_see_of_a_pod_where_it_may_run_and_what_it_takes() {
-        let whole = json!({"metadata": {"name": "a", "labels": {"app": "a"}, "managedFields": [{"manager": "m"}]},
+        let whole = json!({"metadata": {"name": "a", "labels": {"app": "a"}, "managedFields": [{"manager": "m"}],
+                "annotations": {PLACEMENT: "by lot"}},
             "spec": {"nodeName": "n", "hostNetwork": true, "tolerations": [{"key": "t"}],
                 "containers": [{"name": "c", "image": "i", "env": [{"name": "A", "value": "b"}], "command": ["sh"],
                     "ports": [{"name": "http", "containerPort": 80}], "resources": {"requests": {"cpu": "1"}},

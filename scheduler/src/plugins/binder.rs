@@ -16,9 +16,7 @@ use crate::cycle::Decision;
 use crate::framework::{Bind, BindError, CycleState, Plugin, Points, Sources, arguments};
 use crate::limits;
 use crate::state::PodInfo;
-
-/// The annotation of a pod that says why it got its node. It is written with the binding, so no decision goes untold.
-pub const PLACEMENT: &str = "pintle.io/placement";
+pub use pintle_client::placement::PLACEMENT;
 
 /// Its fields are its `args`.
 #[derive(Deserialize)]
