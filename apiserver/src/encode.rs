@@ -46,7 +46,7 @@ impl Form {
     /// The tree of an object, shared with other readers where it needs no conversion. Tables go without managers: no column
     /// shows them.
     fn shared(&self, object: &Object) -> Arc<Value> {
-        let bare = self.accepted.view == View::Table || !self.accepted.managed || object.managers().is_empty();
+        let bare = self.accepted.view == View::Table || !self.accepted.managed || !object.has_managers();
         if bare && is_stored_form(&self.kind) { object.tree() } else { Arc::new(self.tree(object)) }
     }
 
@@ -164,11 +164,16 @@ impl Form {
         self.accepted.view != View::Table && self.accepted.format == Format::Json && !self.accepted.pretty
     }
 
+    /// About how many bytes such a list of `objects` has.
+    pub fn list_size(&self, objects: &[Arc<Object>]) -> usize {
+        let whole = self.accepted.view == View::Full;
+        256 + objects.iter().map(|object| if whole { object.size() + 1 } else { 512 }).sum::<usize>()
+    }
+
     /// The objects at `places` of such a list, with its beginning before the first and its end after the last.
     pub fn list_piece(&self, page: &Page, places: Range<usize>) -> Bytes {
         let (whole, objects) = (self.accepted.view == View::Full, &page.objects[places.clone()]);
-        let size = objects.iter().map(|object| if whole { object.size() + 1 } else { 512 }).sum::<usize>();
-        let mut out = Vec::with_capacity(256 + size);
+        let mut out = Vec::with_capacity(self.list_size(objects));
         if places.start == 0 {
             let (kind, api_version) = match whole {
                 true => (self.kind.list_kind(), self.kind.api_version()),

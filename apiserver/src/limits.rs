@@ -73,10 +73,15 @@ pub const GZIP_FROM: usize = 128 * 1024;
 pub const LONG_LIST: usize = 2_000;
 /// Objects of a long list that are written together: a few hundred KB of pods.
 pub const LIST_PIECE: usize = 64;
-/// Long lists that are written at once in a form that must be whole: protobuf, YAML, tables. Others wait.
+/// Long lists that are written at once in a form that must be whole (protobuf, YAML, tables), and as many pieces of others. The rest wait.
 pub const LONG_LISTS: usize = 2;
 /// Bytes from which an answer is compressed as the client reads it.
 pub const GZIP_IN_PIECES: usize = 2 * 1024 * 1024;
+
+/// Objects from which on a kind's older ones are packed. Below, all of them take a few dozen MB, and reading is a little quicker.
+pub const PACKED_FROM: usize = 5_000;
+/// Objects on each side among which a packed one is looked for, as the model for the next.
+pub const PACKED_NEIGHBOURS: usize = 32;
 
 /// Events kept per kind for watches that resume.
 pub const RING_EVENTS: usize = 8192;

@@ -141,7 +141,7 @@ impl Live for Cached {
         let pods = self.cache.snapshot(kind, &Interest::Node(node.into()), None).map(|found| found.objects);
         let asked = |pod: &Object| namespace.is_none_or(|namespace| pod.namespace() == namespace);
         let pods = pods.unwrap_or_default();
-        pods.iter().any(|pod| asked(pod) && holds(pod.json(), mention.as_bytes()) && test(&pod.tree()))
+        pods.iter().any(|pod| asked(pod) && holds(&pod.text(false), mention.as_bytes()) && test(&pod.tree()))
     }
 
     fn version(&self, res: Res) -> u64 {

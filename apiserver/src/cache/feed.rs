@@ -160,7 +160,7 @@ async fn look_again(cache: &Cache, store: &Store) {
 
 /// All objects at `revision`, page by page; what was read is decoded on other cores meanwhile.
 async fn fill(encryption: &Encryption, store: &Store, revision: i64) -> Result<State, FeedError> {
-    let (mut objects, mut sealed, mut pages) = (Vec::new(), Vec::new(), FuturesOrdered::new());
+    let (mut state, mut sealed, mut pages) = (State::filled(revision, Vec::new()), Vec::new(), FuturesOrdered::new());
     let mut key = Bytes::from_static(layout::ROOT.as_bytes());
     loop {
         let request = RangeRequest {
@@ -179,7 +179,7 @@ async fn fill(encryption: &Encryption, store: &Store, revision: i64) -> Result<S
         while pages.len() >= limits::PAGES_AHEAD || (next.is_none() && !pages.is_empty()) {
             let Some(page) = pages.next().await else { break };
             let (found, hidden) = page.map_err(FeedError::Decode)?;
-            objects.extend(found);
+            state.fill(found);
             sealed.extend(hidden);
         }
         match next {
@@ -187,7 +187,6 @@ async fn fill(encryption: &Encryption, store: &Store, revision: i64) -> Result<S
             None => break,
         }
     }
-    let mut state = State::filled(revision, objects);
     state.apply(revision, sealed);
     Ok(state)
 }

@@ -7,6 +7,7 @@
 pub mod feed;
 pub mod layout;
 mod object;
+mod packed;
 mod selected;
 mod state;
 pub mod text;

@@ -3,7 +3,7 @@
 //! Kept as the JSON text that is served (with its resourceVersion in place) plus the few fields that selectors look
 //! at; the tree is decoded when somebody needs it and shared while anybody holds it. A tree costs about eight times
 //! its text, and most versions are only ever copied to a socket. Managers of fields are a text of their own, which is
-//! joined to the object's where somebody wants to see them.
+//! joined to the object's where somebody wants to see them. In a large kind both are [packed](super::packed) once they are old.
 //!
 //! Always holds: the version stands last in the text's metadata ([`text`]).
 
@@ -17,6 +17,7 @@ use pintle_api::selector::fields;
 use serde_json::Value;
 
 use super::layout::{self, Slot};
+use super::packed::{self, Packed};
 use super::selected::Selected;
 use super::text::{self, Text};
 use crate::limits;
@@ -39,19 +40,77 @@ pub struct Object {
     pub revision: i64,
     /// It is encrypted in the store in another way than it would be now: to be written, also if nothing else changes.
     pub stale: bool,
-    /// Without managers.
-    json: Bytes,
-    /// From the opening brace of `metadata` in `json` to its closing one, before which `managers` belong.
+    texts: Texts,
+    /// From the opening brace of `metadata` in the text to its closing one, before which the managers belong.
     metadata: Range<usize>,
-    /// Text of `metadata.managedFields`; empty if there are none.
-    managers: Box<str>,
-    /// Where `json` goes on after kind and version; 0 if it does not begin with them.
+    /// Where the text goes on after kind and version; 0 if it does not begin with them.
     typed: usize,
     selected: Selected,
     tree: Mutex<Weak<Value>>,
     protobuf: OnceLock<Bytes>,
     /// Of a custom object: how the versions of its kind that were asked for last serve it.
     presented: Mutex<Vec<Presented>>,
+}
+
+#[derive(Debug)]
+enum Texts {
+    Plain(Plain),
+    Packed {
+        /// The object's text, then its managers.
+        both: Packed,
+        /// Length of the first.
+        json: usize,
+        /// Made for those who borrow a text. They are writers, who are about to replace this version.
+        plain: OnceLock<Box<Plain>>,
+    },
+}
+
+#[derive(Debug)]
+struct Plain {
+    /// Without managers.
+    json: Bytes,
+    /// Text of `metadata.managedFields`; empty if there are none.
+    managers: Box<str>,
+}
+
+impl Texts {
+    /// Lends the object's text and its managers for a moment.
+    fn read<T>(&self, read: impl FnOnce(&[u8], &str) -> T) -> T {
+        match self {
+            Self::Plain(plain) => read(&plain.json, &plain.managers),
+            Self::Packed { both, json, .. } => {
+                let both = both.unpack();
+                let (json, managers) = both.split_at(*json);
+                read(json, str::from_utf8(managers).expect("invariant: the managers were a string"))
+            }
+        }
+    }
+
+    fn plain(&self) -> &Plain {
+        match self {
+            Self::Plain(plain) => plain,
+            Self::Packed { plain, .. } => plain.get_or_init(|| {
+                self.read(|json, managers| {
+                    Box::new(Plain { json: Bytes::copy_from_slice(json), managers: managers.into() })
+                })
+            }),
+        }
+    }
+
+    fn packed(&self) -> Option<&Packed> {
+        match self {
+            Self::Plain(_) => None,
+            Self::Packed { both, .. } => Some(both),
+        }
+    }
+
+    /// Lengths of the object's text and of its managers.
+    fn lengths(&self) -> (usize, usize) {
+        match self {
+            Self::Plain(plain) => (plain.json.len(), plain.managers.len()),
+            Self::Packed { both, json, .. } => (*json, both.length() - json),
+        }
+    }
 }
 
 /// What rules made of an object; `None` if it is served as it is. The reference keeps the rules' address from being used again.
@@ -80,7 +139,7 @@ impl Object {
 
     /// This object with the managers of its fields.
     pub fn managed_by(self, managers: &str) -> Self {
-        Self { managers: managers.into(), ..self }
+        Self { texts: Texts::Plain(Plain { json: self.json().clone(), managers: managers.into() }), ..self }
     }
 
     /// # Errors
@@ -104,9 +163,8 @@ impl Object {
             revision,
             stale: false,
             metadata,
-            managers: Box::default(),
             typed: typed(&bytes),
-            json: bytes.into(),
+            texts: Texts::Plain(Plain { json: bytes.into(), managers: Box::default() }),
             selected: Selected::of(layout::stored_kind(slot).map(|kind| &**kind), tree),
             tree: Mutex::default(),
             protobuf: OnceLock::new(),
@@ -116,16 +174,37 @@ impl Object {
 
     /// This version as the last one of a deleted object: same content at the revision of the deletion.
     pub fn deleted_at(&self, revision: i64) -> Self {
-        let (json, end) = text::renumbered(&self.json, self.metadata.end, self.revision, revision)
-            .unwrap_or_else(|| (self.json.to_vec(), self.metadata.end));
+        self.texts.read(|json, managers| {
+            let (json, end) = text::renumbered(json, self.metadata.end, self.revision, revision)
+                .unwrap_or_else(|| (json.to_vec(), self.metadata.end));
+            let texts = Texts::Plain(Plain { json: json.into(), managers: managers.into() });
+            Self { revision, stale: false, metadata: self.metadata.start..end, ..self.with(texts) }
+        })
+    }
+
+    /// This version in less memory, if it is like one of the packed `neighbours`. `None` if it is too long for that, or packed already.
+    pub(super) fn packed(&self, neighbours: [Option<&Self>; 2]) -> Option<Self> {
+        let Texts::Plain(Plain { json, managers }) = &self.texts else { return None };
+        (self.size() <= packed::LONGEST).then(|| {
+            let neighbours = neighbours.into_iter().filter_map(|other| other?.texts.packed());
+            let both = Packed::new(&[json, managers.as_bytes()].concat(), neighbours);
+            self.with(Texts::Packed { both, json: json.len(), plain: OnceLock::new() })
+        })
+    }
+
+    pub(super) fn is_packed(&self) -> bool {
+        self.texts.packed().is_some()
+    }
+
+    /// A copy with `texts`, without what was made of the old ones.
+    fn with(&self, texts: Texts) -> Self {
         Self {
             slot: self.slot,
             key: self.key.clone(),
-            revision,
-            stale: false,
-            json: json.into(),
-            metadata: self.metadata.start..end,
-            managers: self.managers.clone(),
+            revision: self.revision,
+            stale: self.stale,
+            texts,
+            metadata: self.metadata.clone(),
             typed: self.typed,
             selected: self.selected.clone(),
             tree: Mutex::default(),
@@ -134,31 +213,36 @@ impl Object {
         }
     }
 
-    /// The object in its stored version, with resourceVersion, without managers.
+    /// The object in its stored version, with resourceVersion, without managers. A packed object stays unpacked after this; not so after
+    /// [`text`](Self::text).
     pub fn json(&self) -> &Bytes {
-        &self.json
+        &self.texts.plain().json
     }
 
-    /// The text of `metadata.managedFields`; empty if there are none.
+    /// The text of `metadata.managedFields`; empty if there are none. It unpacks as [`json`](Self::json) does.
     pub fn managers(&self) -> &str {
-        &self.managers
+        &self.texts.plain().managers
+    }
+
+    pub fn has_managers(&self) -> bool {
+        self.texts.lengths().1 > 0
     }
 
     /// The object in its stored version, with managers if `managed`.
     pub fn text(&self, managed: bool) -> Bytes {
-        if !managed || self.managers.is_empty() {
-            return self.json.clone();
+        if let Texts::Plain(plain) = &self.texts
+            && !(managed && self.has_managers())
+        {
+            return plain.json.clone();
         }
         let mut out = Vec::new();
-        text::join(&self.json, 0, self.metadata.end, &self.managers, &mut out);
+        self.write(0..usize::MAX, managed, &mut out);
         out.into()
     }
 
     /// Appends the text of the object's metadata, with managers if `managed`.
     pub fn write_metadata(&self, managed: bool, out: &mut Vec<u8>) {
-        let Range { start, end } = self.metadata;
-        let text = self.json.get(..=end).unwrap_or_default();
-        text::join(text, start, end, if managed { &self.managers } else { "" }, out);
+        self.write(self.metadata.start..self.metadata.end + 1, managed, out);
     }
 
     /// Appends the text of the object without kind and version, as an element of a list, with managers if `managed`.
@@ -166,18 +250,27 @@ impl Object {
     pub fn write_untyped(&self, managed: bool, out: &mut Vec<u8>) -> bool {
         if self.typed > 0 {
             out.push(b'{');
-            text::join(&self.json, self.typed, self.metadata.end, if managed { &self.managers } else { "" }, out);
+            self.write(self.typed..usize::MAX, managed, out);
         }
         self.typed > 0
+    }
+
+    /// Appends a `part` of the text that has the end of the metadata.
+    fn write(&self, part: Range<usize>, managed: bool, out: &mut Vec<u8>) {
+        self.texts.read(|json, managers| {
+            let json = &json[..part.end.min(json.len())];
+            text::join(json, part.start, self.metadata.end, if managed { managers } else { "" }, out);
+        });
     }
 
     /// The whole object with managers.
     pub fn managed_tree(&self) -> Value {
         let mut tree = (*self.tree()).clone();
-        if !self.managers.is_empty()
+        if self.has_managers()
             && let Some(metadata) = tree.get_mut("metadata").and_then(Value::as_object_mut)
         {
-            metadata.insert("managedFields".to_owned(), serde_json::from_str(&self.managers).unwrap_or_default());
+            let managers = self.texts.read(|_, managers| serde_json::from_str(managers));
+            metadata.insert("managedFields".to_owned(), managers.unwrap_or_default());
         }
         tree
     }
@@ -207,7 +300,7 @@ impl Object {
             return tree;
         }
         // The text was read or written with a tree before, so it parses; `Null` is never reached.
-        let tree = Arc::new(serde_json::from_slice(&self.json).unwrap_or(Value::Null));
+        let tree = Arc::new(self.texts.read(|json, _| serde_json::from_slice(json)).unwrap_or(Value::Null));
         *weak = Arc::downgrade(&tree);
         tree
     }
@@ -249,7 +342,14 @@ impl Object {
 
     /// Bytes of its texts, managers included.
     pub fn size(&self) -> usize {
-        self.json.len() + self.managers.len()
+        let (json, managers) = self.texts.lengths();
+        json + managers
+    }
+
+    /// Bytes of memory that its texts take.
+    #[cfg(test)]
+    pub(super) fn takes(&self) -> usize {
+        self.texts.packed().map_or(self.size(), Packed::takes)
     }
 }
 

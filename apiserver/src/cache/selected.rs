@@ -2,15 +2,29 @@
 //!
 //! All of it is in one allocation. A kind may have a hundred thousand objects, and as a tree these few fields took more memory than the object's text.
 
+use std::sync::LazyLock;
+
+use pintle_api::kinds::{KINDS, Kind};
 use pintle_api::selector::fields;
-use pintle_api::{kinds::Kind, tree};
+use pintle_api::tree;
 use serde_json::Value;
 
 /// Fields of events that `events.k8s.io` names otherwise than the stored kind.
 const RENAMED: [(&str, &str); 2] =
     [("/regarding/", "/involvedObject/"), ("/reportingController", "/reportingComponent")];
 
-/// Names and texts in turns, each behind its length. A field's name is its pointer, which begins with `/` as no label does.
+/// The selectable fields of all kinds, in order. Written out, the pointers of an Event are longer than their values.
+static POINTERS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let mut all: Vec<_> = KINDS.iter().flat_map(|kind| fields::pointers(kind)).collect();
+    all.sort_unstable();
+    all.dedup();
+    all
+});
+
+/// Stands for a length that follows in four bytes.
+const LONG: u8 = u8::MAX;
+
+/// Names and texts in turns, each behind its length. A field's name is its [`code`], or its pointer, which begins with `/` as no label does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Selected(Box<[u8]>);
 
@@ -41,10 +55,11 @@ impl Selected {
     }
 
     fn find(&self, name: &str) -> Option<&str> {
-        let mut rest = &*self.0;
+        let (mut rest, code) = (&*self.0, code(name));
+        let name = code.as_ref().map_or(name.as_bytes(), |code| code);
         loop {
             let (found, value, behind) = pair(rest)?;
-            if found == name.as_bytes() {
+            if found == name {
                 return std::str::from_utf8(value).ok();
             }
             rest = behind;
@@ -68,11 +83,22 @@ fn push(name: &str, text: &str, out: &mut Vec<u8>) {
     if text.is_empty() && name.starts_with('/') {
         return;
     }
-    for part in [name, text] {
+    let code = code(name);
+    for part in [code.as_ref().map_or(name.as_bytes(), |code| code), text.as_bytes()] {
         let Ok(length) = u32::try_from(part.len()) else { return };
-        out.extend_from_slice(&length.to_le_bytes());
-        out.extend_from_slice(part.as_bytes());
+        let short = u8::try_from(length).unwrap_or(LONG);
+        out.push(short);
+        if short == LONG {
+            out.extend_from_slice(&length.to_le_bytes());
+        }
+        out.extend_from_slice(part);
     }
+}
+
+/// One byte for one of [`POINTERS`]. It is no UTF-8, so no other name is like it.
+fn code(name: &str) -> Option<[u8; 1]> {
+    let place = name.starts_with('/').then(|| POINTERS.binary_search(&name).ok())??;
+    Some([u8::try_from(0x80 + place).ok()?])
 }
 
 fn pair(rest: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
@@ -82,8 +108,13 @@ fn pair(rest: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
 }
 
 fn part(rest: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = rest.split_first_chunk()?;
-    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+    match rest.split_first()? {
+        (&LONG, rest) => {
+            let (length, rest) = rest.split_first_chunk()?;
+            rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+        }
+        (length, rest) => rest.split_at_checked(usize::from(*length)),
+    }
 }
 
 #[cfg(test)]
@@ -119,6 +150,14 @@ mod tests {
     }
 
     #[test]
+    fn names_and_texts_may_have_any_length() {
+        let texts = [1, 254, 255, 256, 70_000].map(|length| "x".repeat(length));
+        let labels: serde_json::Map<_, _> = texts.iter().map(|text| (text.clone(), json!(text))).collect();
+        let selected = Selected::of(None, &json!({"metadata": {"labels": labels}}));
+        assert!(texts.iter().all(|text| selected.label(text) == Some(text)));
+    }
+
+    #[test]
     fn events_are_selected_by_the_names_of_both_groups() {
         let event = json!({"metadata": {}, "reason": "Started", "reportingComponent": "agent", "count": 3,
             "involvedObject": {"kind": "Pod", "name": "a"}, "source": {}});
@@ -133,6 +172,6 @@ mod tests {
             let fields = Fields::parse(kind, text).expect("a selector");
             assert!(fields.holds_for(|at| stored.field(at).map(Into::into)), "{text}");
         }
-        assert!(stored.0.len() < 200, "{}", stored.0.len());
+        assert!(stored.0.len() < 60, "{}", stored.0.len());
     }
 }

@@ -149,13 +149,19 @@ impl State {
             (kind.floor, kind.nodes_floor) = (revision, revision);
             kind.version = version;
         }
+        state.fill(objects);
+        state
+    }
+
+    /// Takes in more objects of that revision.
+    pub fn fill(&mut self, objects: Vec<Arc<Object>>) {
         for object in objects {
-            if let Some(kind) = state.kind_mut(object.slot) {
+            if let Some(kind) = self.kind_mut(object.slot) {
                 kind.index(&object);
-                kind.objects.insert(object.key.clone(), object);
+                kind.objects.insert(object.key.clone(), Arc::clone(&object));
+                kind.pack(&object);
             }
         }
-        state
     }
 
     /// Number of objects of all kinds.
@@ -339,6 +345,28 @@ impl KindState {
         if let Some(oldest) = self.ring.pop_front() {
             self.ring_bytes -= oldest.object.size();
             self.floor = oldest.revision;
+            self.pack(&oldest.object);
+        }
+    }
+
+    /// Replaces `object` with its packed form, if it is still the newest version and the kind is large. Most versions are gone before that,
+    /// and the readers of a new one, who are many, have not had to unpack it.
+    fn pack(&mut self, object: &Arc<Object>) {
+        let key = &*object.key;
+        if self.objects.len() < limits::PACKED_FROM
+            || !self.objects.get(key).is_some_and(|now| Arc::ptr_eq(now, object))
+        {
+            return;
+        }
+        let side = |bounds: (Bound<&str>, Bound<&str>)| self.objects.range::<str, _>(bounds).map(|(_, other)| &**other);
+        let is_packed = |other: &&Object| other.is_packed();
+        let before =
+            side((Bound::Unbounded, Bound::Excluded(key))).rev().take(limits::PACKED_NEIGHBOURS).find(is_packed);
+        let after = side((Bound::Excluded(key), Bound::Unbounded)).take(limits::PACKED_NEIGHBOURS).find(is_packed);
+        if let Some(packed) = object.packed([before, after])
+            && let Some(place) = self.objects.get_mut(key)
+        {
+            *place = Arc::new(packed);
         }
     }
 
@@ -489,6 +517,46 @@ mod tests {
         let nodes = ["quiet", "emptied", "busy", "new"].map(|node| first(Interest::Node(node.into())));
         assert_eq!(nodes, [11, 13, 14, 13].map(Some));
         assert_eq!(["a/quiet", "a/gone"].map(|key| first(Interest::Object(key.into()))), [11, 14].map(Some));
+    }
+
+    #[test]
+    fn old_objects_of_a_large_kind_take_little_memory_and_read_as_before() {
+        let slot = layout::slot(PODS.kind().expect("pods")).expect("stored");
+        let env: Vec<_> =
+            (0..40_u64).map(|at| json!({"name": format!("{:x}", at.wrapping_mul(u64::MAX / 97))})).collect();
+        let pod = |number: usize| {
+            let (name, revision) = (format!("p{}", number * 7919 % 100_003), number as i64 + 1);
+            let tree = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": name, "labels": {"é": name}},
+                "spec": {"nodeName": "n", "containers": [{"env": env}]}});
+            let object = Object::from_tree(slot, &format!("a/{name}"), revision, tree).expect("an object");
+            let mut object = object.managed_by(if number.is_multiple_of(9) { "" } else { r#"[{"manager":"é"}]"# });
+            object.stale = number.is_multiple_of(2);
+            Arc::new(object)
+        };
+        let readings = |object: &Object| {
+            let mut out = Vec::new();
+            for managed in [false, true] {
+                out.extend([object.text(managed), object.deleted_at(1 << 40).text(managed)].concat());
+                object.write_metadata(managed, &mut out);
+                object.write_untyped(managed, &mut out);
+            }
+            let label = object.label("é").map(str::to_owned);
+            (out, object.managed_tree(), object.json().clone(), object.managers().to_owned(), object.stale, label)
+        };
+        let pods: Vec<_> = (0..4 * limits::PACKED_FROM).map(pod).collect();
+        let mut written = State::filled(0, Vec::new());
+        for pod in &pods {
+            let (key, revision) = (pod.key.clone(), pod.revision);
+            written.apply(revision, vec![Input { slot, key, revision, object: Ok(Some(Arc::clone(pod))) }]);
+        }
+        written.age();
+        written.age();
+        for state in [written, State::filled(0, pods.clone())] {
+            let kept = &state.kind(slot).expect("pods").objects;
+            let (takes, whole) = kept.values().fold((0, 0), |sum, pod| (sum.0 + pod.takes(), sum.1 + pod.size()));
+            assert!(takes * 5 < whole * 2, "{takes} of {whole}");
+            pods.iter().step_by(97).for_each(|pod| assert_eq!(readings(&kept[&pod.key]), readings(pod)));
+        }
     }
 
     #[test]

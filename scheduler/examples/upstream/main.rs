@@ -12,6 +12,10 @@ use std::process::ExitCode;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// As in the product.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> ExitCode {
     let input = std::io::stdin().lock();
     let result = match std::env::args().nth(1).as_deref() {
