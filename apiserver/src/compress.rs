@@ -16,7 +16,10 @@ use crate::terms::{Body, Response};
 
 /// Marks a large answer that comes in pieces, all of which are at hand.
 #[derive(Clone, Copy)]
-pub struct InPieces;
+pub struct InPieces {
+    /// About how many bytes they have together.
+    pub bytes: usize,
+}
 
 /// Compresses `response` if that is wanted and worth it.
 pub async fn compress(request: &HeaderMap, response: Response) -> Response {

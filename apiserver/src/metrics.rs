@@ -16,6 +16,7 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder, exponential_buckets,
 };
 
+use crate::compress::InPieces;
 use crate::health;
 use crate::negotiate;
 use crate::request::Query;
@@ -229,8 +230,9 @@ impl Metrics {
         if seen.dry_run.is_empty() {
             self.sli_durations.with_label_values(&labels).observe(seconds);
         }
+        let in_pieces = || response.extensions().get::<InPieces>().map(|pieces| pieces.bytes as u64);
         if matches!(seen.verb, "GET" | "LIST")
-            && let Some(bytes) = response.body().size_hint().exact()
+            && let Some(bytes) = response.body().size_hint().exact().or_else(in_pieces)
         {
             self.sizes.with_label_values(&labels).observe(bytes as f64);
         }

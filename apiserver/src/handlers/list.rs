@@ -1,14 +1,14 @@
 //! The answer to a list. That of 100,000 pods has hundreds of megabytes, and takes seconds in some forms.
 //!
-//! Always holds: a long list keeps no thread from other requests; as JSON it is written as the client reads it, and never held whole.
-
-use std::convert::Infallible;
+//! Always holds: a long list keeps no thread from other requests; as JSON it is written as the client reads it, and never held whole; a client
+//! that stops reading holds no turn, and the list's objects for a minute.
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::stream;
 use http::StatusCode;
 use pintle_api::status::Status;
-use tokio::sync::Semaphore;
+use pintle_base::clock;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::compress::InPieces;
 use crate::encode::Form;
@@ -17,6 +17,7 @@ use crate::terms::{Body, Response};
 use crate::{limits, negotiate};
 
 static LONG_LISTS: Semaphore = Semaphore::const_new(limits::LONG_LISTS);
+static PIECES: Semaphore = Semaphore::const_new(limits::LONG_LISTS);
 
 pub(super) async fn answer(form: Form, page: Page) -> Result<Response, Status> {
     let (media_type, count) = (form.accepted.format.media_type(), page.objects.len());
@@ -29,14 +30,29 @@ pub(super) async fn answer(form: Form, page: Page) -> Result<Response, Status> {
         let written = tokio::task::spawn_blocking(move || (form.list(&page), turn).0).await;
         return written.map(respond).map_err(|error| Status::internal(format!("write the list: {error}")));
     }
-    let pieces = stream::iter((0..count).step_by(limits::LIST_PIECE)).then(move |first| async move {
-        tokio::task::yield_now().await;
-        first..count.min(first + limits::LIST_PIECE)
+    let bytes = form.list_size(&page.objects);
+    let (send, written) = mpsc::channel(2);
+    tokio::spawn(write_pieces(form, page, send));
+    let pieces = stream::try_unfold((written, count.div_ceil(limits::LIST_PIECE)), |(mut written, left)| async move {
+        let Some(left) = left.checked_sub(1) else { return Ok(None) };
+        let piece = written.recv().await.ok_or("the list was not read within the allotted time");
+        piece.map(|piece| Some((piece, (written, left))))
     });
-    let pieces = pieces.map(move |places| Ok::<_, Infallible>(form.list_piece(&page, places)));
-    let mut response = respond(Bytes::new()).map(|_| Body::from_stream(pieces));
-    response.extensions_mut().insert(InPieces);
+    let mut response = respond(Bytes::new()).map(|_| Body::from_stream(Box::pin(pieces)));
+    response.extensions_mut().insert(InPieces { bytes });
     Ok(response)
+}
+
+/// A task of its own, since the body of a client that does not read is not polled: it would notice no deadline, and keep its turn.
+async fn write_pieces(form: Form, page: Page, send: mpsc::Sender<Bytes>) {
+    let count = page.objects.len();
+    for first in (0..count).step_by(limits::LIST_PIECE) {
+        let Ok(Ok(room)) = clock::timeout(limits::REQUEST_DEADLINE, send.reserve()).await else { return };
+        // The request has given up its seat: this is what keeps a hundred lists from taking the threads.
+        let _turn = PIECES.acquire().await;
+        tokio::task::yield_now().await;
+        room.send(form.list_piece(&page, first..count.min(first + limits::LIST_PIECE)));
+    }
 }
 
 #[cfg(test)]
@@ -56,21 +72,50 @@ mod tests {
     use crate::compress::compress;
     use crate::negotiate::Accepted;
 
-    #[tokio::test]
-    async fn a_long_list_is_the_same_in_pieces_and_packed() {
+    fn long_page() -> Page {
         let kind = PODS.kind().expect("pods");
         let pod = |number: usize| {
             let metadata = json!({"name": format!("p{number}"), "annotations": {"a": "x".repeat(1100)}});
             let tree = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata});
             Arc::new(Object::from_tree(layout::slot(kind).expect("stored"), "n/p", 1, tree).expect("object"))
         };
-        let page = Page { revision: 1, objects: (0..=limits::LONG_LIST).map(pod).collect(), ..Page::default() };
+        Page { revision: 1, objects: (0..=limits::LONG_LIST).map(pod).collect(), ..Page::default() }
+    }
+
+    fn form(asked: &HeaderMap, pretty: bool) -> Form {
+        let (kind, accepted) = (Arc::clone(PODS.kind().expect("pods")), Accepted::of(asked, pretty).expect("accepted"));
+        Form { kind, accepted, include: Include::Metadata, now: Default::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lists_that_nobody_reads_hold_up_no_other_and_are_broken_off() {
+        let page = long_page();
+        let ask = async || answer(form(&HeaderMap::new(), false), page.clone()).await.expect("answer");
+        let unread = futures::future::join_all((0..=limits::LONG_LISTS).map(|_| ask())).await;
+        let read = ask().await;
+        let told = read.extensions().get::<InPieces>().expect("in pieces").bytes;
+        let whole = read.into_body().collect().await.expect("whole").to_bytes().len();
+        assert!(told.abs_diff(whole) < whole / 10, "{told} for {whole}");
+        // The other test may have the turns for a moment, during which this clock runs ahead.
+        let let_go = async {
+            while Arc::strong_count(&page.objects[0]) > 1 {
+                clock::sleep(limits::REQUEST_DEADLINE).await;
+            }
+        };
+        clock::timeout(limits::REQUEST_DEADLINE * 1_000_000, let_go).await.expect("the objects are let go");
+        for response in unread {
+            assert!(response.into_body().collect().await.is_err());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_long_list_is_the_same_in_pieces_and_packed() {
+        let page = long_page();
         let metadata = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
         for (accept, pretty) in [("application/json", false), (metadata, false), ("application/json", true)] {
             let asked = [(ACCEPT, accept), (ACCEPT_ENCODING, "gzip")];
             let asked: HeaderMap = asked.into_iter().map(|(name, text)| (name, text.parse().expect("text"))).collect();
-            let accepted = Accepted::of(&asked, pretty).expect("accepted");
-            let form = Form { kind: Arc::clone(kind), accepted, include: Include::Metadata, now: Default::default() };
+            let form = form(&asked, pretty);
             let whole = form.list(&page);
             let response = compress(&asked, answer(form, page.clone()).await.expect("answer")).await;
             let (packed, mut plain) = (response.into_body().collect().await.expect("body").to_bytes(), Vec::new());
