@@ -8,6 +8,9 @@ use serde_json::Value;
 
 use crate::tree::{self, Object};
 
+/// A header of pintle's lists: a revision since which the kind has not changed. A new leader whose cache has seen it need not read the list.
+pub const CHANGED_HEADER: &str = "pintle-changed-at";
+
 /// `metadata.ownerReferences[]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

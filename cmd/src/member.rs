@@ -64,12 +64,8 @@ pub fn allow_files() -> Result<()> {
     Ok(())
 }
 
-pub async fn listen(address: SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| taken(address))
-}
-
-/// As [`listen`], with room for thousands of agents that come at once. The usual 128 would have the others wait for seconds.
-pub fn listen_for_many(address: SocketAddr) -> Result<TcpListener> {
+/// Listens with room for thousands of clients that come at once. The usual 128 would have the others wait for seconds.
+pub fn listen(address: SocketAddr) -> Result<TcpListener> {
     let listen = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         socket.set_reuseaddr(true)?;

@@ -243,8 +243,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let _in_use = member::claim(&config.data_dir)?;
     member::allow_files()?;
     let identity = identify(&config, &me)?;
-    let (api_listener, client_listener) =
-        (member::listen_for_many(config.listen_api)?, member::listen(config.listen_client).await?);
+    let (api_listener, client_listener) = (member::listen(config.listen_api)?, member::listen(config.listen_client)?);
 
     let server = Group::new("server");
     crate::signals::stop_on_signal(&server)?;

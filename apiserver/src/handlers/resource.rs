@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use pintle_api::codec::{self, Encoding};
 use pintle_api::kinds::{Kind, Kinds, Subresource};
+use pintle_api::meta::CHANGED_HEADER;
 use pintle_api::selector::Fields;
 use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::table::Include;
@@ -21,9 +22,6 @@ use crate::registry::{self, ListOptions, Patch, PatchKind, Target, WriteOptions,
 use crate::request::Query;
 use crate::terms::{Body, Operation, Response};
 use crate::watch;
-
-/// Of a list: a revision since which its kind has not changed. A new leader whose cache has seen it need not read the whole list.
-const CHANGED_HEADER: &str = "pintle-changed-at";
 
 /// Where a request points, after the path was held against the kinds table.
 pub(super) struct Place {

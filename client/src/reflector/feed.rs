@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::Api;
 use kube::api::ListParams;
 use kube::runtime::watcher;
+use pintle_api::meta::CHANGED_HEADER;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::error::Chain;
@@ -18,9 +19,6 @@ use pintle_base::error::Chain;
 use super::{Reflected, SharedReflector};
 use crate::object::resource_version;
 use crate::{Key, limits};
-
-/// With a list, pintle's servers tell a revision since which its kind has not changed.
-const CHANGED_HEADER: &str = "pintle-changed-at";
 
 /// Which objects of a kind are reflected; everything by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -176,9 +176,9 @@ async fn one_of_many_clients_is_patient_and_lets_the_others_elect_a_leader() {
     freeze.send_replace(true);
     current.wait_for(Option::is_none).await.expect("it leaves");
     assert!(frozen.elapsed() > Duration::from_secs(3), "a beat, and as long for the answer: {:?}", frozen.elapsed());
-    clock::sleep(Duration::from_millis(500)).await;
-    assert!(current.borrow().is_none());
+    let left = clock::now();
     assert_eq!(ask_again(&connection).await, "b /where -");
+    assert!(left.elapsed() > limits::KEEP_ALIVE_INTERVAL / 2, "a pause before the next server: {:?}", left.elapsed());
     group.stop(DEADLINE).await.expect("client stops");
 }
 

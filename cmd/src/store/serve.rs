@@ -41,7 +41,7 @@ pub async fn run(config: Config) -> Result<()> {
     let peering = tls::peering(&config)?;
     let mut listeners = Vec::new();
     for (url, kind) in ports(&config) {
-        listeners.push((member::listen(url.address()?).await?, clients.clone().filter(|_| url.tls), kind));
+        listeners.push((member::listen(url.address()?)?, clients.clone().filter(|_| url.tls), kind));
     }
     let server = Group::new("store");
     crate::signals::stop_on_signal(&server)?;
