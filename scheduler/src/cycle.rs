@@ -238,9 +238,8 @@ impl Search<'_> {
     }
 
     fn fits(&self, node: &NodeInfo) -> Result<(), (&'static str, Rejection)> {
-        // In a full cluster nearly all fail here, and their promises need not be looked up.
-        self.filters.fits_now(self.state, self.pod, node)?;
-        self.filters.fits_later(self.state, self.pod, node, &self.snapshot.nominations.before(self.pod, &node.name))?;
+        let nominated = || self.snapshot.nominations.before(self.pod, &node.name);
+        self.filters.fits_quickly(self.state, self.pod, node, nominated)?;
         match self.advice.map(|advice| advice.0.get(&node.name)) {
             None | Some(Some(Ok(_))) => Ok(()),
             Some(Some(Err(rejection))) => Err((EXTENDER, rejection.clone())),

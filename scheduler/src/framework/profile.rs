@@ -200,22 +200,35 @@ impl Filters<'_> {
         node: &NodeInfo,
         nominated: &[Arc<PodInfo>],
     ) -> Result<(), (&'static str, Rejection)> {
-        self.fits_now(state, pod, node)?;
-        self.fits_later(state, pod, node, nominated)
+        self.fits_later(state, pod, node, nominated)?;
+        self.fits_now(state, pod, node)
     }
 
-    /// Without the pods that were promised room: they may never come, and others may be needed for the pod to fit.
-    pub(crate) fn fits_now(
+    /// The verdict of [`fits`](Self::fits), for thousands of nodes: of several true reasons it gives that which is found quickest.
+    /// In a full cluster nearly all nodes fail at once, and their promises are not even looked up.
+    pub(crate) fn fits_quickly<N: AsRef<[Arc<PodInfo>]>>(
         &self,
         state: &CycleState,
         pod: &PodInfo,
         node: &NodeInfo,
+        nominated: impl FnOnce() -> N,
     ) -> Result<(), (&'static str, Rejection)> {
+        self.fits_now(state, pod, node)?;
+        let nominated = nominated();
+        let nominated = nominated.as_ref();
+        for plugin in self.active.iter().filter(|_| !nominated.is_empty()) {
+            plugin.filter_early(pod, node, nominated).map_err(|why| (plugin.name(), why))?;
+        }
+        self.fits_later(state, pod, node, nominated)
+    }
+
+    /// Without the pods that were promised room: they may never come, and others may be needed for the pod to fit.
+    fn fits_now(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), (&'static str, Rejection)> {
         self.active.iter().try_for_each(|plugin| plugin.filter(state, pod, node).map_err(|why| (plugin.name(), why)))
     }
 
     /// With them.
-    pub(crate) fn fits_later(
+    fn fits_later(
         &self,
         state: &CycleState,
         pod: &PodInfo,
@@ -224,9 +237,6 @@ impl Filters<'_> {
     ) -> Result<(), (&'static str, Rejection)> {
         if nominated.is_empty() {
             return Ok(());
-        }
-        for plugin in &self.active {
-            plugin.filter_early(pod, node, nominated).map_err(|why| (plugin.name(), why))?;
         }
         let (mut full, mut later) = (node.clone(), state.clone());
         for other in nominated {

@@ -339,7 +339,7 @@ impl Trial<'_> {
     }
 
     fn fits(&self) -> Result<(), Reasons> {
-        let fits = self.search.filters.fits(&self.state, self.search.pod, &self.node, &self.nominated);
+        let fits = self.search.filters.fits_quickly(&self.state, self.search.pod, &self.node, || &self.nominated);
         fits.map_err(|(_, rejection)| rejection.reasons)
     }
 }

@@ -159,6 +159,19 @@ fn a_promise_also_keeps_what_is_no_amount() {
 }
 
 #[test]
+fn a_judged_node_is_refused_for_what_the_promised_pods_take_first_as_upstream_does() {
+    let mut cluster = Cluster::new();
+    cluster.node("a", json!({}));
+    let port = json!({"spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}],
+        "resources": {"requests": {"cpu": "100"}}}]}});
+    let (waiting, other) =
+        (cluster.info(pod("waiting", "1", 10, port.clone())), cluster.info(pod("other", "1", 5, port)));
+    cluster.cache.refresh(&mut cluster.snapshot);
+    let refused = cluster.profile.fits(&CycleState::default(), &other, &cluster.snapshot.nodes[0], &[waiting]);
+    assert_eq!(refused.map_err(|(plugin, _)| plugin), Err("NodePorts"));
+}
+
+#[test]
 fn a_pod_waits_for_its_victims_instead_of_looking_for_more() {
     let mut cluster = Cluster::new();
     cluster.node("a", json!({})).node("b", json!({}));
