@@ -107,7 +107,7 @@ bench-scheduler: setup ## The scheduler against upstream's code, built the first
 	scripts/figures decisions scripts/bench-scheduler equal
 	scripts/figures scheduler scripts/bench-scheduler speed
 
-bench-scale: build ## 5,000 simulated nodes with 100,000 pods: 25 minutes, 11 GB (SERVERS=3 adds a failover)
+bench-scale: build ## 5,000 simulated nodes with 100,000 pods: 20 minutes, 10 GB (SERVERS=3 adds a failover)
 	$(CARGO) build --release --locked -p pintle-jepsen
 	scripts/figures scale scripts/bench-scale
 

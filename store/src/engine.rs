@@ -555,23 +555,20 @@ mod tests {
     #[test]
     fn a_read_does_not_load_the_whole_index_of_a_table() {
         let dir = tempfile::tempdir().expect("directory");
-        let open = || {
-            let options = EngineOptions { block_cache_bytes: 1 << 20, ..EngineOptions::default() };
-            Engine::open(dir.path(), options).expect("open").current()
-        };
+        let options = EngineOptions { block_cache_bytes: 1 << 20, ..EngineOptions::default() };
+        let engine = Engine::open(dir.path(), options).expect("open");
+        let generation = engine.current();
+        let (db, family) = (generation.db(), generation.family(KV).expect("family"));
         // A block for each row, and keys that the index cannot shorten: it has 1.5 MB.
         let mut start = vec![0; 1000];
         pintle_base::rng::fill(&mut start);
         let key = |row: u32| [&start[..], &row.to_be_bytes(), &[0; REVISION_BYTES]].concat();
-        let generation = open();
-        let (db, family) = (generation.db(), generation.family(KV).expect("family"));
         (0..1500).for_each(|row| db.put_cf(family, key(row), [0; 16 << 10]).expect("put"));
         generation.flush().expect("flush");
-        db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
-        // Until then the table keeps its index in memory, as a recent one does.
-        drop(generation);
-        let generation = open();
-        let (db, family) = (generation.db(), generation.family(KV).expect("family"));
+        // A table that is only moved down keeps its index in memory, as a recent one does.
+        let mut anew = CompactOptions::default();
+        anew.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &anew);
         let mut counts = rocksdb::PerfContext::default();
         rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
         counts.reset();
