@@ -14,7 +14,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
-use pintle_base::clock;
+use pintle_base::clock::{self, Instant};
 use pintle_base::error::Chain;
 use pintle_client::object::time_now;
 use pintle_client::{Key, SharedReflector};
@@ -43,14 +43,16 @@ impl PodGc {
         let mut quarantine = Quarantine::default();
         let mut ticker = clock::ticker(limits::POD_GC_PERIOD);
         loop {
-            ticker.tick().await;
-            self.look(&mut quarantine, &lead).await;
+            // The planned time, not the clock's: the quarantine is whole periods, and a first look that woke a moment later than the
+            // last would add one to it.
+            let due = ticker.tick().await;
+            self.look(&mut quarantine, due, &lead).await;
         }
     }
 
-    async fn look(&self, quarantine: &mut Quarantine, lead: &Lead) {
+    async fn look(&self, quarantine: &mut Quarantine, now: Instant, lead: &Lead) {
         let all = self.pods.list();
-        let gone = self.gone_nodes(&all, quarantine, lead).await;
+        let gone = self.gone_nodes(&all, quarantine, now, lead).await;
         let mut work: Vec<(Arc<Pod>, Option<&'static str>)> = Vec::new();
         for pod in &all {
             let ending = pod.metadata.deletion_timestamp.is_some();
@@ -73,12 +75,18 @@ impl PodGc {
     }
 
     /// Nodes that pods name, that were missed for the quarantine, and that the API does not know.
-    async fn gone_nodes(&self, all: &[Arc<Pod>], quarantine: &mut Quarantine, lead: &Lead) -> BTreeSet<String> {
+    async fn gone_nodes(
+        &self,
+        all: &[Arc<Pod>],
+        quarantine: &mut Quarantine,
+        now: Instant,
+        lead: &Lead,
+    ) -> BTreeSet<String> {
         let named = all.iter().filter_map(|pod| plan::node_of(pod));
         let missing = named.filter(|name| self.node(name).is_none()).map(str::to_owned).collect();
         let nodes: Api<Node> = Api::all(lead.client.clone());
         let mut gone = BTreeSet::new();
-        for name in quarantine.step(&missing, clock::now()) {
+        for name in quarantine.step(&missing, now) {
             match nodes.get_metadata_opt(&name).await {
                 Ok(None) => drop(gone.insert(name)),
                 Ok(Some(_)) => (),

@@ -54,7 +54,7 @@ impl World {
     }
 
     async fn look(&mut self) -> String {
-        self.gc.look(&mut self.quarantine, &self.lead).await;
+        self.gc.look(&mut self.quarantine, clock::now(), &self.lead).await;
         let mut log = std::mem::take(&mut *self.log.lock());
         log.sort();
         log.join(", ")
@@ -74,6 +74,21 @@ async fn pods_of_a_node_that_is_gone_go_after_the_quarantine_if_the_api_confirms
     clock::sleep(Duration::from_secs(1)).await;
     // `b` has ended already: its phase stays. `c` is on a node only the cache does not know yet.
     assert_eq!(world.look().await, "DELETE a, DELETE b, PATCH a/status");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_look_that_wakes_a_moment_late_does_not_lengthen_the_quarantine() {
+    let world = World::new();
+    world.pod("a", Some("gone"), "Succeeded", false);
+    let gc = Arc::new(world.gc);
+    let node = serde_json::from_value(json!({"metadata": {"name": "gone"}})).expect("node");
+    gc.nodes.apply(node);
+    let mut run = std::pin::pin!(Arc::clone(&gc).run(world.lead));
+    let _ = clock::timeout(Duration::from_secs(1), &mut run).await;
+    gc.nodes.replace(Vec::new());
+    clock::sleep(limits::POD_GC_PERIOD - Duration::from_millis(997)).await;
+    let _ = clock::timeout(limits::NODE_QUARANTINE + Duration::from_secs(1), &mut run).await;
+    assert_eq!(*world.log.lock(), ["DELETE a"]);
 }
 
 #[tokio::test(start_paused = true)]
