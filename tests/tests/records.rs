@@ -1,4 +1,6 @@
 //! Kept metrics, kept logs and alerts, on three servers and a worker with real containers, while members are killed.
+//!
+//! Each request may reach another server, and each server collects for itself: what one has shown is still waited for on the next.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -71,7 +73,8 @@ fn logs_outlive_their_pod(cluster: &Cluster) {
         let lines = kept(cluster, &["brief", "-n", "shop", "-g", "xxx"]);
         (lines.len() > 2 && lines.concat().len() == 600_000).then_some(())
     });
-    assert_eq!(kept(cluster, &["-A", "-g", "LAST</B>", "-g", "word"]), ["<b>Last</b> \u{1b}[2Jwords"]);
+    let found = cluster.until("the first line", 30, || some(kept(cluster, &["-A", "-g", "LAST</B>", "-g", "word"])));
+    assert_eq!(found, ["<b>Last</b> \u{1b}[2Jwords"]);
     assert!(logs(cluster, &["--query", "{job="]).fails().contains("parse error"));
 }
 
@@ -97,6 +100,7 @@ fn metrics_have_the_usual_names(cluster: &Cluster) {
 }
 
 fn rights_decide_what_is_seen(cluster: &Cluster) {
+    cluster.kubectl(&["run", "lasting", "-n", "shop", "--image=pintle.local/busybox:1", "--", "sleep", "3600"]).ok();
     cluster
         .kubectl(&[
             "create",
@@ -114,17 +118,22 @@ fn rights_decide_what_is_seen(cluster: &Cluster) {
         .ok();
     let token =
         format!("Authorization: Bearer {}", cluster.kubectl(&["create", "token", "-n", "shop", "default"]).ok().trim());
-    let values = |path: &str| {
-        let (code, body) = cluster.curl_as_stranger(&format!("/pintle/v1/{path}/values"), &["-H", &token]);
-        assert_eq!(code, 200, "{body}");
-        serde_json::from_str::<Value>(&body).expect("JSON")["data"].to_string()
+    // All values of a label, once `expected` is among them.
+    let values = |path: &str, expected: &str| {
+        cluster.until(&format!("{path} has {expected}"), 40, || {
+            let (_, body) = cluster.curl_as_stranger(&format!("/pintle/v1/{path}/values"), &["-H", &token]);
+            let data = serde_json::from_str::<Value>(&body).ok()?.get_mut("data")?.take();
+            serde_json::from_value::<Vec<String>>(data).ok().filter(|all| all.iter().any(|value| value == expected))
+        })
     };
-    cluster.until("the role counts", 10, || (values("loki/api/v1/label/job") == r#"["events","pods"]"#).then_some(()));
-    assert_eq!(
-        [values("loki/api/v1/label/namespace"), values("prometheus/api/v1/label/namespace")],
-        [r#"["shop"]"#; 2]
-    );
-    assert!(!values("prometheus/api/v1/label/__name__").contains("node_"));
+    assert_eq!(values("loki/api/v1/label/job", "pods"), ["events", "pods"]);
+    for path in ["loki/api/v1/label/namespace", "prometheus/api/v1/label/namespace"] {
+        assert_eq!(values(path, "shop"), ["shop"]);
+    }
+    // kube-prometheus names its rules for containers after their labels, of which the node is the first.
+    let mut names = values("prometheus/api/v1/label/__name__", "node_namespace_pod_container:container_memory_cache");
+    names.retain(|name| name.contains("node_") && !name.starts_with("node_namespace_pod_container:"));
+    assert_eq!(names, [""; 0]);
     for path in
         ["/pintle/v1/alerts", "/pintle/v1/records/audit", "/pintle/v1/records/metrics?start=0&end=9", "/metrics/state"]
     {
@@ -141,7 +150,8 @@ fn audit_log_and_events_are_kept(cluster: &Cluster) {
     cluster.until("who has deleted the pod", 30, || (kept(cluster, &deletion).len() == 1).then_some(()));
     assert_eq!(logs(cluster, &["--audit", "-g", "pintle-collector"]).ok(), "", "collecting is not audited");
     cluster.kubectl(&["delete", "events", "-n", "shop", "--all"]).ok();
-    assert_eq!(kept(cluster, &["--events", "-n", "shop", "-g", r#""reason":"Started""#]).len(), 1);
+    let started = ["--events", "-n", "shop", "-g", r#""reason":"Started""#, "-g", "brief"];
+    assert_eq!(cluster.until("the Event", 30, || some(kept(cluster, &started))).len(), 1);
 }
 
 fn faults_raise_alerts_and_lose_no_line(cluster: &Cluster, heard: &Mutex<Vec<Value>>) {
@@ -192,6 +202,10 @@ fn faults_raise_alerts_and_lose_no_line(cluster: &Cluster, heard: &Mutex<Vec<Val
             cluster.until(event, 20, || of_server(&["--events", "-A", "-g", event]).pop());
         }
     }
+}
+
+fn some(lines: Vec<String>) -> Option<Vec<String>> {
+    (!lines.is_empty()).then_some(lines)
 }
 
 fn logs(cluster: &Cluster, arguments: &[&str]) -> Ran {
