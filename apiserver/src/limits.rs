@@ -73,14 +73,16 @@ pub const GZIP_FROM: usize = 128 * 1024;
 pub const LONG_LIST: usize = 2_000;
 /// Objects of a long list that are written together: a few hundred KB of pods.
 pub const LIST_PIECE: usize = 64;
+/// Pieces that wait for the client, so that the next one is written while one is sent.
+pub const LIST_PIECES_AHEAD: usize = 2;
 /// Long lists that are written at once in a form that must be whole (protobuf, YAML, tables), and as many pieces of others. The rest wait.
 pub const LONG_LISTS: usize = 2;
 /// Bytes from which an answer is compressed as the client reads it.
 pub const GZIP_IN_PIECES: usize = 2 * 1024 * 1024;
 
-/// Objects from which on a kind's older ones are packed. Below, all of them take a few dozen MB, and reading is a little quicker.
+/// Objects from which on a kind's older ones are packed. Fewer take too little memory to be worth unpacking them for each list.
 pub const PACKED_FROM: usize = 5_000;
-/// Objects on each side among which a packed one is looked for, as the model for the next.
+/// Objects on each side among which a packed one is looked for, whose dictionary the next one may use.
 pub const PACKED_NEIGHBOURS: usize = 32;
 
 /// Events kept per kind for watches that resume.
@@ -90,6 +92,8 @@ pub const RING_BYTES: usize = 8 * 1024 * 1024;
 /// How often events are dropped that were there the time before, so that memory is free again some minutes after a busy time. Watches that
 /// resume from before read the store's history.
 pub const RING_TICK: Duration = Duration::from_secs(120);
+/// Events that are dropped, and their objects packed, at once. The cache is locked meanwhile, and hears of no write.
+pub const AGED_AT_ONCE: usize = 64;
 /// Revisions of history read at start-up, so that watches from other servers resume here.
 pub const HISTORY_REVISIONS: i64 = 4096;
 /// Events waiting in one watcher before it is ended. A client that is this far behind should resume from its last revision.

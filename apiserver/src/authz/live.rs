@@ -133,7 +133,7 @@ impl Live for Cached {
 
     fn managers(&self, res: Res, namespace: &str, name: &str) -> String {
         let object = res.kind().and_then(|kind| self.cache.get(kind, namespace, name));
-        object.map(|object| object.managers().to_owned()).unwrap_or_default()
+        object.map(|object| object.managers_text().into_owned()).unwrap_or_default()
     }
 
     fn pod_on(&self, node: &str, namespace: Option<&str>, mention: &str, test: &dyn Fn(&Value) -> bool) -> bool {

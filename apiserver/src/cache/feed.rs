@@ -105,13 +105,17 @@ async fn replay(
     tracing::info!(from, revision, objects = state.objects(), "watch cache filled");
     cache.replace(state);
     cache.publish(revision);
-    let mut ticker = clock::ticker(limits::RING_TICK);
+    let (mut ticker, mut is_aged) = (clock::ticker(limits::RING_TICK), true);
     let mut look = clock::ticker(limits::SEALED_LOOK);
     loop {
         let batch = tokio::select! {
             batch = batches.next() => batch.map_err(FeedError::Watch)?,
             _ = ticker.tick() => {
-                cache.age();
+                is_aged = false;
+                continue;
+            }
+            () = tokio::task::yield_now(), if !is_aged => {
+                is_aged = cache.age();
                 continue;
             }
             _ = look.tick() => {
@@ -286,7 +290,7 @@ mod tests {
         let (cache, slot) = (Cache::stuck(1, Vec::new()), layout::slot(maps()).expect("stored"));
         for revision in [2, 3, 4] {
             cache.hear(maps(), "a/x", revision, serde_json::json!({"metadata": {"name": "x", "namespace": "a"}}));
-            cache.age();
+            assert!(cache.age());
         }
         let after = |revision| cache.watch_after(slot, Interest::All, revision).map(drop);
         assert_eq!((after(2), after(3)), (Err(TooOld { oldest: 3 }), Ok(())));

@@ -21,6 +21,7 @@ use parking_lot::RwLock;
 use pintle_api::kinds::Kind;
 
 use crate::encryption::{Encryption, Sealed};
+use crate::limits;
 pub use layout::Slot;
 pub use object::{DecodeError, Object};
 pub use state::{Change, Event, Input, Interest, Part, TooOld};
@@ -238,8 +239,9 @@ impl Cache {
         self.hides.store(state.sealed().next().is_some(), Ordering::Release);
     }
 
-    fn age(&self) {
-        self.state.write().age();
+    /// False if there is more to do.
+    fn age(&self) -> bool {
+        self.state.write().age(limits::AGED_AT_ONCE)
     }
 
     fn publish(&self, revision: i64) {

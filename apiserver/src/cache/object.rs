@@ -7,6 +7,7 @@
 //!
 //! Always holds: the version stands last in the text's metadata ([`text`]).
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -60,7 +61,7 @@ enum Texts {
         both: Packed,
         /// Length of the first.
         json: usize,
-        /// Made for those who borrow a text. They are writers, who are about to replace this version.
+        /// Made for those who borrow a text, which the server itself does not.
         plain: OnceLock<Box<Plain>>,
     },
 }
@@ -139,7 +140,7 @@ impl Object {
 
     /// This object with the managers of its fields.
     pub fn managed_by(self, managers: &str) -> Self {
-        Self { texts: Texts::Plain(Plain { json: self.json().clone(), managers: managers.into() }), ..self }
+        Self { texts: Texts::Plain(Plain { json: self.text(false), managers: managers.into() }), ..self }
     }
 
     /// # Errors
@@ -219,9 +220,18 @@ impl Object {
         &self.texts.plain().json
     }
 
-    /// The text of `metadata.managedFields`; empty if there are none. It unpacks as [`json`](Self::json) does.
+    /// The text of `metadata.managedFields`; empty if there are none. A packed object stays unpacked after this; not so after
+    /// [`managers_text`](Self::managers_text).
     pub fn managers(&self) -> &str {
         &self.texts.plain().managers
+    }
+
+    /// The text of `metadata.managedFields`; empty if there are none.
+    pub fn managers_text(&self) -> Cow<'_, str> {
+        match &self.texts {
+            Texts::Plain(plain) => Cow::Borrowed(&plain.managers),
+            Texts::Packed { .. } => Cow::Owned(self.texts.read(|_, managers| managers.to_owned())),
+        }
     }
 
     pub fn has_managers(&self) -> bool {
@@ -349,7 +359,10 @@ impl Object {
     /// Bytes of memory that its texts take.
     #[cfg(test)]
     pub(super) fn takes(&self) -> usize {
-        self.texts.packed().map_or(self.size(), Packed::takes)
+        match &self.texts {
+            Texts::Plain(_) => self.size(),
+            Texts::Packed { both, plain, .. } => both.takes() + plain.get().map_or(0, |_| self.size()),
+        }
     }
 }
 

@@ -1,38 +1,40 @@
 //! The text of an object as its difference from that of a neighbour. Pods of one ReplicaSet, and their Events, differ in names and times only. Pure.
 //!
-//! Always holds: a packed text takes at most 2.5 times its length with the model that it keeps alive, and about a tenth among its like.
+//! Always holds: a packed text takes at most 2.5 times its length with the dictionary that it keeps alive.
 
 use std::sync::Arc;
 
 use lz4_flex::block::{compress_with_dict, decompress_with_dict};
 
-/// Longest text that is packed: LZ4 refers to the last 64 KiB, of model and text together.
+/// Longest text that is packed: LZ4 refers to the last 64 KiB, of dictionary and text together.
 pub const LONGEST: usize = 32 << 10;
 
 #[derive(Debug)]
 pub struct Packed {
     /// The whole text of some object, which may be gone by now.
-    model: Arc<[u8]>,
-    /// An LZ4 block with `model` as its dictionary; empty if the text is the model.
+    dictionary: Arc<[u8]>,
+    /// An LZ4 block; empty if the text is the dictionary.
     difference: Box<[u8]>,
     length: usize,
 }
 
 impl Packed {
-    /// `text` with the model of one of `neighbours`, or as a new model if it is like none of them.
+    /// `text` with the dictionary of one of `neighbours`, or as a new dictionary if it is like none of them.
     pub fn new<'a>(text: &[u8], neighbours: impl IntoIterator<Item = &'a Self>) -> Self {
         let (length, mut tried) = (text.len(), None);
-        for Self { model, .. } in neighbours {
-            if model.len() > 2 * length || tried.replace(model).is_some_and(|tried| Arc::ptr_eq(tried, model)) {
+        for Self { dictionary, .. } in neighbours {
+            if dictionary.len() > 2 * length
+                || tried.replace(dictionary).is_some_and(|tried| Arc::ptr_eq(tried, dictionary))
+            {
                 continue;
             }
-            let difference = compress_with_dict(text, model);
-            // JSON shrinks to about half with any model.
+            let difference = compress_with_dict(text, dictionary);
+            // Any JSON has names and punctuation in common with it; only a good fit is worth keeping the dictionary alive.
             if difference.len() * 5 <= length * 2 {
-                return Self { model: Arc::clone(model), difference: difference.as_slice().into(), length };
+                return Self { dictionary: Arc::clone(dictionary), difference: difference.as_slice().into(), length };
             }
         }
-        Self { model: text.into(), difference: Box::default(), length }
+        Self { dictionary: text.into(), difference: Box::default(), length }
     }
 
     pub fn length(&self) -> usize {
@@ -41,16 +43,16 @@ impl Packed {
 
     pub fn unpack(&self) -> Vec<u8> {
         if self.difference.is_empty() {
-            return self.model.to_vec();
+            return self.dictionary.to_vec();
         }
-        decompress_with_dict(&self.difference, self.length, &self.model)
-            .expect("invariant: it was packed with this model")
+        decompress_with_dict(&self.difference, self.length, &self.dictionary)
+            .expect("invariant: it was packed with this dictionary")
     }
 
-    /// Bytes that it takes, with its share of the model.
+    /// Bytes that it takes, with its share of the dictionary.
     #[cfg(test)]
     pub fn takes(&self) -> usize {
-        self.difference.len() + self.model.len() / Arc::strong_count(&self.model)
+        self.difference.len() + self.dictionary.len() / Arc::strong_count(&self.dictionary)
     }
 }
 
@@ -66,23 +68,23 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(22), failure_persistence: None, ..ProptestConfig::with_cases(200) })]
 
         #[test]
-        fn every_text_comes_back_and_keeps_no_large_model_alive(
-            model in vec(any::<u8>(), 0..3000),
+        fn every_text_comes_back_and_keeps_no_large_dictionary_alive(
+            dictionary in vec(any::<u8>(), 0..3000),
             edits in vec((any::<usize>(), 0..2000usize, vec(any::<u8>(), 0..30)), 0..8),
         ) {
-            let mut text = model.clone();
+            let mut text = dictionary.clone();
             for (at, cut, new) in edits {
                 let at = at % (text.len() + 1);
                 text.splice(at..text.len().min(at + cut * cut / 2000), new);
             }
-            let packed = Packed::new(&text, [&Packed::new(&model, [])]);
+            let packed = Packed::new(&text, [&Packed::new(&dictionary, [])]);
             prop_assert_eq!(&packed.unpack(), &text);
             prop_assert!(packed.takes() * 2 <= text.len() * 5);
         }
     }
 
     #[test]
-    fn a_text_takes_the_model_that_it_is_like() {
+    fn a_text_takes_the_dictionary_that_it_is_like() {
         let random = |_| {
             let mut text = vec![0; LONGEST];
             pintle_base::rng::fill(&mut text);
@@ -91,7 +93,7 @@ mod tests {
         let [one, other, third] = [0, 1, 2].map(random);
         let neighbours = [Packed::new(&one, []), Packed::new(&other, [])];
         let like = Packed::new(&[b"new", &other[3..]].concat(), &neighbours);
-        assert!(Arc::ptr_eq(&like.model, &neighbours[1].model) && like.difference.len() < LONGEST / 10);
+        assert!(Arc::ptr_eq(&like.dictionary, &neighbours[1].dictionary) && like.difference.len() < LONGEST / 10);
         assert_eq!(Packed::new(&third, &neighbours).takes(), LONGEST);
     }
 }

@@ -31,7 +31,7 @@ pub(super) async fn answer(form: Form, page: Page) -> Result<Response, Status> {
         return written.map(respond).map_err(|error| Status::internal(format!("write the list: {error}")));
     }
     let bytes = form.list_size(&page.objects);
-    let (send, written) = mpsc::channel(2);
+    let (send, written) = mpsc::channel(limits::LIST_PIECES_AHEAD);
     tokio::spawn(write_pieces(form, page, send));
     let pieces = stream::try_unfold((written, count.div_ceil(limits::LIST_PIECE)), |(mut written, left)| async move {
         let Some(left) = left.checked_sub(1) else { return Ok(None) };

@@ -150,10 +150,11 @@ impl Registry {
         step: Step,
         options: &WriteOptions,
     ) -> Result<Result<Deleted, Status>, Refused> {
+        let managers = old.managers_text();
         let marked = match step {
             Step::Nothing => return Ok(Ok(Deleted::Pending(Arc::clone(old)))),
             Step::Remove => None,
-            Step::Mark(tree) => match Encoded::of(&tree, old.managers()) {
+            Step::Mark(tree) => match Encoded::of(&tree, &managers) {
                 Ok(encoded) => Some((encoded, tree)),
                 Err(status) => return Ok(Err(status)),
             },

@@ -75,8 +75,8 @@ impl Writer {
     /// # Errors
     /// 409 with a cause per field that others hold otherwise, unless `force`; 400 and 500 if it does not fit the kind.
     pub fn apply(&self, old: Option<&Old>, config: &Value, force: bool) -> Result<Changed, Status> {
-        let (live, managers) = old.map(|old| (&*old.tree, old.object.managers())).unzip();
-        let managers = managers.unwrap_or_default();
+        let (live, managers) = old.map(|old| (&*old.tree, old.object.managers_text())).unzip();
+        let managers = managers.as_deref().unwrap_or_default();
         let applied = self.with(|writer| match self.kind.rules() {
             Some(rules) => rules.apply(&self.kind, live, config, managers, writer, force),
             None => apply::apply(&KindVersions::of(&self.kind, writer), live, config, managers, writer, force),
@@ -88,12 +88,13 @@ impl Writer {
     /// Takes what a client sent as managers off `object`, and returns them as they are now. `None`: as they were.
     pub fn update(&self, old: Option<&Old>, object: &mut Value, managers: Managers) -> Option<String> {
         let sent = object.get_mut("metadata").and_then(|metadata| tree::remove(metadata, "managedFields"));
-        let before = old.map_or("", |old| old.object.managers());
         match managers {
             Managers::Kept => return None,
             Managers::Applied(text) => return Some(text),
             Managers::Writer => (),
         }
+        let before = old.map(|old| old.object.managers_text());
+        let before = before.as_deref().unwrap_or_default();
         // A subresource does not set them.
         let sent = sent.filter(|_| self.subresource.is_empty());
         if sent.as_ref().is_some_and(is_reset) {

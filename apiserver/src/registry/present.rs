@@ -69,7 +69,7 @@ impl Registry {
                     true => None,
                     false => {
                         let made = Object::from_tree(object.slot, &object.key, object.revision, tree);
-                        Some(Arc::new(made.map_err(Status::internal)?.managed_by(object.managers())))
+                        Some(Arc::new(made.map_err(Status::internal)?.managed_by(&object.managers_text())))
                     }
                 };
                 object.present_as(rules, new.clone());

@@ -4,6 +4,7 @@
 //! that a stale cache never decides, and nobody is asked twice about the same. A try that loses the race starts over from
 //! what it lost to; a lost claim (an address, a quota that changed) repeats only what claims.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -233,7 +234,7 @@ impl Registry {
             () if is_released(kind, &review.object) => Outcome::Delete,
             () if review.extra.is_empty()
                 && same(&review.object, &old_tree)
-                && managers.as_ref().is_none_or(|text| managers::same(text, old.managers())) =>
+                && managers.as_ref().is_none_or(|text| managers::same(text, &old.managers_text())) =>
             {
                 Outcome::Same
             }
@@ -276,7 +277,7 @@ impl Registry {
         options: &WriteOptions,
     ) -> Result<Result<Arc<Object>, Status>, Refused> {
         let Prepared { review, managers, applied, outcome } = prepared;
-        let managers = managers.as_deref().unwrap_or(old.managers());
+        let managers = &*managers.as_deref().map_or_else(|| old.managers_text(), Cow::Borrowed);
         let (kind, mut extra) = (review.kind, review.extra.clone());
         let object = match self.to_stored(kind, &review.object).await {
             Ok(object) => object,
