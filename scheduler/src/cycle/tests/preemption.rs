@@ -207,3 +207,36 @@ fn lesser_pods_lose_their_promise_to_a_greater_one() {
     let found = misfit.preemption.expect("room can be made");
     assert_eq!(found.displaced.iter().map(|pod| pod.key.name.as_str()).collect::<Vec<_>>(), ["lesser"]);
 }
+
+#[test]
+fn the_quick_verdict_on_a_node_with_promised_pods_is_the_thorough_one() {
+    let random = |cluster: &mut Cluster| {
+        let app = || ["a", "b", "c"][rng::below(3) as usize];
+        let term = json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": app()}}}]);
+        let wish = |kind: &str| json!({"affinity": {kind: {"requiredDuringSchedulingIgnoredDuringExecution": term}}});
+        let specs = [json!({}), json!({}), wish("podAffinity"), wish("podAntiAffinity")];
+        let mut pod = requests(&format!("{}m", 500 * rng::below(4)), "1Mi");
+        merge(&mut pod, &json!({"metadata": {"labels": {"app": app()}}, "spec": specs[rng::below(4) as usize]}));
+        cluster.info(pod)
+    };
+    rng::seed(22);
+    // By whether the pod fits without the promised ones, and with them.
+    let mut met = BTreeSet::new();
+    for case in 0..1000 {
+        let mut cluster = Cluster::with_defaults(SpreadDefaults::none());
+        cluster.node("a", json!({"status": {"allocatable": {"pods": "5"}}}));
+        for _ in 0..rng::below(4) {
+            let there = random(&mut cluster);
+            cluster.cache.assume(&there, "a");
+        }
+        let promised: Vec<_> = (0..rng::below(4)).map(|_| random(&mut cluster)).collect();
+        let (pod, mut state) = (random(&mut cluster), CycleState::default());
+        cluster.cache.refresh(&mut cluster.snapshot);
+        assert!(pre_filter(&cluster.profile, &cluster.snapshot, &pod, &mut state).is_ok());
+        let (filters, node) = (cluster.profile.filters(&state, &pod), cluster.snapshot.get("a").expect("the node"));
+        let fits = filters.fits(&state, &pod, node, &promised).is_ok();
+        assert_eq!(filters.fits_quickly(&state, &pod, node, || &promised).is_ok(), fits, "case {case}");
+        met.insert((filters.fits(&state, &pod, node, &[]).is_ok(), fits));
+    }
+    assert_eq!(met, [(false, false), (true, false), (true, true)].into());
+}
