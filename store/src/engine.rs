@@ -1,10 +1,11 @@
-//! The state database: one RocksDB without a write-ahead log, its directory, and the installation of a received checkpoint.
+//! The state database: one RocksDB without a write-ahead log, and the installation of a received checkpoint.
 //!
-//! Always holds: `CURRENT` names the directory in use. It changes only by an atomic rename, after the new directory is complete and synced.
-//! The Raft log replays what was not flushed before the process died. All column families are flushed together, so a crash leaves the state
-//! after some entry, never between two.
+//! Always holds: the Raft log replays what was not flushed before the process died. All column families are flushed together, so a crash leaves the
+//! state after some entry, never between two.
 
-use std::fs::{self, File};
+mod directories;
+
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use pintle_base::dbfiles;
-use pintle_base::durable::{self, sync_dir};
+use pintle_base::durable::sync_dir;
 use pintle_proto::store_v1::StateRecord;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -28,6 +29,8 @@ use crate::limits;
 use crate::mvcc::key;
 use crate::mvcc::record::{corrupt, decode_checked};
 use crate::mvcc::view::View;
+pub(crate) use directories::current_dir;
+use directories::{FIRST, copy_checkpoint, first_generation, generation_dir, remove_others, write_current};
 
 /// Versions of keys.
 pub(crate) const KV: &str = "kv";
@@ -49,11 +52,6 @@ pub(crate) const SCRUBBED_KEY: &[u8] = b"scrubbed";
 
 /// Length of the revision that follows the user's key in a stored key.
 const REVISION_BYTES: usize = 8;
-
-const CURRENT: &str = "CURRENT";
-const DIRECTORY_PREFIX: &str = "state-";
-/// Number of a new member's first state, the only one that may be created empty.
-const FIRST: u64 = 1;
 
 /// Ten minutes. Rows that a long-lived view protected during a reclaim are removed after this time.
 const SETTLED_SECONDS: &str = "600";
@@ -464,88 +462,6 @@ fn find_keys_by_filter(family: &mut Options) {
     );
     family.set_prefix_extractor(transform);
     family.set_memtable_prefix_bloom_ratio(0.02);
-}
-
-/// Number and directory of the current state in `root`; `None` if there is none, or no `root`.
-///
-/// # Errors
-/// There is a state, but not the one that `CURRENT` names.
-pub(crate) fn current_dir(root: &Path) -> io::Result<Option<(u64, PathBuf)>> {
-    let number = read_current(root)?;
-    let others = if root.exists() { generations(root)? } else { Vec::new() };
-    let dir = number.map(|number| (number, generation_dir(root, number)));
-    let found = match &dir {
-        None if !others.is_empty() => Err("there is a state but no file CURRENT".to_owned()),
-        Some((number, dir)) if (*number != FIRST || !others.is_empty()) && !others.contains(dir) => {
-            Err(format!("file CURRENT names {}, but that is not there", dir.display()))
-        }
-        _ => Ok(dir),
-    };
-    found.map_err(|what: String| io::Error::new(io::ErrorKind::InvalidData, what))
-}
-
-fn generation_dir(root: &Path, number: u64) -> PathBuf {
-    root.join(format!("{DIRECTORY_PREFIX}{number:06}"))
-}
-
-fn read_current(root: &Path) -> io::Result<Option<u64>> {
-    let text = match fs::read(root.join(CURRENT)) {
-        Ok(text) => String::from_utf8(text).unwrap_or_default(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let number =
-        text.strip_prefix(DIRECTORY_PREFIX).and_then(|rest| rest.strip_suffix('\n')).and_then(|n| n.parse().ok());
-    number.map(Some).ok_or_else(|| corrupt("file CURRENT"))
-}
-
-/// Creates an empty state.
-fn first_generation(root: &Path) -> Result<u64, OpenError> {
-    let directory = |source| OpenError::Directory { dir: root.display().to_string(), source };
-    write_current(root, FIRST).map_err(directory)?;
-    Ok(FIRST)
-}
-
-fn write_current(root: &Path, number: u64) -> io::Result<()> {
-    durable::replace(&root.join(CURRENT), format!("{DIRECTORY_PREFIX}{number:06}\n").as_bytes())
-}
-
-/// Deletes the leftovers of interrupted installations and of replaced states.
-fn remove_others(root: &Path, number: u64) -> io::Result<()> {
-    let current = generation_dir(root, number);
-    for dir in generations(root)?.into_iter().filter(|dir| *dir != current) {
-        fs::remove_dir_all(dir)?;
-    }
-    Ok(())
-}
-
-fn generations(root: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(root)? {
-        let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(DIRECTORY_PREFIX) {
-            found.push(entry.path());
-        }
-    }
-    Ok(found)
-}
-
-/// Copies a checkpoint. Data files are immutable and become hard links where the file system allows it.
-fn copy_checkpoint(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        if !entry.file_type()?.is_file() {
-            continue;
-        }
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
-        let immutable = source.extension().is_some_and(|extension| extension == "sst" || extension == "blob");
-        if !(immutable && fs::hard_link(&source, &target).is_ok()) {
-            fs::copy(&source, &target)?;
-        }
-        File::open(&target)?.sync_all()?;
-    }
-    sync_dir(to)
 }
 
 #[cfg(test)]
