@@ -118,20 +118,20 @@ fn rights_decide_what_is_seen(cluster: &Cluster) {
         .ok();
     let token =
         format!("Authorization: Bearer {}", cluster.kubectl(&["create", "token", "-n", "shop", "default"]).ok().trim());
-    // All values of a label, once `expected` is among them.
-    let values = |path: &str, expected: &str| {
-        cluster.until(&format!("{path} has {expected}"), 40, || {
-            let (_, body) = cluster.curl_as_stranger(&format!("/pintle/v1/{path}/values"), &["-H", &token]);
-            let data = serde_json::from_str::<Value>(&body).ok()?.get_mut("data")?.take();
-            serde_json::from_value::<Vec<String>>(data).ok().filter(|all| all.iter().any(|value| value == expected))
-        })
+    let values = |path: &str| -> Vec<String> {
+        let (code, body) = cluster.curl_as_stranger(&format!("/pintle/v1/{path}/values"), &["-H", &token]);
+        assert_eq!(code, 200, "{body}");
+        serde_json::from_value(serde_json::from_str::<Value>(&body).expect("JSON")["data"].take()).expect("texts")
     };
-    assert_eq!(values("loki/api/v1/label/job", "pods"), ["events", "pods"]);
+    cluster.until("the role counts", 10, || (values("loki/api/v1/label/job") == ["events", "pods"]).then_some(()));
     for path in ["loki/api/v1/label/namespace", "prometheus/api/v1/label/namespace"] {
-        assert_eq!(values(path, "shop"), ["shop"]);
+        assert_eq!(cluster.until(path, 10, || some(values(path))), ["shop"]);
     }
     // kube-prometheus names its rules for containers after their labels, of which the node is the first.
-    let mut names = values("prometheus/api/v1/label/__name__", "node_namespace_pod_container:container_memory_cache");
+    let own = "node_namespace_pod_container:container_memory_cache".to_owned();
+    let mut names = cluster.until("the lasting pod is scraped", 40, || {
+        Some(values("prometheus/api/v1/label/__name__")).filter(|names| names.contains(&own))
+    });
     names.retain(|name| name.contains("node_") && !name.starts_with("node_namespace_pod_container:"));
     assert_eq!(names, [""; 0]);
     for path in

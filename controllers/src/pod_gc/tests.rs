@@ -84,10 +84,11 @@ async fn a_look_that_wakes_a_moment_late_does_not_lengthen_the_quarantine() {
     let node = serde_json::from_value(json!({"metadata": {"name": "gone"}})).expect("node");
     gc.nodes.apply(node);
     let mut run = std::pin::pin!(Arc::clone(&gc).run(world.lead));
-    let _ = clock::timeout(Duration::from_secs(1), &mut run).await;
+    assert!(clock::timeout(Duration::from_secs(1), &mut run).await.is_err());
     gc.nodes.replace(Vec::new());
+    // The second look is 3 ms late, too little for the ticker to move the later ones.
     clock::sleep(limits::POD_GC_PERIOD - Duration::from_millis(997)).await;
-    let _ = clock::timeout(limits::NODE_QUARANTINE + Duration::from_secs(1), &mut run).await;
+    assert!(clock::timeout(limits::NODE_QUARANTINE + Duration::from_secs(1), &mut run).await.is_err());
     assert_eq!(*world.log.lock(), ["DELETE a"]);
 }
 
