@@ -167,12 +167,17 @@ fn a_cluster_is_installed_used_and_uninstalled() {
     second.refuses("pintle install", 2, "joining needs --token");
     second.refuses(&format!("{}0000", &join[..join.len() - 4]), 2, "it is wrong, expired or revoked");
     second.refuses(&join.replace("pintle1.", "pintle1.0"), 2, "incomplete or mistyped");
-    second.run(join).ok();
+    second
+        .run("cp /etc/pintle/agent.yaml /run; sed -i 's|{|{cluster-cidr: 10.42.0.0/16, |' /etc/pintle/agent.yaml")
+        .ok();
+    second.refuses(join, 4, "outside cluster-cidr 10.42.0.0/16; correct /etc/pintle/agent.yaml");
+    second.run(&format!("cp /run/agent.yaml /etc/pintle; {join}")).ok();
     assert!(second.run("pintle status").ok().starts_with("Node two is Ready"));
     second.refuses("pintle kubeconfig", 2, "run this command on a server");
     let status = first.run("pintle status").ok();
     assert!(status.starts_with("1/1 servers up, one leads") && status.contains("2/2 nodes Ready"), "{status}");
 
+    expired_certificates_are_replaced(&first, &second, join);
     kubeconfigs_say_who_is_an_administrator(&first);
     manifests_are_applied(&first);
 
@@ -203,6 +208,25 @@ fn the_first_of_three_servers_prints_the_commands_for_the_others() {
         code == 5 && stdout.starts_with("2/3 servers up") && stdout.contains("server c does not respond"),
         "{stdout}"
     );
+}
+
+fn expired_certificates_are_replaced(server: &Machine, node: &Machine, join: &str) {
+    let (ca, pair) = (server.home.path().join("ca").display().to_string(), "/var/lib/pintle-agent/pki/client.pem");
+    server.run(&format!("cat /etc/pintle/pki/ca.crt /etc/pintle/pki/ca.key > {ca}")).ok();
+    let expire = format!(
+        "systemctl disable pintle-agent
+        (openssl x509 -in {pair} -CA {ca} -set_serial 1 -days -1; sed -n '/BEGIN PRIVATE KEY/,$p' {pair}) > /run/expired
+        cat /run/expired > {pair}; systemctl enable pintle-agent"
+    );
+    let is_valid = format!("openssl x509 -in {pair} -checkend 60");
+    server.run(&expire).ok();
+    server.run(&is_valid).fails();
+    server.run(&format!("pintle install; {is_valid}")).ok();
+
+    node.run(&expire).ok();
+    node.refuses("pintle install", 2, "certificate has expired; run `pintle token create`");
+    server.run("kubectl delete node two").ok();
+    assert!(node.run(&format!("{join} > /dev/null; pintle status")).ok().starts_with("Node two is Ready"));
 }
 
 fn kubeconfigs_say_who_is_an_administrator(server: &Machine) {

@@ -7,6 +7,7 @@
 
 pub(crate) mod check;
 mod client;
+mod cluster_networks;
 mod plan;
 pub(crate) mod status;
 mod steps;

@@ -14,7 +14,7 @@ use super::check::{self, Check};
 use super::client::{Client, NodeReady};
 use super::plan::{self, Defaults, MachineArgs, Plan};
 use super::systemd::{self, Unit};
-use super::{AGENT_CONFIG, Installation, JOIN_TOKEN, SERVER_CONFIG, config_path};
+use super::{AGENT_CONFIG, Installation, JOIN_TOKEN, SERVER_CONFIG, cluster_networks, config_path};
 use crate::cluster::control::administrator;
 use crate::cluster::progress::{Output, Progress, Step};
 use crate::exit::{self, Exit};
@@ -30,6 +30,7 @@ const CRASH_LOOP: u32 = 3;
 const JOIN_RETRY: Duration = Duration::from_secs(10);
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const NEW_TOKEN: &str = "run `pintle token create` on a server, and repeat this command with the new token";
 
 #[derive(clap::Args)]
 #[command(after_help = "The first machine:  pintle install\n\
@@ -146,7 +147,11 @@ impl Installer {
     async fn node(&self, plan: &Plan, options: &AgentOptions, has_quorum: bool) -> Result<()> {
         let step = self.progress.begin("node certificate");
         let identity = self.identity(plan.server.as_ref(), options).await?;
-        // Only now, so that a wrong address or token leaves no configuration that the next attempt would contradict.
+        let client = Client::node(&identity, &options.servers, &self.group)?;
+        if plan.server.is_none() {
+            self.verify_networks(&client, plan, options).await?;
+        }
+        // Only now, so that a wrong address, token or network leaves no configuration that the next attempt would contradict.
         if let Some(file) = &plan.new_agent_file {
             pki::private_directory(Path::new(SERVICE_DIRECTORY))?;
             pki::write_private(&config_path(AGENT_CONFIG), file)?;
@@ -173,7 +178,6 @@ impl Installer {
             self.progress.done(step, &format!("{name} registers once the servers have a quorum"));
             return Ok(());
         }
-        let client = Client::node(&identity, &options.servers, &self.group)?;
         let is_ready = async || {
             let node = client.object(&format!("/api/v1/nodes/{name}")).await?.context("the Node is not registered")?;
             let ready = NodeReady::of(&node);
@@ -185,28 +189,68 @@ impl Installer {
         Ok(())
     }
 
-    /// The node's certificate: the existing one, one from this server's CA, or one that the token obtains.
+    async fn verify_networks(&self, client: &Client, plan: &Plan, options: &AgentOptions) -> Result<()> {
+        match cluster_networks::mismatch(client, &options.network).await {
+            Ok(None) => (),
+            Ok(Some(mismatch)) => {
+                let fix = match plan.new_agent_file {
+                    Some(_) => "add the flags that `pintle install` on a server prints".to_owned(),
+                    None => format!("correct {}", config_path(AGENT_CONFIG).display()),
+                };
+                self.progress.clear();
+                return Err(exit::with(Exit::Conflict, format!("{mismatch}; {fix}, then run this command again")));
+            }
+            // A node must be able to start while the servers are down.
+            Err(error) => self.progress.note(&format!("networks not compared with the cluster's: {error:#}")),
+        }
+        Ok(())
+    }
+
+    /// The node's certificate: the existing one, unless it has expired; one from this server's CA; or one that the token obtains.
     async fn identity(&self, server: Option<&ServerConfig>, options: &AgentOptions) -> Result<Identity> {
         let mut options = options.clone();
-        if let (Some(server), None) = (server, &options.trust) {
-            let authority = Authority::load(&server.pki_dir)?;
+        let own_ca = server.filter(|_| options.trust.is_none());
+        let authority = own_ca.map(|server| Authority::load(&server.pki_dir)).transpose()?;
+        if let Some(authority) = &authority {
             options.trust = Some(pintle_node::Trust::CaFile(authority.certificate_path()));
             if Identity::load(&options.data_dir)?.is_none() {
-                let user = format!("system:node:{}", options.node_name);
-                let leaf =
-                    authority.issue(&Subject { common_name: &user, organizations: &["system:nodes"], names: &[] })?;
-                Identity::new(authority.certificate.into(), leaf.certificate.into(), leaf.key)
-                    .store(&options.data_dir)?;
+                return issue_identity(authority, &options);
             }
         }
+        let held = self.join(&options, async || Box::pin(join::identity(&options, &self.group)).await).await?;
+        if held.expires()? > clock::wall() {
+            return Ok(held);
+        }
+        let fresh = match &authority {
+            Some(authority) => issue_identity(authority, &options)?,
+            None if options.token.is_none() => {
+                self.progress.clear();
+                let text = format!("this node's certificate has expired; {NEW_TOKEN}");
+                return Err(exit::with(Exit::Usage, text));
+            }
+            None => self.join(&options, async || Box::pin(join::bootstrap(&options, &self.group)).await).await?,
+        };
+        // An agent reads its certificate only when it starts. Its containers keep running.
+        if Unit::Agent.is_running() {
+            Unit::Agent.stop()?;
+        }
+        Ok(fresh)
+    }
+
+    /// Repeats `attempt` for a moment while the server is unreachable or not ready.
+    async fn join(
+        &self,
+        options: &AgentOptions,
+        attempt: impl AsyncFn() -> Result<Identity, JoinError>,
+    ) -> Result<Identity> {
         let deadline = clock::now() + JOIN_RETRY;
         loop {
-            match Box::pin(join::identity(&options, &self.group)).await {
+            match attempt().await {
                 Ok(identity) => return Ok(identity),
                 Err(error) if error.is_transient() && clock::now() < deadline => clock::sleep(POLL_INTERVAL).await,
                 Err(error) => {
                     self.progress.clear();
-                    return Err(join_error(error, &options));
+                    return Err(join_error(error, options));
                 }
             }
         }
@@ -235,6 +279,15 @@ impl Installer {
     }
 }
 
+/// Issues and stores a certificate for the node on a server's machine.
+fn issue_identity(authority: &Authority, options: &AgentOptions) -> Result<Identity> {
+    let user = format!("system:node:{}", options.node_name);
+    let leaf = authority.issue(&Subject { common_name: &user, organizations: &["system:nodes"], names: &[] })?;
+    let identity = Identity::new(authority.certificate.clone().into(), leaf.certificate.into(), leaf.key);
+    identity.store(&options.data_dir)?;
+    Ok(identity)
+}
+
 /// Enables and starts the unit, unless it already is both. Returns its restart count.
 fn start(unit: Unit) -> Result<u32> {
     if !unit.is_running() || !unit.is_enabled() {
@@ -255,7 +308,6 @@ async fn can_reach_quorum(config: &ServerConfig) -> bool {
 }
 
 fn join_error(error: JoinError, options: &AgentOptions) -> anyhow::Error {
-    const NEW_TOKEN: &str = "run `pintle token create` on a server, and repeat this command with the new token";
     let servers = options.servers.join(", ");
     let (code, text) = match error {
         JoinError::NoToken => {

@@ -146,7 +146,11 @@ fn ca_file(path: &Path) -> Result<Vec<u8>, JoinError> {
     read.map_err(|error| JoinError::CaFile { path: path.to_owned(), source: error.into() })
 }
 
-async fn bootstrap(options: &AgentOptions, group: &Group) -> Result<Identity, JoinError> {
+/// Obtains a certificate with the bootstrap token, and stores it in place of any other.
+///
+/// # Errors
+/// [`JoinError`]; nothing was written then.
+pub async fn bootstrap(options: &AgentOptions, group: &Group) -> Result<Identity, JoinError> {
     let token = options.token.clone().ok_or(JoinError::NoToken)?;
     let trust = options.trust.clone().ok_or(JoinError::NoTrust)?;
     let (config, given) = match trust {
