@@ -54,6 +54,9 @@ prepare() {
             mkdir -p /opt/cni; ln -s /usr/lib/cni /opt/cni/bin; systemctl start containerd
             ufw allow 22/tcp; ufw --force enable'
         prints ' v?2\.' on "$1" containerd --version
+    else
+        # Debian's installer sets up swap. A container that could use it would outlive its memory limit.
+        on "$1" 'set -e; fallocate -l 512M /swap; chmod 600 /swap; mkswap /swap; echo "/swap none swap sw" >> /etc/fstab; swapon -a'
     fi
     on "$1" '[ ! -e /share/librocksdb.so ] || cp /share/librocksdb.so /usr/lib/; dpkg -i /share/pintle.deb'
     if [ "$variant" = kubeadm ]; then
