@@ -41,7 +41,7 @@ inventory() {
     on "$1" 'ip -br link | cut -d " " -f 1; ip -br -4 address; ip route; ip rule; ip netns; nft list tables
         iptables-save | grep -i pintle; findmnt -rno TARGET | grep -E "pintle|kubelet|netns|containerd/"
         ctr -n k8s.io containers list -q; pgrep -c containerd-shim
-        find /sys/fs/cgroup -maxdepth 1 -name "kubepods*"; find /run /dev/shm -maxdepth 1 -name "pintle*"
+        find /sys/fs/cgroup /run/systemd/system* -maxdepth 1 -name "kubepods*"; find /run /dev/shm -maxdepth 1 -name "pintle*"
         find /etc/cni/net.d /var/log/pods /var/log/containers /var/lib/kubelet -mindepth 1 2> /dev/null; true' | sort
 }
 
@@ -99,6 +99,8 @@ the_readme_example_runs() {
     on 1 cat /usr/share/doc/pintle/examples/web.yaml | kubectl apply -f -
     kubectl rollout status deployment/web --timeout=600s
     eventually 60 prints '^web-' fetch_from deploy/web http://web
+    # Four pods at once also race to enable the cgroup controllers.
+    test -z "$(kubectl get events --field-selector reason=FailedCreatePodSandBox -o name)"
     if [ "$variant" = kubeadm ]; then on 1 test -d /sys/fs/cgroup/kubepods.slice; else on 1 test -d /sys/fs/cgroup/kubepods; fi
     kubectl scale deployment/web --replicas=1
     apply client && pods_ready pod/client

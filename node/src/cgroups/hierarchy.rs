@@ -69,10 +69,10 @@ impl Hierarchy {
     fn create(&self, cgroup: &Cgroup, controller: &str) -> io::Result<()> {
         let mut directory = self.directory(controller, "");
         for name in cgroup.directories() {
-            // On v2, a cgroup has the controllers that its parent enables for its children.
-            let enabled = directory.join("cgroup.subtree_control");
-            if self.unified && !lists(&enabled, controller) {
-                write(&enabled, &format!("+{controller}"))?;
+            // On v2, a cgroup has the controllers that its parent enables for its children. Written even if it is
+            // listed: the kernel lists a controller before it has created the files, and only a write waits for that.
+            if self.unified {
+                write(&directory.join("cgroup.subtree_control"), &format!("+{controller}"))?;
             }
             directory.push(name);
             match fs::create_dir(&directory) {

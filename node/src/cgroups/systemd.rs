@@ -3,9 +3,9 @@
 //! systemd may rewrite the cgroup files of its units at any time, so limits are set as unit properties. The slices are
 //! transient units: nothing of them outlives a stop or a reboot.
 
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use pintle_base::clock;
 use pintle_base::error::Chain;
@@ -27,6 +27,7 @@ pub(super) async fn apply(hierarchy: &Hierarchy, slice: &Cgroup, limits: &Limits
     if hierarchy.exists(slice) {
         return call(update(&unit, &properties)).await;
     }
+    drop_default_dependencies(&unit)?;
     if let Err(error) = call(create(&unit, &properties)).await {
         // systemd refuses to create a unit that it still has loaded, or that has a unit file.
         let reused = async {
@@ -50,16 +51,29 @@ pub(super) async fn stop(slice: &Cgroup) -> io::Result<()> {
     let unit = slice.unit();
     // systemctl needs no D-Bus daemon, which may have stopped already during a shutdown.
     run("systemctl", &["stop", "--", &unit]).await?;
-    // The properties of a slice that was not transient.
-    match std::fs::remove_dir_all(format!("/run/systemd/system.control/{unit}.d")) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
+    // `system.control` has the properties of a slice that was not transient.
+    for directory in ["system", "system.control"] {
+        match fs::remove_dir_all(format!("/run/systemd/{directory}/{unit}.d")) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => (),
+        }
     }
+    Ok(())
+}
+
+/// With default dependencies, a shutdown stops the slice and its containers while the agent is still terminating them.
+///
+/// This takes a drop-in: systemd adds them to a transient slice before it reads the properties of the call
+/// (systemd issue 34407).
+fn drop_default_dependencies(unit: &str) -> io::Result<()> {
+    let directory = format!("/run/systemd/system/{unit}.d");
+    fs::create_dir_all(&directory)
+        .and_then(|()| fs::write(format!("{directory}/pintle.conf"), "[Unit]\nDefaultDependencies=no\n"))
+        .map_err(|error| io::Error::new(error.kind(), format!("write {directory}/pintle.conf: {error}")))
 }
 
 fn create(unit: &str, properties: &[(&str, u64)]) -> Vec<String> {
-    // With default dependencies, a shutdown would stop the slice while the agent is still terminating its pod.
-    let flags = [("DefaultDependencies", false), ("MemoryAccounting", true), ("TasksAccounting", true)];
+    let flags = [("MemoryAccounting", true), ("TasksAccounting", true)];
     let count = (flags.len() + properties.len()).to_string();
     let head = ["StartTransientUnit", "ssa(sv)a(sa(sv))", unit, "replace", &count].map(str::to_owned);
     let flags = flags.into_iter().flat_map(|(name, value)| [name.to_owned(), "b".to_owned(), value.to_string()]);
@@ -99,8 +113,8 @@ mod tests {
         let properties = [("CPUWeight", 39), ("MemoryMax", u64::MAX)];
         assert_eq!(
             create("a.slice", &properties).join(" "),
-            "StartTransientUnit ssa(sv)a(sa(sv)) a.slice replace 5 DefaultDependencies b false MemoryAccounting b true \
-             TasksAccounting b true CPUWeight t 39 MemoryMax t 18446744073709551615 0"
+            "StartTransientUnit ssa(sv)a(sa(sv)) a.slice replace 4 MemoryAccounting b true TasksAccounting b true \
+             CPUWeight t 39 MemoryMax t 18446744073709551615 0"
         );
         assert_eq!(
             update("a.slice", &properties[..1]).join(" "),
