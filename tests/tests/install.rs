@@ -215,7 +215,9 @@ fn expired_certificates_are_replaced(server: &Machine, node: &Machine, join: &st
     server.run(&format!("cat /etc/pintle/pki/ca.crt /etc/pintle/pki/ca.key > {ca}")).ok();
     let expire = format!(
         "systemctl disable pintle-agent
-        (openssl x509 -in {pair} -CA {ca} -set_serial 1 -days -1; sed -n '/BEGIN PRIVATE KEY/,$p' {pair}) > /run/expired
+        openssl x509 -x509toreq -in {pair} -key {pair} -copy_extensions copy > /run/request
+        openssl x509 -req -in /run/request -CA {ca} -set_serial 1 -days -1 -copy_extensions copy > /run/expired
+        sed -n '/BEGIN PRIVATE KEY/,$p' {pair} >> /run/expired
         cat /run/expired > {pair}; systemctl enable pintle-agent"
     );
     let is_valid = format!("openssl x509 -in {pair} -checkend 60");
