@@ -201,15 +201,13 @@ impl Dispatch {
         let pods = self.pods.list();
         let present: BTreeSet<String> = pods.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
         self.finished.retain(|uid| present.contains(uid));
-        // First, so that they do not count against pods that came in their place.
         for (uid, running) in &self.workers {
             if !present.contains(uid) && !running.wanted.borrow().gone {
                 let pod = Arc::new(deleted(&running.wanted.borrow().pod));
                 running.wanted.send_replace(Wanted { pod, gone: true });
             }
         }
-        let counts = |uid: &String| self.workers.get(uid).is_some_and(Running::counts);
-        self.context.claims.lock().retain(|uid, _| counts(uid));
+        let mut new = Vec::new();
         for pod in pods {
             let Some(uid) = pod.metadata.uid.clone() else { continue };
             match self.workers.get(&uid) {
@@ -222,8 +220,14 @@ impl Dispatch {
                 None if self.finished.contains(&uid) => (),
                 // What only a checkpoint says to be ending is left as it is until a server says so.
                 None if pod.metadata.deletion_timestamp.is_some() && !self.pods.is_ready() => (),
-                None => self.begin(uid, pod, false),
+                None => new.push((uid, pod)),
             }
+        }
+        // Before admission: the pod that frees resources and the one that gets them can arrive in one batch of events.
+        let counts = |uid: &String| self.workers.get(uid).is_some_and(Running::counts);
+        self.context.claims.lock().retain(|uid, _| counts(uid));
+        for (uid, pod) in new {
+            self.begin(uid, pod, false);
         }
     }
 

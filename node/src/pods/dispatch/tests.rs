@@ -168,6 +168,19 @@ async fn a_pod_that_comes_in_place_of_a_deleted_one_finds_its_room_free() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_finished_pod_frees_its_resources_for_a_pod_in_the_same_batch() {
+    let world = World::new(Arc::default());
+    world.pods.replace(vec![pod("b", "1")]);
+    world.until_running("b").await;
+    let mut finished = pod("b", "1");
+    finished.metadata.resource_version = Some("2".into());
+    finished.status.get_or_insert_default().phase = Some("Succeeded".into());
+    world.pods.replace(vec![pod("a", "1"), finished]);
+    world.until_running("a").await;
+    world.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_checkpoint_keeps_pods_running_and_ends_none() {
     let runtime: Arc<SimulatedRuntime> = Arc::default();
     let earlier = World::new(Arc::clone(&runtime));
