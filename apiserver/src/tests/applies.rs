@@ -18,11 +18,14 @@ fn deployment(replicas: Value) -> String {
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": spec}).to_string()
 }
 
-/// `manager Operation subresource` of each entry, in order.
+/// `manager Operation subresource` of each entry, sorted: the API orders entries by their time in seconds.
 fn managers(answer: &Answer) -> Vec<String> {
     let text = |entry: &Value, key: &str| entry[key].as_str().unwrap_or("-").to_owned();
     let entry = |entry: &Value| ["manager", "operation", "subresource"].map(|key| text(entry, key)).join(" ");
-    answer.json().pointer(MANAGED).and_then(Value::as_array).into_iter().flatten().map(entry).collect()
+    let object = answer.json();
+    let mut all: Vec<_> = object.pointer(MANAGED).and_then(Value::as_array).into_iter().flatten().map(entry).collect();
+    all.sort();
+    all
 }
 
 #[test]
@@ -85,8 +88,7 @@ fn every_write_has_a_manager() {
     ask(&format!("PATCH {at}/d?fieldManager=me {MERGE}"), r#"{"metadata":{"labels":{"x":"y"}}}"#);
     ask(&format!("PATCH {at}/d/scale?fieldManager=scaler {MERGE}"), r#"{"spec":{"replicas":3}}"#);
     let found = ask(&format!("GET {at}/d"), "");
-    let mut all = managers(&found);
-    all.sort();
+    let all = managers(&found);
     assert_eq!(all, ["controller Update status", "kubectl Update -", "me Update -", "scaler Update scale"]);
     let refused = ask(&format!("PATCH {at}/d?fieldManager=applier {APPLY}"), &deployment(json!(1)));
     let conflict = r#"Apply failed with 1 conflict: conflict with "scaler" with subresource "scale" using apps/v1: .spec.replicas"#;
@@ -126,7 +128,7 @@ fn managers_can_be_sent_and_forgotten() {
         // Nobody applied since, so nobody owns.
         assert_eq!(ask(&format!("PATCH {at} {MERGE}"), r#"{"data":{"a":"2"}}"#).at(MANAGED), "-");
         let applied = ask(&format!("PATCH {at}?fieldManager=c {APPLY}"), &map("sent", json!({"a": "2"})));
-        assert_eq!(managers(&applied), ["c Apply -", "before-first-apply Update -"]);
+        assert_eq!(managers(&applied), ["before-first-apply Update -", "c Apply -"]);
     }
     let patch = r#"[{"op":"replace","path":"/metadata/managedFields","value":[{}]}]"#;
     assert_eq!(ask(&format!("PATCH {at} type=application/json-patch+json"), patch).at(MANAGED), "-");
