@@ -16,6 +16,8 @@ use crate::{limits, program};
 /// How often the cgroup of a starting slice is looked for.
 const POLL: Duration = Duration::from_millis(10);
 
+const DROP_IN: &str = "pintle.conf";
+
 /// The test of sd_booted(3).
 pub(super) fn is_running() -> bool {
     Path::new("/run/systemd/system").is_dir()
@@ -51,14 +53,18 @@ pub(super) async fn stop(slice: &Cgroup) -> io::Result<()> {
     let unit = slice.unit();
     // systemctl needs no D-Bus daemon, which may have stopped already during a shutdown.
     run("systemctl", &["stop", "--", &unit]).await?;
-    // `system.control` has the properties of a slice that was not transient.
-    for directory in ["system", "system.control"] {
-        match fs::remove_dir_all(format!("/run/systemd/{directory}/{unit}.d")) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => (),
-        }
-    }
-    Ok(())
+    // An administrator's drop-ins stay, and their directory with them.
+    let drop_ins = format!("/run/systemd/system/{unit}.d");
+    let removals = [
+        fs::remove_file(format!("{drop_ins}/{DROP_IN}")),
+        fs::remove_dir(&drop_ins),
+        // The properties of a slice that was not transient.
+        fs::remove_dir_all(format!("/run/systemd/system.control/{unit}.d")),
+    ];
+    removals.into_iter().try_for_each(|removal| match removal {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty) => Ok(()),
+        other => other,
+    })
 }
 
 /// With default dependencies, a shutdown stops the slice and its containers while the agent is still terminating them.
@@ -68,8 +74,8 @@ pub(super) async fn stop(slice: &Cgroup) -> io::Result<()> {
 fn drop_default_dependencies(unit: &str) -> io::Result<()> {
     let directory = format!("/run/systemd/system/{unit}.d");
     fs::create_dir_all(&directory)
-        .and_then(|()| fs::write(format!("{directory}/pintle.conf"), "[Unit]\nDefaultDependencies=no\n"))
-        .map_err(|error| io::Error::new(error.kind(), format!("write {directory}/pintle.conf: {error}")))
+        .and_then(|()| fs::write(format!("{directory}/{DROP_IN}"), "[Unit]\nDefaultDependencies=no\n"))
+        .map_err(|error| io::Error::new(error.kind(), format!("write {directory}/{DROP_IN}: {error}")))
 }
 
 fn create(unit: &str, properties: &[(&str, u64)]) -> Vec<String> {
