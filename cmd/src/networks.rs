@@ -21,8 +21,13 @@ pub fn pairs(cluster_cidr: &str, service_cidr: &str) -> Result<Vec<(IpNet, IpNet
     Ok(pods.into_iter().zip(services).collect())
 }
 
+/// The networks of a CIDR setting; none if one of them is invalid.
+pub(crate) fn cidrs(text: &str) -> impl Iterator<Item = IpNet> {
+    family::parts(text).map(str::parse).collect::<Result<Vec<_>, _>>().unwrap_or_default().into_iter()
+}
+
 fn read(key: &str, text: &str) -> Result<Vec<IpNet>> {
-    let all: Vec<IpNet> = family::parts(text).map(str::parse).collect::<Result<_, _>>().unwrap_or_default();
+    let all: Vec<IpNet> = cidrs(text).collect();
     if !matches!(all[..], [IpNet::V4(_)] | [IpNet::V4(_), IpNet::V6(_)]) {
         bail!(
             "{key} is {text:?}; write an IPv4 network, such as 10.96.0.0/16, and for dual stack one of IPv6 after a comma"

@@ -1,5 +1,5 @@
-//! Compares the networks that a joining node is configured with to those that its cluster uses. With others, the node would
-//! become Ready, and its pods would reach neither Services nor the pods of other nodes.
+//! Compares a joining node's pod and Service CIDRs with those of its cluster. With other CIDRs the node would become
+//! Ready, and its pods would reach neither Services nor the pods of other nodes.
 
 use std::net::IpAddr;
 
@@ -9,6 +9,7 @@ use pintle_node::NetworkOptions;
 use serde_json::Value;
 
 use super::client::Client;
+use crate::networks::cidrs;
 
 /// Reads what a node may read. Returns the difference, as the beginning of a sentence.
 pub(super) async fn mismatch(client: &Client, network: &NetworkOptions) -> Result<Option<String>> {
@@ -20,7 +21,7 @@ pub(super) async fn mismatch(client: &Client, network: &NetworkOptions) -> Resul
 
 fn service_mismatch(service_cidr: &str, service: &Value) -> Option<String> {
     let address: IpAddr = service["spec"]["clusterIP"].as_str()?.parse().ok()?;
-    let is_inside = networks(service_cidr).any(|network| network.contains(&address));
+    let is_inside = cidrs(service_cidr).any(|network| network.contains(&address));
     (!is_inside).then(|| format!("the cluster's Service kubernetes has {address}, outside service-cidr {service_cidr}"))
 }
 
@@ -29,12 +30,8 @@ fn pod_mismatch(cluster_cidr: &str, nodes: &Value) -> Option<String> {
     let ranges = nodes["items"].as_array()?.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()?.parse().ok());
     let ranges: Vec<IpNet> = ranges.collect();
     let first = ranges.first()?;
-    let is_inside = ranges.iter().any(|range| networks(cluster_cidr).any(|network| network.contains(range)));
+    let is_inside = ranges.iter().any(|range| cidrs(cluster_cidr).any(|network| network.contains(range)));
     (!is_inside).then(|| format!("the cluster has pods in {first}, outside cluster-cidr {cluster_cidr}"))
-}
-
-fn networks(list: &str) -> impl Iterator<Item = IpNet> {
-    list.split(',').filter_map(|network| network.trim().parse().ok())
 }
 
 #[cfg(test)]

@@ -217,7 +217,7 @@ impl Installer {
                 return issue_identity(authority, &options);
             }
         }
-        let held = self.join(&options, async || Box::pin(join::identity(&options, &self.group)).await).await?;
+        let held = self.retry(&options, async || Box::pin(join::identity(&options, &self.group)).await).await?;
         if held.expires()? > clock::wall() {
             return Ok(held);
         }
@@ -228,7 +228,7 @@ impl Installer {
                 let text = format!("this node's certificate has expired; {NEW_TOKEN}");
                 return Err(exit::with(Exit::Usage, text));
             }
-            None => self.join(&options, async || Box::pin(join::bootstrap(&options, &self.group)).await).await?,
+            None => self.retry(&options, async || Box::pin(join::bootstrap(&options, &self.group)).await).await?,
         };
         // An agent reads its certificate only when it starts. Its containers keep running.
         if Unit::Agent.is_running() {
@@ -238,7 +238,7 @@ impl Installer {
     }
 
     /// Repeats `attempt` for a moment while the server is unreachable or not ready.
-    async fn join(
+    async fn retry(
         &self,
         options: &AgentOptions,
         attempt: impl AsyncFn() -> Result<Identity, JoinError>,

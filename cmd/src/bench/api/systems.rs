@@ -137,6 +137,8 @@ fn upstream(
     let of_api = vec![
         format!("--etcd-servers={client}"),
         "--bind-address=127.0.0.1".into(),
+        // Without it, kube-apiserver needs a default route.
+        "--advertise-address=127.0.0.1".into(),
         format!("--secure-port={}", api.port()),
         // An address of the loopback interface is none for endpoints.
         "--endpoint-reconciler-type=none".into(),
