@@ -100,7 +100,9 @@ the_readme_example_runs() {
     kubectl rollout status deployment/web --timeout=600s
     eventually 60 prints '^web-' fetch_from deploy/web http://web
     # Four pods at once also race to enable the cgroup controllers.
-    test -z "$(kubectl get events --field-selector reason=FailedCreatePodSandBox -o name)"
+    local failures
+    failures=$(kubectl get events --field-selector reason=FailedCreatePodSandBox -o name)
+    test -z "$failures"
     if [ "$variant" = kubeadm ]; then on 1 test -d /sys/fs/cgroup/kubepods.slice; else on 1 test -d /sys/fs/cgroup/kubepods; fi
     kubectl scale deployment/web --replicas=1
     apply client && pods_ready pod/client
