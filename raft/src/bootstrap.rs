@@ -30,11 +30,19 @@ enum Answer {
 }
 
 /// Brings the member into the cluster, then ends. `step` is the longest election timeout.
-pub(crate) async fn run(node: Arc<Node>, has_log: bool, step: Duration) {
+pub(crate) async fn run(node: Arc<Node>, has_log: bool, step: Duration, heartbeat: Duration) {
+    let run = async {
+        if node.founded_alone {
+            clock::sleep(heartbeat * limits::FOUNDER_LISTENS).await;
+        }
+        if node.fatal.get().is_none() {
+            enter(&node, has_log, step).await;
+        }
+    };
     tokio::select! {
         biased;
         () = node.stop.cancelled() => (),
-        () = enter(&node, has_log, step) => (),
+        () = run => (),
     }
 }
 

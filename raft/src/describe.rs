@@ -3,11 +3,12 @@
 
 use std::path::Path;
 
+use futures::future::join_all;
 use pintle_base::clock;
 use pintle_proto::raft_v1 as pb;
 use pintle_proto::raft_v1::consensus_client::ConsensusClient;
 
-use crate::core::Record;
+use crate::core::{Record, StoredMembership};
 use crate::identity;
 use crate::machine::Peer;
 use crate::meters::Traffic;
@@ -29,7 +30,23 @@ pub struct Description {
 impl Description {
     /// The cluster as `node` sees it.
     pub(crate) fn of(node: &Node) -> Self {
-        let membership = node.membership();
+        Self::from_membership(node, &node.membership())
+    }
+
+    /// The newest membership that `node` or any member of its history knows.
+    pub(crate) async fn newest(node: &Node) -> Self {
+        let own = node.membership();
+        let links = own.nodes().filter(|(id, _)| **id != node.me().id).filter_map(|(id, _)| node.link(*id));
+        let responses = join_all(links.map(|link| async move { link.probe().await })).await;
+        let others = responses.into_iter().filter_map(|response| {
+            let (log_id, membership) = wire::from_membership(response.ok()?.membership?).ok()?;
+            Some(StoredMembership::new(log_id, membership))
+        });
+        let newest = others.fold(own, |newest, other| if other.log_id() > newest.log_id() { other } else { newest });
+        Self::from_membership(node, &newest)
+    }
+
+    fn from_membership(node: &Node, membership: &StoredMembership) -> Self {
         let index = membership.log_id().as_ref().map_or(0, |id| id.index);
         let members = membership.membership().nodes().map(|(id, record)| record.peer(*id)).collect();
         Self { cluster_id: node.me().cluster_id, members, index }

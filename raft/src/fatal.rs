@@ -30,16 +30,24 @@ impl FatalCell {
 
     /// Records `reason` unless there is one.
     pub fn report(&self, reason: Fatal) {
+        if self.record(reason.clone()) && reason != Fatal::Shutdown {
+            tracing::error!(error = %reason, "raft failed, the process must end");
+        }
+    }
+
+    /// Stops a member in which nothing has failed, but which must not go on. `advice` is for the operator.
+    pub fn refuse(&self, advice: String) {
+        if self.record(Fatal::Core(advice.clone())) {
+            tracing::error!(reason = advice, "this member must not go on");
+        }
+    }
+
+    fn record(&self, reason: Fatal) -> bool {
         self.0.send_if_modified(|current| {
-            if current.is_some() {
-                return false;
-            }
-            if reason != Fatal::Shutdown {
-                tracing::error!(error = %reason, "raft failed, the process must end");
-            }
-            *current = Some(reason);
-            true
-        });
+            let is_first = current.is_none();
+            current.get_or_insert(reason);
+            is_first
+        })
     }
 
     /// The reason, if there is one by now.

@@ -81,6 +81,14 @@ impl Handle {
         Description::of(&self.node)
     }
 
+    /// The newest view of the cluster among this member and the others that respond. It may be uncommitted.
+    pub async fn newest_description(&self) -> Description {
+        let node = Arc::clone(&self.node);
+        // In Raft's runtime, which drives the connections.
+        let newest = self.runtime.spawn(async move { Description::newest(&node).await });
+        newest.await.unwrap_or_else(|_| self.description())
+    }
+
     /// The members and their addresses, by id; the founders before the log names any.
     pub fn members(&self) -> Vec<PeerStatus> {
         let known = Arc::clone(&self.node.status.borrow().peers);

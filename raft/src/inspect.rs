@@ -69,6 +69,7 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OfflineError> {
     }
     let mut findings = Vec::new();
     let identity = look_at_identity(dir, &mut findings);
+    findings.extend(crate::history::file::read(dir).err().map(|error| Finding::damage(Chain(&error).to_string())));
     let promised = identity.is_none_or(|identity| !identity.joining);
     let mark = look_at_mark(dir, promised, &mut findings);
     let (log, bytes) = match has_log || promised {

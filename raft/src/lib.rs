@@ -8,6 +8,7 @@
 //! - I1: commands are bytes. Nothing here knows what they mean.
 //! - I4, I6: an error of the log, of its disk or of the state machine is final: [`Handle::stopped`] tells, the process ends.
 //! - I14: a data directory that contradicts itself is refused at start ([`StartError`]).
+//! - Members of two histories of a cluster refuse each other ([`history`]).
 //! - openraft is seen by this crate alone; none of its types is public.
 
 mod apply;
@@ -23,6 +24,7 @@ mod fence;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzzing;
 mod handle;
+mod history;
 mod identity;
 pub mod inspect;
 mod leading;

@@ -240,6 +240,12 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 /// Pause between two rounds of asking.
 pub const PROBE_RETRY: Duration = Duration::from_millis(100);
 
+/// Interval at which a member without a leader asks the voters whether they belong to another history.
+pub(crate) const HISTORY_PROBE: Duration = Duration::from_secs(2);
+
+/// Heartbeat intervals that a sole founder listens before it founds. If it was a member before, its leader calls by then.
+pub(crate) const FOUNDER_LISTENS: u32 = 2;
+
 /// Age of the oldest election that may still be under way when a member joins, in election timeouts: a candidate's own, the answers on their way, and
 /// one for a clock that runs differently.
 pub const ELECTION_LIFE: u32 = 3;

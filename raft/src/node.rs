@@ -31,6 +31,7 @@ use crate::transport::{Caller, Links, Me};
 pub(crate) struct Setup {
     pub data_dir: PathBuf,
     pub identity: Identity,
+    pub founded_alone: bool,
     /// Founders of the cluster, if this member is one of them; otherwise empty.
     pub founders: BTreeMap<u64, Record>,
     /// All members given at start.
@@ -58,6 +59,10 @@ pub(crate) struct Node {
     pub given: BTreeMap<u64, Record>,
     pub data_dir: PathBuf,
     pub identity: Mutex<Identity>,
+    /// This process started empty, as the only founder.
+    pub founded_alone: bool,
+    /// The last foreign history that was logged: its members call many times a second.
+    pub refused: Mutex<Option<u64>>,
     /// Must not vote yet, see [`crate::identity`].
     pub joining: AtomicBool,
     /// May take entries, see [`crate::fence`].
@@ -86,7 +91,7 @@ impl Node {
         leading: Leading,
         fatal: FatalCell,
     ) -> Self {
-        let Setup { data_dir, identity, founders, given, lease, heartbeat, callers } = setup;
+        let Setup { data_dir, identity, founded_alone, founders, given, lease, heartbeat, callers } = setup;
         let unknown = Status { joining: identity.joining, ..Status::default() };
         let first = status(&raft.metrics().borrow_watched(), applying.last(), &unknown, lease, false);
         Self {
@@ -101,6 +106,8 @@ impl Node {
             given,
             data_dir,
             identity: Mutex::new(identity),
+            founded_alone,
+            refused: Mutex::new(None),
             joining: AtomicBool::new(identity.joining),
             fenced: AtomicBool::new(!identity.joining),
             stop: CancellationToken::new(),
@@ -141,7 +148,9 @@ impl Node {
     /// The status by openraft's newest word, not by what was published last.
     pub fn fresh(&self) -> Status {
         let silent = self.signs.is_silent();
-        status(&self.raft.metrics().borrow_watched(), self.applying.last(), &self.status.borrow(), self.lease, silent)
+        // Copied first: `publish_status` takes the two locks in the other order.
+        let previous = self.status.borrow().clone();
+        status(&self.raft.metrics().borrow_watched(), self.applying.last(), &previous, self.lease, silent)
     }
 
     /// The newest vote on stable storage; `None` also if the log is closed.
@@ -212,13 +221,13 @@ impl Node {
     }
 
     /// Refuses messages of other clusters or groups, for other members, or from somebody else than they say. Without a name
-    /// from the connection the sender is believed.
-    pub fn check_header(&self, header: Option<&pb::Header>, sender: &Caller) -> Result<(), tonic::Status> {
+    /// from the connection the sender is believed. Returns its id.
+    pub fn check_header(&self, header: Option<&pb::Header>, sender: &Caller) -> Result<u64, tonic::Status> {
         let header = header.ok_or_else(|| tonic::Status::invalid_argument("message has no header"))?;
         let me = self.me();
         let certificate = sender.name.as_deref().unwrap_or(&header.from_name);
         let named = sender.name.is_some();
-        if (header.cluster_id, header.group_id) != (me.cluster_id, me.group_id) {
+        if ![me.cluster_id, !me.cluster_id].contains(&header.cluster_id) || header.group_id != me.group_id {
             tracing::warn!(from = certificate, cluster = header.cluster_id, "refused a message of another cluster");
             return Err(tonic::Status::permission_denied("this is another cluster"));
         }
@@ -235,7 +244,7 @@ impl Node {
         if recorded.is_some() && !sender.traffic.is_claimed() {
             self.links.meters.claim(&sender.traffic, header.from);
         }
-        Ok(())
+        Ok(header.from)
     }
 
     /// Refuses to vote while joining.
@@ -310,15 +319,18 @@ impl Node {
         }
     }
 
-    fn publish_status(&self) -> bool {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        if let Err(error) = &metrics.running_state {
+    pub fn publish_status(&self) -> bool {
+        if let Err(error) = &self.raft.metrics().borrow_watched().running_state {
             self.fatal.report(Fatal::Core(error.to_string()));
             self.stop.cancel();
             return false;
         }
         self.status.send_if_modified(|current| {
-            let new = status(&metrics, self.applying.last(), current, self.lease, self.signs.is_silent());
+            // Read under the status lock: several tasks publish, and an older view must not replace a newer one.
+            let metrics = self.raft.metrics().borrow_watched().clone();
+            let mut new = status(&metrics, self.applying.last(), current, self.lease, self.signs.is_silent());
+            // Callers wait for a leader, so no command enters a log whose history may still change.
+            new.leader = new.leader.filter(|_| self.history().settled);
             if (current.role, current.term, current.leader) != (new.role, new.term, new.leader) {
                 tracing::info!(role = ?new.role, term = new.term, leader = new.leader, "raft role");
             }

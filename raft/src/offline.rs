@@ -15,6 +15,8 @@ use pintle_base::error::Chain;
 
 use crate::core::{Entry, Membership, RaftLogId, Record, SnapshotMeta, StoredMembership, Vote, log_id, raft_log_id};
 use crate::fatal::FatalCell;
+use crate::history::Tag;
+use crate::history::file::{self, Stored};
 use crate::identity::{self, Identity};
 use crate::limits;
 use crate::log::{self, Operation, Shared, Worker};
@@ -84,6 +86,16 @@ pub fn found(
     founding: &Founding,
     write_state: impl FnOnce(&Path) -> io::Result<()>,
 ) -> Result<(), OfflineError> {
+    found_from(dir, founding, 0, write_state)
+}
+
+/// [`found`], with a `digest` of the state: members that were given different digests refuse each other.
+pub fn found_from(
+    dir: &Path,
+    founding: &Founding,
+    digest: u64,
+    write_state: impl FnOnce(&Path) -> io::Result<()>,
+) -> Result<(), OfflineError> {
     let access = |what| move |source| OfflineError::Io { what, source };
     std::fs::create_dir_all(dir).map_err(access("the data directory"))?;
     let mut entries = std::fs::read_dir(dir).map_err(access("the data directory"))?;
@@ -99,6 +111,8 @@ pub fn found(
     // Its vote for itself in the term of the state is worth nothing to others: every leader comes after it.
     let vote = Vote::new(founding.at.term, founding.node_id);
     write_log(dir, |_| Ok(vec![vote_operation(vote), Operation::Purge(at)]))?;
+    // An origin of 0 means an empty state.
+    file::write(dir, Stored::Active(Tag::random(digest.max(1)))).map_err(access("the history file"))?;
     // Last: without it the directory is that of nobody.
     let Founding { cluster_id, group_id, node_id, .. } = *founding;
     identity::write(dir, Identity { cluster_id, group_id, node_id, joining: false })
@@ -106,8 +120,8 @@ pub fn found(
 }
 
 /// Makes the member in `dir` the only one of its cluster, by an entry at the end of its log that says so: everything in its log counts
-/// as committed, which it may not have been; whatever only the others have is lost, and they must never be started again on what they
-/// hold. Does nothing if the log says so already. Blocks.
+/// as committed, which it may not have been; whatever only the others have is lost, and they are refused from now on, since the
+/// member begins a new history. Does nothing if the log says so already. Blocks.
 ///
 /// Answers the members that are no more.
 pub fn force_alone(dir: &Path) -> Result<Vec<u64>, OfflineError> {
@@ -137,6 +151,9 @@ pub fn force_alone(dir: &Path) -> Result<Vec<u64>, OfflineError> {
         let known = known.or_else(|| snapshot.map(|stored| stored.membership().clone())).unwrap_or_default();
         gone = known.nodes().map(|(id, _)| *id).filter(|id| *id != identity.node_id).collect();
         if gone.is_empty() {
+            if let Ok(Some(Stored::Disowned(_))) = file::read(dir) {
+                begin_history(dir)?;
+            }
             return Ok(Vec::new());
         }
         let Some(own) = known.get_node(&identity.node_id) else {
@@ -146,9 +163,17 @@ pub fn force_alone(dir: &Path) -> Result<Vec<u64>, OfflineError> {
             )));
         };
         let alone = voting(BTreeMap::from([(identity.node_id, own.clone())]))?;
+        // Before the log: a crash in between must not leave a forced member in its old history.
+        begin_history(dir)?;
         Ok(alone_operations(log, identity.node_id, alone))
     })?;
     Ok(gone)
+}
+
+fn begin_history(dir: &Path) -> Result<(), OfflineError> {
+    // The state is this member's alone, so no restored member may take it for its own origin.
+    let tag = Tag { settled: true, ..Tag::random(pintle_base::rng::u64().max(1)) };
+    file::write(dir, Stored::Active(tag)).map_err(|source| OfflineError::Io { what: "the history file", source })
 }
 
 /// A vote and an entry of a term nobody has led in.

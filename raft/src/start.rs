@@ -32,7 +32,7 @@ use crate::read::Reads;
 use crate::storage::{self, Opened, Storage};
 use crate::transport::client::NetworkFactory;
 use crate::transport::{Links, Me, over_tcp, server};
-use crate::{apply, bootstrap, entries, limits, log, propose, read, round_trips, stall, succession};
+use crate::{apply, bootstrap, entries, history, limits, log, propose, read, round_trips, stall, succession};
 
 /// Starts a member. It runs until [`Handle::shutdown`], or until `group` stops, which shuts it down.
 ///
@@ -158,8 +158,9 @@ async fn assemble(
     let fatal = FatalCell::new();
     let unregistered = |error: prometheus::Error| StartError::Options(error.to_string());
     let prepared = async {
-        let me = me(&options)?;
+        let name = own_name(&options)?;
         let storage = storage::open(&options, machine, &fatal)?;
+        let me = Me::new(&options, name, storage.opened.tag);
         let mut listeners = Vec::new();
         for &addr in &options.listen {
             listeners.push(TcpListener::bind(addr).await.map_err(|source| StartError::Listen { addr, source })?);
@@ -197,7 +198,7 @@ pub(crate) async fn compose(
     callers: runtime::Handle,
     fatal: FatalCell,
 ) -> Result<(Arc<Node>, Proposals, Reads), StartError> {
-    let Opened { identity, log, snapshots, machine, has_log } = opened;
+    let Opened { identity, tag: _, log, snapshots, machine, has_log } = opened;
     let applying = machine.applying();
     snapshots.measured_by(&links.meters.snapshots);
     let links = Arc::new(links);
@@ -210,7 +211,8 @@ pub(crate) async fn compose(
     let given = by_id(&options.peers);
     let founders = if options.join { BTreeMap::new() } else { given.clone() };
     let (data_dir, lease, heartbeat) = (options.data_dir.clone(), options.silence(), options.heartbeat);
-    let setup = Setup { data_dir, identity, founders, given, lease, heartbeat, callers };
+    let founded_alone = !has_log && founders.len() == 1;
+    let setup = Setup { data_dir, identity, founded_alone, founders, given, lease, heartbeat, callers };
     let (leading, parts, questions) = leading::channels();
     let node = Arc::new(Node::new(raft, links, &log, applying, snapshots, setup, leading, fatal));
     let (proposals, batcher) = propose::channel();
@@ -223,7 +225,8 @@ pub(crate) async fn compose(
     tokio::spawn(entries::run(parts, Arc::clone(&node)));
     tokio::spawn(succession::run(Arc::clone(&node)));
     tokio::spawn(stall::run(Arc::clone(&node)));
-    tokio::spawn(bootstrap::run(Arc::clone(&node), has_log, options.election_max));
+    tokio::spawn(history::guard::run(Arc::clone(&node)));
+    tokio::spawn(bootstrap::run(Arc::clone(&node), has_log, options.election_max, heartbeat));
     Ok((node, proposals, reads))
 }
 
@@ -243,7 +246,8 @@ fn by_id(peers: &[Peer]) -> BTreeMap<u64, Record> {
     peers.iter().map(|peer| (peer.id, peer.clone().into())).collect()
 }
 
-pub(crate) fn me(options: &Options) -> Result<Me, StartError> {
+/// Checks the peers, and returns this member's name.
+pub(crate) fn own_name(options: &Options) -> Result<String, StartError> {
     let peers = by_id(&options.peers);
     // Others may have been added before they had a name.
     let named: Vec<&str> = peers.values().map(|peer| peer.name.as_str()).filter(|name| !name.is_empty()).collect();
@@ -258,8 +262,7 @@ pub(crate) fn me(options: &Options) -> Result<Me, StartError> {
     let own = peers
         .get(&options.id)
         .ok_or_else(|| StartError::Options(format!("member {} is not among the peers", options.id)))?;
-    let (cluster_id, group_id) = (options.cluster_id, options.group_id);
-    Ok(Me { cluster_id, group_id, id: options.id, name: own.name.clone() })
+    Ok(own.name.clone())
 }
 
 fn config(options: &Options, joining: bool) -> Result<openraft::Config, StartError> {

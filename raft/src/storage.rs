@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use crate::apply::{self, SnapshotPolicy};
 use crate::core::{log_id, raft_log_id};
 use crate::fatal::FatalCell;
+use crate::history::{self, Tag};
 use crate::identity::{self, Identity};
 use crate::log::{self, LogStore, Shared};
 use crate::machine::{LogId, StateMachine};
@@ -27,6 +28,7 @@ pub(crate) struct Storage {
 /// The opened data that Raft runs on.
 pub(crate) struct Opened {
     pub identity: Identity,
+    pub tag: Tag,
     pub log: Arc<Shared>,
     pub snapshots: Arc<Snapshots>,
     pub machine: apply::Machine,
@@ -72,7 +74,8 @@ pub(crate) fn open(
     })?;
     snapshots.sweep();
     let has_log = !log.is_empty();
-    Ok(Storage { writer, applier, tasks, opened: Opened { identity, log, snapshots, machine, has_log } })
+    let tag = history::file::open(&options.data_dir, has_log)?;
+    Ok(Storage { writer, applier, tasks, opened: Opened { identity, tag, log, snapshots, machine, has_log } })
 }
 
 fn newest(snapshots: &Snapshots) -> Option<LogId> {

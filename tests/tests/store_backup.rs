@@ -236,6 +236,8 @@ fn members_that_were_given_different_data_are_found() {
     let mut after = Store::new(3);
     for (at, file) in [(0, 0), (1, 0), (2, 1)] {
         restore_with(&after, at, &files[file], &[]);
+        // As earlier releases restored: with this file, the members would refuse each other.
+        std::fs::remove_file(after.home.path().join(format!("m{at}/raft/history"))).expect("remove");
     }
     (0..3).for_each(|at| after.start(at, &["--corrupt-check-time=1s"]));
     after.until("it serves", || after.etcdctl(&["get", "a"]).code == 0);
@@ -245,6 +247,74 @@ fn members_that_were_given_different_data_are_found() {
     });
     let refused = after.etcdctl(&["put", "c", "1"]);
     assert!(refused.stderr.contains("etcdserver: corrupt cluster"), "{refused:?}");
+}
+
+#[test]
+fn a_member_that_missed_a_restore_or_got_another_file_stops() {
+    let mut store = Store::new(3);
+    store.start_all();
+    fill(&store, &[0]);
+    let files = ["backup.db", "later.db"].map(|name| store.home.path().join(name));
+    store.etcdctl_of(&[0], &["snapshot", "save", &text(&files[0])]).ok();
+    store.etcdctl(&["put", "b", "lost"]).ok();
+    store.etcdctl_of(&[0], &["get", "b"]).ok();
+    store.etcdctl_of(&[0], &["snapshot", "save", &text(&files[1])]).ok();
+    store.kill_all();
+    let wipe = |store: &Store, at: usize| {
+        std::fs::remove_dir_all(store.home.path().join(format!("m{at}"))).expect("remove the old data");
+    };
+    for at in 0..2 {
+        wipe(&store, at);
+        restore_with(&store, at, &files[0], &[]);
+    }
+    let is_refused = |store: &mut Store| {
+        store.start(2, &[]);
+        assert_eq!(store.ended(2), Some(1));
+        let log = store.log(2);
+        assert!(log.lines().last().is_some_and(|line| line.contains("another history")), "{log}");
+        wipe(store, 2);
+    };
+    (0..2).for_each(|at| store.start(at, &[]));
+    is_refused(&mut store);
+    restore_with(&store, 2, &files[1], &[]);
+    is_refused(&mut store);
+
+    store.start(2, &[]);
+    store.until("it serves the restored data", || store.etcdctl_of(&[2], &["get", "b"]).stdout == "b\n1\n");
+    assert_eq!(contents(&store, &[2]), contents(&store, &[0]));
+}
+
+/// kubeadm founds a store with one member, whose flags go on naming only itself.
+#[test]
+fn a_founder_that_lost_its_disk_stops_and_joins_as_advised() {
+    let mut store = Store::growing(3);
+    store.start(0, &[]);
+    store.until("it serves", || store.etcdctl_of(&[0], &["put", "a", "1"]).code == 0);
+    for at in 1..3 {
+        let url = format!("--peer-urls=http://127.0.0.1:{}", store.members[at].peer);
+        store.etcdctl_of(&[0], &["member", "add", &format!("m{at}"), &url]).ok();
+        store.start(at, &[]);
+        store.until("it votes", || !store.etcdctl_of(&[0], &["member", "list"]).ok().contains("true"));
+    }
+    store.signal(0, Signal::SIGKILL);
+    store.ended(0);
+    let data = store.home.path().join("m0");
+    std::fs::remove_dir_all(&data).expect("lose the disk");
+    // The second start is that of a service manager.
+    for _ in 0..2 {
+        store.start(0, &[]);
+        assert_eq!(store.ended(0), Some(1));
+        let log = store.log(0);
+        assert!(log.lines().last().is_some_and(|line| line.contains("its old cluster still runs")), "{log}");
+    }
+    store.until("the others write", || store.etcdctl_of(&[1], &["put", "b", "2"]).code == 0);
+
+    std::fs::remove_dir_all(&data).expect("remove the new cluster");
+    let peers = store.members.iter().map(|member| format!("{}=http://127.0.0.1:{}", member.name, member.peer));
+    let peers = format!("--initial-cluster={}", peers.collect::<Vec<_>>().join(","));
+    store.start(0, &[&peers, "--initial-cluster-state=existing"]);
+    store.until("it has caught up", || store.etcdctl_of(&[0], &["get", "b"]).stdout == "b\n2\n");
+    assert_eq!(contents(&store, &[0]), contents(&store, &[1]));
 }
 
 #[test]

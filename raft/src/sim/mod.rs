@@ -14,6 +14,7 @@
 //! `PINTLE_RAFT_SEED=<seed> cargo test --release -p pintle-raft sim::nothing` runs that seed alone, many times over, until
 //! it fails again; `RAFT_TEST_LOG=debug` shows what happens. `PINTLE_RAFT_SEEDS=<count>` runs more seeds.
 
+mod histories;
 mod history;
 mod member;
 mod run;

@@ -243,6 +243,12 @@ impl Cluster {
         for wrong in history::check(&calls, &list).into_iter().chain(self.compare_logs().await) {
             self.world.violated(wrong);
         }
+        self.end().await
+    }
+
+    /// Stops all members, and reports without further checks.
+    pub async fn end(self) -> Report {
+        let calls = self.calls.lock().clone();
         let violations = self.world.violations();
         let acknowledged =
             calls.iter().filter(|call| call.ended != NEVER && matches!(call.seen, Seen::Appended(..))).count();

@@ -36,6 +36,14 @@ impl World {
         self.0.lock().violations.clone()
     }
 
+    /// Forgets terms and entries: the history that follows uses their numbers again.
+    pub fn begin_history(&self) {
+        let mut inner = self.0.lock();
+        inner.leaders.clear();
+        inner.applied.clear();
+        inner.violations.retain(|text| text.contains("has stopped"));
+    }
+
     pub fn terms(&self) -> usize {
         self.0.lock().leaders.len()
     }

@@ -21,9 +21,9 @@ use crate::log::{Operation, Shared, Worker};
 use crate::machine::StateMachine;
 use crate::meters::PeerMeters;
 use crate::options::{Options, StartError};
-use crate::start::{compose, me};
+use crate::start::{compose, own_name};
 use crate::storage::{self, Storage};
-use crate::transport::{Links, server};
+use crate::transport::{Links, Me, server};
 
 /// Longest time of a sync on a disk that is well, in microseconds.
 const SYNC: u64 = 3000;
@@ -74,7 +74,7 @@ pub async fn start(
     tokio::spawn(sync(Arc::clone(&opened.log), writer, alive.clone(), Arc::clone(disk), dice));
     tokio::spawn(applier.run_until(alive.clone()));
     let ends_with_an_error = alive.clone().drop_guard();
-    let identity = me(options)?;
+    let identity = Me::new(options, own_name(options)?, opened.tag);
     let dial = net.dial(options.id, &identity.name, &alive);
     let meters = PeerMeters::new(&options.registry, options.id);
     let links = Links::new(identity, dial, meters.map_err(|error| StartError::Options(error.to_string()))?);

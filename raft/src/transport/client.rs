@@ -24,12 +24,14 @@ use pintle_proto::raft_v1::ask::Question;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use tower::ServiceExt;
 
 use super::Me;
-use super::connection::{Client, Dial, client, connect_error};
+use super::connection::{Client, Connection, Dial, client, connect_error};
 use super::exchange::Exchange;
 use super::outgoing::outgoing;
 use crate::core::{Record, TypeConfig, Vote};
+use crate::history::METADATA_KEY;
 use crate::limits;
 use crate::meters::{PeerMeter, PeerMeters, Traffic, Transfer};
 use crate::snapshot::{Snapshot, SnapshotDir, read_chunk};
@@ -95,14 +97,15 @@ impl Links {
         }
         let traffic = Traffic::default();
         self.meters.claim(&traffic, id);
-        let [control, bulk, snapshot] = std::array::from_fn(|_| client((self.dial)(peer, traffic.clone())));
+        let [control, bulk, snapshot] =
+            std::array::from_fn(|_| client(self.tagged((self.dial)(peer, traffic.clone()))));
         let link = Arc::new(Link {
             me: self.me.clone(),
             id,
             name: peer.name.clone(),
             addr: peer.peer_addr.clone(),
-            small: Exchange::new(control.clone()),
-            large: Exchange::new(bulk.clone()),
+            small: Exchange::new(control.clone(), Arc::clone(&self.me.history)),
+            large: Exchange::new(bulk.clone(), Arc::clone(&self.me.history)),
             control,
             bulk,
             snapshot,
@@ -112,6 +115,16 @@ impl Links {
         });
         links.insert(id, Arc::clone(&link));
         link
+    }
+
+    /// Adds this member's current history to every call.
+    fn tagged(&self, connection: Connection) -> Connection {
+        let history = Arc::clone(&self.me.history);
+        Connection::new(connection.map_request(move |mut request: http::Request<tonic::body::Body>| {
+            let tag = http::HeaderValue::try_from(history.tag().to_string()).expect("a tag is ASCII");
+            request.headers_mut().insert(METADATA_KEY, tag);
+            request
+        }))
     }
 }
 
@@ -253,7 +266,8 @@ impl Link {
     }
 
     async fn ask_probe(&self, succession: Option<pb::Succession>) -> Result<pb::ProbeResponse, Status> {
-        let request = pb::ProbeRequest { header: Some(self.header()), succession };
+        let header = if self.me.history.tag().settled { self.header() } else { self.me.plain_header(self.id) };
+        let request = pb::ProbeRequest { header: Some(header), succession };
         within(limits::PROBE_TIMEOUT, self.control.clone().probe(request)).await
     }
 

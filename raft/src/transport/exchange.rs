@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::connection::Client;
+use crate::history::{History, Tag};
 use crate::limits;
 
 /// All messages with one question's id.
@@ -27,13 +28,14 @@ pub(super) struct Exchange(Arc<Streams>);
 
 struct Streams {
     client: Client,
+    history: Arc<History>,
     /// The stream in use; a new one is opened by whoever finds that it has ended.
     open: tokio::sync::Mutex<Option<Arc<Open>>>,
 }
 
 impl Exchange {
-    pub fn new(client: Client) -> Self {
-        Self(Arc::new(Streams { client, open: tokio::sync::Mutex::new(None) }))
+    pub fn new(client: Client, history: Arc<History>) -> Self {
+        Self(Arc::new(Streams { client, history, open: tokio::sync::Mutex::new(None) }))
     }
 
     /// Asks; the caller limits the time. `hello` is sent where a stream has to be opened.
@@ -59,14 +61,20 @@ impl Exchange {
 
 impl Streams {
     async fn current(&self) -> Option<Arc<Open>> {
-        self.open.lock().await.clone().filter(|open| !open.is_over())
+        self.open.lock().await.clone().filter(|open| self.is_usable(open))
+    }
+
+    /// A stream speaks for the history that it was opened with.
+    fn is_usable(&self, open: &Open) -> bool {
+        !open.is_over() && open.tag == self.history.tag()
     }
 
     async fn open(&self, hello: pb::Header) -> Result<Arc<Open>, Status> {
         let mut current = self.open.lock().await;
-        if let Some(open) = current.as_ref().filter(|open| !open.is_over()) {
+        if let Some(open) = current.as_ref().filter(|open| self.is_usable(open)) {
             return Ok(Arc::clone(open));
         }
+        let tag = self.history.tag();
         let (asks, receiver) = mpsc::channel(limits::ASKS_UNDER_WAY);
         let first = pb::Ask { id: 0, question: Some(Question::Hello(hello)) };
         asks.try_send(first).map_err(|_| Status::internal("a new stream has no room"))?;
@@ -74,7 +82,7 @@ impl Streams {
         let expected = Arc::new(Mutex::new(Waiting::default()));
         // The task must not hold the sending half: the stream ends once its last user is gone.
         tokio::spawn(listen(answers, Arc::clone(&expected)));
-        let open = Arc::new(Open { asks, next: AtomicU64::new(1), expected });
+        let open = Arc::new(Open { tag, asks, next: AtomicU64::new(1), expected });
         *current = Some(Arc::clone(&open));
         Ok(open)
     }
@@ -82,6 +90,7 @@ impl Streams {
 
 /// A stream.
 struct Open {
+    tag: Tag,
     asks: mpsc::Sender<pb::Ask>,
     next: AtomicU64,
     expected: Arc<Mutex<Waiting>>,
@@ -161,7 +170,7 @@ mod tests {
 
     fn open() -> (Open, mpsc::Receiver<pb::Ask>) {
         let (asks, receiver) = mpsc::channel(1);
-        (Open { asks, next: AtomicU64::new(1), expected: Arc::default() }, receiver)
+        (Open { tag: Tag::LEGACY, asks, next: AtomicU64::new(1), expected: Arc::default() }, receiver)
     }
 
     fn index(id: u64, index: u64, more: bool) -> pb::Answer {

@@ -5,7 +5,7 @@
 //! read index, proposals) share a stream per connection (`exchange`). HTTP/2 pings find a dead connection within two seconds; the next request
 //! opens a new one at once.
 //!
-//! Always holds: a message is acted upon only if it names this cluster, group and member. With named certificates also: its
+//! Always holds: a message is acted upon only if it names this cluster, group, member and history. With named certificates also: its
 //! sender's name is the one in the certificate of its connection, and a connection is used only if the server's certificate
 //! names the expected member.
 
@@ -16,7 +16,12 @@ mod outgoing;
 pub(crate) mod server;
 mod tls;
 
+use std::sync::Arc;
+
 use pintle_proto::raft_v1 as pb;
+
+use crate::history::{History, Tag};
+use crate::options::Options;
 
 pub(crate) use client::{Leadership, Links};
 pub(crate) use connection::{over_tcp, was_not_sent};
@@ -30,10 +35,24 @@ pub(crate) struct Me {
     pub group_id: u64,
     pub id: u64,
     pub name: String,
+    pub history: Arc<History>,
 }
 
 impl Me {
+    pub fn new(options: &Options, name: String, tag: Tag) -> Self {
+        let history = Arc::new(History::new(options.data_dir.clone(), tag));
+        Self { cluster_id: options.cluster_id, group_id: options.group_id, id: options.id, name, history }
+    }
+
+    /// Releases without history ids compare only the cluster id. Members of any other history than theirs invert it, so
+    /// that those releases refuse them, too.
     pub fn header(&self, to: u64) -> pb::Header {
+        let is_legacy = self.history.tag().id == Tag::LEGACY.id;
+        pb::Header { cluster_id: if is_legacy { self.cluster_id } else { !self.cluster_id }, ..self.plain_header(to) }
+    }
+
+    /// A header that every release accepts. An empty member probes with it, since it does not know its history yet.
+    pub fn plain_header(&self, to: u64) -> pb::Header {
         pb::Header {
             cluster_id: self.cluster_id,
             group_id: self.group_id,

@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::tls::{self, Accepted, Answering, Caller};
 use crate::core::TypeConfig;
 use crate::describe::Description;
+use crate::history::{METADATA_KEY, Tag};
 use crate::members::Change;
 use crate::node::Node;
 use crate::options::Peering;
@@ -117,12 +118,19 @@ fn sender<T>(request: &Request<T>) -> Result<Caller, Status> {
     request.extensions().get::<Caller>().cloned().ok_or_else(|| Status::unauthenticated("no certificate"))
 }
 
+/// The sender's history. Releases without history ids send none.
+fn history<T>(request: &Request<T>) -> Result<Tag, Status> {
+    let Some(value) = request.metadata().get(METADATA_KEY) else { return Ok(Tag::LEGACY) };
+    value.to_str().ok().and_then(Tag::parse).ok_or_else(|| Status::invalid_argument("malformed history tag"))
+}
+
 impl Service {
-    /// Takes a message apart if it is for this member and from the one whose certificate was shown.
+    /// Takes a message apart if it is for this member, of its history, and from the one whose certificate was shown.
     fn check<T>(&self, request: Request<T>, header: impl Fn(&T) -> Option<&pb::Header>) -> Result<T, Status> {
-        let peer = sender(&request)?;
+        let (peer, tag) = (sender(&request)?, history(&request)?);
         let message = request.into_inner();
-        self.node.check_header(header(&message), &peer)?;
+        let from = self.node.check_header(header(&message), &peer)?;
+        self.node.check_history(from, tag)?;
         Ok(message)
     }
 }
@@ -133,7 +141,7 @@ impl Consensus for Service {
     type ExchangeStream = BoxStream<'static, Result<pb::Answer, Status>>;
 
     async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> Answer<Self::AppendStream> {
-        let peer = sender(&request)?;
+        let (peer, tag) = (sender(&request)?, history(&request)?);
         self.node.check_may_receive()?;
         let node = Arc::clone(&self.node);
         // A request that is refused ends the input; the reason follows the answers to those before it.
@@ -144,11 +152,14 @@ impl Consensus for Service {
             let checked = request.and_then(|request| {
                 // The first message speaks for those after it, unless they say something else.
                 if !is_known || request.header.is_some() {
-                    node.check_header(request.header.as_ref(), &peer)?;
+                    let from = node.check_header(request.header.as_ref(), &peer)?;
+                    node.check_history(from, tag)?;
                     is_known = true;
                 }
+                let append = wire::from_append(request).map_err(invalid)?;
+                node.follow_append(tag, &append)?;
                 node.signs.leader_spoke();
-                wire::from_append(request).map_err(invalid)
+                Ok(append)
             });
             checked.map_err(|status| *refusal.lock() = Some(status)).ok()
         });
@@ -188,7 +199,7 @@ impl Consensus for Service {
     }
 
     async fn snapshot(&self, request: Request<Streaming<pb::SnapshotChunk>>) -> Answer<pb::SnapshotResponse> {
-        let peer = sender(&request)?;
+        let (peer, tag) = (sender(&request)?, history(&request)?);
         let Ok(_only) = self.node.receiving.try_lock() else {
             return Err(Status::resource_exhausted("another snapshot is being received"));
         };
@@ -196,16 +207,17 @@ impl Consensus for Service {
         let Some(pb::snapshot_chunk::Part::Start(start)) = next_part(&mut parts).await? else {
             return Err(invalid(WireError::Missing("snapshot's manifest")));
         };
-        self.node.check_header(start.header.as_ref(), &peer)?;
+        let from = self.node.check_header(start.header.as_ref(), &peer)?;
+        self.node.check_history(from, tag)?;
         self.node.check_may_receive()?;
         let vote = wire::from_vote(start.vote).map_err(invalid)?;
+        self.node.follow_history(tag, vote)?;
         let manifest = start.manifest.ok_or_else(|| invalid(WireError::Missing("snapshot's manifest")))?;
         tracing::info!(
             from = start.header.as_ref().map(|header| &*header.from_name),
             files = manifest.files.len(),
             "receiving a snapshot"
         );
-        let from = start.header.as_ref().map_or(0, |header| header.from);
         let measured = self.node.links.meters.snapshots.receiving(from);
         let snapshot = receive(&self.node, manifest, &mut parts).await?;
         measured.done();
@@ -216,21 +228,26 @@ impl Consensus for Service {
     }
 
     async fn exchange(&self, request: Request<Streaming<pb::Ask>>) -> Answer<Self::ExchangeStream> {
-        let peer = sender(&request)?;
+        let (peer, tag) = (sender(&request)?, history(&request)?);
         let mut asks = request.into_inner();
         let first = clock::timeout(limits::HELLO_TIMEOUT, asks.message());
         let first = first.await.map_err(|_| Status::deadline_exceeded("no hello"))??;
         let Some(pb::Ask { question: Some(Question::Hello(header)), .. }) = first else {
             return Err(invalid(WireError::Missing("hello")));
         };
-        self.node.check_header(Some(&header), &peer)?;
-        if self.node.leader() == Some(header.from) {
+        let from = self.node.check_header(Some(&header), &peer)?;
+        self.node.check_history(from, tag)?;
+        if self.node.leader() == Some(from) {
             self.node.signs.leader_spoke();
         }
         let forwarded = Arc::clone(&self.forwarded);
         let open = StreamOfPeer(Arc::clone(&self.node));
         let answers = asks
-            .map(move |ask| answer(Arc::clone(&open.0), Arc::clone(&forwarded), ask))
+            .map(move |ask| {
+                // This member may have settled on another history since the hello.
+                let ask = open.0.check_history(from, tag).and(ask);
+                answer(Arc::clone(&open.0), Arc::clone(&forwarded), tag, ask)
+            })
             .buffer_unordered(limits::ASKS_UNDER_WAY)
             .flat_map(stream::iter);
         Ok(Response::new(answers.boxed()))
@@ -250,8 +267,12 @@ impl Consensus for Service {
     }
 
     async fn probe(&self, request: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
-        let request = self.check(request, |m| m.header.as_ref())?;
-        let candidate = request.header.map_or(0, |header| header.from);
+        let (peer, tag) = (sender(&request)?, history(&request)?);
+        let request = request.into_inner();
+        let candidate = self.node.check_header(request.header.as_ref(), &peer)?;
+        if request.succession.is_some() || !tag.may_join(self.node.history()) {
+            self.node.check_history(candidate, tag)?;
+        }
         let agrees = match request.succession {
             Some(succession) => self.node.agrees_to(candidate, succession).await,
             None => false,
@@ -273,6 +294,7 @@ impl Drop for StreamOfPeer {
 async fn answer(
     node: Arc<Node>,
     forwarded: Arc<Semaphore>,
+    sender: Tag,
     ask: Result<pb::Ask, Status>,
 ) -> Vec<Result<pb::Answer, Status>> {
     let (id, question) = match ask {
@@ -282,7 +304,7 @@ async fn answer(
     };
     let outcomes = match question {
         Question::Hello(_) => return vec![Err(Status::invalid_argument("a second hello"))],
-        Question::Heartbeat(append) => match heartbeat(&node, append).await {
+        Question::Heartbeat(append) => match heartbeat(&node, sender, append).await {
             Ok(answer) => vec![Outcome::Appended(answer)],
             Err(status) => vec![Outcome::Failed(status.message().to_owned())],
         },
@@ -307,10 +329,11 @@ async fn answer(
     outcomes.into_iter().enumerate().map(message).collect()
 }
 
-async fn heartbeat(node: &Node, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
+async fn heartbeat(node: &Node, leader: Tag, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
     node.check_may_receive()?;
-    node.signs.leader_spoke();
     let append = wire::from_append(append).map_err(invalid)?;
+    node.follow_append(leader, &append)?;
+    node.signs.leader_spoke();
     let previous = append.prev_log_id;
     let last = append.entries.last().map(|entry| entry.log_id).or(previous);
     let response = node.raft.append_entries(append).await.map_err(stopped)?;

@@ -17,7 +17,7 @@ use pintle_proto::mvccpb::KeyValue;
 use pintle_proto::store_v1::{
     Alarm, AuthRecord, Fingerprint, LeaseRecord, QuotaChange, StateRecord, UserRecord, quota_change,
 };
-use pintle_raft::offline::{Founding, OfflineError, found};
+use pintle_raft::offline::{Founding, OfflineError, found_from};
 use prost::Message;
 use rocksdb::WriteBatch;
 
@@ -109,7 +109,8 @@ pub fn restore(
     let engine = Engine::open(&draft.path.join(STATE_DIR), options.engine.clone())?;
     let generation = engine.current();
     let restored = Restoring::new(&bolt, &generation, founding).run(options, tell)?;
-    found(&draft.path.join(RAFT_DIR), founding, |dir| generation.checkpoint(dir))?;
+    let digest = restored.revision.unsigned_abs().rotate_left(32) ^ u64::from(restored.hash);
+    found_from(&draft.path.join(RAFT_DIR), founding, digest, |dir| generation.checkpoint(dir))?;
     drop((generation, engine));
     draft.finish(data_dir)?;
     Ok(restored)

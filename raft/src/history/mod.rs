@@ -1,0 +1,92 @@
+//! Keeps the members of two histories apart, such as those of a cluster before and after a restore.
+//!
+//! Cluster and member ids follow from flags, so they repeat. The history id is random: every founding, restore and forced
+//! restart makes a new one, and every call to a peer carries it. [`tag`] has the rules, [`file`] the stored form, and
+//! [`guard`] applies them to a running member. docs/adr/0038 has the argument.
+//!
+//! Always holds: a member has settled its history on disk before it logs a command, and never changes it afterwards.
+
+pub(crate) mod file;
+pub(crate) mod guard;
+mod tag;
+
+use std::io;
+use std::path::PathBuf;
+
+use parking_lot::Mutex;
+
+use self::file::Stored;
+pub(crate) use self::tag::{METADATA_KEY, Tag};
+
+/// This member's history, as it is on disk.
+#[derive(Debug)]
+pub(crate) struct History {
+    dir: PathBuf,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    tag: Tag,
+    /// Term of the leader whose id was adopted last.
+    term: u64,
+}
+
+impl History {
+    pub fn new(dir: PathBuf, tag: Tag) -> Self {
+        Self { dir, state: Mutex::new(State { tag, term: 0 }) }
+    }
+
+    pub fn tag(&self) -> Tag {
+        self.state.lock().tag
+    }
+
+    /// Adopts the tag of the leader of `term`, unless this member has settled or has followed a newer leader. Returns the
+    /// tag that holds afterwards.
+    fn adopt(&self, leader: Tag, term: u64) -> io::Result<Tag> {
+        let mut state = self.state.lock();
+        if !state.tag.settled && term >= state.term {
+            state.term = term;
+            self.replace(&mut state, leader)?;
+        }
+        Ok(state.tag)
+    }
+
+    fn settle(&self) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let settled = Tag { settled: true, ..state.tag };
+        self.replace(&mut state, settled)
+    }
+
+    /// Keeps the directory from starting again.
+    fn disown(&self) -> io::Result<()> {
+        let state = self.state.lock();
+        file::write(&self.dir, Stored::Disowned(state.tag))
+    }
+
+    fn replace(&self, state: &mut State, tag: Tag) -> io::Result<()> {
+        if tag != state.tag {
+            file::write(&self.dir, Stored::Active(tag))?;
+            state.tag = tag;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_leader_decides_until_the_history_is_settled() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let history = History::new(dir.path().to_owned(), Tag::random(0));
+        let [first, second, third] = [(); 3].map(|()| Tag::random(0));
+        assert_eq!(history.adopt(second, 2).expect("written"), second);
+        assert_eq!(history.adopt(first, 1).expect("written"), second, "a deposed leader");
+        history.settle().expect("written");
+        let settled = Tag { settled: true, ..second };
+        assert_eq!(history.adopt(third, 3).expect("written"), settled);
+        assert_eq!(file::read(dir.path()).expect("read"), Some(Stored::Active(settled)));
+    }
+}
