@@ -23,6 +23,7 @@ mod networks;
 mod pasted;
 mod pki;
 mod plan;
+mod removal;
 mod server;
 mod service;
 mod signals;

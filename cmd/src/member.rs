@@ -19,7 +19,7 @@ use pintle_store::{Store, StoreMachine, StoreOptions, etcd};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
-use crate::{pki, service};
+use crate::{pki, removal, service};
 
 /// Requests in flight get this long to end when the process stops, after leadership got so long to change hands. What is left
 /// takes a disk's time.
@@ -179,6 +179,7 @@ pub async fn run_to_end(
     fronts: Vec<JoinHandle<()>>,
 ) -> Result<()> {
     server.spawn_until_stopped("service-manager", service::ready(handle.clone()));
+    removal::watch(handle, server);
     let failure = tokio::select! {
         () = server.stopping() => server.panicked(),
         reason = handle.stopped() => Some(reason.to_string()),

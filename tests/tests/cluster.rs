@@ -54,6 +54,19 @@ fn authority(cluster: &Cluster) -> Vec<u8> {
 }
 
 #[test]
+fn a_removed_server_stops_also_after_a_restart() {
+    let cluster = Cluster::up("removed", &["--runtime", "simulated", "--agents", "0", "--port", "0"]);
+    cluster
+        .until("the server is removed", 30, || (cluster.etcdctl(&["member", "remove", "3"]).code == 0).then_some(()));
+    for run in 1..=2 {
+        cluster.until("the server stops", 60, || cluster.pids().iter().all(|(name, _)| name != "s3").then_some(()));
+        assert_eq!(cluster.log("s3").matches("permanently removed").count(), run, "{}", cluster.log("s3"));
+        cluster.pintle(&["cluster", "start", "s3"]).ok();
+    }
+    cluster.kubectl(&["create", "configmap", "after"]).ok();
+}
+
+#[test]
 fn a_cluster_is_repeated_broken_kept_resumed_and_removed() {
     let cluster = Cluster::named("whole");
     std::fs::write(cluster.kubeconfig(), OTHERS).expect("write a kubeconfig");

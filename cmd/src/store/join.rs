@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
-use pintle_base::task::Group;
 use pintle_raft as raft;
 
 use super::config::{Config, Founder, shown};
@@ -22,9 +21,6 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Between two questions while the others may not have heard of this member yet.
 const AGAIN: Duration = Duration::from_millis(200);
-
-/// How often a member asks another one whether it is still a member.
-const STILL_MEMBER: Duration = Duration::from_secs(5);
 
 /// What a member needs to know to start.
 pub struct MemberPlan {
@@ -111,44 +107,6 @@ async fn ask(config: &Config, peering: &raft::Peering) -> raft::Description {
         }
         clock::sleep(backoff.next_delay()).await;
     }
-}
-
-/// Ends `server` once this member was removed from its cluster. Nobody talks to it any more then, so that it has to ask.
-pub fn watch_removal(peering: &raft::Peering, handle: &raft::Handle, server: &Group) {
-    let (peering, handle, group) = (peering.clone(), handle.clone(), server.clone());
-    server.spawn_until_stopped("removal", async move {
-        let mut ticker = clock::ticker(STILL_MEMBER);
-        let id = handle.status().id;
-        let (mut was_member, mut gone) = (false, 0);
-        loop {
-            ticker.tick().await;
-            let own = handle.description();
-            let is_member = own.members.iter().any(|member| member.id == id);
-            let is_gone = (was_member && !is_member) || (is_member && is_gone(&peering, &own, id).await);
-            // Seen once, the entry that says so may yet be lost with its leader.
-            gone = if is_gone { gone + 1 } else { 0 };
-            if gone >= 2 {
-                break;
-            }
-            was_member |= is_member;
-        }
-        tracing::error!(
-            "the member has been permanently removed from the cluster: it ends, its data directory can be deleted"
-        );
-        group.token().cancel();
-    });
-}
-
-/// Whether some other member knows newer members than this one does, without it.
-async fn is_gone(peering: &raft::Peering, own: &raft::Description, id: u64) -> bool {
-    for other in own.members.iter().filter(|member| member.id != id) {
-        let Ok(found) = raft::describe(peering, &other.peer_addr).await else { continue };
-        let newer = found.cluster_id == own.cluster_id && found.index > own.index;
-        if newer && !found.members.iter().any(|member| member.id == id) {
-            return true;
-        }
-    }
-    false
 }
 
 pub fn founders(config: &Config) -> Vec<raft::Peer> {

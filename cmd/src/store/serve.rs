@@ -54,8 +54,7 @@ pub async fn run(config: Config) -> Result<()> {
         place = join::place(&config, &peering, &raft_dir) => place?,
         () = server.stopping() => return Ok(()),
     };
-    let (store, handle) = start(&config, place, peering.clone(), &consensus).await?;
-    join::watch_removal(&peering, &handle, &server);
+    let (store, handle) = start(&config, place, peering, &consensus).await?;
     let front = |(listener, tls, kind): (TcpListener, Option<etcd::Tls>, Port)| {
         let router = match kind {
             Port::All => etcd::router(&store),
