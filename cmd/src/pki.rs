@@ -51,7 +51,7 @@ pub struct Authority {
     directory: PathBuf,
     pub certificate: String,
     pub key: String,
-    /// PKCS#8 PEM of the key that signs service account tokens.
+    /// PKCS#8 PEM of the service account keys: the first signs tokens, all verify them.
     pub service_account_key: String,
 }
 
@@ -91,6 +91,20 @@ impl Authority {
         write_private(&directory.join("sa.key"), &KeyPair::generate()?.serialize_pem())?;
         // Last, so that a directory with a certificate is complete.
         pintle_base::durable::replace(&directory.join("ca.crt"), certificate.pem().as_bytes()).context("write ca.crt")
+    }
+
+    /// The public halves of all keys in `sa.key`, as PEM.
+    pub(crate) fn service_account_public_keys(&self) -> Vec<String> {
+        let keys = PrivateKeyDer::pem_slice_iter(self.service_account_key.as_bytes());
+        let public = keys.zip(1..).filter_map(|(der, position)| {
+            let key = der.ok().and_then(|der| KeyPair::try_from(&der).ok());
+            let key = key.filter(|key| key.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256);
+            if key.is_none() {
+                tracing::warn!(position, "a key in sa.key is not a P-256 key in PKCS #8; its tokens are refused");
+            }
+            key.map(|key| key.public_key_pem())
+        });
+        public.collect()
     }
 
     pub fn certificate_path(&self) -> PathBuf {
@@ -395,6 +409,25 @@ mod tests {
         let _ = rustls::crypto::ring::default_provider().install_default();
         again.server_config(&leaf, &["h2"]).expect("server config");
         again.client_config(&leaf, &["h2"]).expect("client config");
+    }
+
+    #[test]
+    fn tokens_of_every_key_in_the_file_are_accepted() {
+        use pintle_api::tokens::jwt::Keys;
+        let directory = tempfile::tempdir().expect("tempdir");
+        let mut authority = Authority::load_or_create(directory.path(), "test").expect("create");
+        let keys = |authority: &Authority| {
+            Keys::from_pem(&authority.service_account_key, &authority.service_account_public_keys()).expect("keys")
+        };
+        let old = keys(&authority).sign(&"claims").expect("signed");
+        let new_key = KeyPair::generate().expect("key").serialize_pem();
+        let unusable = KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("key").serialize_pem();
+        authority.service_account_key = format!("{new_key}{unusable}{}", authority.service_account_key);
+        assert_eq!(keys(&authority).verify::<String>(&old).as_deref(), Ok("claims"));
+        let new = keys(&authority).sign(&"claims").expect("signed");
+        authority.service_account_key = new_key;
+        assert!(keys(&authority).verify::<String>(&new).is_ok(), "the first key signs");
+        assert!(keys(&authority).verify::<String>(&old).is_err());
     }
 
     #[test]

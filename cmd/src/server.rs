@@ -396,7 +396,6 @@ fn start_api(
     listener: TcpListener,
     group: &Group,
 ) -> Result<ApiServer> {
-    let key = rcgen::KeyPair::from_pem(&identity.authority.service_account_key).context("read sa.key")?;
     let issuer = issuer(config);
     let status = handle.clone();
     let peers = move || {
@@ -422,7 +421,7 @@ fn start_api(
             audiences: vec![issuer.clone()],
             issuer,
             signing_key_pem: identity.authority.service_account_key.clone(),
-            public_keys_pem: vec![key.public_key_pem()],
+            public_keys_pem: identity.authority.service_account_public_keys(),
         },
         outside: guards.outside,
         audit: guards.audit,
