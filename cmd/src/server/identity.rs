@@ -3,6 +3,7 @@
 //! Made from the cluster's authority, which every server has, and kept in memory alone. Always holds: settings that were
 //! given out hold a certificate with at least a third of its life left, unless it could not be renewed, which is logged.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -15,6 +16,8 @@ use crate::pki::{Authority, Leaf, Subject};
 
 /// Between two tries after one that failed.
 const RETRY: Duration = Duration::from_secs(60);
+/// The clock may be set back by this much without a renewal. Certificates are backdated by more.
+const CLOCK_STEP: Duration = Duration::from_secs(600);
 
 /// What the server shows and dials with. Cheap to clone.
 #[derive(Clone)]
@@ -33,7 +36,14 @@ struct Renewed {
 
 struct Held {
     leaf: Arc<Leaf>,
-    renew_at: SystemTime,
+    /// Renewed outside this span. Before it, the clock was set back, and the certificate may not be valid yet.
+    fresh: Range<SystemTime>,
+}
+
+impl Held {
+    fn new(leaf: Leaf, now: SystemTime, lifetime: Duration) -> Self {
+        Self { leaf: Arc::new(leaf), fresh: now - CLOCK_STEP..now + lifetime * 2 / 3 }
+    }
 }
 
 impl Identity {
@@ -49,8 +59,7 @@ impl Identity {
         lifetime: Duration,
     ) -> Result<Self> {
         let subject = Subject { common_name: &common_name, organizations: &[organization], names: &names };
-        let leaf = Arc::new(authority.issue_for(&subject, lifetime)?);
-        let held = Mutex::new(Held { leaf, renew_at: clock::wall() + lifetime * 2 / 3 });
+        let held = Mutex::new(Held::new(authority.issue_for(&subject, lifetime)?, clock::wall(), lifetime));
         let leaf = Arc::new(Renewed { common_name, organization, names, lifetime, held });
         Ok(Self { authority: Arc::new(authority), leaf })
     }
@@ -59,7 +68,7 @@ impl Identity {
     pub fn leaf(&self) -> Arc<Leaf> {
         let (renewed, now) = (&*self.leaf, clock::wall());
         let mut held = renewed.held.lock();
-        if now >= held.renew_at {
+        if !held.fresh.contains(&now) {
             let subject = Subject {
                 common_name: &renewed.common_name,
                 organizations: &[renewed.organization],
@@ -67,7 +76,7 @@ impl Identity {
             };
             match self.authority.issue_for(&subject, renewed.lifetime) {
                 Ok(leaf) => {
-                    *held = Held { leaf: Arc::new(leaf), renew_at: now + renewed.lifetime * 2 / 3 };
+                    *held = Held::new(leaf, now, renewed.lifetime);
                     tracing::info!("the server's certificate was renewed: new connections use it");
                 }
                 Err(error) => {
@@ -75,7 +84,7 @@ impl Identity {
                         error = format!("{error:#}"),
                         "the server's certificate cannot be renewed, will retry"
                     );
-                    held.renew_at = now + RETRY;
+                    held.fresh = now..now + RETRY;
                 }
             }
         }
@@ -134,6 +143,20 @@ mod tests {
         let shown = &dialling.get_ref().1.peer_certificates().expect("shown")[0];
         let (_, certificate) = X509Certificate::from_der(shown).expect("x509");
         (certificate.raw_serial_as_string(), certificate.validity().not_after.timestamp())
+    }
+
+    #[test]
+    fn a_certificate_is_renewed_when_the_clock_is_set_back() {
+        let directory = tempfile::tempdir().expect("tempdir");
+        let authority = Authority::load_or_create(directory.path(), "test").expect("create");
+        let lifetime = crate::pki::LEAF_LIFETIME;
+        let identity = Identity::new(authority, "s1".to_owned(), "o", Vec::new(), lifetime).expect("made");
+        let first = identity.leaf();
+        for (was_ahead, is_renewed) in [(60, false), (86_400, true)] {
+            let then = clock::wall() + Duration::from_secs(was_ahead);
+            *identity.leaf.held.lock() = Held::new(Leaf::clone(&first), then, lifetime);
+            assert_eq!(identity.leaf().certificate != first.certificate, is_renewed, "{was_ahead} s ahead");
+        }
     }
 
     #[tokio::test]
