@@ -61,6 +61,7 @@ pub fn run(args: InitArgs) -> Result<()> {
     let others: Vec<&str> = config.members.iter().map(|other| &*other.name).filter(|other| *other != me.name).collect();
     if !others.is_empty() && new_authority {
         let pki = config.pki_dir.display();
+        println!("  these keys make a new cluster; if one exists, use its keys instead of copying these");
         println!("  on {}: copy {pki} there, and run this command with --name NAME", others.join(" and "));
     }
     match directory == Path::new(SERVICE_DIRECTORY) {
@@ -90,6 +91,10 @@ pub(crate) fn write_files(directory: &Path, config: &ServerConfig) -> Result<Wri
 
     let path = directory.join("server.yaml");
     if !path.exists() {
+        let count = config.members.len();
+        if count.is_multiple_of(2) {
+            eprintln!("warning: {count} servers tolerate no more failures than {}; use an odd number", count - 1);
+        }
         pki::write_private(&path, &serde_saphyr::to_string(config).context("write the configuration as YAML")?)?;
     }
     let path = directory.join(ADMIN_KUBECONFIG);
@@ -98,8 +103,8 @@ pub(crate) fn write_files(directory: &Path, config: &ServerConfig) -> Result<Wri
         let subject = Subject { common_name: "pintle-admin", organizations: &["system:masters"], names: &[] };
         let leaf = authority.issue(&subject)?;
         let server = format!("https://{}", me.api);
-        let document =
-            Access { context: "pintle", server: &server, authority: &authority.certificate, leaf: &leaf }.document();
+        let access = Access { context: "pintle", server: &server, authority: &authority.certificate, leaf: &leaf };
+        let document = access.document_with_servers(&config.members)?;
         pki::write_private(&path, &serde_saphyr::to_string(&document).context("write the kubeconfig as YAML")?)?;
     }
     // A server must not store data under a CA that a power cut can take away.
@@ -273,6 +278,18 @@ mod tests {
         let servers = vec!["a=10.0.0.1".to_owned(), "b=10.0.0.2".to_owned()];
         let (directory, data_dir) = (directory.join("etc"), directory.join("data"));
         run(InitArgs { name: Some(name.to_owned()), servers, directory, data_dir })
+    }
+
+    #[test]
+    fn the_kubeconfig_has_a_context_for_each_server() {
+        let directory = tempfile::tempdir().expect("tempdir");
+        init(directory.path(), "a").expect("init");
+        let text = std::fs::read_to_string(directory.path().join("etc/admin.kubeconfig")).expect("made");
+        let file: serde_json::Value = serde_saphyr::from_str(&text).expect("YAML");
+        assert_eq!(file["current-context"], "pintle");
+        assert_eq!(file["contexts"][2]["context"], serde_json::json!({"cluster": "pintle-b", "user": "pintle"}));
+        assert_eq!(file["clusters"][2]["name"], "pintle-b");
+        assert_eq!(file["clusters"][2]["cluster"]["server"], "https://10.0.0.2:6443");
     }
 
     #[test]

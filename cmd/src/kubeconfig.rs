@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use crate::cluster::state::Layout;
 use crate::install::Installation;
 use crate::pki::{Authority, Leaf, Subject, write_private_for};
+use crate::server::MemberConfig;
 use crate::yaml;
 
 const ADMINISTRATOR: &str = "pintle-admin";
@@ -45,14 +46,14 @@ pub struct KubeconfigArgs {
 
 pub fn run(args: KubeconfigArgs) -> Result<()> {
     let layout = Layout::of(&args.name)?;
-    let (pki_dir, context, address, mut local) = match Installation::selected_by(&args.name)? {
+    let (pki_dir, context, address, members, mut local) = match Installation::selected_by(&args.name)? {
         Some(installed) => {
             let config = installed.require_server()?;
-            (config.pki_dir.clone(), "pintle".to_owned(), config.myself()?.api.clone(), None)
+            (config.pki_dir.clone(), "pintle".to_owned(), config.myself()?.api.clone(), config.members, None)
         }
         None => {
             let state = layout.existing()?;
-            (layout.pki(), state.context(), state.balancer.to_string(), Some(state))
+            (layout.pki(), state.context(), state.balancer.to_string(), Vec::new(), Some(state))
         }
     };
     if args.user != ADMINISTRATOR && args.group.is_none() {
@@ -69,7 +70,8 @@ pub fn run(args: KubeconfigArgs) -> Result<()> {
     let server = format!("https://{address}");
     let access = Access { context: &context, server: &server, authority: &authority.certificate, leaf: &leaf };
     if !args.merge {
-        print!("{}", serde_saphyr::to_string(&access.document()).context("write kubeconfig as YAML")?);
+        let document = access.document_with_servers(&members)?;
+        print!("{}", serde_saphyr::to_string(&document).context("write kubeconfig as YAML")?);
         return Ok(());
     }
     let path = default_path()?;
@@ -115,6 +117,21 @@ impl Access<'_> {
     pub fn document(&self) -> Value {
         json!({"apiVersion": "v1", "kind": "Config", "preferences": {}, "clusters": [self.cluster()],
             "users": [self.user()], "contexts": [self.entry()], "current-context": self.context})
+    }
+
+    /// [`Self::document`], and a context `CONTEXT-NAME` for each of several servers, to use when the first is down.
+    pub(crate) fn document_with_servers(&self, members: &[MemberConfig]) -> Result<Value> {
+        let mut document = self.document();
+        for member in members.iter().filter(|_| members.len() > 1) {
+            let (name, server) = (format!("{}-{}", self.context, member.name), format!("https://{}", member.api));
+            upsert(&mut document, "clusters", Access { context: &name, server: &server, ..*self }.cluster())?;
+            upsert(
+                &mut document,
+                "contexts",
+                json!({"name": name, "context": {"cluster": name, "user": self.context}}),
+            )?;
+        }
+        Ok(document)
     }
 }
 
