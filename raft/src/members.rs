@@ -129,6 +129,7 @@ impl Node {
     }
 
     async fn change_members(&self, change: Change) -> Result<(), Refused> {
+        self.check_settled()?;
         let status = self.fresh();
         if !status.is_leader() {
             return Err(Refused::NotLeader(status.leader));

@@ -17,6 +17,7 @@ use crate::core::{TypeConfig, Vote};
 use crate::fatal::Fatal;
 use crate::limits;
 use crate::node::Node;
+use crate::refusal::Refused;
 
 /// The refusal on the wire. Its receiver recognises it by this text.
 const FOREIGN: &str = "this member belongs to another history of the cluster";
@@ -42,10 +43,15 @@ impl Node {
                 member = format!("{from:x}"),
                 its_history = format!("{:x}", sender.id),
                 own_history = format!("{:x}", own.id),
-                "refused a member of another history: one of the two was restored, forced or founded anew"
+                "refused a member of another history: one of the two was restored, forced or founded again"
             );
         }
         Err(Status::permission_denied(FOREIGN))
+    }
+
+    /// Refuses forwarded writes until this member has settled. Its followers may have settled before it.
+    pub fn check_settled(&self) -> Result<(), Refused> {
+        if self.history().settled { Ok(()) } else { Err(Refused::NotLeader(None)) }
     }
 
     /// Takes the history of the leader that sent `append`. To be called before Raft sees the append.
@@ -115,6 +121,7 @@ async fn settle_as_leader(node: &Node) {
 
 /// Without this, a member that missed a restore would wait for a leader for ever, and serve old data from its caches.
 async fn stop_if_outnumbered(node: &Node) {
+    let mut logged = BTreeSet::new();
     loop {
         clock::sleep(limits::HISTORY_PROBE).await;
         if node.leader().is_some() {
@@ -130,9 +137,14 @@ async fn stop_if_outnumbered(node: &Node) {
         if !foreign.is_empty() && membership.membership().get_joint_config().iter().any(lacks_quorum) {
             return node.fatal.refuse(
                 "too many other members belong to another history of the cluster, which was restored, forced or \
-                 founded anew; if theirs is the right one, move this member's data directory away and start it empty"
+                 founded again; if theirs is the right one, move this member's data directory away and start it empty"
                     .to_owned(),
             );
+        }
+        if !foreign.is_subset(&logged) {
+            let members: Vec<String> = foreign.iter().map(|id| format!("{id:x}")).collect();
+            tracing::warn!(?members, "no leader, and these members belong to another history of the cluster");
+            logged = foreign;
         }
     }
 }

@@ -11,12 +11,18 @@ use crate::history::file::{self, Stored};
 use crate::offline;
 
 const SECOND: Duration = Duration::from_secs(1);
+/// Finer than `Cluster::leader_within`: the first entry commits within a few milliseconds.
+const POLL: Duration = Duration::from_millis(1);
 
-/// Writes through member `id`, with retries during elections.
+/// Writes through member `id`, once that can reach a leader.
 async fn write(cluster: &Cluster, id: u64, value: &str) {
     let at = cluster.member(id).running().expect("it runs");
-    clock::timeout(SECOND * 30, at.reads.read_index()).await.expect("in time").ok();
-    cluster.leader_within(SECOND * 30, |_| true).await.expect("a leader");
+    let has_leader = async {
+        while at.reads.read_index().await.is_err() {
+            clock::sleep(POLL).await;
+        }
+    };
+    clock::timeout(SECOND * 60, has_leader).await.expect("a leader");
     assert!(cluster.append(&at, value.to_owned(), SECOND * 10).await, "{value} through member {id}");
 }
 
@@ -165,9 +171,13 @@ fn founders_agree_on_one_id_whenever_they_crash() {
     log();
     for seed in 0..SEEDS * 5 {
         let report = simulate(seed, |cluster| async move {
-            while cluster.leader().is_none() {
-                clock::sleep(Duration::from_millis(1)).await;
-            }
+            let elected = async {
+                while cluster.leader().is_none() {
+                    clock::sleep(POLL).await;
+                }
+            };
+            clock::timeout(SECOND * 30, elected).await.expect("a leader");
+            // Simulated time: the seed chooses the moment of the crash.
             clock::sleep(Duration::from_millis(seed % 10)).await;
             let first = cluster.leader().expect("a leader");
             cluster.net.isolate(first, cluster.others(first));

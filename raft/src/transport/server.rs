@@ -351,6 +351,7 @@ async fn propose(node: &Node, forwarded: &Semaphore, commands: Vec<Bytes>) -> Re
     if commands.is_empty() || too_large {
         return Err(Refused::Invalid(format!("a batch of {} commands and {bytes} bytes", commands.len())));
     }
+    node.check_settled()?;
     let Ok(_permit) = forwarded.try_acquire() else { return Err(Refused::Overloaded) };
     node.propose_as_leader(commands).await
 }
