@@ -60,8 +60,9 @@ pub enum TelemetryError {
 /// [`TelemetryError`] if `filter` cannot be parsed, or a file not be opened.
 pub fn init(filter: &str, format: Format, outputs: &[Output]) -> Result<(), TelemetryError> {
     // A plain level is about us: what the consensus library finds worth a warning, such as a peer that is down, comes
-    // several times a second and is told once by our own lines.
-    let filter = if filter.contains(['=', ',']) { filter.to_owned() } else { format!("{filter},openraft=error") };
+    // several times a second and is told once by our own lines. `raft_inner` reports every call that a clean stop cuts off.
+    const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off";
+    let filter = if filter.contains(['=', ',']) { filter.to_owned() } else { format!("{filter},{QUIET}") };
     let directives = EnvFilter::try_new(&filter)
         .map_err(|error| TelemetryError::Filter { filter: filter.clone(), reason: error.to_string() })?;
     let mut writer = BoxMakeWriter::new(io::stderr);
