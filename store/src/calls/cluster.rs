@@ -33,7 +33,7 @@ impl Store {
     /// so that adding one never costs the quorum.
     pub async fn add_member(&self, peer_urls: &[String], learner: bool) -> Result<Member, StoreError> {
         if !self.options().members_by_url {
-            let reason = "members of this cluster are added by starting them with its token".to_owned();
+            let reason = "add a server with `pintle token create --server` and `pintle install --join`".to_owned();
             return Err(StoreError::Refused { reason });
         }
         let peer_addr = peer_addresses(peer_urls)?;

@@ -404,7 +404,7 @@ impl<'a> Restoring<'a> {
 }
 
 /// Decodes a row of the bucket `key`, and checks it against its position.
-fn parse_change(place: ChangeKey, value: &[u8]) -> io::Result<(Bytes, Version)> {
+pub(super) fn parse_change(place: ChangeKey, value: &[u8]) -> io::Result<(Bytes, Version)> {
     let KeyValue { key, create_revision, mod_revision, version, value, lease } =
         KeyValue::decode(value).map_err(|_| damaged(schema::KEY))?;
     let live = (!place.deleted).then_some(Live { created: create_revision, version, lease, value });
@@ -415,7 +415,7 @@ fn parse_change(place: ChangeKey, value: &[u8]) -> io::Result<(Bytes, Version)> 
     Ok((key, Version { modified: place.main, sub: place.sub, live }))
 }
 
-fn unreadable(error: BoltError) -> io::Error {
+pub(super) fn unreadable(error: BoltError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
