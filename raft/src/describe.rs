@@ -61,12 +61,16 @@ pub struct DescribeError {
     pub reason: String,
 }
 
-/// Asks the member at `address`, `host:port` of its peer transport. Not where certificates name members: there everybody is told
-/// who the others are.
+/// Asks the member at `address`, `host:port` of its peer transport. Where certificates name members, use
+/// [`describe_member`].
 pub async fn describe(peering: &Peering, address: &str) -> Result<Description, DescribeError> {
-    let failed = |reason: String| DescribeError { address: address.to_owned(), reason };
-    let record = Record { peer_addr: address.to_owned(), ..Record::default() };
-    let mut client = ConsensusClient::new(over_tcp(peering)(&record, Traffic::default()));
+    describe_member(peering, &Peer { peer_addr: address.to_owned(), ..Peer::default() }).await
+}
+
+/// Asks `peer`, by its name and peer address.
+pub async fn describe_member(peering: &Peering, peer: &Peer) -> Result<Description, DescribeError> {
+    let failed = |reason: String| DescribeError { address: peer.peer_addr.clone(), reason };
+    let mut client = ConsensusClient::new(over_tcp(peering, &[])(&Record::from(peer.clone()), Traffic::default()));
     let answer = clock::timeout(limits::PROBE_TIMEOUT, client.describe(pb::DescribeRequest {})).await;
     let answer = answer.map_err(|_| failed(format!("no answer within {:?}", limits::PROBE_TIMEOUT)))?;
     let pb::DescribeResponse { cluster_id, members, index } =

@@ -57,7 +57,7 @@ mod transport;
 mod waiting;
 mod wire;
 
-pub use describe::{DescribeError, Description, claimed, describe};
+pub use describe::{DescribeError, Description, claimed, describe, describe_member};
 pub use fatal::Fatal;
 pub use handle::Handle;
 pub use machine::{Applied, Committed, Flusher, LogId, Payload, Peer, StateMachine, Watched, share_address};

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
@@ -80,6 +82,7 @@ pub(crate) async fn change(node: &Arc<Node>, change: Change) -> Result<(), Chang
         let made = match node.leader() {
             Some(leader) if leader == node.me().id => node.change_as_leader(change.clone()).await,
             Some(leader) => ask(node, leader, change.clone()).await,
+            None if matches!(&change, Change::Update(peer) if peer.id == node.me().id) => ask_all(node, &change).await,
             None => Err(Refused::NotLeader(None)),
         };
         match made {
@@ -100,6 +103,20 @@ async fn ask(node: &Node, leader: u64, change: Change) -> Result<(), Refused> {
     let link = node.link(leader).ok_or(Refused::NotLeader(None))?;
     let response: pb::ChangeResponse = link.change(change.into()).await.map_err(|status| failed(&status))?;
     response.refusal.map_or(Ok(()), |refusal| Err(refused(refusal)))
+}
+
+/// For a member that has moved: the leader calls its old address, so it never learns who leads.
+async fn ask_all(node: &Node, change: &Change) -> Result<(), Refused> {
+    let membership = node.membership();
+    let others = membership.voter_ids().filter(|id| *id != node.me().id);
+    let mut responses: FuturesUnordered<_> = others.map(|id| ask(node, id, change.clone())).collect();
+    while let Some(response) = responses.next().await {
+        if matches!(response, Ok(()) | Err(Refused::Invalid(_))) {
+            return response;
+        }
+    }
+    // An update is idempotent, so one with an unknown outcome may be repeated, too.
+    Err(Refused::NotLeader(None))
 }
 
 impl Node {

@@ -16,6 +16,8 @@ use crate::refusal::Refused;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
     voters: BTreeSet<u64>,
+    /// Members with an API address. The others of a Kubernetes cluster are witnesses, which run no controllers.
+    serving: BTreeSet<u64>,
     /// Heard of lately, the leader itself among them.
     alive: BTreeSet<u64>,
     /// The index after the last entry each has on stable storage; absent before anything is known.
@@ -30,8 +32,10 @@ impl View {
         let heard = metrics.heartbeat.iter().flatten();
         let lately = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() <= patience));
         let replicated = metrics.replication.iter().flatten();
+        let serving = metrics.membership_config.nodes().filter(|(_, record)| !record.api_addr.is_empty());
         Self {
             voters: metrics.membership_config.voter_ids().collect(),
+            serving: serving.map(|(id, _)| *id).collect(),
             alive: lately.map(|(id, _)| *id).chain([metrics.id]).collect(),
             matched: replicated.filter_map(|(id, last)| last.map(|last| (*id, next_index(Some(last))))).collect(),
             next: metrics.last_log_index.map_or(0, |last| last + 1),
@@ -68,10 +72,10 @@ impl View {
         self.judge_quorum(&voting, "there would be")
     }
 
-    /// The voter to lead after member `id`: one that is alive, and of these the one that lacks least.
+    /// The voter to lead after member `id`: one that is alive, if possible no witness, and of these the one that lacks least.
     pub fn successor(&self, id: u64) -> Option<u64> {
         let others = self.voters.iter().copied().filter(|voter| *voter != id);
-        others.max_by_key(|voter| (self.alive.contains(voter), self.matched.get(voter)))
+        others.max_by_key(|voter| (self.alive.contains(voter), self.serving.contains(voter), self.matched.get(voter)))
     }
 
     fn judge_quorum(&self, voters: &BTreeSet<u64>, when: &str) -> Result<(), Refused> {
@@ -92,6 +96,7 @@ mod tests {
     /// Voters, those alive, and how much each lacks of a log of 100 entries.
     fn view(voters: &[u64], alive: &[u64], lacks: &[(u64, u64)]) -> View {
         View {
+            serving: BTreeSet::new(),
             voters: voters.iter().copied().collect(),
             alive: alive.iter().copied().collect(),
             matched: lacks.iter().map(|(id, missing)| (*id, 101 - missing)).collect(),
@@ -153,6 +158,14 @@ mod tests {
             (&[1], &[1], None),
         ] {
             assert_eq!(view(voters, alive, &[(2, 5), (3, 0)]).successor(1), want, "{voters:?} {alive:?}");
+        }
+    }
+
+    #[test]
+    fn a_witness_leads_next_only_if_no_other_voter_is_alive() {
+        for (alive, want) in [(&[1, 2, 3][..], 2), (&[1, 3], 3)] {
+            let view = View { serving: BTreeSet::from([1, 2]), ..view(&[1, 2, 3], alive, &[(2, 5), (3, 0)]) };
+            assert_eq!(view.successor(1), Some(want), "{alive:?}");
         }
     }
 

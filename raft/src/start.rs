@@ -166,7 +166,7 @@ async fn assemble(
             listeners.push(TcpListener::bind(addr).await.map_err(|source| StartError::Listen { addr, source })?);
         }
         let meters = PeerMeters::new(&options.registry, options.id).map_err(unregistered)?;
-        Ok((storage, listeners, Links::new(me, over_tcp(&options.peering), meters)))
+        Ok((storage, listeners, Links::new(me, over_tcp(&options.peering, &options.peers), meters)))
     };
     let (Storage { writer, applier, tasks, opened }, listeners, links) =
         prepared.await.map_err(|error| (error, None))?;

@@ -14,6 +14,7 @@ use tower::util::BoxCloneSyncService;
 use super::tls::{self, Calling, ConnectError};
 use crate::core::Record;
 use crate::limits;
+use crate::machine::Peer;
 use crate::meters::Traffic;
 use crate::options::Peering;
 
@@ -30,9 +31,9 @@ pub(crate) type Dial = Arc<dyn Fn(&Record, Traffic) -> Connection + Send + Sync>
 
 pub(super) type Client = ConsensusClient<Connection>;
 
-/// Real connections.
-pub(crate) fn over_tcp(peering: &Peering) -> Dial {
-    let calling = Calling::new(peering);
+/// Real connections. `configured` has the addresses given at the start, which may be newer than those in the log.
+pub(crate) fn over_tcp(peering: &Peering, configured: &[Peer]) -> Dial {
+    let calling = Calling::new(peering, configured);
     Arc::new(move |peer, traffic| connection(peer, &calling, &traffic))
 }
 

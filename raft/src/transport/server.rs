@@ -269,10 +269,15 @@ impl Consensus for Service {
     async fn probe(&self, request: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
         let (peer, tag) = (sender(&request)?, history(&request)?);
         let request = request.into_inner();
-        let candidate = self.node.check_header(request.header.as_ref(), &peer)?;
-        if request.succession.is_some() || !tag.may_join(self.node.history()) {
-            self.node.check_history(candidate, tag)?;
+        let checked = self.node.check_header(request.header.as_ref(), &peer);
+        // A server that joined after a restore has a new id at its old address. The sender must learn that its history
+        // is over, not only that the id is wrong.
+        let is_own_cluster =
+            checked.as_ref().err().is_none_or(|status| status.code() == tonic::Code::FailedPrecondition);
+        if is_own_cluster && (request.succession.is_some() || !tag.may_join(self.node.history())) {
+            self.node.check_history(request.header.as_ref().map_or(0, |header| header.from), tag)?;
         }
+        let candidate = checked?;
         let agrees = match request.succession {
             Some(succession) => self.node.agrees_to(candidate, succession).await,
             None => false,

@@ -1,12 +1,14 @@
 //! TLS of the peer transport, and the names in certificates.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryFutureExt};
+use parking_lot::Mutex;
 use pintle_base::current::Current;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -17,6 +19,7 @@ use tonic::transport::server::Connected;
 
 use crate::CERTIFICATE_NAME_PREFIX;
 use crate::limits;
+use crate::machine::Peer;
 use crate::meters::Traffic;
 use crate::options::{Peering, Tls};
 
@@ -35,16 +38,22 @@ pub(crate) struct ConnectError {
 pub(crate) struct Calling {
     tls: Option<Current<rustls::ClientConfig>>,
     named: bool,
+    /// Configured addresses by member name. They are dialled beside the recorded ones, so that members find each other
+    /// after all have moved. An entry is dropped once its member is reached at a recorded address.
+    configured: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 impl Calling {
-    pub fn new(peering: &Peering) -> Self {
-        let config = |tls: &Tls| Some(tls.client.clone());
-        match peering {
-            Peering::Named(tls) => Self { tls: config(tls), named: true },
-            Peering::Trusting(tls) => Self { tls: config(tls), named: false },
-            Peering::Plain => Self { tls: None, named: false },
-        }
+    pub fn new(peering: &Peering, peers: &[Peer]) -> Self {
+        let (tls, named) = match peering {
+            Peering::Named(tls) => (Some(tls.client.clone()), true),
+            Peering::Trusting(tls) => (Some(tls.client.clone()), false),
+            Peering::Plain => (None, false),
+        };
+        // Only a certificate tells whether an outdated address belongs to another member by now.
+        let peers = peers.iter().filter(|_| named);
+        let configured = peers.map(|peer| (peer.name.clone(), peer.peer_addr.clone())).collect();
+        Self { tls, named, configured: Arc::new(Mutex::new(configured)) }
     }
 }
 
@@ -74,8 +83,11 @@ pub(super) async fn connect(
     traffic: Traffic,
 ) -> Result<PeerStream<Encrypted>, ConnectError> {
     // All at once: one that is silent must not keep the others waiting.
+    let configured = calling.configured.lock().get(&name).cloned();
+    let is_recorded = |addr: &str| addresses.split(',').any(|recorded| recorded == addr);
+    let candidates = addresses.split(',').chain(configured.as_deref().filter(|addr| !is_recorded(addr)));
     let mut attempts: FuturesUnordered<_> =
-        addresses.split(',').map(|addr| connect_to(addr, &name, &calling)).collect();
+        candidates.map(|addr| connect_to(addr, &name, &calling).map_ok(move |stream| (addr, stream))).collect();
     let mut reasons = Vec::new();
     let mut refused = true;
     let connected = async {
@@ -91,7 +103,12 @@ pub(super) async fn connect(
         None
     };
     match pintle_base::clock::timeout(limits::CONNECT_TIMEOUT, connected).await {
-        Ok(Some(stream)) => return Ok(PeerStream { peer: Caller { name: None, traffic }, stream }),
+        Ok(Some((addr, stream))) => {
+            if is_recorded(addr) {
+                calling.configured.lock().remove(&name);
+            }
+            return Ok(PeerStream { peer: Caller { name: None, traffic }, stream });
+        }
         Ok(None) => {}
         Err(_) => {
             refused = false;
@@ -269,7 +286,7 @@ mod tests {
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = format!("{silent},{}", listener.local_addr().unwrap());
-        let connecting = connect(addresses, String::new(), Calling::new(&Peering::Plain), Traffic::default());
+        let connecting = connect(addresses, String::new(), Calling::new(&Peering::Plain, &[]), Traffic::default());
         // A probe waits so long, which is less than a connection may take.
         let connected = pintle_base::clock::timeout(limits::PROBE_TIMEOUT, connecting).await;
         assert!(connected.expect("in time").is_ok());
