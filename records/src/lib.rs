@@ -73,6 +73,14 @@ pub trait Server: Send + Sync + 'static {
     fn name(&self) -> &str;
     /// All servers, this one among them.
     fn members(&self) -> Vec<Member>;
+    /// Names of the members that only vote. They have no API, metrics or logs.
+    fn witnesses(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Keys that one server uses and another lacks, a phrase for each.
+    fn key_conflicts(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// What `target` answers to `GET path`, up to `most` bytes. It has no deadline.
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>>;
     /// The alarms and certificates that this server knows of.

@@ -39,7 +39,9 @@ impl Cluster {
     }
 
     pub(crate) fn servers(&self) -> Vec<Target> {
-        self.server.members().into_iter().map(|member| Target::Server(member.name)).collect()
+        let witnesses = self.server.witnesses();
+        let names = self.server.members().into_iter().map(|member| member.name);
+        names.filter(|name| !witnesses.contains(name)).map(Target::Server).collect()
     }
 
     pub(crate) fn has(&self, target: &Target) -> bool {

@@ -189,6 +189,7 @@ impl Watch {
         Facts {
             now: clock::unix_seconds(),
             servers,
+            key_conflicts: self.cluster.server.key_conflicts(),
             unready_nodes: named("Ready", false),
             nodes_short_of_disk: named("DiskPressure", true),
             founded: home.and_then(|home| Some(home.metadata.creation_timestamp.as_ref()?.0.as_second())),

@@ -39,6 +39,7 @@ pub(super) struct Facts {
     pub now: i64,
     /// `None` for one that does not answer.
     pub servers: Vec<(Member, Option<Standing>)>,
+    pub key_conflicts: Vec<String>,
     pub unready_nodes: Vec<String>,
     pub nodes_short_of_disk: Vec<String>,
     pub founded: Option<i64>,
@@ -54,18 +55,24 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 7] = [
+pub(super) static RULES: [Rule; 8] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
         check: quorum,
-        next: "Bring the missing servers back, and stop no other meanwhile.",
+        next: "Bring the missing servers back or add one, and stop no other meanwhile.",
     },
     Rule {
         name: "StoreAlarm",
         severity: "critical",
         check: alarms,
         next: "See `pintle store alarm list`, and the log of that server.",
+    },
+    Rule {
+        name: "KeysDiffer",
+        severity: "critical",
+        check: keys,
+        next: "Give all servers the same sa.key and encryption configuration, and restart them.",
     },
     Rule {
         name: "ServerDown",
@@ -83,13 +90,13 @@ pub(super) static RULES: [Rule; 7] = [
         name: "CertificateExpiring",
         severity: "warning",
         check: certificates,
-        next: "Replace it. `pintle init` on a server writes a missing admin.kubeconfig anew.",
+        next: "Renew it: docs/keys.md. `pintle renew --for 0` on a server writes a new admin.kubeconfig.",
     },
     Rule {
         name: "BackupTooOld",
         severity: "warning",
         check: backup,
-        next: "Save one with `pintle store snapshot save`, and have that repeated.",
+        next: "Run `pintle backup save`; `pintle status` says why scheduled backups fail.",
     },
     Rule { name: "NodeNotReady", severity: "warning", check: nodes, next: "Ask `pintle why node/NAME`." },
 ];
@@ -115,7 +122,8 @@ fn quorum(facts: &Facts) -> Option<String> {
     if facts.standings().all(|(_, standing)| standing.is_leaderless) {
         return Some(format!("{left}, and there is no leader: nothing can be written."));
     }
-    (missing > 0 && voters - missing <= voters / 2 + 1)
+    // Two voters tolerate no failure either, and are twice as likely to have one as a single server.
+    ((missing > 0 || voters == 2) && voters - missing <= voters / 2 + 1)
         .then(|| format!("{left}: with one fewer, nothing can be written."))
 }
 
@@ -125,6 +133,10 @@ fn down(facts: &Facts) -> Option<String> {
 
 fn alarms(facts: &Facts) -> Option<String> {
     listed("The store has raised", facts.standings().flat_map(|(_, standing)| standing.alarms.clone()))
+}
+
+fn keys(facts: &Facts) -> Option<String> {
+    listed("The servers have different keys", facts.key_conflicts.iter().cloned())
 }
 
 fn disks(facts: &Facts) -> Option<String> {
@@ -190,6 +202,7 @@ mod tests {
         for (states, want) in [
             ("u", ""),
             ("uuu", ""),
+            ("uu", "QuorumAtRisk: 2 of 2 servers take part: with one fewer, nothing can be written."),
             ("uuuud", "ServerDown: Silent or cut off: s4."),
             (
                 "uul",
