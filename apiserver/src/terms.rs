@@ -109,7 +109,7 @@ pub struct PeerServer {
 pub struct ServiceAccountConfig {
     pub issuer: String,
     pub audiences: Vec<String>,
-    /// PKCS#8 PEM, ECDSA P-256 (ES256).
+    /// PKCS#8 PEM, ECDSA P-256 (ES256) or RSA (RS256).
     pub signing_key_pem: String,
     /// SubjectPublicKeyInfo PEMs that are accepted, current first.
     pub public_keys_pem: Vec<String>,

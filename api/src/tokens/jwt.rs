@@ -1,36 +1,34 @@
-//! Compact JWS with ES256 and nothing else: sign, verify, and the public half as a JWK.
+//! Compact JWS with ES256 or RS256: sign, verify, and the public half as a JWK.
 //!
 //! Bytes in, bytes out: what a token claims, and when it ends, is the caller's. Signatures take their randomness from the
-//! system's generator. Always holds: the algorithm is fixed before the signature is looked at, so a token cannot choose how
+//! system's generator. Always holds: the key decides the algorithm, so a token cannot choose how
 //! it is checked; only keys given in the configuration verify.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::rand::SystemRandom;
-use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, UnparsedPublicKey,
-};
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, RSA_PKCS1_SHA256, RsaKeyPair};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{PrivatePkcs8KeyDer, SubjectPublicKeyInfoDer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+pub use super::key::to_pkcs8;
+use super::key::{PublicKey, p256_spki, rsa_spki};
+
 /// Longest token that is looked at. A bound token is about 1 KiB; long names and many audiences stay below 8 KiB.
 pub const TOKEN_MAX: usize = 16 * 1024;
-
-/// Bytes of an uncompressed P-256 point: 0x04, x, y.
-const POINT_BYTES: usize = 65;
 
 /// Why a signing key cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     #[error("the service account key is not a PEM block of type PRIVATE KEY (PKCS #8)")]
     Pem,
-    #[error("the service account key is not a P-256 key in PKCS #8: {0}")]
+    #[error("the service account key is neither a P-256 key nor an RSA key of 2048 to 4096 bits: {0}")]
     Rejected(String),
-    #[error("a service account public key is not a PEM block of type PUBLIC KEY with a P-256 point")]
+    #[error("a service account public key is not a PEM block of type PUBLIC KEY with a P-256 or RSA key")]
     Public,
     #[error("signing failed")]
     Sign,
@@ -41,7 +39,7 @@ pub enum KeyError {
 pub enum JwtError {
     #[error("not a compact JWS")]
     Malformed,
-    #[error("signed with an algorithm other than ES256")]
+    #[error("signed with another algorithm than its key's")]
     Algorithm,
     #[error("signed by an unknown key or altered")]
     Signature,
@@ -58,39 +56,55 @@ struct Header {
 #[derive(Clone)]
 pub struct VerifyKey {
     pub kid: String,
-    point: Vec<u8>,
+    key: PublicKey,
 }
 
 impl VerifyKey {
-    fn new(point: &[u8]) -> Self {
-        let digest = ring::digest::digest(&ring::digest::SHA256, &spki(point));
-        Self { kid: URL_SAFE_NO_PAD.encode(digest.as_ref()), point: point.to_vec() }
+    fn from_spki(spki: &[u8]) -> Result<Self, KeyError> {
+        let kid = URL_SAFE_NO_PAD.encode(ring::digest::digest(&ring::digest::SHA256, spki));
+        Ok(Self { kid, key: PublicKey::from_spki(spki).ok_or(KeyError::Public)? })
     }
 
     /// The key in the form of RFC 7517, for `/openid/v1/jwks`.
     pub fn jwk(&self) -> Value {
-        let (x, y) = self.point.get(1..POINT_BYTES).unwrap_or(&[0; POINT_BYTES - 1]).split_at(32);
-        json!({
-            "use": "sig", "kty": "EC", "kid": self.kid, "crv": "P-256", "alg": "ES256",
-            "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y),
-        })
+        self.key.jwk(&self.kid)
     }
 }
 
-/// What stands before the point in a SubjectPublicKeyInfo of P-256 (RFC 5480).
-const SPKI_PREFIX: [u8; 26] = [
-    0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce,
-    0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
-];
+enum Signer {
+    P256(EcdsaKeyPair),
+    Rsa(RsaKeyPair),
+}
 
-fn spki(point: &[u8]) -> Vec<u8> {
-    [SPKI_PREFIX.as_slice(), point].concat()
+impl Signer {
+    fn from_pkcs8(der: &[u8], random: &SystemRandom) -> Result<Self, KeyError> {
+        let p256 = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, random).map(Self::P256);
+        p256.or_else(|_| RsaKeyPair::from_pkcs8(der).map(Self::Rsa)).map_err(|why| KeyError::Rejected(why.to_string()))
+    }
+
+    fn spki(&self) -> Vec<u8> {
+        match self {
+            Self::P256(key) => p256_spki(key.public_key().as_ref()),
+            Self::Rsa(key) => rsa_spki(key.public_key().as_ref()),
+        }
+    }
+
+    fn sign(&self, message: &[u8], random: &SystemRandom) -> Option<Vec<u8>> {
+        match self {
+            Self::P256(key) => key.sign(random, message).ok().map(|signature| signature.as_ref().to_vec()),
+            Self::Rsa(key) => {
+                let mut signature = vec![0; key.public().modulus_len()];
+                key.sign(&RSA_PKCS1_SHA256, random, message, &mut signature).ok().map(|()| signature)
+            }
+        }
+    }
 }
 
 /// The private key tokens are signed with, and all public keys that are accepted.
 pub struct Keys {
-    signer: EcdsaKeyPair,
-    signer_kid: String,
+    signer: Signer,
+    /// Of the tokens that it signs.
+    header: Header,
     verifiers: BTreeMap<String, VerifyKey>,
     random: SystemRandom,
 }
@@ -102,29 +116,31 @@ impl Keys {
     pub fn from_pem(signing: &str, public: &[String]) -> Result<Self, KeyError> {
         let random = SystemRandom::new();
         let der = PrivatePkcs8KeyDer::from_pem_slice(signing.as_bytes()).map_err(|_| KeyError::Pem)?;
-        let signer = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der.secret_pkcs8_der(), &random)
-            .map_err(|rejected| KeyError::Rejected(rejected.to_string()))?;
-        let own = VerifyKey::new(signer.public_key().as_ref());
-        let signer_kid = own.kid.clone();
+        let signer = Signer::from_pkcs8(der.secret_pkcs8_der(), &random)?;
+        let own = VerifyKey::from_spki(&signer.spki())?;
+        let header = Header { alg: own.key.algorithm().to_owned(), kid: own.kid.clone() };
         let mut verifiers = BTreeMap::from([(own.kid.clone(), own)]);
         for pem in public {
             let der = SubjectPublicKeyInfoDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError::Public)?;
-            let point = der.as_ref().strip_prefix(&SPKI_PREFIX).filter(|point| point.len() == POINT_BYTES);
-            let key = VerifyKey::new(point.ok_or(KeyError::Public)?);
+            let key = VerifyKey::from_spki(&der)?;
             verifiers.insert(key.kid.clone(), key);
         }
-        Ok(Self { signer, signer_kid, verifiers, random })
+        Ok(Self { signer, header, verifiers, random })
+    }
+
+    /// The algorithms of all keys, each once.
+    pub fn algorithms(&self) -> BTreeSet<&'static str> {
+        self.verifiers.values().map(|verifier| verifier.key.algorithm()).collect()
     }
 
     /// Signs `claims` and returns the compact form.
     pub fn sign(&self, claims: &impl Serialize) -> Result<String, KeyError> {
-        let header = Header { alg: "ES256".into(), kid: self.signer_kid.clone() };
-        let header = serde_json::to_vec(&header).map_err(|_| KeyError::Sign)?;
+        let header = serde_json::to_vec(&self.header).map_err(|_| KeyError::Sign)?;
         let claims = serde_json::to_vec(claims).map_err(|_| KeyError::Sign)?;
         let mut token = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
-        let signature = self.signer.sign(&self.random, token.as_bytes()).map_err(|_| KeyError::Sign)?;
+        let signature = self.signer.sign(token.as_bytes(), &self.random).ok_or(KeyError::Sign)?;
         token.push('.');
-        token.push_str(&URL_SAFE_NO_PAD.encode(signature.as_ref()));
+        token.push_str(&URL_SAFE_NO_PAD.encode(signature));
         Ok(token)
     }
 
@@ -136,14 +152,16 @@ impl Keys {
         let (signed, signature) = token.rsplit_once('.').ok_or(JwtError::Malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(JwtError::Malformed)?;
         let header: Header = part(header)?;
-        if header.alg != "ES256" {
+        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| JwtError::Malformed)?;
+        // Tokens in Secrets never expire, and those from before Kubernetes 1.16 name no key.
+        let named = self.verifiers.values().filter(|verifier| header.kid.is_empty() || verifier.kid == header.kid);
+        let mut keys = named.map(|verifier| &verifier.key).filter(|key| key.algorithm() == header.alg).peekable();
+        if keys.peek().is_none() && self.verifiers.contains_key(&header.kid) {
             return Err(JwtError::Algorithm);
         }
-        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| JwtError::Malformed)?;
-        let key = self.verifiers.get(&header.kid).ok_or(JwtError::Signature)?;
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &key.point)
-            .verify(signed.as_bytes(), &signature)
-            .map_err(|_| JwtError::Signature)?;
+        if !keys.any(|key| key.verifies(signed.as_bytes(), &signature)) {
+            return Err(JwtError::Signature);
+        }
         part(claims)
     }
 
@@ -185,7 +203,7 @@ mod tests {
 
     /// The public half of `keys` as PEM.
     fn public_pem(keys: &Keys) -> String {
-        pem("PUBLIC KEY", &spki(keys.signer.public_key().as_ref()))
+        pem("PUBLIC KEY", &keys.signer.spki())
     }
 
     fn pem(label: &str, der: &[u8]) -> String {
@@ -232,8 +250,8 @@ mod tests {
     fn the_algorithm_cannot_be_chosen_by_the_token() {
         let keys = keys();
         let token = keys.sign(&json!({"iss": "me"})).expect("sign");
-        for alg in ["none", "HS256", "ES384", ""] {
-            let header = json!({"alg": alg, "kid": keys.signer_kid});
+        for alg in ["none", "HS256", "RS256", "ES384", ""] {
+            let header = json!({"alg": alg, "kid": keys.header.kid});
             assert_eq!(keys.verify::<Value>(&forged(header, &token)), Err(JwtError::Algorithm));
         }
     }

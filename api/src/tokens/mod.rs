@@ -5,6 +5,7 @@
 
 pub mod bootstrap;
 pub mod jwt;
+mod key;
 pub mod legacy;
 
 /// User name of a service account.

@@ -25,7 +25,7 @@ fn configuration(issuer: &Issuer) -> Value {
         "jwks_uri": format!("{}{KEYS_PATH}", issuer.issuer.trim_end_matches('/')),
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
-        "id_token_signing_alg_values_supported": ["ES256"],
+        "id_token_signing_alg_values_supported": issuer.keys.algorithms(),
     })
 }
 
