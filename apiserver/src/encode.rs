@@ -33,10 +33,10 @@ impl Form {
         codec::from_storage(&self.kind, tree)
     }
 
-    /// An element of a list: its kind is the list's to say.
+    /// An element of a list. As upstream, only custom resources keep `kind` and `apiVersion` there.
     fn item(&self, object: &Object) -> Value {
         let mut tree = self.tree(object);
-        if let Some(members) = tree.as_object_mut() {
+        if let Some(members) = tree.as_object_mut().filter(|_| !object.is_custom()) {
             members.shift_remove("kind");
             members.shift_remove("apiVersion");
         }
@@ -189,6 +189,8 @@ impl Form {
             }
             if !whole {
                 self.write_partial(object, &mut out);
+            } else if object.is_custom() && is_stored_form(&self.kind) {
+                out.extend_from_slice(&object.text(self.accepted.managed));
             } else if !is_stored_form(&self.kind) || !object.write_untyped(self.accepted.managed, &mut out) {
                 out.extend_from_slice(&serde_json::to_vec(&self.item(object)).unwrap_or_default());
             }
