@@ -35,6 +35,9 @@ use outside::Outside;
 /// Sub-protocol in which browsers carry a bearer token, as they cannot set headers on a WebSocket.
 pub(crate) const WEBSOCKET_BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 
+/// All that a node with an expired certificate may reach.
+const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+
 /// Why a bearer token was not accepted; for the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RefusedToken {
@@ -75,6 +78,7 @@ impl Authenticator {
         let shown = match peer.and_then(|certs| x509::of_request(certs, &parts.extensions)) {
             Some(Ok(user)) if user.in_group(SERVERS) => Some(proxied::speaker(&parts.headers)?),
             Some(Ok(user)) => Some(user),
+            Some(Err(x509::CertificateError::Renewable(node))) if parts.uri.path().starts_with(CSRS) => Some(*node),
             // A good token beside a bad certificate is enough; without one the certificate is what was refused.
             Some(Err(why)) => {
                 tracing::info!(error = %why, "client certificate refused");

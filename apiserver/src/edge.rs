@@ -7,6 +7,7 @@
 mod activity;
 mod certificates;
 mod places;
+pub(crate) mod policy;
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,6 +36,7 @@ use crate::terms::{Body, PeerAddr, PeerCerts, Request};
 use activity::Activity;
 pub use certificates::ClientCertificates;
 use places::{Place, Places};
+pub use policy::{CertificatePolicy, serial_number};
 
 /// Serves until `stop`, then drains: HTTP/2 clients get GOAWAY, watches end, and after [`limits::DRAIN`] the rest is dropped.
 ///
@@ -173,7 +175,8 @@ impl Connection {
             trusted: self.clients.as_ref().is_some_and(|clients| clients.trusts(chain)),
             chain: chain.iter().map(|cert| cert.clone().into_owned()).collect(),
         });
-        let known = x509::Known::default();
+        let known =
+            x509::Known::new(self.clients.as_ref().map(|clients| Arc::clone(&clients.policy)).unwrap_or_default());
         let activity = Arc::new(Activity::new());
         let (handler, address, counted) = (Arc::clone(&self.handler), self.address, Arc::clone(&activity));
         let service = service_fn(move |request: http::Request<Incoming>| {

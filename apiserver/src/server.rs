@@ -128,8 +128,13 @@ impl ApiServer {
 
     /// Whether `user` may `GET` this path, of a resource or not.
     pub fn allows(&self, user: &UserInfo, path: &str) -> bool {
+        self.allows_method(user, &http::Method::GET, path)
+    }
+
+    /// Whether `user` may send `method` to this path.
+    pub fn allows_method(&self, user: &UserInfo, method: &http::Method, path: &str) -> bool {
         let ctx = &self.handler.ctx;
-        let asked = request::resolve(&ctx.registry.kinds(), &http::Method::GET, path, &Query::default());
+        let asked = request::resolve(&ctx.registry.kinds(), method, path, &Query::default());
         asked.is_ok_and(|info| ctx.hooks().authz.authorize(user, &info) == Decision::Allow)
     }
 

@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use parking_lot::RwLock;
 use pintle_base::clock;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::authenticated;
+use crate::authz::node::NODES_GROUP;
+use crate::edge::policy::{CertificatePolicy, issued_at};
 use crate::limits;
 use crate::terms::{PeerCerts, SERVERS, UserInfo};
 
@@ -25,22 +28,45 @@ pub(crate) enum CertificateError {
     Untrusted,
     #[error("certificate of {0:?} is outside its validity period")]
     Validity(String),
+    #[error("certificate of {0:?} was revoked")]
+    Revoked(String),
+    /// Good only for requesting a new certificate.
+    #[error("certificate of {:?} has expired", .0.name)]
+    Renewable(Box<UserInfo>),
 }
 
 /// What the certificate of a connection says, read once. In the extensions of its requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known(Arc<OnceLock<Option<Result<Subject, CertificateError>>>>);
+pub(crate) struct Known {
+    subject: Arc<OnceLock<Option<Result<Subject, CertificateError>>>>,
+    policy: Arc<ArcSwap<CertificatePolicy>>,
+}
+
+impl Known {
+    pub(crate) fn new(policy: Arc<ArcSwap<CertificatePolicy>>) -> Self {
+        Self { subject: Arc::default(), policy }
+    }
+}
 
 #[derive(Clone, Debug)]
 struct Subject {
     user: UserInfo,
     valid: RangeInclusive<i64>,
+    /// Milliseconds since 1970.
+    issued: u64,
 }
 
 impl Subject {
-    fn at(&self, now: i64) -> Result<UserInfo, CertificateError> {
-        match self.valid.contains(&now) {
-            true => Ok(self.user.clone()),
+    fn at(&self, now: i64, policy: &CertificatePolicy) -> Result<UserInfo, CertificateError> {
+        if policy.is_revoked(&self.user.name, self.issued) {
+            return Err(CertificateError::Revoked(self.user.name.clone()));
+        }
+        if self.valid.contains(&now) {
+            return Ok(self.user.clone());
+        }
+        let may_renew = now.unsigned_abs().saturating_mul(1000) < policy.renew_expired_until;
+        match may_renew && now > *self.valid.end() && self.user.in_group(NODES_GROUP) {
+            true => Err(CertificateError::Renewable(Box::new(self.user.clone()))),
             false => Err(CertificateError::Validity(self.user.name.clone())),
         }
     }
@@ -52,14 +78,14 @@ pub(crate) fn of_request(
     extensions: &http::Extensions,
 ) -> Option<Result<UserInfo, CertificateError>> {
     let now = clock::unix_seconds();
-    let Some(Known(known)) = extensions.get() else { return identity(certs, now) };
-    let subject = known.get_or_init(|| subject(certs)).as_ref()?;
-    Some(subject.as_ref().map_err(Clone::clone).and_then(|subject| subject.at(now)))
+    let Some(known) = extensions.get::<Known>() else { return identity(certs, now) };
+    let subject = known.subject.get_or_init(|| subject(certs)).as_ref()?;
+    Some(subject.as_ref().map_err(Clone::clone).and_then(|subject| subject.at(now, &known.policy.load())))
 }
 
 /// `None` if the certificate names no user.
 fn identity(certs: &PeerCerts, now: i64) -> Option<Result<UserInfo, CertificateError>> {
-    Some(subject(certs)?.and_then(|subject| subject.at(now)))
+    Some(subject(certs)?.and_then(|subject| subject.at(now, &CertificatePolicy::default())))
 }
 
 fn subject(certs: &PeerCerts) -> Option<Result<Subject, CertificateError>> {
@@ -78,7 +104,11 @@ fn subject(certs: &PeerCerts) -> Option<Result<Subject, CertificateError>> {
     let digest = ring::digest::digest(&ring::digest::SHA256, der.as_ref());
     let id = format!("X509SHA256={}", hex::encode(digest.as_ref()));
     let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
-    Some(Ok(Subject { user: authenticated(UserInfo { name, uid: String::new(), groups, extra }), valid }))
+    Some(Ok(Subject {
+        user: authenticated(UserInfo { name, uid: String::new(), groups, extra }),
+        valid,
+        issued: issued_at(&certificate),
+    }))
 }
 
 /// True if the other end of the request's connection is a server, which its certificate says and no header can.
@@ -100,7 +130,7 @@ struct Seen {
 impl Expiring {
     /// Notes the certificate of a request that was authenticated.
     pub(crate) fn note(&self, extensions: &http::Extensions) {
-        if let Some(Some(Ok(subject))) = extensions.get().and_then(|Known(known)| known.get()) {
+        if let Some(Some(Ok(subject))) = extensions.get::<Known>().and_then(|known| known.subject.get()) {
             self.note_at(&subject.user.name, &subject.valid, clock::unix_seconds());
         }
     }

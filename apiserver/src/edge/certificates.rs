@@ -2,25 +2,42 @@
 //! does, instead of a TLS alert that no client explains.
 //!
 //! Always holds: TLS still makes the client prove that it holds the certificate's key; a certificate that the cluster's
-//! authority did not sign, or whose time is not now, identifies nobody.
+//! authority did not sign, identifies nobody. Validity period and [`CertificatePolicy`] are checked with each request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
+use super::policy::{CertificatePolicy, issued_at};
+
 /// Which client certificates identify somebody.
 #[derive(Clone, Debug)]
 pub struct ClientCertificates {
     judge: Arc<dyn ClientCertVerifier>,
+    pub(super) policy: Arc<ArcSwap<CertificatePolicy>>,
 }
 
 impl ClientCertificates {
     /// `judge` is asked once per connection, after the handshake.
     pub fn judged_by(judge: Arc<dyn ClientCertVerifier>) -> Self {
-        Self { judge }
+        Self { judge, policy: Arc::default() }
+    }
+
+    /// Takes effect with the next request, also on open connections.
+    pub fn set_policy(&self, policy: CertificatePolicy) {
+        self.policy.store(Arc::new(policy));
+    }
+
+    /// Whether the policy refuses this certificate, for other ports than the API's.
+    pub fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return true };
+        let user = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+        self.policy.load().is_revoked(user.unwrap_or_default(), issued_at(&parsed))
     }
 
     /// The verifier to build the listener's TLS with: takes any certificate whose key the client holds, or none.
@@ -28,10 +45,12 @@ impl ClientCertificates {
         Arc::new(AnySigner { judge: Arc::clone(&self.judge) })
     }
 
-    /// Whether the chain, leaf first, leads to the cluster's authority now.
+    /// Whether the chain, leaf first, leads to the cluster's authority now, or did when the leaf expired.
     pub(super) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
         let Some((leaf, rest)) = chain.split_first() else { return false };
-        match self.judge.verify_client_cert(leaf, rest, UnixTime::now()) {
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(leaf) else { return false };
+        let end = Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0));
+        match self.judge.verify_client_cert(leaf, rest, UnixTime::now().min(UnixTime::since_unix_epoch(end))) {
             Ok(_) => true,
             Err(error) => {
                 tracing::debug!(%error, "client certificate is not trusted");

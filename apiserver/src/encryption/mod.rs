@@ -30,6 +30,9 @@ use kms::Plugin;
 /// What every sealed value begins with, and no other.
 const SEALED: &[u8] = b"k8s:enc:";
 
+/// The fingerprint of the provider `identity`, which does not encrypt.
+pub const NO_KEY: &str = "identity";
+
 /// Cheap to clone; clones are the same. The default encrypts nothing.
 #[derive(Clone, Default)]
 pub struct Encryption {
@@ -69,6 +72,8 @@ struct Provider {
     prefix: Vec<u8>,
     /// Prefix of all keys of the provider, and what is wrong with a value that has it and none of their names.
     family: (&'static str, &'static str),
+    /// Tells keys apart without revealing them.
+    fingerprint: String,
     how: How,
 }
 
@@ -123,6 +128,15 @@ impl Encryption {
         self.rules.store(Arc::new(rules));
     }
 
+    /// Fingerprints of the keys for Secrets, to compare between servers. The first one writes; [`NO_KEY`] stands for
+    /// plain text.
+    pub fn fingerprints(&self) -> Vec<String> {
+        match self.rules.load().of(b"/registry/secrets/default/any") {
+            Some(providers) => providers.iter().map(|provider| provider.fingerprint.clone()).collect(),
+            None => vec![NO_KEY.to_owned()],
+        }
+    }
+
     /// How the KMS plugins are; `None` without any.
     pub(crate) fn plugins(&self) -> Option<Result<(), String>> {
         let rules = self.rules.load();
@@ -145,6 +159,16 @@ impl Encryption {
         out.extend_from_slice(&provider.prefix);
         out.extend_from_slice(&sealed);
         Ok(out.into())
+    }
+
+    /// `value` as it is to be stored under `key`, for a store that does not run yet.
+    pub fn encrypt(&self, key: &[u8], value: Bytes) -> Result<Bytes, Sealed> {
+        self.seal(key, value)
+    }
+
+    /// The plain text of a value from outside the running store, such as a backup.
+    pub async fn decrypt(&self, key: &[u8], value: &Bytes) -> Result<Bytes, Sealed> {
+        self.open(key, value).await.map(|opened| opened.value)
     }
 
     /// What was stored under `key` as `value`.
@@ -223,14 +247,18 @@ impl Rules {
             let plugin = Arc::new(Plugin::new(kms));
             self.plugins.push(Arc::clone(&plugin));
             let prefix = format!("k8s:enc:kms:v2:{}:", kms.name).into_bytes();
-            return vec![Provider { prefix, family: ("", ""), how: How::Plugin(plugin) }];
+            let fingerprint = format!("kms:{}", kms.name);
+            return vec![Provider { prefix, family: ("", ""), fingerprint, how: How::Plugin(plugin) }];
         }
         let keys =
             |keys: &Option<Keys>, family: (&'static str, &'static str), make: fn(&[u8]) -> Option<Box<dyn Cipher>>| {
                 let keys = keys.iter().flat_map(|keys| &keys.keys);
                 let provider = |key: &config::Key| {
                     let how = How::Cipher(make(&key.secret())?);
-                    Some(Provider { prefix: format!("{}{}:", family.0, key.name).into_bytes(), family, how })
+                    let prefix = format!("{}{}:", family.0, key.name).into_bytes();
+                    let digest = ring::digest::digest(&ring::digest::SHA256, &[&prefix[..], &key.secret()].concat());
+                    let fingerprint = format!("{}:{}", key.name, hex::encode(&digest.as_ref()[..4]));
+                    Some(Provider { prefix, family, fingerprint, how })
                 };
                 keys.filter_map(provider).collect::<Vec<_>>()
             };
@@ -238,7 +266,12 @@ impl Rules {
         all.extend(keys(&config.aescbc, ("k8s:enc:aescbc:v1:", AES), ciphers::aes_cbc));
         all.extend(keys(&config.secretbox, ("k8s:enc:secretbox:v1:", SECRETBOX), ciphers::secretbox));
         if config.identity.is_some() {
-            all.push(Provider { prefix: Vec::new(), family: ("", ""), how: How::Identity });
+            all.push(Provider {
+                prefix: Vec::new(),
+                family: ("", ""),
+                fingerprint: NO_KEY.to_owned(),
+                how: How::Identity,
+            });
         }
         all
     }
