@@ -4,6 +4,7 @@
 //! registration, which nothing waits for. Always holds: with a checkpoint no step waits for a server (I10).
 
 mod networking;
+mod servers;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -144,6 +145,8 @@ impl Agent {
         let views = self.views(&mut restored);
         let mut network = self.prepare_network();
         self.start_node(&views.nodes);
+        let follow = servers::follow(views.slices.clone(), Arc::clone(&self.options), self.connection.clone());
+        self.group.spawn_until_stopped("servers", follow);
         self.start_network(&views, &mut network).await;
         self.start_plugins(&views.nodes);
         self.start_pods(&views, restored.config_maps, restored.secrets, &network).await;

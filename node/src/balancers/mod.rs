@@ -8,6 +8,8 @@ mod neighbours;
 mod ping;
 mod plan;
 
+pub use neighbours::advertise;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;

@@ -62,7 +62,8 @@ pub async fn tell(interface: String, address: IpAddr) {
     }
 }
 
-fn advertise(interface: &str, address: Ipv6Addr) -> io::Result<()> {
+/// Sends an unsolicited neighbour advertisement for `address`.
+pub fn advertise(interface: &str, address: Ipv6Addr) -> io::Result<()> {
     let mut found = nix::ifaddrs::getifaddrs()?.filter(|one| one.interface_name == interface);
     let hardware = found.find_map(|one| one.address?.as_link_addr()?.addr());
     let hardware = hardware.ok_or_else(|| io::Error::other("the interface has no hardware address"))?;

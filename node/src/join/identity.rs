@@ -60,6 +60,14 @@ pub fn hash_of_pem(pem: &[u8]) -> Result<String, JoinError> {
     Ok(hex::encode(Sha256::digest(first_der(pem)?)))
 }
 
+/// The public key of the first certificate in `pem`.
+pub(super) fn public_key(pem: &[u8]) -> Result<Vec<u8>, JoinError> {
+    let der = first_der(pem)?;
+    let parsed =
+        x509_parser::parse_x509_certificate(&der).map_err(|error| JoinError::Certificate(error.to_string()))?;
+    Ok(parsed.1.public_key().raw.to_vec())
+}
+
 impl Identity {
     pub fn new(ca: Vec<u8>, certificate: Vec<u8>, key: String) -> Self {
         Self { ca, certificate, key }
@@ -186,8 +194,12 @@ mod tests {
         let service = tower::service_fn(|_: http::Request<kube::client::Body>| async {
             Err::<http::Response<String>, _>(io::Error::other("no server"))
         });
-        let renewed = renew_once(&options, &found, &kube::Client::new(service, "default"), &group).await;
-        assert!(matches!(renewed, Err(JoinError::NoToken)), "it joins by its token again");
+        let client = kube::Client::new(service, "default");
+        let renewed = renew_once(&options, &found, &client, &group).await;
+        assert!(matches!(renewed, Err(JoinError::Request(_))), "it asks with the expired certificate");
+        let options = AgentOptions { token: Some("abcdef.0123456789abcdef".to_owned()), ..options };
+        let renewed = renew_once(&options, &found, &client, &group).await;
+        assert!(matches!(renewed, Err(JoinError::NoTrust)), "and then with its token");
     }
 
     #[test]

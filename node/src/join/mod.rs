@@ -1,8 +1,8 @@
 //! How a node gets, keeps and renews its client certificate.
 //!
 //! Flow: bootstrap token and trusted CA → CertificateSigningRequest → signed certificate → files of [`identity`] →
-//! renewal at two thirds of its life with the certificate itself, or by the token again once it has expired. The private
-//! key never leaves this machine. I10: a node that has joined needs no server to start, whatever its certificate's age.
+//! renewal at two thirds of its life with the certificate itself, which after its expiry needs `pintle renew` or a token. The
+//! private key never leaves this machine. I10: a node that has joined needs no server to start, whatever its certificate's age.
 
 pub(crate) mod identity;
 
@@ -31,6 +31,9 @@ use crate::limits;
 use crate::options::{AgentOptions, Trust};
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+const EXPIRED: &str = "the node's certificate has expired; its pods keep running. Run `pintle renew` on a server";
+/// Longest pause between attempts with an expired certificate: an operator is waiting for the node.
+const EXPIRED_RETRY: Duration = Duration::from_secs(10);
 
 /// Why a node has no identity.
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +120,7 @@ pub async fn identity(options: &AgentOptions, group: &Group) -> Result<Identity,
             return Err(JoinError::OtherNode { found: found.user()?, asked });
         }
         if found.expires()? <= clock::wall() {
-            tracing::warn!("the node's certificate has expired: pods are looked after, and it is to join anew");
+            tracing::warn!("{EXPIRED}");
         }
         return Ok(found);
     }
@@ -135,6 +138,10 @@ fn check_cluster(options: &AgentOptions, found: &Identity) -> Result<(), JoinErr
         Some(Trust::CaHash(hash)) => hash.strip_prefix("sha256:").unwrap_or(hash).to_lowercase(),
         Some(Trust::CaFile(path)) => {
             let pem = ca_file(path)?;
+            // A renewed CA certificate has another hash and the same key.
+            if identity::public_key(&pem)? == identity::public_key(found.ca())? {
+                return Ok(());
+            }
             identity::hash_of_pem(&pem)?
         }
     };
@@ -266,6 +273,10 @@ pub async fn renew(
                 backoff.reset();
                 tracing::info!("certificate renewed");
             }
+            Err(error) if held.expires().is_ok_and(|end| end <= clock::wall()) => {
+                tracing::warn!(error = %Chain(&error), "{EXPIRED}");
+                clock::sleep(backoff.next_delay().min(EXPIRED_RETRY)).await;
+            }
             Err(error) => {
                 tracing::warn!(error = %Chain(&error), "certificate not renewed, will retry");
                 clock::sleep(backoff.next_delay()).await;
@@ -287,12 +298,14 @@ async fn renew_once(
     client: &kube::Client,
     group: &Group,
 ) -> Result<(Identity, Arc<rustls::ClientConfig>), JoinError> {
-    if held.expires()? <= clock::wall() {
-        let fresh = bootstrap(options, group).await?;
-        let config = fresh.client_config()?;
-        return Ok((fresh, config));
-    }
-    let (certificate, key) = certificate(client, &options.node_name).await?;
+    let (certificate, key) = match certificate(client, &options.node_name).await {
+        Err(_) if options.token.is_some() && held.expires()? <= clock::wall() => {
+            let fresh = bootstrap(options, group).await?;
+            let config = fresh.client_config()?;
+            return Ok((fresh, config));
+        }
+        signed => signed?,
+    };
     let fresh = Identity::new(held.ca().to_vec(), certificate, key);
     let config = fresh.client_config()?;
     fresh.store(&options.data_dir)?;

@@ -1,0 +1,96 @@
+//! Keeps the agent's list of servers current, from the endpoints of the Service `kubernetes`. These are part of the
+//! checkpoint, so an agent also restarts after all its configured servers were replaced.
+//!
+//! Always holds: configured addresses stay in the list.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use pintle_base::clock;
+use pintle_client::remote::Endpoint;
+use pintle_client::{Connection, SharedReflector};
+use tokio::net::TcpStream;
+
+use crate::join;
+use crate::options::AgentOptions;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before an unreachable server is probed again.
+const PROBE_RETRY: Duration = Duration::from_secs(30);
+/// Other Services' slices change often in a large cluster.
+const SETTLE: Duration = Duration::from_millis(250);
+
+/// Runs for ever.
+pub(super) async fn follow(slices: SharedReflector<EndpointSlice>, options: Arc<AgentOptions>, connection: Connection) {
+    let Ok(configured) = join::endpoints(&options.servers) else { return };
+    let mut changes = slices.changes();
+    let (mut listed, mut learned) = (BTreeSet::new(), BTreeSet::new());
+    let mut next_probe = clock::now();
+    loop {
+        let mut current = addresses(&slices.in_namespace("default"));
+        let is_listed = !current.is_empty();
+        current.retain(|address| !configured.contains(&Endpoint::from(*address)));
+        if is_listed && (current != listed || (current != learned && clock::now() >= next_probe)) {
+            // A node behind a load balancer may reach no server directly; trying them would slow down every failover.
+            let reachable = reachable(&current, &learned).await;
+            if reachable != learned {
+                tracing::info!(servers = ?reachable, "servers changed, beside the configured ones");
+                let all = configured.iter().cloned().chain(reachable.iter().copied().map(Endpoint::from));
+                connection.set_endpoints(all.collect()).await;
+            }
+            (listed, learned, next_probe) = (current, reachable, clock::now() + PROBE_RETRY);
+        }
+        tokio::select! {
+            () = changes.changed() => clock::sleep(SETTLE).await,
+            () = clock::sleep(PROBE_RETRY), if listed != learned => (),
+        }
+    }
+}
+
+/// Those of `listed` that are `known` or accept a connection.
+async fn reachable(listed: &BTreeSet<SocketAddr>, known: &BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
+    let probe = async |address: &SocketAddr| {
+        let accepts = async || matches!(clock::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)));
+        (known.contains(address) || accepts().await).then_some(*address)
+    };
+    join_all(listed.iter().map(probe)).await.into_iter().flatten().collect()
+}
+
+/// The addresses in those `slices` of the default namespace that belong to the Service `kubernetes`.
+fn addresses(slices: &[Arc<EndpointSlice>]) -> BTreeSet<SocketAddr> {
+    let mut found = BTreeSet::new();
+    for slice in slices {
+        let service = slice.metadata.labels.as_ref().and_then(|labels| labels.get("kubernetes.io/service-name"));
+        let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
+        let (Some("kubernetes"), Some(port)) = (service.map(String::as_str), port) else { continue };
+        let ips = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
+        found.extend(ips.filter_map(|ip| Some(SocketAddr::new(ip.parse().ok()?, port))));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_endpoints_of_the_kubernetes_service_are_servers() {
+        let slice = |service: &str, ip: &str, port: u16| {
+            let slice = json!({
+                "metadata": {"labels": {"kubernetes.io/service-name": service}}, "addressType": "IPv4",
+                "endpoints": [{"addresses": [ip]}], "ports": [{"port": port}],
+            });
+            Arc::new(serde_json::from_value(slice).expect("a slice"))
+        };
+        let slices =
+            [slice("kubernetes", "10.0.0.1", 6443), slice("kubernetes", "fd00::2", 7443), slice("web", "10.0.0.3", 80)];
+        let found: Vec<String> = addresses(&slices).iter().map(ToString::to_string).collect();
+        assert_eq!(found, ["10.0.0.1:6443", "[fd00::2]:7443"]);
+    }
+}
