@@ -4,7 +4,7 @@
 
 mod retry;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as Task, Poll};
@@ -32,6 +32,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::exit::{self, Exit};
+use crate::init::{ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
 use crate::yaml;
 
 const CONNECT: Duration = Duration::from_secs(5);
@@ -40,12 +41,23 @@ const ANSWER: Duration = Duration::from_secs(15);
 
 #[derive(clap::Args)]
 pub struct AccessArgs {
-    /// Kubeconfig file; default: those of $KUBECONFIG, else ~/.kube/config
+    /// Kubeconfig file; default: those of $KUBECONFIG, else ~/.kube/config, else this server's admin.kubeconfig
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
     /// Context of the kubeconfig; default: its current one
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
+}
+
+impl AccessArgs {
+    pub(crate) fn file(path: PathBuf) -> Self {
+        Self { kubeconfig: Some(path), context: None }
+    }
+
+    /// Whether a flag chooses the cluster.
+    pub(crate) fn is_given(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some()
+    }
 }
 
 /// A cluster's API, as the user of a kubeconfig.
@@ -147,7 +159,11 @@ fn read(args: &AccessArgs) -> Result<Kubeconfig> {
         .map(|paths| std::env::split_paths(&paths).filter(|path| path.is_file()).collect::<Vec<_>>());
     let paths = match (&args.kubeconfig, listed) {
         (None, Some(paths)) if !paths.is_empty() => paths,
-        (None, _) => vec![crate::kubeconfig::default_path()?],
+        (None, listed) => {
+            let (own, installed) =
+                (crate::kubeconfig::default_path()?, Path::new(SERVICE_DIRECTORY).join(ADMIN_KUBECONFIG));
+            vec![if listed.is_none() && !own.exists() && installed.exists() { installed } else { own }]
+        }
         (Some(path), _) => vec![path.clone()],
     };
     paths.iter().try_fold(Kubeconfig::default(), |merged, path| {

@@ -44,31 +44,7 @@ impl Https {
         path: &str,
         json: Option<Vec<u8>>,
     ) -> Result<(u16, Bytes)> {
-        let stream = connect(&self.http1, &server.to_string()).await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.context("start HTTP/1.1")?;
-        let mut request = hyper::Request::builder().method(method).uri(path).header("host", server.to_string());
-        if json.is_some() {
-            request = request.header("content-type", "application/json");
-        }
-        let request = request.body(Full::new(Bytes::from(json.unwrap_or_default()))).context("build request")?;
-        let exchange = async {
-            let response = sender.send_request(request).await.with_context(|| format!("{method} {path}"))?;
-            let status = response.status().as_u16();
-            let body = match Limited::new(response.into_body(), ANSWER_BYTES).collect().await {
-                Ok(body) => body.to_bytes(),
-                Err(error) => bail!("read the answer of {path}: {error}"),
-            };
-            Ok((status, body))
-        };
-        tokio::pin!(exchange);
-        tokio::select! {
-            answer = &mut exchange => answer,
-            ended = connection => {
-                ended.with_context(|| format!("{method} {path}"))?;
-                exchange.await
-            }
-        }
+        exchange(&self.http1, &server.to_string(), hyper::Request::builder().method(method).uri(path), json).await
     }
 
     /// etcd's `Maintenance.Status` of the member at `server`.
@@ -95,6 +71,54 @@ impl Https {
                 ended.context("connection to the member")?;
                 call.await
             }
+        }
+    }
+}
+
+/// `POST path` with a bearer token in place of a client certificate: status and body.
+pub(crate) async fn post_with_token(
+    tls: &rustls::ClientConfig,
+    server: &str,
+    path: &str,
+    token: &str,
+    json: Vec<u8>,
+) -> Result<(u16, Bytes)> {
+    let mut tls = tls.clone();
+    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    let request = hyper::Request::post(path).header("authorization", format!("Bearer {token}"));
+    exchange(&Arc::new(tls), server, request, Some(json)).await
+}
+
+async fn exchange(
+    tls: &Arc<rustls::ClientConfig>,
+    server: &str,
+    mut request: http::request::Builder,
+    json: Option<Vec<u8>>,
+) -> Result<(u16, Bytes)> {
+    let stream = connect(tls, server).await?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.context("start HTTP/1.1")?;
+    if json.is_some() {
+        request = request.header("content-type", "application/json");
+    }
+    let body = Full::new(Bytes::from(json.unwrap_or_default()));
+    let request = request.header("host", server).body(body).context("build request")?;
+    let (method, path) = (request.method().clone(), request.uri().clone());
+    let exchange = async {
+        let response = sender.send_request(request).await.with_context(|| format!("{method} {path}"))?;
+        let status = response.status().as_u16();
+        let body = match Limited::new(response.into_body(), ANSWER_BYTES).collect().await {
+            Ok(body) => body.to_bytes(),
+            Err(error) => bail!("read the response to {path}: {error}"),
+        };
+        Ok((status, body))
+    };
+    tokio::pin!(exchange);
+    tokio::select! {
+        response = &mut exchange => response,
+        ended = connection => {
+            ended.with_context(|| format!("{method} {path}"))?;
+            exchange.await
         }
     }
 }

@@ -20,6 +20,8 @@ pub const SERVICE_DIRECTORY: &str = "/etc/pintle";
 
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
 
+pub(crate) const ADMINISTRATOR: &str = "pintle-admin";
+
 pub(crate) const API: u16 = 6443;
 const CLIENT: u16 = 2379;
 const PEER: u16 = 2380;
@@ -32,6 +34,9 @@ pub struct InitArgs {
     /// A server of the cluster, this one included; once for each, the same on all of them (default: this machine alone)
     #[arg(long = "server", value_name = "NAME=ADDRESS")]
     servers: Vec<String>,
+    /// A free address in the servers' network for the API, which moves to whichever server leads
+    #[arg(long, value_name = "ADDRESS")]
+    api_address: Option<IpAddr>,
     /// Where configuration and certificates go
     #[arg(long, default_value = SERVICE_DIRECTORY, value_name = "DIRECTORY")]
     directory: PathBuf,
@@ -64,12 +69,18 @@ pub fn run(args: InitArgs) -> Result<()> {
         println!("  these keys make a new cluster; if one exists, use its keys instead of copying these");
         println!("  on {}: copy {pki} there, and run this command with --name NAME", others.join(" and "));
     }
+    print_start(&directory);
+    println!("  KUBECONFIG={} kubectl get --raw /readyz", access.display());
+    println!("  KUBECONFIG={} pintle backup secret     keep it outside the cluster", access.display());
+    Ok(())
+}
+
+/// Prints the command that starts the server whose files are in `directory`.
+pub(crate) fn print_start(directory: &Path) {
     match directory == Path::new(SERVICE_DIRECTORY) {
         true => println!("  systemctl enable --now --no-block pintle-server"),
-        false => println!("  pintle server --config {}", path.display()),
+        false => println!("  pintle server --config {}", directory.join("server.yaml").display()),
     }
-    println!("  KUBECONFIG={} kubectl get --raw /readyz", access.display());
-    Ok(())
 }
 
 /// The result of [`write_files`].
@@ -100,16 +111,21 @@ pub(crate) fn write_files(directory: &Path, config: &ServerConfig) -> Result<Wri
     let path = directory.join(ADMIN_KUBECONFIG);
     let new_kubeconfig = !path.exists();
     if new_kubeconfig {
-        let subject = Subject { common_name: "pintle-admin", organizations: &["system:masters"], names: &[] };
-        let leaf = authority.issue(&subject)?;
-        let server = format!("https://{}", me.api);
-        let access = Access { context: "pintle", server: &server, authority: &authority.certificate, leaf: &leaf };
-        let document = access.document_with_servers(&config.members)?;
-        pki::write_private(&path, &serde_saphyr::to_string(&document).context("write the kubeconfig as YAML")?)?;
+        write_kubeconfig(&path, config, &authority)?;
     }
     // A server must not store data under a CA that a power cut can take away.
     durable::sync_dir(directory).with_context(|| format!("sync {}", directory.display()))?;
     Ok(Written { authority, new_authority, new_kubeconfig })
+}
+
+/// Writes the administrator's kubeconfig, with a new certificate.
+pub(crate) fn write_kubeconfig(path: &Path, config: &ServerConfig, authority: &Authority) -> Result<()> {
+    let leaf =
+        authority.issue(&Subject { common_name: ADMINISTRATOR, organizations: &["system:masters"], names: &[] })?;
+    let server = format!("https://{}", config.public_api()?);
+    let access = Access { context: "pintle", server: &server, authority: &authority.certificate, leaf: &leaf };
+    let document = access.document_with_servers(&config.members)?;
+    pki::write_private(path, &serde_saphyr::to_string(&document).context("write the kubeconfig as YAML")?)
 }
 
 /// Creates the CA beside `pki_dir` and renames it, so that an interruption leaves no keys without their certificate.
@@ -138,7 +154,9 @@ fn wanted(args: &InitArgs, directory: &Path) -> Result<ServerConfig> {
         false => args.servers.iter().map(|server| named_address(server)).collect::<Result<_>>()?,
     };
     let data_dir = std::path::absolute(&args.data_dir).context("find the data directory")?;
-    configuration(&name, &servers, directory, &data_dir)
+    let mut config = configuration(&name, &servers, directory, &data_dir)?;
+    config.set_api_address(args.api_address)?;
+    Ok(config)
 }
 
 /// Whether the cluster's authority is still to be made, which one server does for all.
@@ -173,7 +191,10 @@ fn differs(args: &InitArgs, config: &ServerConfig) -> Result<bool> {
     let servers = args.servers.iter().map(|server| named_address(server)).collect::<Result<Vec<_>>>()?;
     let asked: Vec<_> = servers.into_iter().map(|(name, address)| (name, at(address, PEER))).collect();
     let listed: Vec<_> = config.members.iter().map(|member| (member.name.clone(), member.peer.clone())).collect();
-    Ok(args.name.as_ref().is_some_and(|name| *name != config.name) || (!asked.is_empty() && asked != listed))
+    let has_other_address = args.api_address.is_some() && args.api_address != config.api_address;
+    Ok(has_other_address
+        || args.name.as_ref().is_some_and(|name| *name != config.name)
+        || (!asked.is_empty() && asked != listed))
 }
 
 /// The configuration of server `name`. Identifiers follow the order of the list, which is the same on every server.
@@ -203,6 +224,7 @@ pub(crate) fn configuration(
         api: at(*address, API),
         client: at(*address, CLIENT),
         peer: at(*address, PEER),
+        witness: false,
     };
     Ok(ServerConfig {
         name: name.to_owned(),
@@ -277,7 +299,7 @@ mod tests {
     fn init(directory: &Path, name: &str) -> Result<()> {
         let servers = vec!["a=10.0.0.1".to_owned(), "b=10.0.0.2".to_owned()];
         let (directory, data_dir) = (directory.join("etc"), directory.join("data"));
-        run(InitArgs { name: Some(name.to_owned()), servers, directory, data_dir })
+        run(InitArgs { name: Some(name.to_owned()), servers, api_address: None, directory, data_dir })
     }
 
     #[test]

@@ -18,12 +18,11 @@ use pintle_base::text;
 use serde_json::{Value, json};
 
 use crate::cluster::state::Layout;
+use crate::init::ADMINISTRATOR;
 use crate::install::Installation;
 use crate::pki::{Authority, Leaf, Subject, write_private_for};
 use crate::server::MemberConfig;
 use crate::yaml;
-
-const ADMINISTRATOR: &str = "pintle-admin";
 
 #[derive(clap::Args)]
 pub struct KubeconfigArgs {
@@ -49,7 +48,8 @@ pub fn run(args: KubeconfigArgs) -> Result<()> {
     let (pki_dir, context, address, members, mut local) = match Installation::selected_by(&args.name)? {
         Some(installed) => {
             let config = installed.require_server()?;
-            (config.pki_dir.clone(), "pintle".to_owned(), config.myself()?.api.clone(), config.members, None)
+            let address = config.public_api()?;
+            (config.pki_dir.clone(), "pintle".to_owned(), address, config.members, None)
         }
         None => {
             let state = layout.existing()?;
@@ -58,8 +58,8 @@ pub fn run(args: KubeconfigArgs) -> Result<()> {
     };
     if args.user != ADMINISTRATOR && args.group.is_none() {
         eprintln!(
-            "warning: {} is an administrator (group system:masters): RBAC does not limit this certificate, and it \
-             cannot be revoked; for an ordinary user, add --group GROUP",
+            "warning: {} is an administrator (group system:masters): RBAC does not limit this certificate; for an \
+             ordinary user, add --group GROUP, or use `pintle user add`",
             args.user
         );
     }
@@ -122,7 +122,8 @@ impl Access<'_> {
     /// [`Self::document`], and a context `CONTEXT-NAME` for each of several servers, to use when the first is down.
     pub(crate) fn document_with_servers(&self, members: &[MemberConfig]) -> Result<Value> {
         let mut document = self.document();
-        for member in members.iter().filter(|_| members.len() > 1) {
+        let has_choice = members.iter().any(|member| self.server.strip_prefix("https://") != Some(&member.api));
+        for member in members.iter().filter(|member| has_choice && !member.witness) {
             let (name, server) = (format!("{}-{}", self.context, member.name), format!("https://{}", member.api));
             upsert(&mut document, "clusters", Access { context: &name, server: &server, ..*self }.cluster())?;
             upsert(

@@ -4,16 +4,21 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod access;
+mod admin;
 mod agent;
 mod amounts;
+mod backup;
 mod bench;
+mod bundle;
 mod cluster;
 mod dashboard;
+mod data_dir;
 mod exit;
 mod https;
 mod images;
 mod init;
 mod install;
+mod join;
 mod kubeconfig;
 mod logs;
 mod manifests;
@@ -24,6 +29,7 @@ mod pasted;
 mod pki;
 mod plan;
 mod removal;
+mod restore;
 mod server;
 mod service;
 mod signals;
@@ -51,6 +57,8 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[allow(unsafe_code)]
 #[unsafe(export_name = "malloc_conf")]
 pub static ALLOCATOR_SETTINGS: &[u8; 23] = b"background_thread:true\0";
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Polls of tasks between two looks at the sockets.
 const EVENT_INTERVAL: u32 = 8;
@@ -101,6 +109,25 @@ enum Command {
     Server(Box<server::ServerArgs>),
     /// Write a server's certificates, configuration and kubeconfig, and start nothing
     Init(init::InitArgs),
+    /// Add this machine to a running cluster as a server: writes its files, and starts nothing
+    Join(join::JoinArgs),
+    /// List and remove the servers of a cluster
+    #[command(subcommand)]
+    Member(admin::member::MemberCommand),
+    /// Take, list and verify backups
+    #[command(subcommand)]
+    Backup(backup::command::BackupCommand),
+    /// Restore a cluster from a backup or from its last server, or a namespace as it was at some time
+    Restore(Box<restore::RestoreArgs>),
+    /// Make a cluster from the etcd snapshot and the keys of a kubeadm or k3s cluster
+    Import(Box<restore::import::ImportArgs>),
+    /// Issue and revoke kubeconfigs of users
+    #[command(subcommand)]
+    User(admin::user::UserCommand),
+    /// Renew admin.kubeconfig, and let nodes renew expired certificates: after a long shutdown
+    Renew(admin::user::RenewArgs),
+    /// Collect logs and state for a bug report, without secrets
+    SupportBundle(admin::support::SupportArgs),
     /// Run a worker: joins a cluster and runs its pods
     Agent(agent::AgentArgs),
     /// The store alone, as an etcd: serve one, and use one with etcdctl's commands
@@ -120,7 +147,7 @@ enum Command {
     Plan(plan::PlanArgs),
     /// Print or merge a kubeconfig for a local or an installed cluster
     Kubeconfig(kubeconfig::KubeconfigArgs),
-    /// Tokens that workers join with
+    /// Tokens that nodes and servers join with
     #[command(subcommand)]
     Token(token::TokenCommand),
     /// Container images of this node, or of the nodes of a local cluster
@@ -272,8 +299,9 @@ fn run(cli: Cli) -> Result<()> {
     let bench = matches!(cli.command, Command::Bench(_));
     // A browser that goes away must not end it.
     let relay = matches!(cli.command, Command::Dashboard(_));
-    // Neither may end halfway because a server or the container runtime closes a connection.
-    let installer = matches!(cli.command, Command::Install(_) | Command::Uninstall(_));
+    // None may end halfway because a server or the container runtime closes a connection.
+    let installer =
+        matches!(cli.command, Command::Install(_) | Command::Uninstall(_) | Command::Join(_) | Command::Restore(_));
     if !daemon && !balancer && !bench && !relay && !installer {
         signals::end_with_the_reader();
     }
@@ -281,7 +309,7 @@ fn run(cli: Cli) -> Result<()> {
     let probes_servers = installer || matches!(cli.command, Command::Status(_));
     let default_filter = match (daemon, probes_servers) {
         (true, _) => "info",
-        (_, true) => "warn,pintle_client=off,kube_client=off",
+        (_, true) => "warn,pintle_client=off,kube_client=off,openraft=off,pintle_raft::offline=off",
         _ => "warn",
     };
     let filter = cli.log_level.unwrap_or_else(|| default_filter.to_owned());
@@ -350,6 +378,14 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Check(args) => install::check::run(*args).await,
         Command::Uninstall(args) => install::uninstall::run(args).await,
         Command::Server(args) => server::run(*args).await,
+        Command::Join(args) => join::run(args).await,
+        Command::Member(command) => admin::member::run(command).await,
+        Command::Backup(command) => backup::command::run(command).await,
+        Command::Restore(args) => restore::run(*args).await,
+        Command::Import(args) => restore::import::run(*args).await,
+        Command::User(command) => admin::user::run(command).await,
+        Command::Renew(args) => admin::user::renew(args).await,
+        Command::SupportBundle(args) => admin::support::run(args).await,
         Command::Agent(args) => agent::run(args).await,
         Command::Cluster(command) => cluster::run(command).await,
         Command::Status(args) => status::run(args).await,
@@ -371,11 +407,10 @@ async fn dispatch(command: Command) -> Result<()> {
 }
 
 fn version(output: cluster::control::Format) -> Result<()> {
-    let version = env!("CARGO_PKG_VERSION");
     match output {
-        cluster::control::Format::Table => println!("pintle {version} (kubernetes v1.36, etcd api 3.5)"),
+        cluster::control::Format::Table => println!("pintle {VERSION} (kubernetes v1.36, etcd api 3.5)"),
         cluster::control::Format::Json => {
-            println!("{}", serde_json::json!({"version": version, "kubernetes": "v1.36.0", "etcdApi": "3.5"}));
+            println!("{}", serde_json::json!({"version": VERSION, "kubernetes": "v1.36.0", "etcdApi": "3.5"}));
         }
     }
     Ok(())

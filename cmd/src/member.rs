@@ -12,7 +12,6 @@ use futures::future::join_all;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_raft as raft;
 use pintle_store::{Store, StoreMachine, StoreOptions, etcd};
@@ -25,8 +24,6 @@ use crate::{pki, removal, service};
 /// takes a disk's time.
 const DRAIN: Duration = Duration::from_secs(4);
 const HAND_OVER: Duration = Duration::from_secs(2);
-/// Pause between attempts to change the membership, which takes one change at a time.
-const PUBLISH_RETRY: Duration = Duration::from_secs(1);
 
 /// The file in a data directory that whoever uses it holds a lock on.
 pub const LOCK: &str = "lock";
@@ -103,7 +100,7 @@ pub fn refused(error: raft::StartError) -> anyhow::Error {
 fn damaged(error: anyhow::Error, tried: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "{tried}: {error:#}; nothing is served from damaged data. A server of a Kubernetes cluster: empty its data \
-         directory and start it while the other servers run; never remove it, since it cannot be added again. A member \
+         directory and start it while the other servers run, or without them run `pintle restore`. A member \
          of a store without Kubernetes: have the others remove it, empty its data directory and add it again. Without \
          other members, restore a snapshot. `pintle store verify --data-dir DIR` says what else is damaged"
     )
@@ -117,38 +114,13 @@ pub async fn start(
     group: &Group,
 ) -> Result<raft::Handle> {
     options.registry = store.registry().clone();
-    let configured = options.peers.iter().find(|peer| peer.id == options.id && !peer.api_addr.is_empty()).cloned();
     let handle = match raft::start(options, machine, group).await {
         Ok(handle) => handle,
         Err(raft::StartError::Listen { addr, source }) => return Err(source).with_context(|| taken(addr)),
         Err(error) => return Err(refused(error)),
     };
     store.attach(handle.clone(), group);
-    if let Some(configured) = configured {
-        group.spawn_until_stopped("api-address", publish_api_address(handle.clone(), configured));
-    }
     Ok(handle)
-}
-
-/// Records this server's configured API address in the membership, if that has another one. The other servers forward
-/// `exec` and `logs` to the recorded address, which becomes wrong when a local cluster moves to another network.
-async fn publish_api_address(handle: raft::Handle, configured: raft::Peer) {
-    let outdated = || {
-        let recorded = handle.members().into_iter().map(|member| member.peer).find(|peer| peer.id == configured.id);
-        recorded.filter(|recorded| recorded.api_addr != configured.api_addr)
-    };
-    loop {
-        // Only the current record counts: a server that starts empty learns it late, and the update replaces it whole.
-        if handle.read_index().await.is_ok() {
-            let Some(recorded) = outdated() else { return };
-            let address = &configured.api_addr;
-            match handle.update(raft::Peer { api_addr: address.clone(), ..recorded }).await {
-                Ok(()) => tracing::info!(address, "recorded the new API address of this server"),
-                Err(error) => tracing::warn!(%error, address, "the new API address is not recorded yet, will retry"),
-            }
-        }
-        clock::sleep(PUBLISH_RETRY).await;
-    }
 }
 
 /// Serves etcd's clients on `listener` until the group stops.
@@ -223,13 +195,6 @@ async fn hand_over(handle: &raft::Handle) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_advice_for_damage_never_removes_a_kubernetes_server() {
-        let text = damaged(anyhow::anyhow!("bad checksum"), "start raft").to_string();
-        let (for_servers, for_stores) = text.split_once("A member of a store without Kubernetes").expect("both cases");
-        assert!(for_servers.contains("never remove it") && for_stores.contains("add it again"), "{text}");
-    }
 
     #[tokio::test(start_paused = true)]
     async fn clients_that_do_not_go_hold_the_process_once() {

@@ -1,6 +1,6 @@
 //! The cluster's certificate authority and the leaves it signs. Used by `cluster up`, `server` and `kubeconfig`.
 //!
-//! Keys are ECDSA P-256. Private keys are written with mode 0600 before anything refers to them. The directory holds
+//! New keys are ECDSA P-256; imported ones may be RSA. Private keys are written with mode 0600 before anything refers to them. The directory holds
 //! `ca.crt`, `ca.key` and `sa.key` (the key that signs service account tokens); servers mint their own leaves from it, at
 //! every start and again while they run.
 
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use pintle_apiserver::edge::ClientCertificates;
 use pintle_base::text;
 use rcgen::{
@@ -21,7 +22,7 @@ use rcgen::{
 };
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -72,8 +73,8 @@ impl Authority {
         Ok(Self {
             directory: directory.to_owned(),
             certificate: read("ca.crt")?,
-            key: read("ca.key")?,
-            service_account_key: read("sa.key")?,
+            key: as_pkcs8(read("ca.key")?),
+            service_account_key: as_pkcs8(read("sa.key")?),
         })
     }
 
@@ -98,13 +99,22 @@ impl Authority {
         let keys = PrivateKeyDer::pem_slice_iter(self.service_account_key.as_bytes());
         let public = keys.zip(1..).filter_map(|(der, position)| {
             let key = der.ok().and_then(|der| KeyPair::try_from(&der).ok());
-            let key = key.filter(|key| key.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256);
+            let key =
+                key.filter(|key| [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_RSA_SHA256].contains(&key.algorithm()));
             if key.is_none() {
-                tracing::warn!(position, "a key in sa.key is not a P-256 key in PKCS #8; its tokens are refused");
+                tracing::warn!(position, "a key in sa.key is neither a P-256 nor an RSA key; its tokens are refused");
             }
             key.map(|key| key.public_key_pem())
         });
         public.collect()
+    }
+
+    /// Refuses keys that a server could not work with.
+    pub(crate) fn check(&self) -> Result<()> {
+        let leaf = self.issue(&Subject { common_name: "check", organizations: &[], names: &[] })?;
+        let verified = self.clients()?.verify_client_cert(&certificates(&leaf.certificate)?[0], &[], UnixTime::now());
+        verified.context("the CA key does not belong to the CA certificate")?;
+        Ok(pintle_api::tokens::jwt::Keys::from_pem(&self.service_account_key, &[]).map(drop)?)
     }
 
     pub fn certificate_path(&self) -> PathBuf {
@@ -138,16 +148,19 @@ impl Authority {
         Ok(Leaf { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
-    /// Identifies the cluster: the first eight bytes of the authority's SHA-256, never zero.
+    /// The id of a cluster that is founded with this certificate. Its data directories keep it from then on.
     pub fn cluster_id(&self) -> Result<u64> {
-        let digest = Sha256::digest(self.der()?.as_ref());
-        let bytes: [u8; 8] = digest[..8].try_into().context("digest is short")?;
-        Ok(u64::from_be_bytes(bytes).max(1))
+        Ok(cluster_id_of(&self.der()?))
+    }
+
+    /// The private key without its PEM wrapping, which editors and copying may change. Secrets are derived from it.
+    pub(crate) fn key_material(&self) -> Result<Vec<u8>> {
+        Ok(private_key(&self.key).context("read ca.key")?.secret_der().to_vec())
     }
 
     /// SHA-256 of the authority's certificate in hex: what a join token pins.
     pub fn fingerprint(&self) -> Result<String> {
-        Ok(hex::encode(Sha256::digest(self.der()?.as_ref())))
+        fingerprint(&self.certificate)
     }
 
     pub fn der(&self) -> Result<CertificateDer<'static>> {
@@ -210,6 +223,45 @@ impl Authority {
         config.alpn_protocols = alpn.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
         Ok(Arc::new(config))
     }
+}
+
+/// The keys in `pem` in PKCS #8. Text that has no key in another form stays as it is, for its reader to judge.
+fn as_pkcs8(pem: String) -> String {
+    let keys: Vec<_> = PrivateKeyDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+    if keys.iter().all(|key| matches!(key, PrivateKeyDer::Pkcs8(_))) {
+        return pem;
+    }
+    let block = |key| {
+        let text = BASE64_STANDARD.encode(pintle_api::tokens::jwt::to_pkcs8(key));
+        let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+        format!("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----\n", lines.join("\n"))
+    };
+    keys.iter().map(block).collect()
+}
+
+/// SHA-256 of the first certificate in `pem`, in hex.
+pub(crate) fn fingerprint(pem: &str) -> Result<String> {
+    Ok(hex::encode(Sha256::digest(&certificates(pem)?[0])))
+}
+
+/// The first eight bytes of the certificate's SHA-256, never zero.
+pub(crate) fn cluster_id_of(certificate: &CertificateDer<'_>) -> u64 {
+    Sha256::digest(certificate).first_chunk().map_or(1, |bytes| u64::from_be_bytes(*bytes).max(1))
+}
+
+/// SHA-256 of the public key of each certificate in `pem`. A renewed certificate keeps it.
+pub(crate) fn key_hashes(pem: &str) -> Result<Vec<String>> {
+    let hash = |der: &CertificateDer<'_>| {
+        let (_, parsed) = X509Certificate::from_der(der).context("parse the CA certificate")?;
+        Ok(hex::encode(Sha256::digest(parsed.public_key().raw)))
+    };
+    certificates(pem)?.iter().map(hash).collect()
+}
+
+/// Whether two CA bundles have a key in common.
+pub(crate) fn share_key(one: &str, other: &str) -> Result<bool> {
+    let other = key_hashes(other)?;
+    Ok(key_hashes(one)?.iter().any(|hash| other.contains(hash)))
 }
 
 /// A certificate signed by its own key, for a server that nobody vouches for.
@@ -305,9 +357,9 @@ fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
     let now = pintle_base::clock::wall();
     params.not_before = (now - BACKDATE).into();
     params.not_after = (now + lifetime).into();
-    let mut serial = [0u8; 16];
-    pintle_base::rng::fill(&mut serial);
-    serial[0] &= 0x7f;
+    let mut random = [0u8; 10];
+    pintle_base::rng::fill(&mut random);
+    let serial = pintle_apiserver::edge::serial_number(pintle_base::clock::unix_millis(), random);
     params.serial_number = Some(SerialNumber::from_slice(&serial));
 }
 

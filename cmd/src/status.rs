@@ -1,25 +1,48 @@
 //! `pintle status`: one screen for people. Who leads, which workers are Ready, and the next command to type.
 
-use anyhow::Result;
+use std::net::SocketAddr;
+use std::time::Duration;
 
+use anyhow::Result;
+use pintle_base::clock;
+
+use crate::access::AccessArgs;
+use crate::admin::Admin;
+use crate::admin::wire::{self, ClusterStatus};
 use crate::cluster::control;
-use crate::cluster::state::{Layout, command};
+use crate::cluster::state::{DEFAULT, Layout, command};
 use crate::exit::{self, Exit};
 use crate::install::{self, Installation};
+use crate::why::plain;
+
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub struct StatusArgs {
-    /// Name of the local cluster; without a default one, what is installed on this machine
-    #[arg(long, default_value = "default")]
+    /// Name of the local cluster; without a default one, what is installed on this machine, else the kubeconfig's cluster
+    #[arg(long, default_value = DEFAULT, conflicts_with_all = ["kubeconfig", "context"])]
     pub name: String,
+    #[command(flatten)]
+    access: AccessArgs,
 }
 
 pub async fn run(args: StatusArgs) -> Result<()> {
+    if args.access.is_given() {
+        return by_kubeconfig(Admin::open(&args.access).await?.get("").await?);
+    }
     if let Some(installed) = Installation::selected_by(&args.name)? {
         return install::status::run(&installed).await;
     }
     let layout = Layout::of(&args.name)?;
     let Some(state) = layout.load()? else {
+        if args.name == DEFAULT
+            && let Ok(admin) = Admin::open(&args.access).await
+        {
+            match admin.get("").await {
+                Ok(status) => return by_kubeconfig(status),
+                Err(error) => println!("The kubeconfig names no running pintle cluster: {error:#}"),
+            }
+        }
         let up = command(&args.name, "cluster up");
         println!("There is no cluster {:?} on this machine.\n\n  {up}      start one", args.name);
         return Err(exit::with(Exit::NotFound, "nothing to show".to_owned()));
@@ -44,6 +67,13 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         println!("  {problem}");
         return Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned()));
     }
+    if let Some(details) = details(&layout, status.api).await {
+        details.print_details();
+        for problem in details.problems() {
+            println!("  {problem}");
+            healthy = false;
+        }
+    }
     if !status.balancer_runs {
         println!("  the balancer at {} does not run: {}", status.api, state.command("cluster start balancer"));
     }
@@ -61,4 +91,34 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         println!("  {} is not Ready; its log: {}", agent.name, layout.log(&agent.name).display());
     }
     Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned()))
+}
+
+/// `None` if no server of the local cluster tells them; the rest of the output says why.
+async fn details(layout: &Layout, api: SocketAddr) -> Option<ClusterStatus> {
+    let https = control::admin(layout).ok()?;
+    let (_, body) =
+        clock::timeout(DETAILS_TIMEOUT, https.get(api, wire::ROOT)).await.ok()?.ok().filter(|it| it.0 == 200)?;
+    serde_json::from_slice(&body).ok()
+}
+
+fn by_kubeconfig(status: ClusterStatus) -> Result<()> {
+    let voters = || status.members.iter().filter(|member| member.voter);
+    let down = voters().filter(|member| member.revision.is_none());
+    let mut problems: Vec<String> = down
+        .map(|it| format!("server {} does not respond: run `pintle status` there", plain(&it.member.name)))
+        .collect();
+    let leader = voters().find(|member| member.leader);
+    let leads = leader
+        .map_or("no leader".to_owned(), |it| format!("{} leads since term {}", plain(&it.member.name), status.term));
+    println!("{}/{} servers up, {leads}.", voters().count() - problems.len(), voters().count());
+    status.print_details();
+    problems.extend(
+        leader.is_none().then(|| "without a leader nothing can be changed; start a majority of the servers".into()),
+    );
+    problems.extend(status.problems());
+    problems.iter().for_each(|problem| println!("  {problem}"));
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned())),
+    }
 }

@@ -210,6 +210,35 @@ fn the_first_of_three_servers_prints_the_commands_for_the_others() {
     );
 }
 
+#[test]
+fn a_second_server_joins_with_a_token_and_the_first_one_leaves() {
+    let Some(first) = machine("a") else { return };
+    let second = first.neighbour("b");
+    first.simulate_containers("192.168.77.1", "192.168.77.1");
+    second.simulate_containers("192.168.77.2", "192.168.77.2");
+    first.run("pintle install --role both").ok();
+    let join = |flags: &str| {
+        let token = first.run(&format!("pintle token create {flags}")).ok();
+        format!("pintle install --join 192.168.77.1 --address 192.168.77.2 --token {}", token.trim())
+    };
+    second.refuses(
+        &format!("{} --role both", join("")),
+        2,
+        "a server joins with a token from `pintle token create --server`",
+    );
+    let join = join("--server");
+    second.refuses(&format!("{join} --role node"), 2, "this is a server's token");
+    for _ in 0..2 {
+        assert!(second.run(&join).ok().contains("is a server of the cluster"));
+    }
+    let status = first.run("pintle status").ok();
+    assert!(status.starts_with("2/2 servers up") && status.contains("2/2 nodes Ready"), "{status}");
+
+    second.run("pintle member remove a").ok();
+    first.run("pintle uninstall").ok();
+    eventually("the second server alone", || second.run("pintle status").stdout.starts_with("1/1 servers up, b leads"));
+}
+
 fn expired_certificates_are_replaced(server: &Machine, node: &Machine, join: &str) {
     let (ca, pair) = (server.home.path().join("ca").display().to_string(), "/var/lib/pintle-agent/pki/client.pem");
     server.run(&format!("cat /etc/pintle/pki/ca.crt /etc/pintle/pki/ca.key > {ca}")).ok();

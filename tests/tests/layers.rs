@@ -15,6 +15,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("pintle-why", &["pintle-api"]),
     ("pintle-metrics", &["pintle-base"]),
     ("pintle-logs", &["pintle-base"]),
+    ("pintle-backup", &["pintle-base"]),
     ("pintle-raft", &["pintle-proto", "pintle-base"]),
     ("pintle-store", &["pintle-raft", "pintle-proto", "pintle-base"]),
     ("pintle-client", &["pintle-api", "pintle-proto", "pintle-base"]),
@@ -60,6 +61,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "pintle-dashboard",
             "pintle-logs",
             "pintle-records",
+            "pintle-backup",
         ],
     ),
     (

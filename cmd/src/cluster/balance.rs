@@ -12,8 +12,8 @@
 
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context as Poller, Poll};
 use std::time::Duration;
 
@@ -36,6 +36,7 @@ const STRIKES: u32 = 3;
 const SILENCE_STOPPED: Duration = Duration::from_millis(1500);
 /// The same for a process that runs, which may be merely busy.
 const SILENCE_RUNNING: Duration = Duration::from_secs(20);
+const RELOAD_PERIOD: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Open connections at once; more wait in the kernel's accept queue.
 const CONNECTIONS: usize = 4096;
@@ -140,14 +141,27 @@ impl AsyncWrite for Heard<'_> {
     }
 }
 
-/// Serves `listen` until the group stops.
-pub async fn run(listen: SocketAddr, servers: Vec<(SocketAddr, Process)>, https: Https, group: &Group) -> Result<()> {
+type Backends = Arc<[Arc<Backend>]>;
+
+/// Serves `listen` until the group stops. `servers` is called again and again, since servers are added and removed.
+pub async fn run(
+    listen: SocketAddr,
+    servers: impl Fn() -> Result<Vec<(SocketAddr, Process)>> + Send + 'static,
+    https: Https,
+    group: &Group,
+) -> Result<()> {
     let listener = TcpListener::bind(listen).await.with_context(|| format!("listen on {listen}"))?;
-    let backends: Arc<[Arc<Backend>]> =
-        servers.into_iter().map(|(address, process)| Arc::new(Backend::new(address, process))).collect();
-    for backend in backends.iter() {
-        group.spawn_until_stopped("probe", probe(Arc::clone(backend), https.clone()));
-    }
+    let current = watch::Sender::new(update(&Backends::default(), servers()?, &https, group));
+    let (backends, probes) = (current.subscribe(), group.clone());
+    group.spawn_until_stopped("servers", async move {
+        loop {
+            clock::sleep(RELOAD_PERIOD).await;
+            match servers() {
+                Ok(servers) => current.send_modify(|backends| *backends = update(backends, servers, &https, &probes)),
+                Err(error) => tracing::debug!(error = format!("{error:#}"), "the list of servers is not reloaded"),
+            }
+        }
+    });
     let permits = Arc::new(Semaphore::new(CONNECTIONS));
     let mut turn = 0usize;
     let token = group.token();
@@ -165,7 +179,7 @@ pub async fn run(listen: SocketAddr, servers: Vec<(SocketAddr, Process)>, https:
             },
         };
         turn = turn.wrapping_add(1);
-        let backends = Arc::clone(&backends);
+        let backends = Arc::clone(&backends.borrow());
         group.spawn_until_stopped("connection", async move {
             let _permit = permit;
             forward(client, &backends, turn).await;
@@ -173,10 +187,24 @@ pub async fn run(listen: SocketAddr, servers: Vec<(SocketAddr, Process)>, https:
     }
 }
 
-async fn probe(backend: Arc<Backend>, https: Https) {
+/// The backends for `servers`: the known ones, and new ones whose probes are started.
+fn update(known: &Backends, servers: Vec<(SocketAddr, Process)>, https: &Https, group: &Group) -> Backends {
+    let backend = |(address, process): (SocketAddr, Process)| {
+        known.iter().find(|backend| backend.address == address).cloned().unwrap_or_else(|| {
+            let backend = Arc::new(Backend::new(address, process));
+            group.spawn_until_stopped("probe", probe(Arc::downgrade(&backend), https.clone()));
+            backend
+        })
+    };
+    servers.into_iter().map(backend).collect()
+}
+
+/// Ends when the server is neither listed nor in use.
+async fn probe(backend: Weak<Backend>, https: Https) {
     let mut ticker = clock::ticker(PROBE_PERIOD);
     loop {
         ticker.tick().await;
+        let Some(backend) = backend.upgrade() else { return };
         let request =
             async { is_local(backend.address) && matches!(https.get(backend.address, "/readyz").await, Ok((200, _))) };
         await_probe(&backend, request).await;

@@ -154,6 +154,7 @@ async fn server_status(layout: &Layout, server: &ServerState, https: &Https) -> 
         None => "down",
         Some(status) if status.is_learner => "learner",
         Some(status) if status.leader == server.id => "leader",
+        Some(_) if server.witness => "witness",
         Some(_) => "follower",
     };
     ServerStatus {
@@ -299,7 +300,7 @@ pub async fn start(args: StartArgs) -> Result<()> {
     start_member(&layout, &state, &member).await
 }
 
-async fn start_member(layout: &Layout, state: &ClusterState, member: &str) -> Result<()> {
+pub(super) async fn start_member(layout: &Layout, state: &ClusterState, member: &str) -> Result<()> {
     let binary = std::env::current_exe().context("find this binary")?;
     if let Some(server) = state.servers.iter().find(|server| server.name == member) {
         return up::start_server(layout, state, server, &binary);

@@ -10,6 +10,7 @@ mod preflight;
 pub mod process;
 pub(crate) mod progress;
 mod reservation;
+mod servers;
 pub mod settings;
 pub mod state;
 mod up;
@@ -42,6 +43,10 @@ pub enum ClusterCommand {
     Kill(KillArgs),
     /// Start a server or worker that was killed
     Start(StartArgs),
+    /// Add a server to the running cluster, and print its name
+    AddServer(servers::AddArgs),
+    /// Remove a server and its data; refused if the rest would have no quorum
+    RemoveServer(servers::RemoveArgs),
     /// Print settings for etcdctl and kubectl:  eval "$(pintle cluster env)"
     Env(EnvArgs),
     /// Serve the one local address of a cluster (run by `up`)
@@ -63,6 +68,8 @@ pub async fn run(command: ClusterCommand) -> Result<()> {
         ClusterCommand::List => control::list(),
         ClusterCommand::Kill(args) => control::kill(args).await,
         ClusterCommand::Start(args) => control::start(args).await,
+        ClusterCommand::AddServer(args) => servers::add(args).await,
+        ClusterCommand::RemoveServer(args) => servers::remove(args).await,
         ClusterCommand::Env(args) => env::run(args),
         ClusterCommand::Balance(args) => balance(&args.name).await,
     }
@@ -72,8 +79,10 @@ async fn balance(name: &str) -> Result<()> {
     let layout = Layout::of(name)?;
     let state = layout.existing()?;
     let https = control::admin(&layout)?;
-    let servers =
-        state.servers.iter().map(|server| (server.api, process::Process::of(&layout, &server.name))).collect();
+    let servers = move || {
+        let state = layout.existing()?;
+        Ok(state.api_servers().map(|server| (server.api, process::Process::of(&layout, &server.name))).collect())
+    };
     let group = Group::new("balancer");
     crate::signals::stop_on_signal(&group)?;
     balance::run(state.balancer, servers, https, &group).await

@@ -50,6 +50,17 @@ impl Progress {
         }
     }
 
+    /// Awaits `work`, and shows the seconds that pass meanwhile.
+    pub(crate) async fn during<T>(&self, step: &Step, work: impl Future<Output = T>) -> T {
+        let (mut work, began) = (std::pin::pin!(work), clock::now());
+        loop {
+            match clock::timeout(Duration::from_secs(1), &mut work).await {
+                Ok(result) => return result,
+                Err(_) => self.waiting(step, &format!("{} s", began.elapsed().as_secs())),
+            }
+        }
+    }
+
     pub fn done(&self, step: Step, detail: &str) {
         let seconds = self.elapsed().as_secs_f64();
         match self.output {
@@ -73,4 +84,8 @@ impl Progress {
             eprintln!("{text}");
         }
     }
+}
+
+pub(crate) fn megabytes(bytes: u64) -> String {
+    format!("{:.1} MB", bytes as f64 / 1e6)
 }

@@ -16,7 +16,7 @@ use crate::yaml;
 
 /// What the cluster decides for a server.
 pub const OF_SERVER: &[&str] =
-    &["name", "data-dir", "pki-dir", "listen-api", "listen-client", "listen-peer", "members", "cluster-cidr"];
+    &["name", "data-dir", "pki-dir", "listen-api", "listen-client", "listen-peer", "members", "join", "cluster-cidr"];
 /// What it decides for a worker.
 pub const OF_AGENT: &[&str] = &[
     "name",
@@ -69,7 +69,7 @@ fn merge(found: &Value, fresh: &Value, decided: &[&str]) -> Option<Value> {
                 merged.insert(name.clone(), value.clone());
             }
             Some(old) if ours => {
-                if old != value && name != "token" {
+                if old != value && !["token", "members", "servers"].contains(&name.as_str()) {
                     tracing::warn!(setting = %name, "this setting of a local cluster is decided by cluster.json: the file's is replaced");
                 }
                 *old = value.clone();

@@ -15,12 +15,16 @@ use sha2::{Digest, Sha256};
 use crate::agent::node_names;
 use crate::exit::{self, Exit};
 use crate::pki::{private_directory, write_private};
+use crate::server::MemberConfig;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct ClusterState {
     pub name: String,
     pub servers: Vec<ServerState>,
+    /// The server that an unfinished `add-server` is adding.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joining: Option<ServerState>,
     pub agents: Vec<AgentState>,
     /// The one local address that balances over the servers.
     pub balancer: SocketAddr,
@@ -51,6 +55,20 @@ pub struct ServerState {
     pub api: SocketAddr,
     pub client: SocketAddr,
     pub peer: SocketAddr,
+    /// It was added to the running cluster.
+    #[serde(default)]
+    pub joined: bool,
+    /// It does not listen on `api`.
+    #[serde(default)]
+    pub witness: bool,
+}
+
+impl ServerState {
+    pub fn member(&self) -> MemberConfig {
+        let api = if self.witness { String::new() } else { self.api.to_string() };
+        let (client, peer) = (self.client.to_string(), self.peer.to_string());
+        MemberConfig { name: self.name.clone(), id: self.id, api, client, peer, witness: self.witness }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -201,6 +219,13 @@ impl Layout {
         })
     }
 
+    /// Keeps other commands that change the servers waiting until the result is dropped.
+    pub fn lock(&self) -> Result<fs::File> {
+        self.existing()?;
+        let directory = fs::File::open(&self.root).and_then(|directory| directory.lock().map(|()| directory));
+        directory.with_context(|| format!("lock {}", self.root.display()))
+    }
+
     pub fn save(&self, state: &ClusterState) -> Result<()> {
         private_directory(&self.root)?;
         write_private(&self.state_file(), &serde_json::to_string_pretty(state)?)
@@ -251,6 +276,11 @@ pub fn clusters() -> Result<Vec<String>> {
 impl ClusterState {
     pub fn context(&self) -> String {
         format!("pintle-{}", self.name)
+    }
+
+    /// The servers that are no witnesses.
+    pub fn api_servers(&self) -> impl Iterator<Item = &ServerState> {
+        self.servers.iter().filter(|server| !server.witness)
     }
 
     /// A line to type about this cluster.

@@ -26,11 +26,12 @@ use crate::exit::{self, Exit};
 use crate::https::Https;
 use crate::kubeconfig::{self, Access};
 use crate::pki::{Authority, Leaf, Subject};
-use crate::server::{MemberConfig, ServerConfig};
+use crate::server::ServerConfig;
 use crate::token;
 
 /// Name of the balancer's process and directory.
 pub const BALANCER: &str = "balancer";
+pub const MAX_SERVERS: u8 = 9;
 /// Name of the process of `--simulated-nodes`; its nodes are `sim-1` and so on.
 const SIMULATED: &str = "sim";
 /// Nodes for which the default pod range has a /24 each, less some for nodes that are replaced.
@@ -49,7 +50,7 @@ pub struct UpArgs {
     #[arg(long, default_value = "default")]
     pub name: String,
     /// Servers (masters): an odd number, so that one may fail
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_SERVERS)))]
     pub servers: u8,
     /// Workers that run pods
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=200))]
@@ -186,6 +187,8 @@ impl Up {
                     },
                     client: ports.free(preferred(2379 + (number - 1) * 100))?,
                     peer: ports.free(preferred(2380 + (number - 1) * 100))?,
+                    joined: false,
+                    witness: false,
                 })
             })
             .collect::<Result<Vec<_>>>()?;
@@ -216,6 +219,7 @@ impl Up {
         Ok(ClusterState {
             name: args.name.clone(),
             servers,
+            joining: None,
             agents,
             balancer: ports.free(args.port)?,
             network,
@@ -291,7 +295,7 @@ impl Up {
         loop {
             self.alive(BALANCER)?;
             let mut ready = true;
-            for address in state.servers.iter().map(|server| server.api).chain([state.balancer]) {
+            for address in state.api_servers().map(|server| server.api).chain([state.balancer]) {
                 let answer = clock::timeout(Duration::from_secs(1), https.get(address, "/readyz")).await;
                 ready &= matches!(answer, Ok(Ok((200, _))));
             }
@@ -301,7 +305,7 @@ impl Up {
             self.progress.waiting(&step, "waiting for /readyz of every server");
             clock::sleep(POLL).await;
         }
-        let names: Vec<&str> = state.servers.iter().map(|server| server.name.as_str()).collect();
+        let names: Vec<&str> = state.api_servers().map(|server| server.name.as_str()).collect();
         self.progress.done(step, &format!("https://{} ({} behind one address)", state.balancer, names.join(" ")));
         Ok(())
     }
@@ -405,17 +409,8 @@ pub fn start_server(layout: &Layout, state: &ClusterState, server: &ServerState,
         cluster_cidr: state.cluster_cidr.clone(),
         service_cidr: state.service_cidr.clone(),
         load_balancer_pool: state.network.iter().flat_map(super::state::NetworkState::pool).collect(),
-        members: state
-            .servers
-            .iter()
-            .map(|member| MemberConfig {
-                name: member.name.clone(),
-                id: member.id,
-                api: member.api.to_string(),
-                client: member.client.to_string(),
-                peer: member.peer.to_string(),
-            })
-            .collect(),
+        members: state.servers.iter().map(ServerState::member).collect(),
+        join: server.joined,
         ..ServerConfig::default()
     };
     let path = directory.join("config.yaml");
@@ -479,12 +474,17 @@ pub async fn ready_nodes(https: &Https, server: SocketAddr) -> Result<BTreeSet<S
 
 /// Hands out loopback ports, the preferred one where it is free, each once.
 #[derive(Default)]
-struct Ports {
+pub struct Ports {
     given: Vec<u16>,
 }
 
 impl Ports {
-    fn free(&mut self, preferred: u16) -> Result<SocketAddr> {
+    /// None of `given` is handed out.
+    pub fn beside(given: Vec<u16>) -> Self {
+        Self { given }
+    }
+
+    pub fn free(&mut self, preferred: u16) -> Result<SocketAddr> {
         let wanted = [preferred].into_iter().filter(|port| *port != 0 && ports::is_free(*port));
         let mut found = wanted.chain(std::iter::from_fn(ports::free)).filter(|port| !self.given.contains(port));
         let port = found.next().with_context(|| format!("no free port on loopback near {preferred}"))?;

@@ -44,7 +44,7 @@ pub async fn start(
     let mut config = AgentConfig {
         name: agent.name.clone(),
         data_dir: directory.join("data"),
-        servers: state.servers.iter().map(|server| server.api.to_string()).collect(),
+        servers: state.api_servers().map(|server| server.api.to_string()).collect(),
         token: join.to_owned(),
         ca_file: Some(authority.certificate_path()),
         node_ip: Some(NodeAddresses {

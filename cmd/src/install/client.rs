@@ -11,6 +11,7 @@ use pintle_client::remote::{self, tls};
 use pintle_node::join::{self, Identity};
 use serde_json::Value;
 
+use crate::admin::wire::{self, ClusterStatus};
 use crate::pki::{Authority, Subject};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -45,6 +46,11 @@ impl Client {
             Ok(Err(error)) => Err(anyhow!("{}", anyhow::Error::new(error).root_cause())),
             Err(_) => Err(anyhow!("no response within {REQUEST_TIMEOUT:?}")),
         }
+    }
+
+    pub(super) async fn cluster(&self) -> Result<ClusterStatus> {
+        let status = self.object(wire::ROOT).await?.context("the server has an older version")?;
+        serde_json::from_value(status).context("decode the cluster's status")
     }
 
     pub(super) async fn object(&self, path: &str) -> Result<Option<Value>> {

@@ -11,6 +11,7 @@ use super::{AGENT_CONFIG, Installation, MANIFESTS, SERVER_CONFIG, config_path};
 use crate::agent::AgentConfig;
 use crate::exit::{self, Exit};
 use crate::init::{self, SERVICE_DIRECTORY};
+use crate::join::{self, NewServerArgs};
 use crate::networks::{self, NodeAddresses};
 use crate::server::ServerConfig;
 use crate::yaml;
@@ -28,10 +29,10 @@ pub(super) enum Role {
 /// Flags that `pintle install` and `pintle check` share.
 #[derive(clap::Args)]
 pub(super) struct MachineArgs {
-    /// What this machine runs [default: both; node with --join, or if it is installed as a node only]
+    /// What this machine runs [default: both; node with a node's token, or if it is installed as a node only]
     #[arg(long, value_enum)]
     role: Option<Role>,
-    /// Join the cluster of this server as a node: HOST or HOST:PORT
+    /// Join the cluster of this server, as a node or, with a server's token, as a server: HOST or HOST:PORT
     #[arg(long, value_name = "ADDRESS", conflicts_with = "servers")]
     join: Option<String>,
     /// Name of this server and node [default: the host name]
@@ -44,6 +45,9 @@ pub(super) struct MachineArgs {
     /// A founding server, this one included; once for each, the same on all of them [default: this machine alone]
     #[arg(long = "server", value_name = "NAME=ADDRESS")]
     servers: Vec<String>,
+    /// A free address in the servers' network for the API, which moves to whichever server leads
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "join")]
+    api_address: Option<IpAddr>,
     /// Network of the pods, the same on all machines [default: 10.244.0.0/16]
     #[arg(long, value_name = "CIDR")]
     cluster_cidr: Option<String>,
@@ -105,11 +109,16 @@ impl MachineArgs {
 
     fn role(&self, installed: &Installation) -> Result<Role> {
         let is_node_only = installed.agent.is_some() && installed.server.is_none();
-        let role = self.role.unwrap_or(if self.join.is_some() || is_node_only { Role::Node } else { Role::Both });
+        let is_witness = installed.server.as_ref().is_some_and(|server| server.myself().is_ok_and(|me| me.witness));
+        let role = self.role.unwrap_or(match () {
+            () if self.join.is_some() || is_node_only => Role::Node,
+            () if is_witness => Role::Server,
+            () => Role::Both,
+        });
         match role {
-            Role::Both | Role::Server if self.join.is_some() => {
-                Err(usage("--join adds a node, and a server cannot join a running cluster; leave --role out"))
-            }
+            Role::Both | Role::Server if self.join.is_some() => Err(usage(
+                "a server joins with a token from `pintle token create --server`; for a node, leave --role out",
+            )),
             Role::Node if installed.server.is_some() => Err(conflict(
                 "this machine is a server; run `pintle install` without --join and --role to make it a node, too",
             )),
@@ -121,6 +130,7 @@ impl MachineArgs {
                 Err(usage("only a node has a second address; give --address one address with --role server"))
             }
             Role::Node if !self.servers.is_empty() => Err(usage("--server is for servers; a node takes --join")),
+            Role::Node if self.api_address.is_some() => Err(usage("--api-address is for servers; a node takes --join")),
             Role::Node if self.join.is_none() && !is_node_only => {
                 Err(usage("a node needs --join ADDRESS and a token; `pintle install` on a server prints the command"))
             }
@@ -145,6 +155,7 @@ impl MachineArgs {
         config.service_cidr = self.service_cidr.clone().unwrap_or(standard.service_cidr);
         config.cluster_domain = self.cluster_domain.clone().unwrap_or(standard.cluster_domain);
         config.manifests_dir = Some(config_path(MANIFESTS));
+        config.set_api_address(self.api_address)?;
         let own = server_address(&config)?;
         match self.address {
             Some(given) if given.first != own => {
@@ -177,8 +188,7 @@ impl MachineArgs {
         let (name, addresses, servers) = match server {
             Some(server) => {
                 let addresses = self.address.unwrap_or(NodeAddresses { first: server_address(server)?, ipv6: None });
-                let members = server.members.iter().map(|member| member.api.clone());
-                (server.name.to_lowercase(), addresses, members.collect())
+                (server.name.to_lowercase(), addresses, server.api_addresses())
             }
             None => (self.name(defaults)?, self.addresses(defaults)?, Vec::from_iter(self.join_address())),
         };
@@ -208,13 +218,22 @@ impl MachineArgs {
 
     /// `--join` as `host:port`.
     fn join_address(&self) -> Option<String> {
-        let text = self.join.as_deref()?.trim();
-        let text = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
-        Some(match text.trim_matches(['[', ']']).parse() {
-            Ok(address) => SocketAddr::new(address, init::API).to_string(),
-            Err(_) if text.contains(':') => text.to_owned(),
-            Err(_) => format!("{text}:{}", init::API),
-        })
+        self.join.as_deref().map(join::server_address)
+    }
+
+    /// For a server's join: takes `--join` out, since the rest is planned as for a server that exists.
+    pub(super) fn take_server_join(&mut self, witness: bool) -> Result<(String, NewServerArgs)> {
+        match (self.role, witness) {
+            (Some(Role::Node), _) => {
+                return Err(usage("this is a server's token; leave --role out, or use a node's token"));
+            }
+            (Some(Role::Both), true) => return Err(usage("a witness runs no pods; leave --role out")),
+            (_, true) => self.role = Some(Role::Server),
+            _ => (),
+        }
+        let server = self.join.take().ok_or_else(|| usage("a token is for joining a cluster; add --join ADDRESS"))?;
+        let (name, address) = (self.name.clone(), self.address.map(|addresses| addresses.first));
+        Ok((server, NewServerArgs { name, address, directory: SERVICE_DIRECTORY.into(), data_dir: None }))
     }
 
     fn kept_server(&self, config: ServerConfig) -> Result<ServerConfig> {
@@ -229,6 +248,11 @@ impl MachineArgs {
         let own = [
             ("--name", self.name.as_deref().map(str::to_lowercase), config.name.to_lowercase()),
             ("--address", self.address.map(|given| given.first.to_string()), server_address(&config)?.to_string()),
+            (
+                "--api-address",
+                self.api_address.map(|it| it.to_string()),
+                config.api_address.map_or("none".to_owned(), |it| it.to_string()),
+            ),
             ("--server", founders.map(listed), listed(members.collect())),
         ];
         let shared = self.shared_flags(&config.cluster_cidr, &config.service_cidr, &config.cluster_domain);
@@ -272,8 +296,7 @@ fn refuse_contradiction(file: PathBuf, mut flags: impl Iterator<Item = Compariso
 }
 
 pub(super) fn server_address(config: &ServerConfig) -> Result<IpAddr> {
-    let api = &config.myself()?.api;
-    Ok(api.parse::<SocketAddr>().with_context(|| format!("api address {api:?} is not IP:port"))?.ip())
+    config.myself()?.ip()
 }
 
 /// The flags with which another machine gets the same networks as `config`.
@@ -385,7 +408,7 @@ mod tests {
         assert!(refused("--role server", after("")).contains("also a node"));
         assert!(refused("--role server --address 10.0.0.1,fd00::1", Installation::default()).contains("only a node"));
         assert!(refused("--role node", Installation::default()).contains("needs --join"));
-        assert!(refused("--role server --join a", Installation::default()).contains("--join adds a node"));
+        assert!(refused("--role server --join a", Installation::default()).contains("token create --server"));
         assert!(
             refused("--address 10.0.0.9 --server alpha=10.0.0.1", Installation::default()).contains("use the same")
         );

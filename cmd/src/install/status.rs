@@ -10,11 +10,12 @@ use pintle_node::join::Identity;
 use super::Installation;
 use super::client::{Client, NodeReady};
 use super::systemd::{self, Unit};
+use crate::admin::wire::ClusterStatus;
 use crate::agent::AgentConfig;
 use crate::cluster::control::administrator;
 use crate::exit::{self, Exit};
 use crate::pki::Authority;
-use crate::server::ServerConfig;
+use crate::server::{MemberConfig, ServerConfig};
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// NotReady nodes that are named; the output is one screen.
@@ -30,12 +31,17 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
             false => format!("{} is disabled; start it with: pintle install", unit.name()),
         })
         .collect();
+    let mut details = None;
     let summary = match (&installed.server, &installed.agent) {
-        (Some(server), _) => cluster(server, &group, &mut problems).await?,
+        (Some(server), _) => cluster(server, &group, &mut problems, &mut details).await?,
         (None, Some(agent)) => node(agent, &group, &mut problems).await?,
         (None, None) => return Err(exit::with(Exit::NotFound, "nothing is installed; run: pintle install".to_owned())),
     };
     println!("{summary}");
+    if let Some(details) = details {
+        details.print_details();
+        problems.extend(details.problems());
+    }
     problems.iter().for_each(|problem| println!("  {problem}"));
     match problems.is_empty() {
         true => Ok(()),
@@ -43,13 +49,25 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
     }
 }
 
-async fn cluster(config: &ServerConfig, group: &Group, problems: &mut Vec<String>) -> Result<String> {
+async fn cluster(
+    config: &ServerConfig,
+    group: &Group,
+    problems: &mut Vec<String>,
+    details: &mut Option<ClusterStatus>,
+) -> Result<String> {
     let authority = Authority::load(&config.pki_dir)?;
     let https = administrator(&authority)?;
-    let requests =
-        config.members.iter().map(|member| clock::timeout(MEMBER_TIMEOUT, https.member_status_at(&member.client)));
+    let servers = config.api_addresses();
+    // The configuration does not know who has joined or left since it was written.
+    let client = Client::administrator(&authority, &servers, group)?;
+    *details = clock::timeout(MEMBER_TIMEOUT, client.cluster()).await.ok().and_then(Result::ok);
+    let members: Vec<&MemberConfig> = match details {
+        Some(details) => details.members.iter().filter(|it| it.voter).map(|it| &it.member).collect(),
+        None => config.members.iter().collect(),
+    };
+    let requests = members.iter().map(|member| clock::timeout(MEMBER_TIMEOUT, https.member_status_at(&member.client)));
     let (mut reachable, mut leader) = (Vec::new(), None);
-    for (member, response) in config.members.iter().zip(futures::future::join_all(requests).await) {
+    for (member, response) in members.iter().zip(futures::future::join_all(requests).await) {
         let Ok(Ok(status)) = response else {
             problems.push(format!(
                 "server {} does not respond at {}: run `pintle status` there",
@@ -62,7 +80,8 @@ async fn cluster(config: &ServerConfig, group: &Group, problems: &mut Vec<String
             leader = Some(format!("{} leads since term {}", member.name, status.raft_term));
         }
     }
-    let servers = format!("{}/{} servers up", reachable.len(), config.members.len());
+    let (api, servers) = (config.public_api()?, format!("{}/{} servers up", reachable.len(), members.len()));
+    reachable.retain(|api| !api.is_empty());
     let Some(leader) = leader else {
         problems.push("without a leader nothing can be changed; start a majority of the servers".to_owned());
         return Ok(format!("{servers}, no leader."));
@@ -84,7 +103,7 @@ async fn cluster(config: &ServerConfig, group: &Group, problems: &mut Vec<String
         .collect();
     let ready = nodes.len() - not_ready.len();
     problems.extend(not_ready.into_iter().take(NODES_SHOWN));
-    Ok(format!("{servers}, {leader}, {ready}/{} nodes Ready. API at https://{}.", nodes.len(), config.myself()?.api))
+    Ok(format!("{servers}, {leader}, {ready}/{} nodes Ready. API at https://{api}.", nodes.len()))
 }
 
 async fn node(config: &AgentConfig, group: &Group, problems: &mut Vec<String>) -> Result<String> {

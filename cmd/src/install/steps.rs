@@ -1,7 +1,7 @@
 //! `pintle install`: checks the machine, writes the configuration, starts the services and waits until they are ready.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -14,13 +14,15 @@ use super::check::{self, Check};
 use super::client::{Client, NodeReady};
 use super::plan::{self, Defaults, MachineArgs, Plan};
 use super::systemd::{self, Unit};
-use super::{AGENT_CONFIG, Installation, JOIN_TOKEN, SERVER_CONFIG, cluster_networks, config_path};
+use super::{AGENT_CONFIG, Installation, JOIN_TOKEN, MANIFESTS, SERVER_CONFIG, cluster_networks, config_path};
 use crate::cluster::control::administrator;
 use crate::cluster::progress::{Output, Progress, Step};
 use crate::exit::{self, Exit};
 use crate::init::{self, SERVICE_DIRECTORY};
+use crate::join::{Join, TokenArgs};
 use crate::pki::{self, Authority, Subject};
 use crate::server::ServerConfig;
+use crate::token::ServerToken;
 use crate::{agent, images, token};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,16 +37,16 @@ const NEW_TOKEN: &str = "run `pintle token create` on a server, and repeat this 
 #[derive(clap::Args)]
 #[command(after_help = "The first machine:  pintle install\n\
                         Every other node:   the command that the first one prints\n\
+                        Another server:     the same, with a token from `pintle token create --server`\n\
                         Running the command again changes nothing, and finishes an interrupted installation.")]
 pub(crate) struct InstallArgs {
     #[command(flatten)]
     machine: MachineArgs,
-    /// Token to join with; `pintle token create` on a server prints one
-    #[arg(long, env = "PINTLE_TOKEN", hide_env_values = true)]
-    token: Option<String>,
-    /// File that holds the token; unlike a command line, other users cannot read it
-    #[arg(long, value_name = "FILE", conflicts_with = "token")]
-    token_file: Option<PathBuf>,
+    #[command(flatten)]
+    token: TokenArgs,
+    /// With a server's token: only vote and store, and serve no API
+    #[arg(long, requires = "join")]
+    witness: bool,
     /// Install although this check fails; repeat for each
     #[arg(long = "ignore-check", value_enum, value_name = "CHECK")]
     ignored: Vec<Check>,
@@ -53,12 +55,28 @@ pub(crate) struct InstallArgs {
     wait: u32,
 }
 
-pub(crate) async fn run(args: InstallArgs) -> Result<()> {
+pub(crate) async fn run(mut args: InstallArgs) -> Result<()> {
     super::require_root("install")?;
     let _lock = super::lock()?;
-    let plan = args.machine.plan(Installation::read()?, &Defaults::THIS_MACHINE)?;
-    let node = node_options(&args, &plan)?;
-    if let Some(server) = &plan.server {
+    let (mut installed, mut token) = (Installation::read()?, args.token.read()?);
+    let mut join = None;
+    if let Some(token) = token.take_if(|token| args.witness || ServerToken::is_meant(token)) {
+        let (token, (server, machine)) = (ServerToken::parse(&token)?, args.machine.take_server_join(args.witness)?);
+        let prepared = join.insert(Join::prepare(&server, token, &machine, args.witness).await?);
+        if installed.server.is_none() {
+            prepared.config.manifests_dir = (!args.witness).then(|| config_path(MANIFESTS));
+        }
+        installed.server = Some(prepared.config.clone());
+    } else if args.witness {
+        return Err(exit::with(
+            Exit::Usage,
+            "--witness needs --token; `pintle token create --server` prints one".into(),
+        ));
+    }
+    let mut plan = args.machine.plan(installed, &Defaults::THIS_MACHINE)?;
+    let node = node_options(token, &plan)?;
+    // The files that a joining server's settings name are not written yet.
+    if let (Some(server), None) = (&plan.server, &join) {
         server.check()?;
     }
     let installer = Installer {
@@ -68,6 +86,15 @@ pub(crate) async fn run(args: InstallArgs) -> Result<()> {
     };
     installer.check(&plan, &args.ignored).await?;
 
+    if let Some(join) = join {
+        let step = installer.progress.begin("join");
+        if join.replaces_member() && Unit::Server.is_running() {
+            Unit::Server.stop()?;
+        }
+        let server = plan.server.insert(installer.progress.during(&step, join.finish()).await?);
+        installer.progress.done(step, &format!("{} is a member", server.name));
+    }
+
     let mut has_quorum = true;
     if let Some(server) = &plan.server {
         has_quorum = installer.server(server).await?;
@@ -76,6 +103,10 @@ pub(crate) async fn run(args: InstallArgs) -> Result<()> {
         installer.node(&plan, node, has_quorum).await?;
     }
     match &plan.server {
+        Some(server) if server.join => {
+            println!("\nThis machine is a server of the cluster. `pintle member list` shows all of them.");
+            Ok(())
+        }
         Some(server) => print_next_steps(server, node.is_some(), has_quorum).await,
         None => {
             println!("\nThis machine is a node of the cluster. `pintle status` shows its state.");
@@ -85,18 +116,14 @@ pub(crate) async fn run(args: InstallArgs) -> Result<()> {
 }
 
 /// The agent's options, with the token. The token is used once, here, and is not written to the configuration.
-fn node_options(args: &InstallArgs, plan: &Plan) -> Result<Option<AgentOptions>> {
-    let token = match &args.token_file {
-        Some(path) => Some(text::read(path).with_context(|| format!("read token file {}", path.display()))?),
-        None => args.token.clone(),
-    };
+fn node_options(token: Option<String>, plan: &Plan) -> Result<Option<AgentOptions>> {
     if token.is_some() && plan.server.is_some() {
         let text = "a token is for joining a cluster; add --join ADDRESS, or leave the token out to install a server";
         return Err(exit::with(Exit::Usage, text.to_owned()));
     }
     let Some(mut config) = plan.agent.clone() else { return Ok(None) };
     if let Some(token) = token {
-        token.trim().clone_into(&mut config.token);
+        config.token = token;
     }
     agent::options(&config).map(Some).map_err(|error| exit::with(Exit::Usage, format!("{error:#}")))
 }
@@ -132,15 +159,26 @@ impl Installer {
             pki::private_directory(directory)?;
         }
         let restarts = start(Unit::Server)?;
-        let api = &config.myself()?.api;
-        if !can_reach_quorum(config).await {
-            self.progress.done(step, &format!("{} at {api} waits for the other servers", config.name));
+        let me = config.myself()?;
+        if !config.join && !can_reach_quorum(config).await {
+            self.progress.done(step, &format!("{} at {} waits for the other servers", me.name, me.api));
             return Ok(false);
         }
-        let client = Client::administrator(&authority, std::slice::from_ref(api), &self.group)?;
-        let is_ready = async || client.text("/readyz").await?.map(drop).context("/readyz is not served");
+        let servers = if me.witness { config.api_addresses() } else { vec![me.api.clone()] };
+        let client = Client::administrator(&authority, &servers, &self.group)?;
+        let is_ready = async || {
+            client.text("/readyz").await?.context("/readyz is not served")?;
+            if config.join {
+                let status = client.cluster().await?;
+                let own = status.members.iter().find(|status| status.member.id == me.id);
+                anyhow::ensure!(own.is_some_and(|own| own.voter && own.revision.is_some()), "it is catching up");
+            }
+            Ok(())
+        };
         self.wait(&step, Unit::Server, restarts, is_ready).await?;
-        self.progress.done(step, &format!("{} is ready at https://{api}", config.name));
+        let state =
+            if me.witness { "votes as a witness".to_owned() } else { format!("is ready at https://{}", me.api) };
+        self.progress.done(step, &format!("{} {state}", me.name));
         Ok(true)
     }
 
@@ -349,6 +387,7 @@ async fn print_next_steps(config: &ServerConfig, is_node: bool, has_quorum: bool
         let founders =
             config.members.iter().filter_map(|member| Some((member, member.api.parse::<SocketAddr>().ok()?)));
         let list: String = founders.map(|(member, api)| format!(" --server {}={}", member.name, api.ip())).collect();
+        let list = list + &config.api_address.map(|address| format!(" --api-address {address}")).unwrap_or_default();
         let (pki, role) = (config.pki_dir.display(), if is_node { "both" } else { "server" });
         println!("\nCopy {pki} to the same path on each other server, over a channel that you trust. Then run there:");
         for member in config.members.iter().filter(|member| member.name != config.name) {
@@ -358,12 +397,15 @@ async fn print_next_steps(config: &ServerConfig, is_node: bool, has_quorum: bool
     }
     let api: SocketAddr = config.myself()?.api.parse().with_context(|| format!("read {SERVER_CONFIG}"))?;
     println!("\nUse the cluster:\n  export KUBECONFIG={}", config_path(init::ADMIN_KUBECONFIG).display());
-    match join_token(config, api).await? {
+    let (token, api) = (join_token(config, api).await?, config.public_api()?);
+    match token {
         Some(token) => println!("Add a node:\n  pintle install --join {api} --token {token}{networks}"),
         None => println!(
             "Add a node, with a token from `pintle token create`:\n  pintle install --join {api} --token TOKEN{networks}"
         ),
     }
+    println!("Add a server: the same command, with a token from `pintle token create --server`");
+    println!("Keep the output of `pintle backup secret` outside the cluster: a restore needs it.");
     Ok(())
 }
 

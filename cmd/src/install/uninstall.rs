@@ -19,7 +19,7 @@ use crate::server::ServerConfig;
 
 #[derive(clap::Args)]
 pub(crate) struct UninstallArgs {
-    /// Also delete the configuration, the cluster's keys, the server's database and the node's local volumes
+    /// Also delete the configuration, the cluster's keys, the server's database and backups, and the node's local volumes
     #[arg(long)]
     delete_data: bool,
 }
@@ -93,7 +93,9 @@ fn delete_data(installed: &Installation) -> Result<Vec<PathBuf>> {
     for directory in &defaults {
         delete_directory(directory).with_context(|| format!("delete {}", directory.display()))?;
     }
-    for name in [JOIN_TOKEN, ADMIN_KUBECONFIG, AGENT_CONFIG, SERVER_CONFIG] {
+    let shared = config_path(crate::bundle::FILES_DIR);
+    delete_directory(&shared).with_context(|| format!("delete {}", shared.display()))?;
+    for name in [JOIN_TOKEN, ADMIN_KUBECONFIG, AGENT_CONFIG, SERVER_CONFIG, "server.yaml.old"] {
         let path = config_path(name);
         ignoring(fs::remove_file(&path), &[]).with_context(|| format!("delete {}", path.display()))?;
     }

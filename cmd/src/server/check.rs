@@ -12,7 +12,7 @@ use pintle_api::names;
 use pintle_controllers::node_ipam::plan::Range;
 use pintle_raft as raft;
 
-use super::{NODE_BLOCK, ServerConfig};
+use super::{MemberConfig, NODE_BLOCK, ServerConfig};
 use crate::exit::{self, Exit};
 use crate::{member, networks};
 
@@ -34,11 +34,27 @@ pub fn config(config: &ServerConfig) -> Result<()> {
     Ok(())
 }
 
-fn possible(config: &ServerConfig) -> Result<()> {
-    config.scheduler()?;
-    for member in &config.members {
+/// Refuses what [`config`] refuses for a new cluster.
+pub(super) fn strictly(config: &ServerConfig) -> Result<()> {
+    possible(config)?;
+    harm(config)?.map_or(Ok(()), |harm| Err(anyhow::Error::msg(harm)))
+}
+
+/// Refuses a server that cannot be added to the cluster of `config`.
+pub(super) fn new_member(config: &ServerConfig, member: &MemberConfig) -> Result<()> {
+    addresses(std::slice::from_ref(member))?;
+    let pairs = networks::pairs(&config.cluster_cidr, &config.service_cidr)?;
+    let harm = pairs.into_iter().find_map(|(pods, services)| harm_of(member, pods, services));
+    harm.map_or(Ok(()), |harm| Err(anyhow::Error::msg(harm)))
+}
+
+fn addresses(members: &[MemberConfig]) -> Result<()> {
+    for member in members {
         let name = &member.name;
-        if member.api.parse::<SocketAddr>().is_err() {
+        if member.witness && !member.api.is_empty() {
+            bail!("members: {name:?} is a witness, which serves no API; remove its api");
+        }
+        if !member.witness && member.api.parse::<SocketAddr>().is_err() {
             bail!("members: api of {name:?} is {:?}; write its IP address and port, such as 10.0.0.1:6443", member.api);
         }
         for (key, address) in [("client", &member.client), ("peer", &member.peer)] {
@@ -46,6 +62,15 @@ fn possible(config: &ServerConfig) -> Result<()> {
                 bail!("members: {key} of {name:?} is {address:?}; write host and port, such as 10.0.0.1:2380");
             }
         }
+    }
+    Ok(())
+}
+
+fn possible(config: &ServerConfig) -> Result<()> {
+    config.scheduler()?;
+    addresses(&config.members)?;
+    if config.api_addresses().is_empty() {
+        bail!("members: all are witnesses; list a server with an API");
     }
     let (heartbeat, min, max) = (config.heartbeat_ms, config.election_min_ms, config.election_max_ms);
     if heartbeat == 0 || min <= heartbeat || max <= min {
@@ -61,7 +86,9 @@ fn possible(config: &ServerConfig) -> Result<()> {
             .with_context(|| format!("external-ip-ranges has {range:?}; write a network, such as 192.0.2.0/24"))?;
     }
     super::balancers(config)?;
+    super::api_address::check(config)?;
     config.records()?;
+    crate::backup::Plan::of(config)?;
     config.webhook()?;
     config.acme.as_ref().map(super::Acme::authority).transpose()?;
     Range::new(&config.cluster_cidr, NODE_BLOCK).context("cluster-cidr")?;
@@ -101,21 +128,18 @@ fn harm_with(config: &ServerConfig, pods: IpNet, services: IpNet) -> Option<Stri
         let domain = &config.cluster_domain;
         return Some(format!("cluster-domain is {domain:?}; write a name in lower case, such as cluster.local"));
     }
-    for member in &config.members {
-        let Ok(SocketAddr::V4(api)) = member.api.parse() else { continue };
-        let name = &member.name;
-        if api.ip().is_unspecified() {
-            return Some(format!("members: api of {name:?} is {api}; write the address that others reach"));
-        }
-        for (key, range) in [("service-cidr", services), ("cluster-cidr", pods)] {
-            if range.contains(&std::net::IpAddr::V4(*api.ip())) {
-                return Some(format!(
-                    "server {name:?} has an address in {key} {range}: pods would not reach it; choose another network"
-                ));
-            }
-        }
+    config.members.iter().find_map(|member| harm_of(member, pods, services))
+}
+
+fn harm_of(member: &MemberConfig, pods: IpNet, services: IpNet) -> Option<String> {
+    let Ok(SocketAddr::V4(api)) = member.api.parse() else { return None };
+    let name = &member.name;
+    if api.ip().is_unspecified() {
+        return Some(format!("members: api of {name:?} is {api}; write the address that others reach"));
     }
-    None
+    let ranges = [("service-cidr", services), ("cluster-cidr", pods)];
+    let (key, range) = ranges.into_iter().find(|(_, range)| range.contains(&std::net::IpAddr::V4(*api.ip())))?;
+    Some(format!("server {name:?} has an address in {key} {range}: pods would not reach it; choose another network"))
 }
 
 fn is_host_and_port(address: &str) -> bool {
@@ -126,12 +150,11 @@ fn is_host_and_port(address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::MemberConfig;
 
     fn valid() -> ServerConfig {
         let address = |port| format!("10.0.0.1:{port}");
-        let member =
-            MemberConfig { name: "a".into(), id: 1, api: address(6443), client: address(2379), peer: address(2380) };
+        let (api, client, peer) = (address(6443), address(2379), address(2380));
+        let member = MemberConfig { name: "a".into(), id: 1, api, client, peer, witness: false };
         ServerConfig { name: "a".into(), members: vec![member], ..ServerConfig::default() }
     }
 

@@ -11,9 +11,13 @@ use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::current::Current;
+use pintle_proto::etcdserverpb::StatusResponse;
 
+use crate::https::Https;
 use crate::pki::{Authority, Leaf, Subject};
 
+/// A server that takes longer counts as down.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Between two tries after one that failed.
 const RETRY: Duration = Duration::from_secs(60);
 /// The clock may be set back by this much without a renewal. Certificates are backdated by more.
@@ -89,6 +93,19 @@ impl Identity {
             }
         }
         Arc::clone(&held.leaf)
+    }
+
+    /// Mutual TLS for Raft's transport.
+    pub(crate) fn peering(&self) -> Result<pintle_raft::Peering> {
+        let server = self.current(|authority, leaf| authority.server_config(leaf, &["h2"]))?;
+        let client = self.current(|authority, leaf| authority.client_config(leaf, &["h2"]))?;
+        Ok(pintle_raft::Tls { server, client }.into())
+    }
+
+    /// etcd's `Maintenance.Status` of the server with this client address; `None` if it does not respond in time.
+    pub(crate) async fn member_status(&self, client_address: &str) -> Option<StatusResponse> {
+        let https = Https::new(&self.authority, &self.leaf()).ok()?;
+        clock::timeout(STATUS_TIMEOUT, https.member_status_at(client_address)).await.ok()?.ok()
     }
 
     /// Settings that `make` makes from the certificate, and makes anew with each new one.

@@ -26,12 +26,9 @@ use pintle_why::{Refusal, Source};
 use tower::ServiceExt;
 
 use super::identity::Identity;
-use crate::https::Https;
 
 /// Changes of the leader that a server remembers.
 const TERMS: usize = 200;
-/// A member that takes longer is shown as silent.
-const MEMBER_ANSWER: Duration = Duration::from_secs(2);
 /// However many pages are open, the members are asked once in this time.
 const MEMBERS_AGE: Duration = Duration::from_secs(1);
 /// The largest answer of the API that an explanation reads: 500 large pods.
@@ -150,11 +147,7 @@ impl Servers {
 
     async fn ask(&self, status: &raft::PeerStatus) -> Member {
         let peer = &status.peer;
-        let asked = async {
-            let https = Https::new(&self.identity.authority, &self.identity.leaf()).ok()?;
-            https.member_status_at(&peer.client_addr).await.ok()
-        };
-        let state = clock::timeout(MEMBER_ANSWER, asked).await.ok().flatten().map(|told| MemberState {
+        let state = self.identity.member_status(&peer.client_addr).await.map(|told| MemberState {
             term: told.raft_term,
             applied: told.raft_applied_index,
             database_bytes: told.db_size,

@@ -18,12 +18,10 @@ use pintle_apiserver::webhook::Receiver;
 use pintle_apiserver::{ApiServer, UserInfo, negotiate};
 use pintle_base::clock;
 use pintle_proto::etcdserverpb::AlarmType;
-use pintle_raft as raft;
 use pintle_records::{Certificate, Cluster, LEAST_BYTES, Member, Options, PATHS, Records, Standing, Target};
-use pintle_store::Store;
 use serde::{Deserialize, Serialize};
 
-use super::identity::Identity;
+use super::Parts;
 use super::page::Visitor;
 use crate::amounts::{self, Amount};
 use crate::pki;
@@ -101,41 +99,66 @@ impl Alerts {
 }
 
 /// A running server, as its records see it.
-pub struct Server {
-    pub name: String,
+pub(super) struct Server {
+    pub parts: Parts,
     pub api: ApiServer,
     pub collector: Collector,
-    pub store: Store,
-    pub raft: raft::Handle,
-    pub identity: Identity,
     pub webhook: Option<Receiver>,
+}
+
+impl Server {
+    /// A witness serves no paths. "Not found" tells the alerts that it is up and follows a leader.
+    async fn ask_witness(&self, name: &str) -> Result<Bytes, Status> {
+        let peer = self.parts.raft.members().into_iter().find(|member| member.peer.name == name);
+        let address = peer.map(|member| member.peer.client_addr).unwrap_or_default();
+        match self.parts.identity.member_status(&address).await {
+            Some(status) if status.leader != 0 => Err(Status::no_such_path()),
+            _ => Err(Status::service_unavailable(format!("witness {name} is down or has no leader"))),
+        }
+    }
 }
 
 impl pintle_records::Server for Server {
     fn name(&self) -> &str {
-        &self.name
+        &self.parts.me.name
     }
 
     fn members(&self) -> Vec<Member> {
-        self.raft.status().peers.iter().map(|one| Member { name: one.peer.name.clone(), is_voter: one.voter }).collect()
+        self.parts
+            .raft
+            .status()
+            .peers
+            .iter()
+            .map(|one| Member { name: one.peer.name.clone(), is_voter: one.voter })
+            .collect()
+    }
+
+    fn witnesses(&self) -> Vec<String> {
+        let members = self.parts.raft.members().into_iter().map(|member| member.peer);
+        members.filter(|peer| peer.api_addr.is_empty()).map(|peer| peer.name).collect()
+    }
+
+    fn key_conflicts(&self) -> Vec<String> {
+        self.parts.shared.key_conflicts()
     }
 
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>> {
         match target {
             Target::Node(name) => Box::pin(self.collector.of_node(name, path, most)),
+            Target::Server(name) if self.witnesses().contains(name) => Box::pin(self.ask_witness(name)),
             Target::Server(name) => Box::pin(self.collector.of_server(name, path, most)),
         }
     }
 
     fn standing(&self) -> Standing {
-        let (status, now) = (self.raft.status(), clock::unix_seconds());
-        let alarms = self.store.alarms().into_iter().map(|alarm| {
+        let (status, now) = (self.parts.raft.status(), clock::unix_seconds());
+        let alarms = self.parts.store.alarms().into_iter().map(|alarm| {
             let server = status.peer(alarm.member).map_or("a former server", |peer| &peer.name);
             format!("{} on {server}", AlarmType::try_from(alarm.kind).unwrap_or_default().as_str_name())
         });
         let own = [
-            (&self.identity.authority.certificate, AUTHORITY_NOTICE, "the cluster's authority".to_owned()),
-            (&self.identity.leaf().certificate, LEAF_NOTICE, format!("the server {}", self.name)),
+            (&self.parts.identity.authority.certificate, AUTHORITY_NOTICE, "the cluster's authority".to_owned()),
+            (&self.parts.identity.leaf().certificate, LEAF_NOTICE, format!("the server {}", self.parts.me.name)),
         ]
         .map(|(pem, notice, of)| pki::end(pem).filter(|ends| ends - now < notice).map(|ends| Certificate { ends, of }));
         let users = self.api.expiring_certificates().into_iter();
@@ -149,15 +172,15 @@ impl pintle_records::Server for Server {
 
     fn reaches_leader(&self) -> BoxFuture<'_, bool> {
         // A follower goes on naming its last leader for as long as it can win no election.
-        Box::pin(async { self.store.read_barrier().await.is_ok() })
+        Box::pin(async { self.parts.store.read_barrier().await.is_ok() })
     }
 
     fn store_metrics(&self) -> String {
-        self.store.metrics_text()
+        self.parts.store.metrics_text()
     }
 
     fn backups(&self) -> u64 {
-        self.store.snapshots_sent()
+        self.parts.store.snapshots_sent() + self.parts.backups.saved()
     }
 
     fn tell(&self, document: Bytes) -> BoxFuture<'_, Result<(), String>> {

@@ -16,8 +16,6 @@ const run = (program, words, input) => execFileSync(program, words, { input, enc
 export const kubectl = (...words) => run(KUBECTL, words);
 export const pintle = (...words) => run(PINTLE, [...words, "--name", CLUSTER]);
 export const create = (...items) => run(KUBECTL, ["create", "-f", "-"], JSON.stringify({ apiVersion: "v1", kind: "List", items }));
-/** Runs `pintle store` against the first server, as the cluster's administrator. */
-export const store = (...words) => run("sh", ["-c", `eval "$("$0" cluster env --name "$CLUSTER")" && ETCDCTL_ENDPOINTS=\${ETCDCTL_ENDPOINTS%%,*} exec "$0" store "$@"`, PINTLE, ...words]);
 export const status = () => JSON.parse(pintle("cluster", "status", "-o", "json"));
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 

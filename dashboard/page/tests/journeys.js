@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
-import { create, dashboard, deployment, inRepository, kubectl, pintle, status, store, until, within } from "./browser.js";
+import { create, dashboard, deployment, inRepository, kubectl, pintle, status, until, within } from "./browser.js";
 
 const MARKUP = `<img src=x onerror="document.title='run'"><script>document.title='run'</script>`;
 const alerts = () => JSON.parse(kubectl("get", "--raw", "/pintle/v1/alerts")).alerts;
@@ -224,9 +224,7 @@ journey("pods, workloads, nodes, servers and the cluster have charts", async () 
 });
 
 journey("a backup and the free disk are seen among the servers", async () => {
-  await see("No backup is known.");
   await see(/iB of .*iB$/, page.getByRole("row", { name: /^s1 / }));
-  store("snapshot", "save", `${process.env.PINTLE_HOME}/backup.db`);
   await see("The last backup was saved");
 });
 

@@ -85,6 +85,7 @@ fn pintle(directory: &Path, [api, client, peer]: [SocketAddr; 3]) -> Result<Prog
         api: api.to_string(),
         client: client.to_string(),
         peer: peer.to_string(),
+        witness: false,
     };
     let config = ServerConfig {
         name: member.name.clone(),

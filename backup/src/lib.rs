@@ -1,0 +1,18 @@
+//! Backup files and the places where they are kept. Knows nothing of the store or of Kubernetes.
+//!
+//! [`archive`] is the file format: a manifest and a payload, compressed, and encrypted with a [`Secret`]. [`name`] says
+//! what a file holds, [`retention`] which files expire, and [`changes`] how to get from a backup to a later moment; these
+//! are pure. A [`Target`] is a directory or an S3 bucket.
+
+pub mod archive;
+pub mod changes;
+pub mod name;
+pub mod retention;
+mod s3;
+mod seal;
+mod secret;
+mod target;
+
+pub use s3::{Bucket, BucketError, Credentials};
+pub use secret::{InvalidSecret, Secret};
+pub use target::{Entry, Target};

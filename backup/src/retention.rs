@@ -1,0 +1,70 @@
+//! Which files have expired. Pure.
+//!
+//! Always holds: only files of the given origin expire, and never the one that was just written.
+
+use jiff::Timestamp;
+
+use crate::name::{BackupName, Origin, SegmentName};
+
+/// The backups to delete after `latest` was written, so that `keep` of its kind and origin remain.
+pub fn expired_backups<'a>(all: &'a [BackupName], latest: &BackupName, keep: usize) -> Vec<&'a BackupName> {
+    // `latest` need not sort last: the clock may have been ahead before.
+    let is_sibling = |name: &&BackupName| name.origin == latest.origin && name.kind == latest.kind && *name != latest;
+    let mut siblings: Vec<&BackupName> = all.iter().filter(is_sibling).collect();
+    siblings.sort();
+    siblings.truncate(siblings.len().saturating_sub(keep.saturating_sub(1)));
+    siblings
+}
+
+/// The segments to delete, of `all` with their sizes: those closed before `since`, and the oldest beyond `max_bytes`.
+pub fn expired_segments<'a>(
+    all: &'a [(SegmentName, u64)],
+    origin: &Origin,
+    since: Timestamp,
+    max_bytes: u64,
+) -> Vec<&'a SegmentName> {
+    let mut own: Vec<_> = all.iter().filter(|(name, _)| name.origin == *origin).collect();
+    own.sort_by_key(|(name, _)| std::cmp::Reverse(name.last));
+    let mut total = 0_u64;
+    let is_kept = |(name, size): &(SegmentName, u64)| {
+        total = total.saturating_add(*size);
+        name.time >= since && total <= max_bytes
+    };
+    let kept = own.iter().copied().map(is_kept).take_while(|is_kept| *is_kept).count();
+    own.into_iter().skip(kept.max(1)).map(|(name, _)| name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::name::Kind;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).expect("time")
+    }
+
+    #[test]
+    fn only_old_backups_of_the_same_kind_server_and_cluster_expire() {
+        let name = |second, kind, cluster, server| BackupName::new(at(second), kind, Origin::new(cluster, server));
+        let own = |second| name(second, Kind::Scheduled, 1, "a");
+        let others =
+            [name(1, Kind::Manual, 1, "a"), name(1, Kind::Scheduled, 2, "a"), name(1, Kind::Scheduled, 1, "b")];
+        let all = [&others[..], &[own(30), own(10), own(20)]].concat();
+        assert_eq!(expired_backups(&all, &own(30), 2), [&own(10)]);
+        assert_eq!(expired_backups(&all, &own(10), 1), [&own(20), &own(30)], "the clock was set back");
+    }
+
+    #[test]
+    fn segments_expire_by_age_and_size() {
+        let origin = Origin::new(1, "a");
+        let segment = |second, server| (SegmentName::new(at(second), second, second, Origin::new(1, server)), 10);
+        let all = [segment(1, "a"), segment(2, "a"), segment(3, "a"), segment(1, "b")];
+        let expired = |since, max_bytes| {
+            expired_segments(&all, &origin, at(since), max_bytes).iter().map(|name| name.last).collect::<Vec<_>>()
+        };
+        assert_eq!(expired(0, 30), [0_i64; 0]);
+        assert_eq!(expired(2, 30), [1]);
+        assert_eq!(expired(0, 15), [2, 1]);
+        assert_eq!(expired(9, 0), [2, 1], "the newest says where to go on");
+    }
+}

@@ -1,0 +1,78 @@
+//! `pintle member`: the servers of a running cluster.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use http::Method;
+use serde_json::json;
+
+use super::wire::{self, ClusterStatus};
+use super::{Admin, print_table, segment};
+use crate::access::AccessArgs;
+use crate::cluster::control::Format;
+use crate::exit::{self, Exit};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum MemberCommand {
+    /// List the servers with their roles, versions and last backups
+    List {
+        #[arg(short, long, value_enum, default_value_t = Format::Table)]
+        output: Format,
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+    /// Remove a server, which then stops; refused if the rest would have no quorum
+    Remove {
+        name: String,
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+    /// Show the settings that all servers must have, or announce a change before restarting them with it
+    Settings {
+        #[arg(value_name = "KEY=VALUE")]
+        changes: Vec<String>,
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+}
+
+pub(crate) async fn run(command: MemberCommand) -> Result<()> {
+    match command {
+        MemberCommand::List { output, access } => {
+            let status: ClusterStatus = Admin::open(&access).await?.get("").await?;
+            match output {
+                Format::Json => println!("{}", serde_json::to_string_pretty(&status)?),
+                Format::Table => {
+                    status.print_members();
+                    status
+                        .problems()
+                        .into_iter()
+                        .chain(status.quorum_advice())
+                        .for_each(|text| eprintln!("warning: {text}"));
+                }
+            }
+        }
+        MemberCommand::Remove { name, access } => {
+            let path = format!("{}/{}", wire::MEMBERS, segment(&name));
+            let status: ClusterStatus = Admin::open(&access).await?.send(Method::DELETE, &path, &json!({})).await?;
+            println!("{name} is removed. If it still runs, it stops within 15 s; then run `pintle uninstall` there.");
+            status.quorum_advice().iter().for_each(|text| eprintln!("warning: {text}"));
+        }
+        MemberCommand::Settings { changes, access } => settings(&Admin::open(&access).await?, &changes).await?,
+    }
+    Ok(())
+}
+
+async fn settings(admin: &Admin, changes: &[String]) -> Result<()> {
+    let parsed: Option<BTreeMap<&str, &str>> = changes.iter().map(|change| change.split_once('=')).collect();
+    let changes = parsed.ok_or_else(|| exit::with(Exit::Usage, "write each change as KEY=VALUE".to_owned()))?;
+    let settings: BTreeMap<String, String> = match changes.is_empty() {
+        true => admin.get::<ClusterStatus>("").await?.settings,
+        false => admin.send(Method::PUT, wire::SETTINGS, &changes).await?,
+    };
+    print_table(["KEY", "VALUE"], settings.into_iter().map(<[String; 2]>::from));
+    if !changes.is_empty() {
+        eprintln!("Now change server.yaml on each server, and restart one after the other: the old value is refused.");
+    }
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! `pintle user`: kubeconfigs for people, and their revocation. `pintle renew`: certificates after a long shutdown.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use http::Method;
+use serde_json::{Value, json};
+
+use super::wire::{self, Credentials, Lifetime, NewUser, UserEntry};
+use super::{Admin, print_table, segment};
+use crate::access::AccessArgs;
+use crate::init::{self, ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
+use crate::kubeconfig::Access;
+use crate::pki::{Authority, Leaf};
+use crate::server::ServerConfig;
+
+#[derive(clap::Subcommand)]
+pub(crate) enum UserCommand {
+    /// Give a user a role, and print a kubeconfig for them
+    Add {
+        name: String,
+        /// A ClusterRole, such as view, edit, admin or cluster-admin
+        #[arg(long)]
+        role: String,
+        /// Namespace in which the role holds; repeat for each [default: the whole cluster]
+        #[arg(short, long = "namespace", value_name = "NAME")]
+        namespaces: Vec<String>,
+        /// How long the kubeconfig is valid
+        #[arg(long, default_value = "365d", value_name = "TIME", value_parser = duration)]
+        ttl: Duration,
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+    /// List the users that were added or revoked
+    List {
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+    /// Refuse all certificates issued to a user so far, and delete the bindings of `user add`
+    Revoke {
+        /// The user, as `kubectl auth whoami` shows it; pintle-admin for admin.kubeconfig
+        name: String,
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+}
+
+#[derive(clap::Args)]
+pub(crate) struct RenewArgs {
+    /// Directory of this server's server.yaml; without one there, the kubeconfig is used as it is
+    #[arg(long, default_value = SERVICE_DIRECTORY, value_name = "DIRECTORY")]
+    directory: PathBuf,
+    /// How long nodes may renew certificates that have expired; 0 ends it
+    #[arg(long = "for", default_value = "1h", value_name = "TIME", value_parser = duration)]
+    window: Duration,
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    crate::amounts::duration(text).ok_or("write a time such as 12h or 90d")
+}
+
+pub(crate) async fn run(command: UserCommand) -> Result<()> {
+    match command {
+        UserCommand::Add { name, role, namespaces, ttl, access } => {
+            let admin = Admin::open(&access).await?;
+            let user = NewUser { name, role, namespaces, lifetime: Lifetime { seconds: ttl.as_secs() } };
+            let Credentials { ca, certificate, key } = admin.send(Method::POST, wire::USERS, &user).await?;
+            let (context, server) = (format!("pintle-{}", user.name), admin.0.server.to_string());
+            let (server, leaf) = (server.trim_end_matches('/'), Leaf { certificate, key });
+            let mut document = Access { context: &context, server, authority: &ca, leaf: &leaf }.document();
+            if let Some(namespace) = user.namespaces.first() {
+                document["contexts"][0]["context"]["namespace"] = json!(namespace);
+            }
+            print!("{}", serde_saphyr::to_string(&document).context("write the kubeconfig as YAML")?);
+        }
+        UserCommand::List { access } => {
+            let users: Vec<UserEntry> = Admin::open(&access).await?.get(wire::USERS).await?;
+            let row = |user: UserEntry| {
+                [user.name, user.roles.join(", "), user.revoked.map(|time| format!("{time:.0}")).unwrap_or_default()]
+            };
+            print_table(["NAME", "ROLES", "REVOKED UP TO"], users.into_iter().map(row));
+        }
+        UserCommand::Revoke { name, access } => {
+            let path = format!("{}/{}", wire::USERS, segment(&name));
+            Admin::open(&access).await?.send::<Value>(Method::DELETE, &path, &json!({})).await?;
+            println!("All certificates issued to {name} so far are refused.");
+            if name == init::ADMINISTRATOR {
+                println!("For a new {ADMIN_KUBECONFIG}, run on each server: pintle renew --for 0");
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn renew(args: RenewArgs) -> Result<()> {
+    let (config, mut access) = (args.directory.join("server.yaml"), args.access);
+    if config.exists() && !access.is_given() {
+        let (config, path) = (ServerConfig::read(&config)?, args.directory.join(ADMIN_KUBECONFIG));
+        init::write_kubeconfig(&path, &config, &Authority::load(&config.pki_dir)?)?;
+        println!("{} is renewed.", path.display());
+        access = AccessArgs::file(path);
+    }
+    let lifetime = Lifetime { seconds: args.window.as_secs() };
+    let until: jiff::Timestamp = Admin::open(&access).await?.send(Method::PUT, wire::RENEWAL, &lifetime).await?;
+    if !args.window.is_zero() {
+        println!("Until {until:.0}, nodes renew their expired certificates. Watch them return: kubectl get nodes -w");
+    }
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! `pintle backup`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use http::Method;
+use jiff::Timestamp;
+use pintle_backup::name::BackupName;
+use serde_json::json;
+
+use super::source::{self, SourceArgs};
+use super::{blocking, file, history};
+use crate::access::AccessArgs;
+use crate::admin::wire::{self, BackupEntry, BackupList};
+use crate::admin::{self, Admin};
+use crate::cluster::control::Format;
+use crate::cluster::progress::{Output, Progress, megabytes};
+use crate::data_dir::Scratch;
+use crate::exit::{self, Exit};
+use crate::server::ServerConfig;
+
+#[derive(clap::Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Have a server take a backup now, into its directory and its bucket
+    Save {
+        /// Also download it to this file
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+    /// List the backups of a server, or those in a directory or bucket
+    List {
+        /// A directory or s3://BUCKET/PREFIX, to list without a running cluster
+        source: Option<String>,
+        #[arg(short, long, value_enum, default_value_t = Format::Table)]
+        output: Format,
+        #[command(flatten)]
+        access: AccessArgs,
+        #[command(flatten)]
+        reading: SourceArgs,
+    },
+    /// Decrypt a backup and read all of it; changes nothing
+    Verify {
+        /// A backup file, or a directory or s3://BUCKET/PREFIX for its newest one
+        source: String,
+        #[command(flatten)]
+        reading: SourceArgs,
+    },
+    /// Print the secret that a restore needs; keep it outside the cluster
+    Secret {
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+}
+
+pub(crate) async fn run(command: BackupCommand) -> Result<()> {
+    match command {
+        BackupCommand::Save { file, access } => save(&Admin::open(&access).await?, file.as_deref()).await,
+        BackupCommand::List { source, output, access, reading } => {
+            let list = match source {
+                Some(location) => list(&[reading.source(&location)?.target]).await,
+                None => Admin::open(&access).await?.get(wire::BACKUPS).await?,
+            };
+            print_list(&list, output)
+        }
+        BackupCommand::Verify { source, reading } => verify(&source, &reading).await,
+        BackupCommand::Secret { access } => {
+            let secret: String =
+                Admin::open(&access).await?.send(Method::POST, wire::BACKUP_SECRET, &json!({})).await?;
+            println!("{secret}");
+            Ok(())
+        }
+    }
+}
+
+async fn save(admin: &Admin, file: Option<&Path>) -> Result<()> {
+    if let Some(file) = file.filter(|file| file.exists()) {
+        return Err(exit::with(Exit::Conflict, format!("{} exists; choose another name", file.display())));
+    }
+    let progress = Progress::new(Output::Text);
+    let step = progress.begin("backup");
+    let saved: BackupEntry = progress.during(&step, admin.job(wire::BACKUPS, &json!({}))).await?;
+    progress.done(step, &format!("{} in {}", megabytes(saved.bytes), saved.targets.join(" and ")));
+    if let Some(file) = file {
+        let step = progress.begin("download");
+        let path = format!("{}/{}", wire::BACKUPS, saved.name);
+        progress.during(&step, admin.download(&path, file, saved.bytes)).await?;
+        progress.done(step, &file.display().to_string());
+    }
+    println!("{}", saved.name);
+    Ok(())
+}
+
+/// The backups in `targets`, oldest first.
+pub(crate) async fn list(targets: &[pintle_backup::Target]) -> BackupList {
+    let mut list = BackupList::default();
+    for target in targets {
+        let found = history::backups(target).await.inspect_err(|error| list.errors.push(format!("{error:#}")));
+        for (name, bytes) in found.into_iter().flatten() {
+            let name = name.to_string();
+            match list.backups.iter_mut().find(|known| known.name == name) {
+                Some(known) => known.targets.push(target.to_string()),
+                None => list.backups.push(BackupEntry { name, bytes, targets: vec![target.to_string()] }),
+            }
+        }
+    }
+    list.backups.sort_by(|one, other| one.name.cmp(&other.name));
+    list
+}
+
+fn print_list(list: &BackupList, output: Format) -> Result<()> {
+    match output {
+        Format::Json => println!("{}", serde_json::to_string_pretty(list)?),
+        Format::Table => {
+            let row = |backup: &BackupEntry| {
+                let age = BackupName::parse(&backup.name).map(|name| admin::ago(name.time)).unwrap_or_default();
+                [backup.name.clone(), age, megabytes(backup.bytes), backup.targets.join(" ")]
+            };
+            admin::print_table(["NAME", "TAKEN", "SIZE", "IN"], list.backups.iter().map(row));
+        }
+    }
+    match list.errors.is_empty() {
+        true => Ok(()),
+        false => Err(exit::with(Exit::Unhealthy, list.errors.join("; "))),
+    }
+}
+
+async fn verify(location: &str, reading: &SourceArgs) -> Result<()> {
+    let (source, secret) = (reading.source(location)?, reading.secret(&ServerConfig::default().pki_dir)?);
+    let (scratch, progress) = (Scratch::temporary()?, Progress::new(Output::Text));
+    let (name, path) = source.fetch(Timestamp::MAX, &scratch, &progress).await?;
+    let (step, snapshot) = (progress.begin("contents"), scratch.join("snapshot"));
+    let manifest = progress.during(&step, source::unpack(&name, path, secret, snapshot.clone())).await?;
+    let scanned = blocking(move || {
+        let mut keys = std::collections::BTreeSet::new();
+        let revision = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
+            match value {
+                Some(_) => keys.insert(key.to_vec()),
+                None => keys.remove(&key[..]),
+            };
+        });
+        Ok((revision.context("read the snapshot in the backup")?, keys.len()))
+    });
+    let (revision, keys) = progress.during(&step, scanned).await?;
+    progress.done(step, &format!("{keys} keys at revision {revision}"));
+    let file::Manifest { server, taken, version, .. } = manifest;
+    println!("{name} is intact: taken by server {server} at {taken:.0}, with pintle {version}");
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! The setting `backup` of a server.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use pintle_backup::{Bucket, Credentials, Target};
+use pintle_base::text;
+use serde::{Deserialize, Serialize};
+
+use crate::amounts::{self, Amount};
+use crate::pki;
+use crate::server::ServerConfig;
+
+const HOUR: Duration = Duration::from_secs(3600);
+pub(super) const DEFAULT_REGION: &str = "us-east-1";
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct BackupConfig {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    directory: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    interval: Option<Amount>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history: Option<Amount>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    history_size: Option<Amount>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    s3: Option<S3Config>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct S3Config {
+    pub(super) url: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) endpoint: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) region: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) credentials_file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ca_file: Option<PathBuf>,
+}
+
+impl S3Config {
+    /// Reads the files that it names. Without a credentials file, the environment has them.
+    pub(super) fn bucket(&self) -> Result<Bucket> {
+        let read = |path: &Path| text::read(path).with_context(|| format!("read {}", path.display()));
+        let credentials = match &self.credentials_file {
+            Some(path) => Credentials::from_file(&read(path)?),
+            None => Credentials::from_variables(&|name| std::env::var(name).ok()),
+        };
+        let credentials = credentials.context(
+            "no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the credentials file, or without one in \
+             the environment",
+        )?;
+        let roots = match (&self.ca_file, &self.endpoint) {
+            (Some(path), _) => pki::roots(&read(path)?)?,
+            (None, Some(endpoint)) if endpoint.starts_with("http://") => rustls::RootCertStore::empty(),
+            (None, _) => pki::system_roots("the S3 CA file")?,
+        };
+        let tls = Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+        let region = self.region.as_deref().unwrap_or(DEFAULT_REGION);
+        Ok(Bucket::new(&self.url, self.endpoint.as_deref(), region, credentials, tls)?)
+    }
+}
+
+/// The setting, checked and with its defaults.
+pub(crate) struct Plan {
+    pub(crate) directory: PathBuf,
+    pub(crate) bucket: Option<Bucket>,
+    /// Zero: a backup is taken only on request.
+    pub(super) interval: Duration,
+    /// Of each kind, for each server and target.
+    pub(super) keep: usize,
+    /// How far back a point-in-time restore reaches. Zero: no changes are recorded.
+    pub(crate) history: Duration,
+    pub(super) history_bytes: u64,
+}
+
+impl Plan {
+    pub(crate) fn of(config: &ServerConfig) -> Result<Self> {
+        let given = config.backup.clone().unwrap_or_default();
+        let time =
+            |key, given: &Option<Amount>, default| given.as_ref().map_or(Ok(default), |it| amounts::time(key, it));
+        let interval = time("backup: interval", &given.interval, 12 * HOUR)?;
+        let history = time("backup: history", &given.history, if interval.is_zero() { interval } else { 24 * HOUR })?;
+        let size = given.history_size.as_ref().map(|size| amounts::size("backup: history-size", size, 64 << 20));
+        let history_bytes = size.transpose()?.unwrap_or(2 << 30);
+        let keep = given.keep.unwrap_or(10);
+        ensure!(keep > 0, "backup: keep is 0; to take no backups, set interval to 0");
+        ensure!(interval.is_zero() || interval.as_secs() >= 2, "backup: interval is less than 2s");
+        ensure!(!interval.is_zero() || history.is_zero(), "backup: history needs scheduled backups, and interval is 0");
+        Ok(Self {
+            directory: given.directory.unwrap_or_else(|| config.data_dir.join("backups")),
+            bucket: given.s3.as_ref().map(S3Config::bucket).transpose().context("backup: s3")?,
+            interval,
+            keep,
+            history: if history_bytes == 0 { Duration::ZERO } else { history },
+            history_bytes,
+        })
+    }
+
+    pub(crate) fn local(&self) -> Target {
+        Target::Directory(self.directory.clone())
+    }
+
+    pub(crate) fn remote(&self) -> Option<Target> {
+        self.bucket.clone().map(|bucket| Target::S3(Box::new(bucket)))
+    }
+
+    /// The directory first.
+    pub(crate) fn targets(&self) -> Vec<Target> {
+        [self.local()].into_iter().chain(self.remote()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(backup: &str) -> Result<Plan> {
+        Plan::of(&crate::yaml::settings(&format!("backup: {{{backup}}}"))?)
+    }
+
+    #[test]
+    fn backups_are_on_by_default_and_settings_without_effect_are_refused() {
+        let default = plan("").expect("valid");
+        assert_eq!((default.interval, default.history), (12 * HOUR, 24 * HOUR));
+        assert!(plan("interval: 0").expect("valid").history.is_zero());
+        for (backup, want) in [
+            ("keep: 0", "set interval to 0"),
+            ("interval: 12", "write a time such as"),
+            ("interval: 0, history: 1h", "history needs scheduled backups"),
+            ("s3: {url: 's3://b', credentials-file: /dev/null}", "backup: s3: "),
+        ] {
+            let error = format!("{:#}", plan(backup).err().expect(backup));
+            assert!(error.contains(want), "{error}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Finds a moment in a backup target: the backup before it, and the changes from there on.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use jiff::Timestamp;
+use pintle_backup::changes::{self, Change};
+use pintle_backup::name::{BackupName, CHANGES_DIR, SegmentName};
+use pintle_backup::{Secret, Target, archive};
+
+use super::blocking;
+use crate::exit::{self, Exit};
+
+const PARALLEL_READS: usize = 8;
+
+/// The backups in `target` with their sizes, oldest first.
+pub(crate) async fn backups(target: &Target) -> Result<Vec<(BackupName, u64)>> {
+    let entries = target.list("").await.with_context(|| format!("list {target}"))?;
+    let mut found: Vec<_> =
+        entries.iter().filter_map(|entry| Some((BackupName::parse(&entry.name)?, entry.size))).collect();
+    found.sort();
+    Ok(found)
+}
+
+/// The change segments of one cluster, with their sizes.
+pub(super) async fn segments(target: &Target, cluster: u32) -> Result<Vec<(SegmentName, u64)>> {
+    let entries = target.list(CHANGES_DIR).await.with_context(|| format!("list {target}"))?;
+    let parsed = entries.iter().filter_map(|entry| Some((SegmentName::parse(&entry.name)?, entry.size)));
+    Ok(parsed.filter(|(name, _)| name.origin.cluster == cluster).collect())
+}
+
+/// The newest backup that was complete at `time`. Without `cluster`, the target must hold the backups of only one.
+pub(crate) async fn choose(target: &Target, time: Timestamp, cluster: Option<u32>) -> Result<BackupName> {
+    let mut all: Vec<BackupName> = backups(target).await?.into_iter().map(|(name, _)| name).collect();
+    all.retain(|name| cluster.is_none_or(|cluster| name.origin.cluster == cluster));
+    // 0 is for the backup before an upgrade from a version that had no id.
+    let known = all.iter().filter(|name| name.origin.cluster != 0);
+    let newest: BTreeMap<u32, String> = known.map(|name| (name.origin.cluster, name.to_string())).collect();
+    if newest.len() > 1 {
+        let names: Vec<String> = newest.into_values().collect();
+        let text = format!("{target} holds backups of several clusters; name a file. The newest: {}", names.join(", "));
+        return Err(exit::with(Exit::Conflict, text));
+    }
+    all.iter().rev().find(|name| name.time <= time).cloned().ok_or_else(|| {
+        let text = match all.first() {
+            Some(oldest) => format!("the oldest backup in {target} is from {}; choose a later time", oldest.time),
+            None => format!("{target} holds no backup"),
+        };
+        exit::with(Exit::NotFound, text)
+    })
+}
+
+/// What changed between a backup and a moment.
+#[derive(Default)]
+pub(crate) struct Delta {
+    /// The last value of each changed key; `None` if it was deleted.
+    pub(crate) values: BTreeMap<Bytes, Option<Bytes>>,
+    /// When the last of these changes was made, whether or not its key was wanted.
+    pub(crate) last_change: Option<Timestamp>,
+    /// Later changes were recorded, but some before them are missing.
+    pub(crate) has_gap: bool,
+}
+
+/// Reads the changes after `revision` up to `time`, of the keys that `is_wanted`.
+pub(crate) async fn changes(
+    target: &Target,
+    secret: &Secret,
+    (cluster, revision): (u32, i64),
+    time: Timestamp,
+    is_wanted: &(dyn Fn(&[u8]) -> bool + Sync),
+) -> Result<Delta> {
+    let all: Vec<SegmentName> = segments(target, cluster).await?.into_iter().map(|(name, _)| name).collect();
+    // A server that was down stamps changes late, when it catches up. These revisions are known to be early enough.
+    let certain = all.iter().filter(|name| name.time <= time).map(|name| name.last).max().unwrap_or(0);
+    let chain: Vec<SegmentName> = changes::chain(&all, revision, i64::MAX).into_iter().cloned().collect();
+    let mut contents = stream::iter(chain).map(|name| read(target, secret, name)).buffered(PARALLEL_READS);
+    let (mut delta, mut reached) = (Delta::default(), revision);
+    while let Some((last, changes)) = contents.try_next().await? {
+        for change in changes.into_iter().filter(|change| change.revision > reached) {
+            if change.revision > certain && change.millis > time.as_millisecond() {
+                return Ok(delta);
+            }
+            delta.last_change = Timestamp::from_millisecond(change.millis).ok().map(|made| made.min(time));
+            if is_wanted(&change.key) {
+                // Copied, or each value would keep its whole segment in memory.
+                let value = change.value.as_deref().map(Bytes::copy_from_slice);
+                delta.values.insert(Bytes::copy_from_slice(&change.key), value);
+            }
+        }
+        reached = last;
+    }
+    delta.has_gap = reached < certain;
+    Ok(delta)
+}
+
+/// The last revision of a segment, and its changes.
+async fn read(target: &Target, secret: &Secret, name: SegmentName) -> Result<(i64, Vec<Change>)> {
+    let text = name.to_string();
+    let failed = || format!("read {name} in {target}");
+    let (content, secret) = (target.read(&text).await.with_context(failed)?, secret.clone());
+    let decoded = blocking(move || {
+        let (manifest, mut reader) = archive::Reader::new(&content[..], &secret)?;
+        ensure!(manifest == text.as_bytes(), "the file was renamed");
+        let mut payload = Vec::new();
+        reader.read_to_end(&mut payload)?;
+        Ok(changes::decode(payload.into())?)
+    });
+    Ok((name.last, decoded.await.with_context(failed)?))
+}

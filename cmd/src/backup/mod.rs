@@ -1,0 +1,23 @@
+//! Backups of a Kubernetes cluster. `pintle-backup` has the file format and the targets; this module decides what goes in.
+//!
+//! On a server, [`service`] takes backups and uploads them, and [`shipper`] records the changes in between. [`history`]
+//! reads both back, for `pintle restore`. [`command`] is `pintle backup`.
+
+pub(crate) mod command;
+mod config;
+pub(crate) mod file;
+pub(crate) mod history;
+mod service;
+mod shipper;
+pub(crate) mod source;
+
+pub(crate) use config::{BackupConfig, Plan};
+pub(crate) use service::{Backups, before_upgrade};
+pub(crate) use shipper::FLUSH_INTERVAL;
+
+/// Runs file work off the runtime's threads.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}

@@ -1,0 +1,312 @@
+//! A server's backups: the schedule, retention, and the copies in the bucket.
+//!
+//! Each server keeps its own, so none depends on a leader or on another server's disk. Always holds: a backup is taken
+//! only after a linearizable read, so that a server which is cut off never replaces good backups with old data; and old
+//! ones are deleted only after a new one was verified.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use jiff::Timestamp;
+use pintle_backup::name::{BackupName, CHANGES_DIR, Kind, Origin, SegmentName};
+use pintle_backup::{Bucket, Target, retention};
+use pintle_base::backoff::Backoff;
+use pintle_base::clock;
+use pintle_base::task::Group;
+use pintle_store::Store;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::file::{self, Saved};
+use super::{Plan, blocking, history, shipper};
+use crate::admin::wire::{BackupEntry, BackupState};
+use crate::server::ServerConfig;
+
+/// The schedule goes by the wall clock, which may be set.
+const SCHEDULE_CHECK: Duration = Duration::from_secs(600);
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
+
+pub(crate) struct Backups {
+    pub(crate) plan: Plan,
+    config: Arc<ServerConfig>,
+    pub(super) store: Store,
+    pub(super) group: Group,
+    /// Part of the file names; 0 until [`Backups::start`].
+    cluster: AtomicU32,
+    /// Held while a backup is written.
+    writing: tokio::sync::Mutex<()>,
+    state: watch::Sender<BackupState>,
+    saved: AtomicU64,
+    /// Local files that the bucket lacks.
+    pending: parking_lot::Mutex<BTreeSet<String>>,
+    has_pending: Notify,
+}
+
+/// The jobs that can fail, each with its own entry in [`BackupState::errors`].
+#[derive(Clone, Copy)]
+pub(super) enum Job {
+    Backup,
+    Upload,
+    Changes,
+}
+
+impl Backups {
+    pub(crate) fn new(config: Arc<ServerConfig>, store: Store, group: Group) -> Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            plan: Plan::of(&config)?,
+            config,
+            store,
+            group,
+            cluster: AtomicU32::new(0),
+            writing: tokio::sync::Mutex::default(),
+            state: watch::Sender::default(),
+            saved: AtomicU64::new(0),
+            pending: parking_lot::Mutex::default(),
+            has_pending: Notify::new(),
+        }))
+    }
+
+    pub(crate) fn start(self: &Arc<Self>, cluster: u32) {
+        self.cluster.store(cluster, Ordering::Relaxed);
+        if !self.plan.interval.is_zero() {
+            self.group.spawn_until_stopped("backup-schedule", Arc::clone(self).run_schedule());
+        }
+        if let Some(bucket) = self.plan.bucket.clone() {
+            self.group.spawn_until_stopped("backup-upload", Arc::clone(self).run_uploads(bucket));
+        }
+    }
+
+    pub(crate) fn state(&self) -> watch::Receiver<BackupState> {
+        self.state.subscribe()
+    }
+
+    /// Backups that reached all targets since this server started.
+    pub(crate) fn saved(&self) -> u64 {
+        self.saved.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn origin(&self) -> Origin {
+        Origin::new(self.cluster.load(Ordering::Relaxed), &self.config.name)
+    }
+
+    pub(super) fn config(&self) -> &ServerConfig {
+        &self.config
+    }
+
+    /// Takes a backup on request, and waits for its upload.
+    pub(crate) async fn save_now(&self) -> Result<BackupEntry> {
+        anyhow::ensure!(self.origin().cluster != 0, "this server is still waiting for a quorum; see `pintle status`");
+        let Saved { name, bytes, .. } = self.save(Kind::Manual).await?;
+        let mut targets = vec![self.plan.local().to_string()];
+        if let Some(bucket) = &self.plan.bucket {
+            let uploaded = self.upload(bucket, &name.to_string()).await;
+            uploaded.inspect_err(|_| self.upload_later(name.to_string())).with_context(|| {
+                format!("{name} is saved in {}, and the server will retry the upload", self.plan.local())
+            })?;
+            targets.push(bucket.to_string());
+        }
+        Ok(BackupEntry { name: name.to_string(), bytes, targets })
+    }
+
+    /// Takes a scheduled backup now. Returns its revision.
+    pub(super) async fn save_scheduled(&self) -> Result<i64> {
+        let saved = self.save(Kind::Scheduled).await?;
+        self.upload_later(saved.name.to_string());
+        Ok(saved.revision)
+    }
+
+    async fn save(&self, kind: Kind) -> Result<Saved> {
+        let _writing = self.writing.lock().await;
+        self.store.read_barrier().await.context("no backup is taken without a quorum")?;
+        let saved = write(&self.config, &self.store, &self.plan, (kind, self.origin()), self.group.token()).await?;
+        self.state.send_modify(|state| state.last = Some(saved.name.time));
+        if self.plan.bucket.is_none() {
+            self.saved.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(saved)
+    }
+
+    /// Publishes the outcome of a job, and logs when it changes.
+    pub(super) fn report(&self, job: Job, error: Option<&anyhow::Error>) {
+        let job = match job {
+            Job::Backup => "backup",
+            Job::Upload => "upload",
+            Job::Changes => "change recording",
+        };
+        let error = error.map(|error| format!("{error:#}"));
+        self.state.send_if_modified(|state| {
+            if state.errors.get(job) == error.as_ref() {
+                return false;
+            }
+            match error {
+                Some(error) => {
+                    tracing::error!(error, "{job} failed, will retry");
+                    state.errors.insert(job.to_owned(), error)
+                }
+                None => {
+                    tracing::info!("{job} works again");
+                    state.errors.remove(job)
+                }
+            };
+            true
+        });
+    }
+
+    async fn run_schedule(self: Arc<Self>) {
+        if !self.plan.history.is_zero() {
+            // Recording begins with a backup if it has none to go on from; the schedule must not take a second one.
+            let (started, has_started) = tokio::sync::oneshot::channel();
+            self.group.spawn_until_stopped("backup-changes", shipper::run(Arc::clone(&self), started));
+            if has_started.await.is_err() {
+                return;
+            }
+        }
+        let mut backoff = retries();
+        loop {
+            let outcome = self.save_if_due().await;
+            self.report(Job::Backup, outcome.as_ref().err());
+            let pause = outcome.inspect(|_| backoff.reset()).unwrap_or_else(|_| backoff.next_delay());
+            clock::sleep(pause.min(SCHEDULE_CHECK)).await;
+        }
+    }
+
+    /// Returns the time until the next one is due.
+    async fn save_if_due(&self) -> Result<Duration> {
+        let own = self.own_backups(&self.plan.local()).await?;
+        let (now, last) = (Timestamp::now(), own.iter().map(|name| name.time).max());
+        self.state.send_if_modified(|state| std::mem::replace(&mut state.last, last) != last);
+        // One from the future was taken by a wrong clock, and must not hold up the schedule.
+        let scheduled = own.iter().filter(|name| name.kind == Kind::Scheduled);
+        match scheduled.map(|name| now.duration_since(name.time).unsigned_abs()).min() {
+            Some(age) if age < self.plan.interval => Ok(self.plan.interval - age),
+            _ => self.save_scheduled().await.map(|_| self.plan.interval),
+        }
+    }
+
+    pub(super) async fn own_backups(&self, target: &Target) -> Result<Vec<BackupName>> {
+        let all = history::backups(target).await?.into_iter().map(|(name, _)| name);
+        Ok(all.filter(|name| name.origin == self.origin()).collect())
+    }
+
+    pub(super) fn upload_later(&self, name: String) {
+        if self.plan.bucket.is_some() {
+            self.pending.lock().insert(name);
+            self.has_pending.notify_one();
+        }
+    }
+
+    async fn run_uploads(self: Arc<Self>, bucket: Bucket) {
+        let (mut backoff, mut is_reconciled) = (retries(), false);
+        loop {
+            let outcome = async {
+                if !is_reconciled {
+                    self.find_missing(&bucket).await?;
+                    is_reconciled = true;
+                }
+                self.upload_pending(&bucket).await
+            };
+            let outcome = outcome.await;
+            self.report(Job::Upload, outcome.as_ref().err());
+            if outcome.is_ok() {
+                backoff.reset();
+                self.has_pending.notified().await;
+            } else {
+                clock::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+
+    /// Queues what an earlier process left, or wrote before there was a bucket.
+    async fn find_missing(&self, bucket: &Bucket) -> Result<()> {
+        let is_own = |name: &str| {
+            let backup = BackupName::parse(name).map(|name| name.origin);
+            let origin = backup.or_else(|| SegmentName::parse(name).map(|name| name.origin));
+            origin.is_some_and(|origin| origin == self.origin() || origin == Origin::new(0, &self.config.name))
+        };
+        let remote = Target::S3(Box::new(bucket.clone()));
+        for directory in ["", CHANGES_DIR] {
+            let present = remote.list(directory).await.with_context(|| format!("list {bucket}"))?;
+            let present: BTreeSet<String> = present.into_iter().map(|entry| entry.name).collect();
+            let local = self.plan.local().list(directory).await?.into_iter().map(|entry| entry.name);
+            self.pending.lock().extend(local.filter(|name| is_own(name) && !present.contains(name)));
+        }
+        Ok(())
+    }
+
+    async fn upload_pending(&self, bucket: &Bucket) -> Result<()> {
+        loop {
+            let Some(name) = self.pending.lock().first().cloned() else { return Ok(()) };
+            // It may have been pruned while the bucket was unreachable.
+            if self.plan.directory.join(&name).exists() {
+                self.upload(bucket, &name).await?;
+            }
+            self.pending.lock().remove(&name);
+        }
+    }
+
+    async fn upload(&self, bucket: &Bucket, name: &str) -> Result<()> {
+        let failed = || format!("upload to {bucket}");
+        let Some(backup) = BackupName::parse(name) else {
+            return match self.plan.local().read(name).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                content => bucket.put(name, content?).await.with_context(failed),
+            };
+        };
+        bucket.upload_verified(name, &self.plan.directory.join(name)).await.with_context(failed)?;
+        tracing::info!(name, %bucket, "uploaded a backup");
+        self.saved.fetch_add(1, Ordering::Relaxed);
+        prune(&Target::S3(Box::new(bucket.clone())), &backup, self.plan.keep).await;
+        Ok(())
+    }
+}
+
+pub(super) fn retries() -> Backoff {
+    Backoff::new(FIRST_RETRY, LONGEST_RETRY)
+}
+
+/// Saves the data as an older version left it, before Raft runs.
+pub(crate) async fn before_upgrade(config: &Arc<ServerConfig>, store: &Store, cluster: u32) -> Result<()> {
+    let plan = Plan::of(config)?;
+    if plan.interval.is_zero() {
+        tracing::warn!("this version starts without a backup of the old one's data, since backup: interval is 0");
+        return Ok(());
+    }
+    let name = (Kind::Upgrade, Origin::new(cluster, &config.name));
+    write(config, store, &plan, name, CancellationToken::new()).await.map(drop).context(
+        "a new version takes a backup before it first writes; fix the cause, or turn backups off with `backup: {interval: 0}`",
+    )
+}
+
+/// Writes a backup to the directory, and prunes that.
+async fn write(
+    config: &Arc<ServerConfig>,
+    store: &Store,
+    plan: &Plan,
+    name: (Kind, Origin),
+    stop: CancellationToken,
+) -> Result<Saved> {
+    let (config, store, directory, began) = (Arc::clone(config), store.clone(), plan.directory.clone(), clock::now());
+    let saved = blocking(move || file::save_backup(&config, &store, &directory, name, stop)).await?;
+    tracing::info!(name = %saved.name, saved.revision, saved.bytes, took = ?began.elapsed(), "saved a backup");
+    prune(&plan.local(), &saved.name, plan.keep).await;
+    Ok(saved)
+}
+
+/// A failure is no failure of the backup: a bucket may forbid deleting.
+async fn prune(target: &Target, latest: &BackupName, keep: usize) {
+    let pruned = async {
+        let all: Vec<BackupName> = history::backups(target).await?.into_iter().map(|(name, _)| name).collect();
+        for name in retention::expired_backups(&all, latest, keep) {
+            target.delete(&name.to_string()).await?;
+        }
+        anyhow::Ok(())
+    };
+    if let Err(error) = pruned.await {
+        tracing::warn!(error = format!("{error:#}"), %target, "expired backups are not deleted");
+    }
+}

@@ -1,0 +1,116 @@
+//! Where a command finds backups without a running cluster, and the secret for them.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use jiff::Timestamp;
+use pintle_backup::{Secret, Target};
+use pintle_base::text;
+
+use super::config::{DEFAULT_REGION, S3Config};
+use super::file::{self, Manifest};
+use super::{blocking, history};
+use crate::cluster::progress::{Progress, megabytes};
+use crate::data_dir::Scratch;
+use crate::exit::{self, Exit};
+use crate::pki::Authority;
+
+const SECRET_VARIABLE: &str = "PINTLE_BACKUP_SECRET";
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "Reading backups")]
+pub(crate) struct SourceArgs {
+    /// File with the output of `pintle backup secret` [default: $PINTLE_BACKUP_SECRET, else this server's own secret]
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// URL of the S3 server [default: AWS]
+    #[arg(long, env = "AWS_ENDPOINT_URL", value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// Region of the bucket
+    #[arg(long, env = "AWS_REGION", default_value = DEFAULT_REGION, value_name = "REGION")]
+    s3_region: String,
+    /// File with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY [default: these environment variables]
+    #[arg(long, value_name = "FILE")]
+    s3_credentials_file: Option<PathBuf>,
+    /// CA certificates of the S3 server [default: those that this machine trusts]
+    #[arg(long, value_name = "FILE")]
+    s3_ca_file: Option<PathBuf>,
+}
+
+/// A target, and one file in it unless the choice is left open.
+pub(crate) struct Source {
+    pub(crate) target: Target,
+    pub(crate) file: Option<String>,
+}
+
+impl SourceArgs {
+    /// `location` is a file, a directory, or the same as `s3://BUCKET/PATH`.
+    pub(crate) fn source(&self, location: &str) -> Result<Source> {
+        if location.starts_with("s3://") {
+            let (url, file) = match location.rsplit_once('/') {
+                Some((url, file)) if file.ends_with(".backup") => (url, Some(file.to_owned())),
+                _ => (location, None),
+            };
+            let config = S3Config {
+                url: url.to_owned(),
+                endpoint: self.s3_endpoint.clone(),
+                region: Some(self.s3_region.clone()),
+                credentials_file: self.s3_credentials_file.clone(),
+                ca_file: self.s3_ca_file.clone(),
+            };
+            let bucket = config.bucket().map_err(|error| exit::with(Exit::Usage, format!("{error:#}")))?;
+            return Ok(Source { target: Target::S3(Box::new(bucket)), file });
+        }
+        let path = std::path::absolute(location).ok().filter(|path| path.exists());
+        let path =
+            path.ok_or_else(|| exit::with(Exit::NotFound, format!("there is no file or directory {location:?}")))?;
+        Ok(match (path.parent(), path.file_name().and_then(|name| name.to_str())) {
+            (Some(parent), Some(name)) if !path.is_dir() => {
+                Source { target: Target::Directory(parent.to_owned()), file: Some(name.to_owned()) }
+            }
+            _ => Source { target: Target::Directory(path), file: None },
+        })
+    }
+
+    /// The secret that was given, else that of the keys in `pki_dir`.
+    pub(crate) fn secret(&self, pki_dir: &Path) -> Result<Secret> {
+        let usage = |text: String| exit::with(Exit::Usage, text);
+        let given = match &self.secret_file {
+            Some(path) => Some(text::read(path).with_context(|| format!("read {}", path.display()))?),
+            None => std::env::var(SECRET_VARIABLE).ok().filter(|text| !text.is_empty()),
+        };
+        match given {
+            Some(text) => text.parse().map_err(|error| usage(format!("{error}"))),
+            None if pki_dir.join("ca.crt").exists() => file::secret_of(&Authority::load(pki_dir)?),
+            None => {
+                Err(usage("backups are encrypted; pass the output of `pintle backup secret` with --secret-file".into()))
+            }
+        }
+    }
+}
+
+impl Source {
+    /// The name of the file, or of the newest backup that was complete at `time`; and its path, after a download.
+    pub(crate) async fn fetch(
+        &self,
+        time: Timestamp,
+        scratch: &Scratch,
+        progress: &Progress,
+    ) -> Result<(String, PathBuf)> {
+        let name = match &self.file {
+            Some(name) => name.clone(),
+            None => history::choose(&self.target, time, None).await?.to_string(),
+        };
+        let step = progress.begin("source");
+        let report = |bytes| progress.waiting(&step, &megabytes(bytes));
+        let path = self.target.fetch(&name, &scratch.join("download"), &report).await;
+        let path = path.with_context(|| format!("fetch {name} from {}", self.target))?;
+        progress.done(step, &name);
+        Ok((name, path))
+    }
+}
+
+/// Decrypts the backup at `path`, which is called `name`, and writes its snapshot to `snapshot`.
+pub(crate) async fn unpack(name: &str, path: PathBuf, secret: Secret, snapshot: PathBuf) -> Result<Manifest> {
+    blocking(move || file::unpack(&path, &secret, &snapshot)).await.with_context(|| format!("read {name}"))
+}

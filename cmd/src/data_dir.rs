@@ -1,0 +1,215 @@
+//! What a server keeps in its data directory beside the store and the log, and how these are replaced.
+//!
+//! Always holds: replaced data is moved aside, never deleted, and no server starts on a directory whose restore was
+//! interrupted.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use pintle_base::durable;
+use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::exit::{self, Exit};
+use crate::pki;
+
+const STAMP: &str = "server.json";
+const JOURNAL: &str = "restore-incomplete";
+/// What belongs to one member of one history. The log says whose directory this is, so it moves last.
+const MEMBER_FILES: [&str; 3] = [STAMP, STATE_DIR, RAFT_DIR];
+
+/// Who last ran on the directory. Releases up to `db24b0b` wrote none.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct Stamp {
+    pub(crate) version: String,
+    /// See [`pki::key_hashes`]. They tie the directory to its cluster across renewals of the CA certificate.
+    pub(crate) ca_keys: Vec<String>,
+}
+
+impl Stamp {
+    /// That of this version, with the CA certificates in `ca_pem`.
+    pub(crate) fn new(ca_pem: &str) -> Result<Self> {
+        Ok(Self { version: crate::VERSION.to_owned(), ca_keys: pki::key_hashes(ca_pem)? })
+    }
+
+    pub(crate) fn read(data_dir: &Path) -> Result<Self> {
+        read_json(&data_dir.join(STAMP)).map(Option::unwrap_or_default)
+    }
+
+    pub(crate) fn write(&self, data_dir: &Path) -> Result<()> {
+        write_json(&data_dir.join(STAMP), self)
+    }
+}
+
+/// A restore that has begun to move files.
+#[derive(Serialize, Deserialize)]
+struct Journal {
+    /// Name of the directory that the old files go to.
+    aside: String,
+    old_files: Vec<String>,
+}
+
+impl Journal {
+    fn new(data_dir: &Path) -> Self {
+        let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ");
+        let present = MEMBER_FILES.into_iter().filter(|name| data_dir.join(name).exists());
+        Self { aside: format!("replaced-{time}"), old_files: present.map(str::to_owned).collect() }
+    }
+
+    fn move_aside(&self, data_dir: &Path) -> Result<Option<PathBuf>> {
+        if self.old_files.is_empty() {
+            return Ok(None);
+        }
+        let aside = data_dir.join(&self.aside);
+        pki::private_directory(&aside)?;
+        self.old_files.iter().try_for_each(|name| move_file(name, data_dir, &aside))?;
+        Ok(Some(aside))
+    }
+}
+
+/// Moves the member's data into a subdirectory, and returns that if there was any. The caller holds the lock.
+pub(crate) fn set_aside(data_dir: &Path) -> Result<Option<PathBuf>> {
+    Journal::new(data_dir).move_aside(data_dir)
+}
+
+/// Replaces the member's data with that in `staged`. `configure` runs first, while no server can start. Returns where
+/// the old data is. The caller holds the lock.
+pub(crate) fn replace(
+    data_dir: &Path,
+    staged: &Path,
+    configure: impl FnOnce() -> Result<()>,
+) -> Result<Option<PathBuf>> {
+    let journal = Journal::new(data_dir);
+    write_json(&data_dir.join(JOURNAL), &journal)?;
+    configure()?;
+    let aside = journal.move_aside(data_dir)?;
+    MEMBER_FILES.iter().try_for_each(|name| move_file(name, staged, data_dir))?;
+    remove(&data_dir.join(JOURNAL))?;
+    durable::sync_dir(data_dir).with_context(|| format!("sync {}", data_dir.display()))?;
+    Ok(aside)
+}
+
+/// Puts back what an interrupted [`replace`] has moved. The journal stays until a restore completes: the configuration
+/// may be that of the restored server already.
+pub(crate) fn undo_incomplete_restore(data_dir: &Path) -> Result<()> {
+    let Some(journal) = read_json::<Journal>(&data_dir.join(JOURNAL))? else { return Ok(()) };
+    let aside = data_dir.join(&journal.aside);
+    for name in MEMBER_FILES {
+        let was_moved = aside.join(name).exists();
+        if was_moved || !journal.old_files.iter().any(|old| old == name) {
+            // Written by the interrupted restore; no server has run on it.
+            remove(&data_dir.join(name))?;
+        }
+        if was_moved {
+            move_file(name, &aside, data_dir)?;
+        }
+    }
+    match fs::remove_dir(&aside) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context(format!("remove {}", aside.display())),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn refuse_incomplete_restore(data_dir: &Path) -> Result<()> {
+    if !data_dir.join(JOURNAL).exists() {
+        return Ok(());
+    }
+    let text = format!("a restore into {} was interrupted; run the same `pintle restore` again", data_dir.display());
+    Err(exit::with(Exit::Conflict, text))
+}
+
+/// A private directory for temporary files, removed when dropped. One that a killed process left is emptied first.
+pub(crate) struct Scratch(PathBuf);
+
+impl Scratch {
+    pub(crate) fn new(path: PathBuf) -> Result<Self> {
+        remove(&path)?;
+        pki::private_directory(&path)?;
+        Ok(Self(path))
+    }
+
+    /// In the system's directory for temporary files, under a name that nobody can have prepared.
+    pub(crate) fn temporary() -> Result<Self> {
+        Self::new(std::env::temp_dir().join(format!("pintle-{}", pintle_base::rng::uuid())))
+    }
+
+    pub(crate) fn join(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        if let Err(error) = remove(&self.0) {
+            tracing::warn!(error = format!("{error:#}"), "temporary files are left behind");
+        }
+    }
+}
+
+fn move_file(name: &str, from: &Path, to: &Path) -> Result<()> {
+    let moved = fs::rename(from.join(name), to.join(name));
+    let synced = moved.and_then(|()| durable::sync_dir(to)).and_then(|()| durable::sync_dir(from));
+    synced.with_context(|| format!("move {} to {}", from.join(name).display(), to.display()))
+}
+
+fn remove(path: &Path) -> Result<()> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context(format!("remove {}", path.display())),
+        _ => Ok(()),
+    }
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    let parsed = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+    };
+    parsed.map(Some).with_context(|| format!("read {}", path.display()))
+}
+
+fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    durable::replace_private(path, &serde_json::to_vec(value)?).with_context(|| format!("write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fill(directory: &Path, names: &[&str], content: &str) {
+        fs::create_dir_all(directory).expect("create");
+        names.iter().for_each(|name| fs::write(directory.join(name), content).expect("write"));
+    }
+
+    fn contents(directory: &Path) -> [Option<String>; 3] {
+        MEMBER_FILES.map(|name| fs::read_to_string(directory.join(name)).ok())
+    }
+
+    #[test]
+    fn a_replacement_that_stops_at_any_file_is_undone_and_repeated() {
+        for (old_files, staged_files) in
+            (0..3).flat_map(|count| [(&MEMBER_FILES[..], count), (&MEMBER_FILES[1..], count)])
+        {
+            let root = tempfile::tempdir().expect("tempdir");
+            let (data, staged) = (root.path().join("data"), root.path().join("staged"));
+            fill(&data, old_files, "old");
+            let before = contents(&data);
+            fill(&staged, &MEMBER_FILES[..staged_files], "new");
+            replace(&data, &staged, || Ok(())).expect_err("a staged file is missing");
+            assert!(refuse_incomplete_restore(&data).is_err());
+            for _ in 0..2 {
+                undo_incomplete_restore(&data).expect("undone");
+                assert_eq!(contents(&data), before);
+            }
+
+            fill(&staged, &MEMBER_FILES, "new");
+            let aside = replace(&data, &staged, || Ok(())).expect("replaced").expect("there was data");
+            assert_eq!(contents(&aside), before);
+            assert!(contents(&data).iter().all(|content| content.as_deref() == Some("new")));
+            refuse_incomplete_restore(&data).expect("complete");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Finds the state that a whole cluster is restored to: in a backup with its recorded changes, a plain snapshot, or the data
+//! directory of a survivor.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use jiff::Timestamp;
+use pintle_backup::{Secret, Target};
+use pintle_raft as raft;
+use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
+
+use super::destination::{Destination, Loaded};
+use super::{RestoreArgs, replica, snapshot};
+use crate::backup::file::{self, Manifest};
+use crate::backup::source::{self, Source};
+use crate::backup::{Plan, blocking, history};
+use crate::cluster::progress::Progress;
+use crate::data_dir::Scratch;
+use crate::exit::{self, Exit};
+use crate::member;
+
+struct Restore<'a> {
+    args: &'a RestoreArgs,
+    destination: &'a Destination<'a>,
+    scratch: &'a Scratch,
+    progress: &'a Progress,
+}
+
+pub(super) async fn run(args: &RestoreArgs) -> Result<()> {
+    let destination = Destination::open(&args.machine, args.config.as_deref()).await?;
+    let restore =
+        Restore { args, destination: &destination, scratch: &destination.scratch, progress: &destination.progress };
+    let loaded = restore.load().await.inspect_err(|_| destination.progress.clear())?;
+    destination.install(loaded).await
+}
+
+impl Restore<'_> {
+    async fn load(&self) -> Result<Loaded> {
+        let source = match (&self.args.source, &self.destination.existing) {
+            (Some(location), _) if Path::new(location).join(RAFT_DIR).is_dir() => {
+                return self.load_survivor(Path::new(location)).await;
+            }
+            (Some(location), _) => self.args.reading.source(location)?,
+            (None, Some(config)) => Source { target: Plan::of(config)?.local(), file: None },
+            (None, None) => {
+                return Err(usage("this machine is no server yet; name a backup file, directory or bucket"));
+            }
+        };
+        // A named file is restored as it is; in a directory or bucket, the latest state is meant.
+        let time = self.args.to.or(source.file.is_none().then_some(Timestamp::MAX));
+        let (name, path) = source.fetch(time.unwrap_or(Timestamp::MAX), self.scratch, self.progress).await?;
+        if !file::is_backup(&path)? {
+            self.refuse_time("a plain snapshot")?;
+            return Ok(Loaded { snapshot: path, bundle: None, raft_cluster_id: None });
+        }
+        let (step, snapshot) = (self.progress.begin("backup"), self.scratch.join("snapshot"));
+        let secret = self.args.reading.secret(&self.destination.pki_dir())?;
+        let manifest =
+            self.progress.during(&step, source::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
+        self.progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
+        if let Some(time) = time {
+            self.roll_forward(&source.target, &secret, &manifest, &snapshot, time).await?;
+        }
+        Ok(Loaded { snapshot, raft_cluster_id: Some(manifest.raft_cluster_id), bundle: Some(manifest.bundle) })
+    }
+
+    /// Replaces `snapshot` with the state at `time`.
+    async fn roll_forward(
+        &self,
+        target: &Target,
+        secret: &Secret,
+        manifest: &Manifest,
+        snapshot: &Path,
+        time: Timestamp,
+    ) -> Result<()> {
+        if time < manifest.taken {
+            return Err(usage(&format!(
+                "this backup is from {:.0}, after the time of --to; name its directory",
+                manifest.taken
+            )));
+        }
+        let step = self.progress.begin("changes");
+        let replay = async {
+            let file = snapshot.to_owned();
+            let revision = blocking(move || snapshot::inspect(&file)).await?.revision;
+            let delta = history::changes(target, secret, (manifest.cluster, revision), time, &|_| true).await?;
+            let (reached, keys) = (delta.last_change.unwrap_or(manifest.taken), delta.values.len());
+            if delta.has_gap && time != Timestamp::MAX {
+                let text =
+                    format!("{target} lacks changes after {reached}; restore to that time, or from another target");
+                return Err(exit::with(Exit::NotFound, text));
+            } else if delta.has_gap {
+                self.progress.note(&format!("warning: {target} lacks changes after {reached:.0}; later ones are lost"));
+            }
+            if keys > 0 {
+                replica::patch(snapshot, delta.values, &self.scratch.join("replica"), snapshot).await?;
+            }
+            Ok(format!("{keys} keys changed, the last at {reached:.0}"))
+        };
+        let summary = self.progress.during(&step, replay).await?;
+        self.progress.done(step, &summary);
+        Ok(())
+    }
+
+    /// Everything in the log of a stopped server, whether or not it knew that it was committed. Works on a copy.
+    async fn load_survivor(&self, directory: &Path) -> Result<Loaded> {
+        self.refuse_time("a data directory")?;
+        let is_own = directory.canonicalize()? == self.destination.data_dir.canonicalize()?;
+        let _lock = (!is_own).then(|| member::claim(directory)).transpose()?;
+        let (step, snapshot) = (self.progress.begin("data directory"), self.scratch.join("snapshot"));
+        let replay = async {
+            let (from, replica) = (directory.to_owned(), self.scratch.join("replica"));
+            let to = replica.clone();
+            let claimed = blocking(move || {
+                [STATE_DIR, RAFT_DIR].iter().try_for_each(|name| copy_tree(&from.join(name), &to.join(name)))?;
+                raft::offline::force_alone(&to.join(RAFT_DIR))?;
+                raft::claimed(&to.join(RAFT_DIR)).map_err(member::refused)
+            });
+            let claimed = claimed.await?;
+            replica::export(&replica, Default::default(), &snapshot).await?;
+            anyhow::Ok(claimed.map(|(cluster_id, _)| cluster_id))
+        };
+        let raft_cluster_id = self.progress.during(&step, replay).await?;
+        self.progress.done(step, &directory.display().to_string());
+        Ok(Loaded { snapshot, bundle: None, raft_cluster_id })
+    }
+
+    fn refuse_time(&self, source: &str) -> Result<()> {
+        match self.args.to.filter(|time| *time != Timestamp::MAX) {
+            Some(_) => Err(usage(&format!("--to needs backups with their recorded changes, and this is {source}"))),
+            None => Ok(()),
+        }
+    }
+}
+
+fn copy_tree(from: &Path, to: &Path) -> Result<()> {
+    let failed = || format!("copy {}", from.display());
+    if !from.is_dir() {
+        return fs::copy(from, to).map(drop).with_context(failed);
+    }
+    fs::create_dir_all(to).with_context(failed)?;
+    fs::read_dir(from).with_context(failed)?.try_for_each(|entry| {
+        let name = entry.with_context(failed)?.file_name();
+        copy_tree(&from.join(&name), &to.join(&name))
+    })
+}
+
+fn usage(text: &str) -> anyhow::Error {
+    exit::with(Exit::Usage, text.to_owned())
+}

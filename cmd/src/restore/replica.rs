@@ -1,0 +1,81 @@
+//! A store that runs alone on a temporary directory, to replay a log or recorded changes into a snapshot.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use futures::{TryStreamExt, stream};
+use pintle_apiserver::authz::SERVERS;
+use pintle_base::task::Group;
+use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use pintle_raft as raft;
+use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
+use pintle_store::{Store, StoreOptions};
+
+use crate::backup::blocking;
+use crate::member;
+use crate::pki::{Authority, LEAF_LIFETIME};
+use crate::server::identity::Identity;
+
+const NAME: &str = "restore";
+const PARALLEL_WRITES: usize = 64;
+/// The whole log may have to be applied before the first read.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Writes the snapshot `from` with `changes` applied to `to`, which may be the same file. Creates `directory` for that.
+pub(super) async fn patch(
+    from: &Path,
+    changes: BTreeMap<Bytes, Option<Bytes>>,
+    directory: &Path,
+    to: &Path,
+) -> Result<()> {
+    let (from, replica, me) = (from.to_owned(), directory.to_owned(), raft::Peer { id: 1, ..raft::Peer::default() });
+    blocking(move || super::snapshot::restore(&from, &replica, 1, me, 0)).await?;
+    export(directory, changes, to).await
+}
+
+/// Starts the only voter in `directory`, applies `changes`, and writes the result to `snapshot`.
+pub(super) async fn export(directory: &Path, changes: BTreeMap<Bytes, Option<Bytes>>, snapshot: &Path) -> Result<()> {
+    let claimed = raft::claimed(&directory.join(RAFT_DIR)).map_err(member::refused)?;
+    let (cluster_id, id) = claimed.context("the directory holds no member")?;
+    let options =
+        StoreOptions { cluster_id, member_id: id, request_timeout: REQUEST_TIMEOUT, ..StoreOptions::default() };
+    let (store, machine) = member::open(&directory.join(STATE_DIR), options)?;
+    // Raft has to listen somewhere. Under a CA of its own, no other process can use the port.
+    let authority = Authority::load_or_create(&directory.join("pki"), NAME)?;
+    let identity = Identity::new(authority, NAME.to_owned(), SERVERS, vec![NAME.to_owned()], LEAF_LIFETIME)?;
+    let me = raft::Peer { id, name: NAME.to_owned(), ..raft::Peer::default() };
+    let listen = vec![SocketAddr::from((Ipv4Addr::LOCALHOST, 0))];
+    let options = raft::Options::new(id, cluster_id, directory.join(RAFT_DIR), listen, vec![me], identity.peering()?);
+    let group = Group::new(NAME);
+    let handle = member::start(&store, machine, options, &group).await?;
+    let exported = tokio::select! {
+        exported = apply_and_write(&store, changes, snapshot) => exported,
+        reason = handle.stopped() => Err(anyhow::anyhow!("replay the data: {reason}")),
+    };
+    handle.stop_at_once().await;
+    exported.and(group.stop(REQUEST_TIMEOUT).await.context("stop the temporary store"))
+}
+
+async fn apply_and_write(store: &Store, changes: BTreeMap<Bytes, Option<Bytes>>, snapshot: &Path) -> Result<()> {
+    store.read_barrier().await.context("replay the log")?;
+    let apply = async |(key, value)| match value {
+        Some(value) => store.put(PutRequest { key, value, ..PutRequest::default() }).await.map(drop),
+        None => store.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await.map(drop),
+    };
+    let changes = stream::iter(changes.into_iter().map(Ok));
+    changes.try_for_each_concurrent(PARALLEL_WRITES, apply).await.context("apply the changes")?;
+    let (store, snapshot) = (store.clone(), snapshot.to_owned());
+    blocking(move || {
+        let mut file = BufWriter::new(File::create(&snapshot)?);
+        pintle_store::snapshot::write(&store, &mut file)?;
+        Ok(file.flush()?)
+    })
+    .await
+    .context("write the replayed data")
+}

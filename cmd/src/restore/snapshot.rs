@@ -1,0 +1,96 @@
+//! Checks a snapshot of the store, and turns it into the data of a cluster with one server. Blocks.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use pintle_raft::offline::Founding;
+use pintle_raft::{LogId, Peer};
+use pintle_store::snapshot::{self, RestoreOptions, Restored};
+use serde_json::Value;
+
+use crate::exit::{self, Exit};
+use crate::pki;
+
+const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
+const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";
+/// What kube-apiserver's protobuf encoding begins with.
+const PROTOBUF: &[u8] = b"k8s\0";
+
+const MIN_BUMP: i64 = 1_000_000_000;
+/// 2026-01-01, and more writes a second than a cluster sustains.
+const EPOCH: i64 = 1_767_225_600;
+const REVISIONS_PER_SECOND: i64 = 100_000;
+
+/// What a restore needs to know of a snapshot.
+pub(super) struct Contents {
+    pub(super) revision: i64,
+    /// `None` if it is encrypted.
+    ca_certificate: Option<String>,
+}
+
+/// Reads the whole file, and refuses one that is damaged or holds no pintle cluster.
+pub(super) fn inspect(file: &Path) -> Result<Contents> {
+    let (mut namespace, mut published_ca): (Option<Bytes>, Option<Bytes>) = (None, None);
+    let revision = snapshot::scan(file, &mut |key, value| match &key[..] {
+        SYSTEM_NAMESPACE => namespace = value,
+        PUBLISHED_CA => published_ca = value,
+        _ => (),
+    });
+    let revision = revision.context("this is neither a backup nor an intact snapshot of the store")?;
+    let refused = |text: &str| Err(exit::with(Exit::Usage, text.to_owned()));
+    match namespace {
+        None => {
+            refused("the snapshot holds no Kubernetes cluster; for a store alone, use `pintle store snapshot restore`")
+        }
+        Some(value) if value.starts_with(PROTOBUF) => {
+            refused("the snapshot was written by kube-apiserver, not by pintle; use `pintle import`")
+        }
+        Some(_) => {
+            let config_map: Option<Value> = published_ca.and_then(|value| serde_json::from_slice(&value).ok());
+            let ca_certificate = config_map.and_then(|it| it["data"]["ca.crt"].as_str().map(str::to_owned));
+            Ok(Contents { revision, ca_certificate })
+        }
+    }
+}
+
+impl Contents {
+    /// Refuses the data of a cluster with another CA: none of its nodes or tokens would work.
+    pub(super) fn check_ca(&self, certificate: &str, pki_dir: &Path) -> Result<()> {
+        match &self.ca_certificate {
+            Some(published) if !pki::share_key(published, certificate)? => {
+                let text =
+                    format!("the data is from a cluster with other keys; put that cluster's in {}", pki_dir.display());
+                Err(exit::with(Exit::Conflict, text))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// How far to move the revision, so that it exceeds all that a client can have seen. The clock's part also covers those
+/// after an earlier restore of the same file.
+pub(super) fn bump(revision: i64, unix_seconds: i64) -> i64 {
+    (unix_seconds - EPOCH).saturating_mul(REVISIONS_PER_SECOND).saturating_sub(revision).max(MIN_BUMP)
+}
+
+/// Creates `directory`. With a `bump`, every older watch is told to list again.
+pub(super) fn restore(file: &Path, directory: &Path, cluster_id: u64, me: Peer, bump: i64) -> Result<Restored> {
+    let founding =
+        Founding { cluster_id, group_id: 0, node_id: me.id, peers: vec![me], at: LogId { term: 1, index: 1 } };
+    let options = RestoreOptions { bump_revision: bump, mark_compacted: bump > 0, ..RestoreOptions::default() };
+    Ok(snapshot::restore(file, directory, &founding, &options, &mut |_| ())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revisions_keep_growing_when_an_older_backup_is_restored_later() {
+        let now = EPOCH + 30_000_000;
+        let first = 5000 + bump(5000, now);
+        assert!(100 + bump(100, now + 60) > first + 60 * 50_000);
+        assert_eq!(bump(first, 0), MIN_BUMP, "a clock that was never set");
+    }
+}

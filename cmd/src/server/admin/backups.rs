@@ -1,0 +1,37 @@
+//! Takes, lists and hands out this server's backups.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use pintle_api::status::Status;
+use pintle_apiserver::types::Response;
+use pintle_backup::name::BackupName;
+use tokio_util::io::ReaderStream;
+
+use super::{Routes, internal, not_found, streamed};
+use crate::admin::wire::BackupList;
+use crate::backup;
+
+impl Routes {
+    pub(super) fn save_backup(&self) -> Response {
+        let backups = Arc::clone(&self.parts.backups);
+        self.job(async move { backups.save_now().await })
+    }
+
+    pub(super) async fn list_backups(&self) -> BackupList {
+        backup::command::list(&self.parts.backups.plan.targets()).await
+    }
+
+    pub(super) async fn download_backup(&self, name: &str) -> Result<Response, Status> {
+        let missing = || not_found(format!("server {} has no backup {name:?}", self.parts.me.name));
+        // Only such a name is known to stay within the directory.
+        let name = BackupName::parse(name).ok_or_else(missing)?;
+        let file = tokio::fs::File::open(self.parts.backups.plan.directory.join(name.to_string())).await;
+        let pieces = ReaderStream::with_capacity(file.map_err(|_| missing())?, 256 << 10);
+        Ok(streamed("application/octet-stream", Body::from_stream(pieces)))
+    }
+
+    pub(super) fn backup_secret(&self) -> Result<String, Status> {
+        Ok(backup::file::secret_of(&self.parts.identity.authority).map_err(internal)?.expose())
+    }
+}

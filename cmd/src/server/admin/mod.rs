@@ -1,0 +1,162 @@
+//! The routes of the administration API, on the API's port. [`crate::admin::wire`] lists them.
+//!
+//! Always holds: a request is authorized by RBAC as one for a non-resource URL, which by default only `cluster-admin` may
+//! use. The one exception is a join, which a server's token authorizes.
+
+mod backups;
+mod members;
+mod namespace;
+mod tokens;
+mod users;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream;
+use http::header::CONTENT_TYPE;
+use http::{Method, StatusCode};
+use pintle_api::status::{Reason, Status};
+use pintle_apiserver::mounts::{Access, Mount};
+use pintle_apiserver::types::{Request, Response};
+use pintle_apiserver::{ApiServer, UserInfo, negotiate};
+use pintle_base::clock;
+use pintle_base::task::Group;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::oneshot;
+use tower::ServiceExt;
+
+use super::Parts;
+use crate::admin::wire::{self, JobOutcome};
+
+const REQUEST_BYTES: usize = 64 << 10;
+/// Of a call to the Kubernetes API: one object, or the bindings of all users.
+const RESPONSE_BYTES: usize = 64 << 20;
+const JOB_KEEPALIVE: Duration = Duration::from_secs(10);
+
+struct Routes {
+    parts: Parts,
+    api: ApiServer,
+    group: Group,
+    /// Held during a namespace restore, which unpacks a whole backup.
+    restoring: tokio::sync::Mutex<()>,
+}
+
+/// To be called before the dashboard's mount, which takes everything else below `/pintle/v1`.
+pub(super) fn mount(api: &ApiServer, parts: &Parts, group: &Group) {
+    let routes = Routes { parts: parts.clone(), api: api.clone(), group: group.clone(), restoring: Default::default() };
+    let routes = Arc::new(routes);
+    let serve = move |request: Request| -> BoxFuture<'static, Response> {
+        let routes = Arc::clone(&routes);
+        Box::pin(
+            async move { routes.serve(request).await.unwrap_or_else(|status| negotiate::status_response(&status)) },
+        )
+    };
+    api.mount(Mount { path: wire::ROOT, access: Access::Authenticated, serve: Arc::new(serve) });
+}
+
+impl Routes {
+    async fn serve(self: Arc<Self>, request: Request) -> Result<Response, Status> {
+        let (head, body) = request.into_parts();
+        let user: UserInfo = head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous);
+        let path = head.uri.path().strip_prefix(wire::ROOT).unwrap_or_default().trim_end_matches('/');
+        let (collection, name) = path.rfind('/').filter(|at| *at > 0).map_or((path, "/"), |at| path.split_at(at));
+        let name = percent_encoding::percent_decode_str(&name[1..]).decode_utf8_lossy();
+        let name = Some(&*name).filter(|name| !name.is_empty());
+        let is_allowed = self.api.allows_method(&user, &head.method, head.uri.path());
+        match (head.method.as_str(), collection, name) {
+            ("POST", wire::MEMBERS, None) => json(self.join(&user, is_allowed, decode(body).await?).await?),
+            (method, ..) if !is_allowed => {
+                let (verb, path) = (method.to_lowercase(), head.uri.path());
+                Err(forbidden(format!("User {:?} cannot {verb} path {path:?}", user.name)))
+            }
+            ("GET", "", None) => json(self.status().await),
+            ("DELETE", wire::MEMBERS, Some(name)) => json(self.remove_member(name).await?),
+            ("PUT", wire::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
+            ("POST", wire::TOKENS, None) => json(self.create_token(decode(body).await?).await?),
+            ("GET", wire::BACKUPS, None) => json(self.list_backups().await),
+            ("GET", wire::BACKUPS, Some(name)) => self.download_backup(name).await,
+            ("POST", wire::BACKUPS, None) => Ok(self.save_backup()),
+            ("POST", wire::BACKUP_SECRET, None) => json(self.backup_secret()?),
+            ("POST", wire::RESTORES, None) => self.restore_namespace(user, decode(body).await?),
+            ("GET", wire::USERS, None) => json(self.list_users().await?),
+            ("POST", wire::USERS, None) => json(self.add_user(&user, decode(body).await?).await?),
+            ("DELETE", wire::USERS, Some(name)) => json(self.revoke_user(name).await?),
+            ("PUT", wire::RENEWAL, None) => json(self.allow_renewal(decode(body).await?).await?),
+            _ => Err(Status::no_such_path()),
+        }
+    }
+
+    /// Calls the Kubernetes API as `user`. A `PATCH` is a merge patch.
+    async fn call(&self, user: &UserInfo, method: Method, path: &str, body: &Value) -> Result<Value, Status> {
+        let media_type = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
+        let request = http::Request::builder().method(method).uri(path).header(CONTENT_TYPE, media_type).body(body);
+        let Ok(response) = self.api.local(user.clone()).oneshot(request.map_err(Status::internal)?).await;
+        let is_success = response.status().is_success();
+        let body = axum::body::to_bytes(response.into_body(), RESPONSE_BYTES).await.map_err(Status::internal)?;
+        match is_success {
+            true => serde_json::from_slice(&body).map_err(Status::internal),
+            false => Err(serde_json::from_slice(&body).unwrap_or_else(Status::internal)),
+        }
+    }
+
+    /// Runs `work` to its end, also if the client leaves. The response begins at once, so that no request deadline applies.
+    fn job<T: Serialize>(&self, work: impl Future<Output = anyhow::Result<T>> + Send + 'static) -> Response {
+        let (sender, outcome) = oneshot::channel();
+        self.group.spawn_until_stopped("admin-job", async move {
+            let outcome = work.await.map_or_else(|error| JobOutcome::Error(format!("{error:#}")), JobOutcome::Result);
+            if sender.send(serde_json::to_vec(&outcome).unwrap_or_default()).is_err() {
+                tracing::info!("a job has ended after its client left");
+            }
+        });
+        let pieces = stream::unfold(Some(outcome), async |outcome| {
+            let mut outcome = outcome?;
+            Some(match clock::timeout(JOB_KEEPALIVE, &mut outcome).await {
+                Ok(document) => (Ok::<_, Infallible>(Bytes::from(document.ok()?)), None),
+                Err(_) => (Ok(Bytes::from_static(b"\n")), Some(outcome)),
+            })
+        });
+        streamed("application/json", Body::from_stream(pieces))
+    }
+}
+
+fn streamed(media_type: &'static str, body: Body) -> Response {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static(media_type));
+    response
+}
+
+fn json(value: impl Serialize) -> Result<Response, Status> {
+    Ok(negotiate::json_response(StatusCode::OK, &value))
+}
+
+async fn decode<T: DeserializeOwned>(body: Body) -> Result<T, Status> {
+    let body = axum::body::to_bytes(body, REQUEST_BYTES).await.map_err(|_| Status::too_large(REQUEST_BYTES))?;
+    serde_json::from_slice(&body).map_err(|error| Status::bad_request(format!("decode the request: {error}")))
+}
+
+fn forbidden(message: String) -> Status {
+    Status { code: 403, reason: Reason::Forbidden, ..Status::bad_request(message) }
+}
+
+fn not_found(message: String) -> Status {
+    Status { code: 404, reason: Reason::NotFound, ..Status::bad_request(message) }
+}
+
+fn conflict(message: String) -> Status {
+    Status { code: 409, reason: Reason::Conflict, ..Status::bad_request(message) }
+}
+
+fn internal(error: anyhow::Error) -> Status {
+    Status::internal(format!("{error:#}"))
+}
+
+fn no_quorum(error: impl std::fmt::Display) -> Status {
+    Status::service_unavailable(format!("the servers have no quorum ({error}); see `pintle status`"))
+}

@@ -1,0 +1,241 @@
+//! Brings a namespace's deleted objects back into the running cluster, as they were at some moment.
+//!
+//! Flow: backup and changes → stored values → [`plan`] → the API, as the caller. Always holds: only missing objects are
+//! created, and none is deleted or overwritten, so the restore can be repeated.
+
+mod plan;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use http::Method;
+use jiff::Timestamp;
+use pintle_api::names;
+use pintle_api::status::Status;
+use pintle_apiserver::UserInfo;
+use pintle_apiserver::cache::layout;
+use pintle_apiserver::types::Response;
+use pintle_backup::Target;
+use pintle_base::clock;
+use serde_json::{Value, json};
+
+use self::plan::Old;
+use super::Routes;
+use crate::admin::segment;
+use crate::admin::wire::{Action, NamespaceRestore, RestoreReport, RestoredObject};
+use crate::backup::{self, FLUSH_INTERVAL, history, source};
+use crate::data_dir::Scratch;
+
+impl Routes {
+    pub(super) fn restore_namespace(
+        self: Arc<Self>,
+        user: UserInfo,
+        request: NamespaceRestore,
+    ) -> Result<Response, Status> {
+        if let Some(why) = names::dns_label(&request.namespace).first() {
+            return Err(Status::bad_request(format!("namespace {:?}: {why}", request.namespace)));
+        }
+        let routes = Arc::clone(&self);
+        Ok(self.job(async move {
+            let _only = routes.restoring.lock().await;
+            let objects = routes.old_objects(&request.namespace, request.time).await?;
+            let mut restore = Restore::new(&routes, user, request.dry_run);
+            restore.run(&objects).await?;
+            Ok(restore.report)
+        }))
+    }
+
+    /// The objects of the namespace at `time`, in the order of their creation.
+    async fn old_objects(&self, namespace: &str, time: Timestamp) -> Result<Vec<Old>> {
+        let plan = &self.parts.backups.plan;
+        ensure!(!plan.history.is_zero(), "this server records no changes (backup: history is 0)");
+        // The last changes are not in a segment yet.
+        clock::sleep((FLUSH_INTERVAL * 3 / 2).saturating_sub(Timestamp::now().duration_since(time).unsigned_abs()))
+            .await;
+        let mut stored = self.stored_values(&plan.local(), namespace, time).await;
+        // The bucket also has what the other servers recorded while this one was down.
+        if let (Err(_), Some(remote)) = (&stored, plan.remote()) {
+            stored = self.stored_values(&remote, namespace, time).await;
+        }
+        let mut objects = Vec::new();
+        for (key, value) in stored? {
+            let Some((_, resource)) = layout::resource(&key) else { continue };
+            let value = self.parts.encryption.decrypt(&key, &value).await?;
+            let object = serde_json::from_slice(&value).with_context(|| format!("decode {}", key.escape_ascii()))?;
+            objects.push(Old { resource: resource.to_owned(), object });
+        }
+        objects.retain(|old| !old.is_derived());
+        plan::sort(&mut objects);
+        match objects.first().filter(|first| first.is("v1", "namespaces")).map(Old::skip_reason) {
+            Some(None) => Ok(objects),
+            Some(Some(_)) => {
+                bail!("namespace {namespace} was already being deleted at {time:.0}; choose an earlier time")
+            }
+            None => bail!("namespace {namespace} did not exist at {time:.0}"),
+        }
+    }
+
+    async fn stored_values(&self, target: &Target, namespace: &str, time: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
+        let (cluster, secret) =
+            (self.parts.backups.origin().cluster, backup::file::secret_of(&self.parts.identity.authority)?);
+        let name = history::choose(target, time, Some(cluster)).await?.to_string();
+        let scratch = Scratch::new(self.parts.config.data_dir.join("restore"))?;
+        let (file, snapshot) =
+            (target.fetch(&name, &scratch.join("download"), &|_| ()).await?, scratch.join("snapshot"));
+        source::unpack(&name, file, secret.clone(), snapshot.clone()).await?;
+        let owned = namespace.to_owned();
+        let (mut values, revision) = backup::blocking(move || {
+            let mut values = BTreeMap::new();
+            let revision = pintle_store::snapshot::scan(&snapshot, &mut |key, value| {
+                if belongs_to(&owned, &key) {
+                    values.insert(key, value);
+                }
+            })?;
+            Ok((values, revision))
+        })
+        .await?;
+        let delta =
+            history::changes(target, &secret, (cluster, revision), time, &|key| belongs_to(namespace, key)).await?;
+        ensure!(!delta.has_gap, "{target} lacks some changes before {time:.0}; try another server, or an earlier time");
+        values.extend(delta.values);
+        Ok(values.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
+    }
+}
+
+/// Whether `key` is that of the namespace, or of an object in it.
+fn belongs_to(namespace: &str, key: &[u8]) -> bool {
+    layout::split(key).is_some_and(|(_, local)| match local.split_once('/') {
+        Some((own, _)) => own == namespace,
+        None => local == namespace && layout::resource(key) == Some(("", "namespaces")),
+    })
+}
+
+struct Restore<'a> {
+    routes: &'a Routes,
+    user: UserInfo,
+    dry_run: bool,
+    /// The UID that each old object has now.
+    uids: HashMap<String, String>,
+    report: RestoreReport,
+}
+
+impl<'a> Restore<'a> {
+    fn new(routes: &'a Routes, user: UserInfo, dry_run: bool) -> Self {
+        Self { routes, user, dry_run, uids: HashMap::new(), report: RestoreReport::default() }
+    }
+
+    async fn run(&mut self, objects: &[Old]) -> Result<()> {
+        let mut created = HashSet::new();
+        for old in objects {
+            let (action, detail) = match old.skip_reason() {
+                Some(reason) => (Action::Skipped, reason.to_owned()),
+                None => match self.restore(old).await {
+                    Ok(outcome) => outcome,
+                    Err(error) if old.is("v1", "namespaces") => return Err(error),
+                    Err(error) => (Action::Failed, format!("{error:#}")),
+                },
+            };
+            if action == Action::Created {
+                created.insert(old.uid());
+            }
+            self.report.objects.push(RestoredObject { object: old.label(), action, detail });
+        }
+        for (at, old) in objects.iter().enumerate() {
+            let owners = self.owners(old);
+            if !self.dry_run && old.is_data() && created.contains(old.uid()) && !owners.is_empty() {
+                let patch = json!({"metadata": {"ownerReferences": owners}});
+                if let Err(status) = self.call(Method::PATCH, &path(old), &patch).await {
+                    self.report.objects[at].detail = format!("without its owners: {status}");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore(&mut self, old: &Old) -> Result<(Action, String)> {
+        if let Some(outcome) = self.compare(old).await? {
+            return Ok(outcome);
+        }
+        let mut body = old.body();
+        if !old.is_data() {
+            body["metadata"]["ownerReferences"] = self.owners(old).into();
+        }
+        let mut detail = if old.is("v1", "persistentvolumeclaims") { self.rebind(old, &mut body).await? } else { "" };
+        if self.dry_run {
+            return Ok((Action::Created, detail.to_owned()));
+        }
+        let mut created = self.call(Method::POST, &old.collection(), &body).await;
+        if old.is("v1", "services") && created.as_ref().is_err_and(|status| status.code == 422) {
+            plan::release_addresses(&mut body);
+            (created, detail) =
+                (self.call(Method::POST, &old.collection(), &body).await, "with a new IP and node ports");
+        }
+        match created {
+            Ok(live) => self.remember(old, &live),
+            // A controller was faster.
+            Err(status) if status.code == 409 => return self.compare(old).await?.ok_or_else(|| anyhow!(status)),
+            Err(status) => return Err(status.into()),
+        }
+        Ok((Action::Created, detail.to_owned()))
+    }
+
+    /// `None` if the object is missing.
+    async fn compare(&mut self, old: &Old) -> Result<Option<(Action, String)>> {
+        let Some(live) = self.get(&path(old)).await? else { return Ok(None) };
+        let is_deleted = !live["metadata"]["deletionTimestamp"].is_null();
+        ensure!(!is_deleted, "{} is still being deleted; run this command again when it is gone", old.label());
+        self.remember(old, &live);
+        let fields = old.differences(live);
+        Ok(Some((if fields.is_empty() { Action::Unchanged } else { Action::Differs }, fields.join(", "))))
+    }
+
+    /// Lets a PVC have its volume again if that was retained, and otherwise a new one. Returns what the user must know.
+    async fn rebind(&self, claim: &Old, body: &mut Value) -> Result<&'static str> {
+        let Some(name) = body["spec"]["volumeName"].as_str() else { return Ok("") };
+        let path = format!("/api/v1/persistentvolumes/{}", segment(name));
+        let volume = self.get(&path).await?.unwrap_or_default();
+        let (holder, metadata) = (&volume["spec"]["claimRef"], &claim.object["metadata"]);
+        let is_reserved = holder["name"] == metadata["name"] && holder["namespace"] == metadata["namespace"];
+        if !is_reserved || volume["spec"]["persistentVolumeReclaimPolicy"] != "Retain" {
+            plan::remove(body, "/spec", &["volumeName"]);
+            plan::remove(body, "/metadata/annotations", &["volume.kubernetes.io/selected-node"]);
+            return Ok("its volume was not retained: it gets a new, EMPTY one");
+        }
+        if !self.dry_run {
+            self.call(Method::PATCH, &path, &json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}}))
+                .await?;
+        }
+        Ok("with its retained volume")
+    }
+
+    /// The owner references with today's UIDs. One to an owner that is gone would have the object garbage collected.
+    fn owners(&self, old: &Old) -> Vec<Value> {
+        let current = |owner: &Value| {
+            let mut owner = owner.clone();
+            owner["uid"] = json!(self.uids.get(owner["uid"].as_str()?)?);
+            Some(owner)
+        };
+        old.owners().iter().filter_map(current).collect()
+    }
+
+    fn remember(&mut self, old: &Old, live: &Value) {
+        self.uids.insert(old.uid().to_owned(), live["metadata"]["uid"].as_str().unwrap_or_default().to_owned());
+    }
+
+    async fn get(&self, path: &str) -> Result<Option<Value>, Status> {
+        match self.call(Method::GET, path, &Value::Null).await {
+            Err(status) if status.code == 404 => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    async fn call(&self, method: Method, path: &str, body: &Value) -> Result<Value, Status> {
+        self.routes.call(&self.user, method, path, body).await
+    }
+}
+
+fn path(old: &Old) -> String {
+    format!("{}/{}", old.collection(), segment(old.name()))
+}

@@ -1,0 +1,234 @@
+//! A server's configuration file, `server.yaml`.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, bail};
+use pintle_apiserver::webhook::Receiver;
+use pintle_raft as raft;
+use serde::{Deserialize, Serialize};
+
+use super::acme::Acme;
+use super::security::Security;
+use super::{api_address, check, records};
+use crate::backup::BackupConfig;
+use crate::exit::{self, Exit};
+use crate::yaml;
+
+pub(crate) const SHARED_SETTINGS: [&str; 3] = ["service-cidr", "cluster-cidr", "cluster-domain"];
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct ServerConfig {
+    /// This server; must be one of `members`.
+    pub name: String,
+    pub data_dir: PathBuf,
+    /// Holds `ca.crt`, `ca.key` and `sa.key`, the same on all servers.
+    pub pki_dir: PathBuf,
+    pub listen_api: SocketAddr,
+    pub listen_client: SocketAddr,
+    pub listen_peer: SocketAddr,
+    /// A free address in the servers' network, which the leader holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub api_address: Option<IpAddr>,
+    /// More names and addresses the API is reached by, for its certificate.
+    pub tls_names: Vec<String>,
+    /// This server and others. Without `join`, they found the cluster together, and all have the same list.
+    pub members: Vec<MemberConfig>,
+    /// Never found a cluster: this server was added to a running one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub join: bool,
+    pub service_cidr: String,
+    pub cluster_cidr: String,
+    pub cluster_domain: String,
+    /// Networks whose addresses Services may name as `externalIPs`; none by default.
+    pub external_ip_ranges: Vec<String>,
+    /// Who gives addresses to Services of type LoadBalancer.
+    pub load_balancers: LoadBalancers,
+    /// Addresses for them, of which each gets one: `192.0.2.200-192.0.2.220` or `192.0.2.128/26`. The workers announce them.
+    pub load_balancer_pool: Vec<String>,
+    /// Where certificates of Ingresses and Gateways are ordered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme: Option<Acme>,
+    /// How much is kept of metrics and logs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub records: Option<records::Kept>,
+    /// When alerts fire, and who is told.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alerts: Option<records::Alerts>,
+    /// When backups are taken, and where they are kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupConfig>,
+    /// A KubeSchedulerConfiguration, the same on all servers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduler_config: Option<PathBuf>,
+    /// A directory whose manifests this server applies at its start and when they change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub manifests_dir: Option<PathBuf>,
+    /// Seconds without a sign of life after which a node is lost.
+    pub node_grace_seconds: u64,
+    /// Seconds between two comparisons of what the servers hold; 0 for never.
+    pub corrupt_check_seconds: u64,
+    /// Milliseconds between heartbeats, and the range of the election timeout. See docs/servers.md.
+    pub heartbeat_ms: u64,
+    pub election_min_ms: u64,
+    pub election_max_ms: u64,
+    /// What kube-apiserver has flags for.
+    #[serde(skip_serializing_if = "Security::is_silent")]
+    pub security: Security,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LoadBalancers {
+    /// They get those of the workers.
+    Workers,
+    /// Another controller.
+    None,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct MemberConfig {
+    pub name: String,
+    /// Never reused for another member.
+    pub id: u64,
+    /// `host:port` each, as the others reach it. A witness has no `api`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub api: String,
+    pub client: String,
+    pub peer: String,
+    /// Only votes and stores: no API, scheduler or controllers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
+}
+
+impl MemberConfig {
+    pub(crate) fn to_peer(&self) -> raft::Peer {
+        let Self { name, id, api, client, peer, .. } = self.clone();
+        raft::Peer { id, name, peer_addr: peer, client_addr: client, api_addr: api }
+    }
+
+    pub(crate) fn from_peer(peer: &raft::Peer) -> Self {
+        let raft::Peer { id, name, peer_addr, client_addr, api_addr } = peer.clone();
+        Self { name, id, witness: api_addr.is_empty(), api: api_addr, client: client_addr, peer: peer_addr }
+    }
+
+    /// The addresses that it has.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
+        [&self.api, &self.client, &self.peer].into_iter().filter(|address| !address.is_empty())
+    }
+
+    pub(crate) fn ip(&self) -> Result<IpAddr> {
+        let address = if self.witness { &self.peer } else { &self.api };
+        Ok(address.parse::<SocketAddr>().with_context(|| format!("address {address:?} is not IP:port"))?.ip())
+    }
+}
+
+impl Default for ServerConfig {
+    fn default() -> Self {
+        let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        Self {
+            name: String::new(),
+            data_dir: "/var/lib/pintle".into(),
+            pki_dir: "/etc/pintle/pki".into(),
+            listen_api: any(6443),
+            listen_client: any(2379),
+            listen_peer: any(2380),
+            api_address: None,
+            tls_names: Vec::new(),
+            members: Vec::new(),
+            join: false,
+            service_cidr: "10.96.0.0/16".into(),
+            cluster_cidr: "10.244.0.0/16".into(),
+            cluster_domain: "cluster.local".into(),
+            external_ip_ranges: Vec::new(),
+            load_balancers: LoadBalancers::Workers,
+            load_balancer_pool: Vec::new(),
+            acme: None,
+            records: None,
+            alerts: None,
+            backup: None,
+            scheduler_config: None,
+            manifests_dir: None,
+            node_grace_seconds: 8,
+            corrupt_check_seconds: 60,
+            heartbeat_ms: 50,
+            election_min_ms: 160,
+            election_max_ms: 320,
+            security: Security::default(),
+        }
+    }
+}
+
+impl ServerConfig {
+    /// What the file at `path` says.
+    pub fn read(path: &Path) -> Result<Self> {
+        yaml::read(path)
+    }
+
+    /// Refuses settings that a server would not start with.
+    pub(crate) fn check(&self) -> Result<()> {
+        self.myself()?;
+        check::config(self)
+    }
+
+    pub(super) fn records(&self) -> Result<pintle_records::Options> {
+        records::options(self.records.as_ref(), self.alerts.as_ref())
+    }
+
+    pub(super) fn scheduler(&self) -> Result<pintle_scheduler::Options> {
+        let read = |path: &PathBuf| {
+            let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+            let parsed = text.and_then(|text| pintle_scheduler::config::Configuration::parse(&text));
+            parsed.map_err(|why| anyhow!("scheduler-config: {}: {why}", path.display()))
+        };
+        let configuration = self.scheduler_config.as_ref().map(read).transpose()?;
+        Ok(pintle_scheduler::Options { server: self.name.clone(), configuration, ..Default::default() })
+    }
+
+    pub(super) fn webhook(&self) -> Result<Option<Receiver>> {
+        self.alerts.as_ref().map_or(Ok(None), records::Alerts::receiver)
+    }
+
+    /// The settings that must be the same on all servers, by key.
+    pub(crate) fn shared_settings(&self) -> BTreeMap<String, String> {
+        let values = [&self.service_cidr, &self.cluster_cidr, &self.cluster_domain];
+        SHARED_SETTINGS.iter().zip(values).map(|(key, value)| ((*key).to_owned(), value.replace(' ', ""))).collect()
+    }
+
+    /// The API addresses of the listed servers, this one's first.
+    pub(crate) fn api_addresses(&self) -> Vec<String> {
+        let mut members: Vec<_> = self.members.iter().filter(|member| !member.witness).collect();
+        members.sort_by_key(|member| member.name != self.name);
+        members.into_iter().map(|member| member.api.clone()).collect()
+    }
+
+    /// The address for kubeconfigs and joining nodes: the one that moves, or else this server's.
+    pub(crate) fn public_api(&self) -> Result<String> {
+        let moving = self.api_address.map(|address| SocketAddr::new(address, self.listen_api.port()).to_string());
+        moving.or_else(|| self.api_addresses().into_iter().next()).context("members lists no server with an API")
+    }
+
+    /// Sets `api-address`, and a `listen-api` that serves it.
+    pub(crate) fn set_api_address(&mut self, address: Option<IpAddr>) -> Result<()> {
+        self.api_address = address;
+        if address.is_some_and(|address| address.is_ipv6()) {
+            self.listen_api.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        }
+        api_address::check(self).map_err(|error| exit::with(Exit::Usage, format!("{error:#}")))
+    }
+
+    /// The member that this server is.
+    pub fn myself(&self) -> Result<&MemberConfig> {
+        let mut ids: Vec<u64> = self.members.iter().map(|member| member.id).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        if ids.len() != self.members.len() || ids.first() == Some(&0) {
+            bail!("configuration: members need ids that are not zero and differ");
+        }
+        let found = self.members.iter().find(|member| member.name == self.name);
+        found.with_context(|| format!("configuration: name {:?} is not one of the members", self.name))
+    }
+}
