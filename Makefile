@@ -13,7 +13,7 @@ DEB = $(shell scripts/package --deb-path)
 # Package managers take a lock, and cargo uses every core by itself.
 .NOTPARALLEL:
 .PHONY: help setup link build up down check test parts page pictures package previous release-check machines fuzz differential foreign-clients \
-	failover jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus
+	failover operations jepsen bench bench-api bench-services bench-page bench-logs bench-scheduler bench-scale bench-store conformance gateways operators corpus
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -88,6 +88,9 @@ foreign-clients: build ## Suites of clients that others wrote: Go, Rust, Node, P
 failover: setup-run build ## Kill the leader twenty times under load; print write gaps and losses
 	@$(PINTLE) cluster status > /dev/null || $(PINTLE) cluster up
 	scripts/figures failover target/release/pintle-jepsen failover
+
+operations: setup-run setup-test build ## Joins, backups and restores at length: 200 commands killed, 10,000 objects from S3
+	PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
 
 jepsen: setup-run setup-tools build ## Faults at length: a store beside an etcd, a cluster, simulated members (JEPSEN_TIME=1m for each run)
 	ETCD=$(ETCD) scripts/jepsen

@@ -1,0 +1,245 @@
+//! Backups on disk, and every way back: a file, a moment, the last survivor, one namespace.
+
+use pintle_base::testing::skip;
+
+use crate::servers::{Servers, contains, now, refused};
+
+pub const LEDGER: &str = "
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: ledger}
+spec:
+  selector: {matchLabels: {app: ledger}}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}
+  template:
+    metadata: {labels: {app: ledger}}
+    spec: {containers: [{name: main, image: 'pintle.local/busybox:1'}]}
+  volumeClaimTemplates:
+  - metadata: {name: data}
+    spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+";
+
+/// Waits until a segment in the directory of `name` covers every write so far.
+pub fn until_recorded(servers: &Servers, name: char) {
+    let revisions = servers.kubectl(name, "get configmaps -A -o jsonpath={.items[*].metadata.resourceVersion}").ok();
+    let newest = revisions.split_whitespace().filter_map(|text| text.parse::<u64>().ok()).max();
+    servers.until("the changes are recorded", || {
+        let names = servers.shell(&format!("ls {name}/data/backups/changes")).stdout;
+        names.lines().filter_map(|name| name.split('-').nth(2)?.parse().ok()).max() >= newest
+    });
+}
+
+#[test]
+fn a_backup_restores_on_one_server_and_the_others_join_it() {
+    let servers = Servers::found("abc", "");
+    servers.apply('a', LEDGER);
+    let identities =
+        || servers.kubectl('a', "get pod/ledger-0 pvc/data-ledger-0 -o jsonpath={..metadata.uid}{..deletionTimestamp}");
+    servers.until("the pod and its claim exist", || identities().code == 0);
+    let before = identities().ok();
+    servers.kubectl('a', "annotate statefulset ledger note=changed-last").ok();
+    servers.create('a', "kept");
+    servers.at('b', "backup save saved.backup").ok();
+    servers.create('a', "lost");
+    let seen = servers.kubectl('a', "get configmap lost -o jsonpath={.metadata.resourceVersion}").ok();
+
+    let restore = "restore saved.backup --directory a";
+    refused(servers.run(restore), 4, "stop it first");
+    servers.kill("ac");
+    refused(servers.run(restore), 4, "other servers still run (b)");
+    servers.kill("b");
+    contains(&servers.run(restore).stderr, "The data from before the restore is in");
+    servers.shell("test -d a/data/replaced-*/raft").ok();
+    servers.start("a");
+    assert_eq!((servers.config_maps('a'), servers.voters('a')), ("kept".to_owned(), "a".to_owned()));
+    let watch =
+        servers.kubectl('a', &format!("get --raw /api/v1/configmaps?watch=1&timeoutSeconds=5&resourceVersion={seen}"));
+    contains(&(watch.stdout + &watch.stderr), "too old resource version");
+
+    servers.join('b', 'a');
+    servers.spawn('c');
+    contains(&servers.exits('c'), "another history");
+    servers.join('c', 'b');
+    assert_eq!((servers.config_maps('c'), identities().ok()), ("kept".to_owned(), before));
+}
+
+#[test]
+fn a_cluster_goes_back_to_any_moment() {
+    let servers = Servers::found("a", "");
+    servers.create('a', "deleted");
+    until_recorded(&servers, 'a');
+    servers.create('a', "early");
+    let moment = now();
+    servers.kubectl('a', "delete configmap deleted").ok();
+    servers.create('a', "late");
+    until_recorded(&servers, 'a');
+    servers.kill("a");
+    servers.shell("cp -a a/data/backups copy").ok();
+
+    refused(servers.run("restore --to 2026-01-01T00:00:00Z --directory a"), 3, "choose a later time");
+    for (line, wanted) in [(format!("--to {moment}"), "deleted early"), ("copy".to_owned(), "early late")] {
+        servers.run(&format!("restore {line} --directory a")).ok();
+        servers.start("a");
+        assert_eq!(servers.config_maps('a'), wanted);
+        servers.kill("a");
+    }
+
+    // The segment with the first changes.
+    servers.shell("rm $(ls copy/changes/* | sed -n 2p)").ok();
+    contains(&servers.run("restore copy --directory a").stderr, "later ones are lost");
+    refused(servers.run(&format!("restore copy --to {} --directory a", now())), 3, "lacks changes after");
+}
+
+#[test]
+fn a_bad_backup_or_secret_changes_nothing() {
+    let (servers, foreign) = (Servers::found("a", ""), Servers::found("a", ""));
+    servers.create('a', "kept");
+    servers.at('a', "backup save good.backup").ok();
+    servers.write("secret", &servers.at('a', "backup secret").ok());
+    contains(&servers.run("backup verify good.backup --secret-file secret").ok(), "is intact: taken by server a");
+    foreign.at('a', &format!("backup save {}", servers.path("foreign.backup").display())).ok();
+    servers.write("foreign-secret", &foreign.at('a', "backup secret").ok());
+    servers.stop("a");
+    let damage = "head -c -1 good.backup > cut.backup; cp good.backup changed.backup; echo junk > junk.backup
+        printf XXXX | dd of=changed.backup bs=1 seek=2000 conv=notrunc; mkdir empty";
+    servers.shell(damage).ok();
+    let files = || servers.shell("find a -type f ! -name lock -exec sha256sum {} + | sort").ok();
+    let before = files();
+    for (line, code, wanted) in [
+        ("cut.backup", 1, "truncated or was modified"),
+        ("changed.backup", 1, "truncated or was modified"),
+        ("junk.backup", 1, "neither a backup nor an intact snapshot"),
+        ("missing.backup", 3, "there is no file"),
+        ("empty", 3, "holds no backup"),
+        ("good.backup --secret-file foreign-secret", 1, "the secret does not fit"),
+        ("good.backup --secret-file junk.backup", 2, "this is no backup secret"),
+        ("foreign.backup", 1, "from another cluster"),
+        ("foreign.backup --secret-file foreign-secret", 4, "holds the keys of another cluster"),
+        ("good.backup --name other", 4, "--name contradicts"),
+    ] {
+        refused(servers.run(&format!("restore {line} --directory a")), code, wanted);
+    }
+    refused(servers.run("backup verify cut.backup --secret-file secret"), 1, "truncated or was modified");
+    refused(servers.run("restore good.backup --directory b --data-dir b/data"), 2, "--secret-file");
+    assert_eq!(files(), before);
+}
+
+#[test]
+fn the_last_survivor_goes_on_and_a_plain_snapshot_restores() {
+    let servers = Servers::found("abc", "");
+    servers.create('c', "in-the-snapshot");
+    crate::credentials::store(&servers, 'c', "c/admin.kubeconfig", "snapshot save plain.db").ok();
+    servers.create('c', "in-the-log");
+    servers.kill("abc");
+    servers.shell("rm -r a/data b/data").ok();
+    servers.run("restore c/data --directory c").ok();
+    servers.start("c");
+    servers.join('a', 'c');
+    assert_eq!(servers.config_maps('a'), "in-the-log in-the-snapshot");
+
+    servers.kill("ac");
+    servers.run("init --name e --server e=127.0.0.15 --directory e --data-dir e/data").ok();
+    refused(servers.run("restore plain.db --directory e"), 4, "a cluster with other keys");
+    servers.run("restore plain.db --directory b").ok();
+    servers.start("b");
+    assert_eq!(servers.config_maps('b'), "in-the-snapshot");
+}
+
+#[test]
+fn scheduled_backups_expire_and_a_new_version_takes_one_first() {
+    let servers = Servers::found("a", "backup: {interval: 2s, keep: 2}");
+    servers.at('a', "backup save").ok();
+    let list = || servers.run("backup list a/data/backups").ok();
+    servers.until("four were scheduled", || servers.read("a.log").matches("-scheduled-").count() >= 4);
+    servers.stop("a");
+    assert!((2..=3).contains(&list().matches("-scheduled-").count()), "{}", list());
+    assert!(list().contains("-manual-") && !list().contains("-upgrade-"), "{}", list());
+
+    // As the releases without this file leave a directory.
+    servers.shell("rm a/data/server.json").ok();
+    servers.start("a");
+    contains(&list(), "-upgrade-");
+}
+
+#[test]
+fn a_full_disk_fails_the_backup_and_not_the_server() {
+    if !nix::unistd::geteuid().is_root() {
+        return skip("mounting a small disk needs root");
+    }
+    let servers = Servers::new();
+    servers.init("a", "backup: {directory: HOME/small}");
+    let script = "mkdir small; mount -t tmpfs -o size=1m tmpfs small; exec \"$1\" server --config a/server.yaml";
+    servers.write("start", script);
+    let line = format!("--mount sh -e start {}", pintle_tests::pintle().display());
+    servers.spawn_with('a', std::path::Path::new("unshare"), &line);
+    servers.create('a', "written");
+    servers.until("the status says why", || servers.at('a', "status").stdout.contains("MiB are free on its disk"));
+    refused(servers.at('a', "backup save"), 1, "MiB are free on its disk");
+    servers.create('a', "still-written");
+}
+
+pub const SHOP: &str = "
+{apiVersion: v1, kind: Namespace, metadata: {name: shop}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: db, namespace: shop}, stringData: {password: hunter2}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: web, namespace: shop}, spec: {ports: [{port: 80}], selector: {app: web}}}
+---
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: orders}, spec: {capacity: {storage: 1Gi},
+ accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: Retain, storageClassName: manual, hostPath: {path: /orders}}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: orders, namespace: shop},
+ spec: {accessModes: [ReadWriteOnce], storageClassName: manual, resources: {requests: {storage: 1Gi}}}}
+---
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: web, namespace: shop}, spec: {replicas: 2,
+ selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: {containers: [{name: m, image: i}]}}}}
+---
+{apiVersion: batch/v1, kind: Job, metadata: {name: import, namespace: shop},
+ spec: {suspend: true, template: {spec: {restartPolicy: Never, containers: [{name: m, image: i}]}}}}
+---
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: carts.example.com},
+ spec: {group: example.com, scope: Namespaced, names: {plural: carts, kind: Cart}, versions: [{name: v1, served: true,
+ storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}
+---
+{apiVersion: example.com/v1, kind: Cart, metadata: {name: ann, namespace: shop}, spec: {items: 3}}
+";
+
+#[test]
+fn a_deleted_namespace_comes_back() {
+    let servers = Servers::found("a", "security: {encryption-provider-config: HOME/encryption.yaml}");
+    servers.apply('a', SHOP);
+    let get = |what: &str, path: &str| servers.kubectl('a', &format!("-n shop get {what} -o jsonpath={path}")).stdout;
+    let owner = format!(
+        r#"{{"apiVersion":"example.com/v1","kind":"Cart","name":"ann","uid":"{}"}}"#,
+        get("cart ann", "{..uid}")
+    );
+    servers.kubectl('a', &format!(r#"-n shop patch secret db -p {{"metadata":{{"ownerReferences":[{owner}]}}}}"#)).ok();
+    let is_settled = || get("pods", "{.items[*].kind}") == "Pod Pod" && get("pvc orders", "{.status.phase}") == "Bound";
+    servers.until("the workload is up", is_settled);
+    let state = || {
+        let fields = ["metadata.name", "data", "spec.clusterIP", "spec.replicas", "spec.volumeName", "spec.items"];
+        get(
+            "secrets,services,pvc,deployments,replicasets,jobs,carts",
+            &fields.map(|it| format!("{{.items[*].{it}}};")).concat(),
+        )
+    };
+    let (before, moment) = (state(), now());
+    contains(&before, "aHVudGVyMg==");
+    servers.kubectl('a', "-n shop scale deployment web --replicas 5").ok();
+    let restore = format!("restore --namespace shop --to {moment}");
+    let differences = servers.at('a', &format!("{restore} --dry-run")).ok();
+    assert!(
+        differences.lines().any(|line| line.starts_with("deployment/web") && line.ends_with("spec.replicas")),
+        "{differences}"
+    );
+
+    servers.kubectl('a', "delete namespace shop").ok();
+    contains(&servers.at('a', &format!("{restore} --dry-run")).ok(), "with its retained volume");
+    servers.kubectl('a', "get namespace shop").fails();
+    refused(servers.at('a', &format!("restore --namespace other --to {moment}")), 1, "did not exist at");
+    servers.at('a', &restore).ok();
+    servers.until("the workload is up again", is_settled);
+    assert_eq!(state(), before);
+    assert_eq!(get("secret db", "{..ownerReferences[0].uid}"), get("cart ann", "{..uid}"));
+    assert!(!servers.at('a', &restore).ok().contains("created"), "a second run has nothing to do");
+}

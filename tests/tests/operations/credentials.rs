@@ -1,0 +1,125 @@
+//! Users are added and revoked, certificates expire, and the CA certificate is renewed.
+
+use std::time::{Duration, SystemTime};
+
+use pintle_tests::{Ran, pintle};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
+
+use crate::servers::{Servers, contains, refused};
+
+/// `pintle store LINE` at the client port of `name`, with the certificate in `kubeconfig`.
+pub fn store(servers: &Servers, name: char, kubeconfig: &str, line: &str) -> Ran {
+    for part in ["certificate", "key"] {
+        let encoded =
+            servers.kubectl_as(kubeconfig, &format!("config view --raw -o jsonpath={{..client-{part}-data}}")).ok();
+        servers.shell(&format!("echo {encoded} | base64 -d > client.{part}")).ok();
+    }
+    let tls = format!("--cacert {name}/pki/ca.crt --cert client.certificate --key client.key");
+    servers.run(&format!("store --endpoints {} {tls} {line}", servers.client_url(name)))
+}
+
+#[test]
+fn users_get_their_role_and_lose_everything_when_revoked() {
+    let servers = Servers::found("a", "");
+    servers.join('b', 'a');
+    servers.kubectl('a', "create namespace shop").ok();
+    refused(servers.at('a', "user add ann --role viewer"), 3, "there is no ClusterRole");
+    refused(servers.at('a', "user add system:node:w --role view"), 2, "does not begin with system:");
+    let add = || servers.write("ann", &servers.at('b', "user add ann --role view --namespace shop").ok());
+    add();
+    servers.until("ann may read shop", || servers.kubectl_as("ann", "get pods").code == 0);
+    contains(&servers.kubectl_as("ann", "-n default get pods").fails(), "Forbidden");
+    for line in ["member list", "backup secret", "token create --server", "user add ann --role cluster-admin"] {
+        refused(servers.run(&format!("{line} --kubeconfig ann")), 2, "cannot");
+    }
+    contains(&servers.at('a', "user list").ok(), "view in shop");
+
+    servers.at('a', "user revoke ann").ok();
+    let is_refused =
+        |kubeconfig: &str| servers.kubectl_as(kubeconfig, "get --raw /version").stderr.contains("logged in");
+    servers.until("b refuses ann", || is_refused("ann"));
+    servers.shell("mv ann old-ann").ok();
+    add();
+    assert!(is_refused("old-ann") && !is_refused("ann"), "only the new kubeconfig works");
+
+    servers.shell("cp a/admin.kubeconfig leaked").ok();
+    store(&servers, 'a', "leaked", "get x").ok();
+    servers.at('a', "user revoke pintle-admin").ok();
+    assert!(is_refused("leaked"));
+    store(&servers, 'a', "leaked", "get x").fails();
+    servers.run("renew --directory a --for 0").ok();
+    servers.stop("a");
+    servers.start("a");
+    assert!(is_refused("leaked"), "also after a restart");
+
+    servers.at('a', "support-bundle support.tar.gz").ok();
+    let all = servers.shell("tar -xzOf support.tar.gz").ok();
+    assert!(all.contains("caExpires") && all.contains("apiserver_request_total") && !all.contains("PRIVATE KEY"));
+}
+
+/// A certificate of the cluster's CA that expired a year ago, and its key.
+fn expired(servers: &Servers, user: &str, group: &str) -> (String, String) {
+    let ca_key = KeyPair::from_pem(&servers.read("a/pki/ca.key")).expect("ca.key");
+    let issuer = Issuer::from_ca_cert_pem(&servers.read("a/pki/ca.crt"), ca_key).expect("ca.crt");
+    let (mut params, key, year) =
+        (CertificateParams::default(), KeyPair::generate().expect("key"), Duration::from_secs(365 * 86_400));
+    params.distinguished_name.push(DnType::OrganizationName, group);
+    params.distinguished_name.push(DnType::CommonName, user);
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    (params.not_before, params.not_after) = ((SystemTime::now() - year * 2).into(), (SystemTime::now() - year).into());
+    (params.signed_by(&key, &issuer).expect("signed").pem(), key.serialize_pem())
+}
+
+#[test]
+fn after_two_years_and_a_renewed_ca_one_command_brings_everything_back() {
+    let servers = Servers::found("a", "");
+    servers.join('b', 'a');
+    let agent = |credential: &str| {
+        let (api, data) = (servers.api('a'), servers.path("w"));
+        let node = "name: w, runtime: simulated, node-ip: 127.0.0.50, ingress-port: 0";
+        servers.write(
+            "agent.yaml",
+            &format!("{{{node}, servers: ['{api}'], data-dir: {}, {credential}}}", data.display()),
+        );
+        servers.spawn_with('w', &pintle(), "agent --config agent.yaml");
+    };
+    let heartbeat = || servers.kubectl('a', "-n kube-node-lease get lease w -o jsonpath={.spec.renewTime}").stdout;
+    agent(&format!("token: {}", servers.at('a', "token create").ok().trim()));
+    servers.until("the node has joined", || !heartbeat().is_empty());
+    servers.kill("w");
+    let last = heartbeat();
+    servers.kill("ab");
+
+    let (certificate, key) = expired(&servers, "system:node:w", "system:nodes");
+    servers.write("w/pki/client.pem", &(certificate + &key));
+    let (certificate, key) = expired(&servers, "pintle-admin", "system:masters");
+    servers.write("admin.pem", &(certificate + &key));
+    servers
+        .kubectl(
+            'a',
+            "config set-credentials pintle --client-certificate admin.pem --client-key admin.pem --embed-certs",
+        )
+        .ok();
+    // The command in docs/keys.md.
+    servers.shell("openssl x509 -in a/pki/ca.crt -key a/pki/ca.key -days 3650 -out new.crt; cp new.crt a/pki/ca.crt; cp new.crt b/pki/ca.crt").ok();
+
+    servers.spawn('a');
+    servers.start("b");
+    agent(&format!("ca-file: {}", servers.path("new.crt").display()));
+    servers.until("the agent names the cure", || servers.read("w.log").matches("Run `pintle renew`").count() > 1);
+    servers.until("the old kubeconfig is refused", || servers.kubectl('a', "get nodes").stderr.contains("logged in"));
+    servers
+        .shell("cp a/admin.kubeconfig expired-admin; cp w/pki/client.pem node.pem; cp expired-admin expired-node")
+        .ok();
+    servers
+        .kubectl_as("expired-node", "config set-credentials pintle --client-certificate node.pem --client-key node.pem")
+        .ok();
+    servers.run("renew --directory a").ok();
+    servers.until("the node is back", || heartbeat() > last);
+    let csrs = "get --raw /apis/certificates.k8s.io/v1/certificatesigningrequests";
+    contains(&servers.kubectl_as("expired-admin", csrs).fails(), "logged in");
+    contains(&servers.kubectl_as("expired-node", "get --raw /api/v1/nodes/w").fails(), "logged in");
+
+    // An empty server learns the cluster's id from the others, not from the certificate.
+    servers.join('c', 'b');
+}

@@ -1,0 +1,266 @@
+//! Servers as `pintle init` and `pintle join` make them, each with a loopback address and a directory of its own.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use pintle_tests::{Killed, Ran, free_ports, home, pintle, ran, tool};
+use serde_json::Value;
+use tempfile::TempDir;
+
+const DEADLINE: Duration = Duration::from_secs(90);
+
+/// Upstream takes a file that begins with a brace for JSON.
+pub const ENCRYPTION: &str = "---\n{apiVersion: apiserver.config.k8s.io/v1, kind: EncryptionConfiguration, resources: [\
+    {resources: [secrets], providers: [{aesgcm: {keys: [{name: one, secret: c2l4dGVlbiBieXRlIGtleQ==}]}}, {identity: {}}]}]}";
+
+/// Servers are named by one letter; `a` is at 127.0.0.11, `b` at 127.0.0.12. Commands run in the home directory, where
+/// `a/` has the configuration of `a`, and `a/data` its data.
+pub struct Servers {
+    /// Dropped, and so killed, before their directories go.
+    processes: RefCell<BTreeMap<char, Killed>>,
+    home: TempDir,
+    ports: Vec<u16>,
+}
+
+pub fn address(name: char) -> String {
+    format!("127.0.0.{}", name as u8 - b'a' + 11)
+}
+
+impl Servers {
+    /// Founds a cluster of `names`. `settings` is added to each configuration, with `HOME` replaced by the home directory.
+    pub fn found(names: &str, settings: &str) -> Self {
+        let servers = Self::new();
+        servers.init(names, settings);
+        servers.start(names);
+        servers
+    }
+
+    pub fn new() -> Self {
+        let servers = Self { processes: RefCell::default(), home: home(), ports: free_ports(3) };
+        servers.write("encryption.yaml", ENCRYPTION);
+        servers
+    }
+
+    pub fn init(&self, names: &str, settings: &str) {
+        let founders: String = names.chars().map(|name| format!(" --server {name}={}", address(name))).collect();
+        for name in names.chars() {
+            if let Some(first) = names.chars().next().filter(|first| *first != name) {
+                self.shell(&format!("mkdir -p {name}; cp -a {first}/pki {name}/")).ok();
+            }
+            self.run(&format!("init --name {name} --directory {name} --data-dir {name}/data{founders}")).ok();
+            self.use_own_ports(name);
+            self.append(name, settings);
+        }
+    }
+
+    /// Moves a server from the default ports to this cluster's, and gives it timeouts for a loaded machine.
+    pub fn use_own_ports(&self, name: char) {
+        for (usual, port) in [":6443", ":2379", ":2380"].into_iter().zip(&self.ports) {
+            // A free port may begin with the digits of a usual one.
+            self.shell(&format!("sed -i -E 's/{usual}\\b/:{port}/' {name}/server.yaml {name}/admin.kubeconfig")).ok();
+        }
+        self.edit(name, "0.0.0.0:", &format!("{}:", address(name)));
+        self.edit(name, "election-min-ms: 160", "election-min-ms: 400");
+        self.edit(name, "election-max-ms: 320", "election-max-ms: 800");
+    }
+
+    pub fn path(&self, file: &str) -> PathBuf {
+        self.home.path().join(file)
+    }
+
+    pub fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.path(file)).unwrap_or_default()
+    }
+
+    pub fn write(&self, file: &str, content: &str) {
+        fs::write(self.path(file), content).expect("write");
+    }
+
+    #[track_caller]
+    pub fn edit(&self, name: char, old: &str, new: &str) {
+        let (file, text) = (format!("{name}/server.yaml"), self.read(&format!("{name}/server.yaml")));
+        assert!(text.contains(old), "{old} is not in {text}");
+        self.write(&file, &text.replace(old, new));
+    }
+
+    pub fn append(&self, name: char, settings: &str) {
+        let (file, settings) =
+            (format!("{name}/server.yaml"), settings.replace("HOME", &self.home.path().to_string_lossy()));
+        self.write(&file, &format!("{}{settings}\n", self.read(&file)));
+    }
+
+    pub fn api(&self, name: char) -> String {
+        format!("{}:{}", address(name), self.ports[0])
+    }
+
+    pub fn client_url(&self, name: char) -> String {
+        format!("https://{}:{}", address(name), self.ports[1])
+    }
+
+    /// A command in the home directory, without a deadline.
+    pub fn bare(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir(self.home.path()).env("HOME", self.home.path()).env("PINTLE_HOME", self.path("local"));
+        command.env("KUBECONFIG", self.path("none")).stdin(Stdio::null());
+        command
+    }
+
+    pub fn command(&self, program: &Path, line: &str) -> Command {
+        let mut command = self.bare(Path::new("timeout"));
+        command.args(["--kill-after=5", "180"]).arg(program).args(line.split_whitespace());
+        command
+    }
+
+    pub fn shell(&self, script: &str) -> Ran {
+        ran(self.command(Path::new("sh"), "-ec").arg(script))
+    }
+
+    /// `pintle LINE`, without a kubeconfig.
+    pub fn run(&self, line: &str) -> Ran {
+        ran(&mut self.command(&pintle(), line))
+    }
+
+    /// `pintle LINE` as the administrator, at server `name`.
+    pub fn at(&self, name: char, line: &str) -> Ran {
+        ran(self.command(&pintle(), line).env("KUBECONFIG", self.path(&format!("{name}/admin.kubeconfig"))))
+    }
+
+    pub fn kubectl(&self, name: char, line: &str) -> Ran {
+        self.kubectl_as(&format!("{name}/admin.kubeconfig"), line)
+    }
+
+    pub fn kubectl_as(&self, kubeconfig: &str, line: &str) -> Ran {
+        ran(&mut self.command(&tool("sid", "kubectl"), &format!("--kubeconfig {kubeconfig} {line}")))
+    }
+
+    /// Creates or changes the objects in `manifest`.
+    pub fn apply(&self, name: char, manifest: &str) {
+        self.write("manifest.yaml", manifest);
+        self.until("the manifest is applied", || {
+            self.kubectl(name, "apply --validate=false -f manifest.yaml").code == 0
+        });
+    }
+
+    /// The command line with which `name` joins through `through`, with a new token.
+    pub fn join_line(&self, name: char, through: char) -> String {
+        let token = self.at(through, "token create --server").ok();
+        let machine = format!("--name {name} --address {} --directory {name} --data-dir {name}/data", address(name));
+        format!("join {} {machine} --token {}", self.api(through), token.trim())
+    }
+
+    /// Joins and starts `name`, and waits until it votes.
+    pub fn join(&self, name: char, through: char) {
+        self.run(&self.join_line(name, through)).ok();
+        self.start(&name.to_string());
+        self.until("the new server votes", || self.voters(through).contains(name));
+    }
+
+    pub fn spawn(&self, name: char) {
+        self.spawn_with(name, &pintle(), &format!("server --config {name}/server.yaml"));
+    }
+
+    /// Starts any program as the process `name`, with its output in `NAME.log`.
+    pub fn spawn_with(&self, name: char, program: &Path, line: &str) {
+        let log = fs::File::options().create(true).append(true).open(self.path(&format!("{name}.log"))).expect("log");
+        let mut command = self.bare(program);
+        command.args(line.split_whitespace()).stdout(log.try_clone().expect("log")).stderr(log);
+        self.processes.borrow_mut().insert(name, Killed(command.spawn().expect("start")));
+    }
+
+    /// Starts the servers, and waits until each is ready.
+    #[track_caller]
+    pub fn start(&self, names: &str) {
+        names.chars().for_each(|name| self.spawn(name));
+        for name in names.chars() {
+            self.until("the server is ready", || {
+                self.kubectl(name, "get --raw /readyz --request-timeout 5s").code == 0
+            });
+        }
+    }
+
+    pub fn kill(&self, names: &str) {
+        self.processes.borrow_mut().retain(|name, _| !names.contains(*name));
+    }
+
+    pub fn stop(&self, names: &str) {
+        for name in names.chars() {
+            let pid = i32::try_from(self.processes.borrow()[&name].0.id()).expect("pid");
+            kill(Pid::from_raw(pid), Signal::SIGTERM).expect("signal");
+            self.exits(name);
+        }
+    }
+
+    /// Waits until the process has exited, and returns the last line of its log.
+    #[track_caller]
+    pub fn exits(&self, name: char) -> String {
+        self.until("the process exits", || {
+            self.processes.borrow_mut().get_mut(&name).expect("started").0.try_wait().expect("wait").is_some()
+        });
+        self.read(&format!("{name}.log")).lines().last().unwrap_or_default().to_owned()
+    }
+
+    /// `pintle member list` at `name`; empty if that fails.
+    pub fn members(&self, name: char) -> Vec<Value> {
+        let status: Value = serde_json::from_str(&self.at(name, "member list -o json").stdout).unwrap_or_default();
+        status["members"].as_array().cloned().unwrap_or_default()
+    }
+
+    /// The names of the members for which `field` is true, in order.
+    pub fn names(&self, at: char, field: &str) -> String {
+        let members = self.members(at);
+        members.iter().filter(|it| it[field] == true).filter_map(|it| it["member"]["name"].as_str()).collect()
+    }
+
+    pub fn voters(&self, at: char) -> String {
+        self.names(at, "voter")
+    }
+
+    /// Creates a ConfigMap at `name`, also across an election.
+    #[track_caller]
+    pub fn create(&self, name: char, config_map: &str) {
+        self.until("a write succeeds", || {
+            let Ran { code, stderr, .. } =
+                self.kubectl(name, &format!("create configmap {config_map} --request-timeout 5s"));
+            code == 0 || stderr.contains("already exists")
+        });
+    }
+
+    /// The ConfigMaps that tests have created, in order.
+    #[track_caller]
+    pub fn config_maps(&self, name: char) -> String {
+        let all = self.kubectl(name, "get configmaps -o jsonpath={..metadata.name}").ok();
+        all.split_whitespace().filter(|name| *name != "kube-root-ca.crt").collect::<Vec<_>>().join(" ")
+    }
+
+    #[track_caller]
+    pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
+        let deadline = Instant::now() + DEADLINE;
+        while !holds() {
+            assert!(Instant::now() < deadline, "timed out: {what}\n{}", self.shell("tail -n 12 *.log").stdout);
+            std::thread::park_timeout(Duration::from_millis(100));
+        }
+    }
+}
+
+/// The command has failed with this exit code, and its last line contains `wanted`.
+#[track_caller]
+pub fn refused(ran: Ran, code: i32, wanted: &str) {
+    let error = ran.stderr.lines().last().unwrap_or_default();
+    assert!(ran.code == code && error.contains(wanted), "wanted {code} and {wanted:?}: {ran:?}");
+}
+
+#[track_caller]
+pub fn contains(text: &str, wanted: &str) {
+    assert!(text.contains(wanted), "{wanted:?} is not in:\n{text}");
+}
+
+/// Now, as `--to` takes it.
+pub fn now() -> String {
+    k8s_openapi::jiff::Timestamp::now().to_string()
+}
