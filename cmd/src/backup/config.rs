@@ -97,13 +97,23 @@ impl Plan {
         ensure!(interval.is_zero() || interval.as_secs() >= 2, "backup: interval is less than 2s");
         ensure!(!interval.is_zero() || history.is_zero(), "backup: history needs scheduled backups, and interval is 0");
         Ok(Self {
-            directory: given.directory.unwrap_or_else(|| config.data_dir.join("backups")),
+            directory: Self::directory_of(config),
             bucket: given.s3.as_ref().map(S3Config::bucket).transpose().context("backup: s3")?,
             interval,
             keep,
             history: if history_bytes == 0 { Duration::ZERO } else { history },
             history_bytes,
         })
+    }
+
+    fn directory_of(config: &ServerConfig) -> PathBuf {
+        let given = config.backup.as_ref().and_then(|backup| backup.directory.clone());
+        given.unwrap_or_else(|| config.data_dir.join("backups"))
+    }
+
+    /// As [`Plan::local`], without reading the bucket's credentials.
+    pub(crate) fn local_of(config: &ServerConfig) -> Target {
+        Target::Directory(Self::directory_of(config))
     }
 
     pub(crate) fn local(&self) -> Target {

@@ -32,6 +32,12 @@ pub(super) async fn segments(target: &Target, cluster: u32) -> Result<Vec<(Segme
     Ok(parsed.filter(|(name, _)| name.origin.cluster == cluster).collect())
 }
 
+/// The highest revision in the change segments of `target`, or 0.
+pub(crate) async fn highest_revision(target: &Target) -> Result<i64> {
+    let entries = target.list(CHANGES_DIR).await.with_context(|| format!("list {target}"))?;
+    Ok(entries.iter().filter_map(|entry| SegmentName::parse(&entry.name)).map(|name| name.last).max().unwrap_or(0))
+}
+
 /// The newest backup that was complete at `time`. Without `cluster`, the target must hold the backups of only one.
 pub(crate) async fn choose(target: &Target, time: Timestamp, cluster: Option<u32>) -> Result<BackupName> {
     let mut all: Vec<BackupName> = backups(target).await?.into_iter().map(|(name, _)| name).collect();

@@ -52,7 +52,7 @@ impl Restore<'_> {
         let (name, path) = source.fetch(time.unwrap_or(Timestamp::MAX), self.scratch, self.progress).await?;
         if !file::is_backup(&path)? {
             self.refuse_time("a plain snapshot")?;
-            return Ok(Loaded { snapshot: path, bundle: None, raft_cluster_id: None });
+            return Ok(Loaded { snapshot: path, bundle: None, raft_cluster_id: None, target: None });
         }
         let (step, snapshot) = (self.progress.begin("backup"), self.scratch.join("snapshot"));
         let secret = self.args.reading.secret(&self.destination.pki_dir())?;
@@ -62,7 +62,8 @@ impl Restore<'_> {
         if let Some(time) = time {
             self.roll_forward(&source.target, &secret, &manifest, &snapshot, time).await?;
         }
-        Ok(Loaded { snapshot, raft_cluster_id: Some(manifest.raft_cluster_id), bundle: Some(manifest.bundle) })
+        let (raft_cluster_id, bundle) = (Some(manifest.raft_cluster_id), Some(manifest.bundle));
+        Ok(Loaded { snapshot, bundle, raft_cluster_id, target: Some(source.target) })
     }
 
     /// Replaces `snapshot` with the state at `time`.
@@ -123,7 +124,7 @@ impl Restore<'_> {
         };
         let raft_cluster_id = self.progress.during(&step, replay).await?;
         self.progress.done(step, &directory.display().to_string());
-        Ok(Loaded { snapshot, bundle: None, raft_cluster_id })
+        Ok(Loaded { snapshot, bundle: None, raft_cluster_id, target: None })
     }
 
     fn refuse_time(&self, source: &str) -> Result<()> {

@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use futures::future::join_all;
 use nix::fcntl::Flock;
+use pintle_backup::Target;
 use pintle_base::clock;
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 
 use super::snapshot;
-use crate::backup::blocking;
+use crate::backup::{Plan, blocking, history};
 use crate::bundle::Bundle;
 use crate::cluster::progress::{Output, Progress};
 use crate::data_dir::{self, Scratch, Stamp};
@@ -31,6 +32,8 @@ pub(super) struct Loaded {
     pub(super) bundle: Option<Bundle>,
     /// Of the cluster, if the source tells it.
     pub(super) raft_cluster_id: Option<u64>,
+    /// The directory or bucket that the backup came from.
+    pub(super) target: Option<Target>,
 }
 
 pub(super) struct Destination<'a> {
@@ -79,7 +82,7 @@ impl<'a> Destination<'a> {
 
     /// Returns the server's configuration.
     async fn replace_data(&self, loaded: Loaded) -> Result<ServerConfig> {
-        let Loaded { snapshot, bundle, raft_cluster_id } = loaded;
+        let Loaded { snapshot, bundle, raft_cluster_id, target } = loaded;
         let (step, file) = (self.progress.begin("data"), snapshot.clone());
         let contents = self.progress.during(&step, blocking(move || snapshot::inspect(&file))).await?;
         let (config, ca) = match (&self.existing, &bundle) {
@@ -107,7 +110,8 @@ impl<'a> Destination<'a> {
         let claimed = raft::claimed(&self.data_dir.join(RAFT_DIR)).ok().flatten().map(|(cluster_id, _)| cluster_id);
         let cluster_id = raft_cluster_id.or(claimed).unwrap_or(pki::cluster_id_of(&pki::certificates(&ca)?[0]));
         let (staged, me) = (self.scratch.join("staged"), config.myself()?.to_peer());
-        let (directory, bump) = (staged.clone(), snapshot::bump(contents.revision, clock::unix_seconds()));
+        let recorded = self.highest_recorded_revision(&config, target).await;
+        let (directory, bump) = (staged.clone(), snapshot::bump(contents.revision, recorded, clock::unix_seconds()));
         let restoring = blocking(move || snapshot::restore(&snapshot, &directory, cluster_id, me, bump));
         let restored = self.progress.during(&step, restoring).await?;
         Stamp::new(&ca)?.write(&staged)?;
@@ -130,6 +134,18 @@ impl<'a> Destination<'a> {
             self.progress.note(&format!("The data from before the restore is in {}.", aside.display()));
         }
         Ok(config)
+    }
+
+    /// In `source` and in this server's backup directory. An unreadable one must not prevent a restore.
+    async fn highest_recorded_revision(&self, config: &ServerConfig, source: Option<Target>) -> i64 {
+        let mut highest = 0;
+        for target in source.into_iter().chain([Plan::local_of(config)]) {
+            match history::highest_revision(&target).await {
+                Ok(revision) => highest = highest.max(revision),
+                Err(error) => self.progress.note(&format!("warning: {error:#}")),
+            }
+        }
+        highest
     }
 
     pub(super) fn pki_dir(&self) -> PathBuf {

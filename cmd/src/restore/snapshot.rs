@@ -68,10 +68,11 @@ impl Contents {
     }
 }
 
-/// How far to move the revision, so that it exceeds all that a client can have seen. The clock's part also covers those
-/// after an earlier restore of the same file.
-pub(super) fn bump(revision: i64, unix_seconds: i64) -> i64 {
-    (unix_seconds - EPOCH).saturating_mul(REVISIONS_PER_SECOND).saturating_sub(revision).max(MIN_BUMP)
+/// How far to move `revision`, so that it exceeds all that a client can have seen, and the highest that is `recorded`: the
+/// change segments of two histories must never continue each other. The clock covers earlier restores that left no segments.
+pub(super) fn bump(revision: i64, recorded: i64, unix_seconds: i64) -> i64 {
+    let by_clock = (unix_seconds - EPOCH).saturating_mul(REVISIONS_PER_SECOND);
+    by_clock.max(revision.max(recorded).saturating_add(MIN_BUMP)).saturating_sub(revision)
 }
 
 /// Creates `directory`. With a `bump`, every older watch is told to list again.
@@ -89,8 +90,10 @@ mod tests {
     #[test]
     fn revisions_keep_growing_when_an_older_backup_is_restored_later() {
         let now = EPOCH + 30_000_000;
-        let first = 5000 + bump(5000, now);
-        assert!(100 + bump(100, now + 60) > first + 60 * 50_000);
-        assert_eq!(bump(first, 0), MIN_BUMP, "a clock that was never set");
+        let first = 5000 + bump(5000, 0, now);
+        assert!(100 + bump(100, 0, now + 60) > first + 60 * 50_000);
+        assert_eq!(bump(first, 0, 0), MIN_BUMP, "a clock that was never set");
+        let second = first + bump(first, first, now + 60);
+        assert_eq!(first + bump(first, second, now + 120), second + MIN_BUMP, "the same file again");
     }
 }

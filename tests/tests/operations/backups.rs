@@ -91,6 +91,23 @@ fn a_cluster_goes_back_to_any_moment() {
 }
 
 #[test]
+fn repeated_restores_never_reuse_a_revision() {
+    let servers = Servers::found("a", "");
+    let mut highest = 0;
+    for (round, source) in ["0.backup", "1.backup", "1.backup", "0.backup"].into_iter().enumerate() {
+        servers.at('a', &format!("backup save {round}.backup")).ok();
+        until_recorded(&servers, 'a');
+        servers.kill("a");
+        servers.run(&format!("restore {source} --directory a")).ok();
+        servers.start("a");
+        let create = format!("create configmap round-{round} -o jsonpath={{.metadata.resourceVersion}}");
+        let revision: i64 = servers.kubectl('a', &create).ok().parse().expect("a revision");
+        assert!(revision > highest + 10_000, "round {round}: {revision} after {highest}");
+        highest = revision;
+    }
+}
+
+#[test]
 fn a_bad_backup_or_secret_changes_nothing() {
     let (servers, foreign) = (Servers::found("a", ""), Servers::found("a", ""));
     servers.create('a', "kept");

@@ -72,7 +72,7 @@ pub(crate) async fn run(args: ImportArgs) -> Result<()> {
         .during(&step, replica::patch(&args.snapshot, converted.changes, &scratch.join("replica"), &snapshot))
         .await?;
     progress.done(step, &format!("{} objects", converted.objects));
-    destination.install(Loaded { snapshot, bundle: Some(bundle), raft_cluster_id: None }).await
+    destination.install(Loaded { snapshot, bundle: Some(bundle), raft_cluster_id: None, target: None }).await
 }
 
 /// Reads and checks everything, and prints the report. The keys go to `pki_dir`.
