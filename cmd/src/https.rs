@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Answers larger than this are refused: the largest asked for is the list of a few thousand nodes.
-const ANSWER_BYTES: usize = 32 << 20;
+const RESPONSE_BYTES: usize = 32 << 20;
 
 /// Dials servers of one cluster as one identity. Cheap to clone.
 #[derive(Clone)]
@@ -107,7 +107,7 @@ async fn exchange(
     let exchange = async {
         let response = sender.send_request(request).await.with_context(|| format!("{method} {path}"))?;
         let status = response.status().as_u16();
-        let body = match Limited::new(response.into_body(), ANSWER_BYTES).collect().await {
+        let body = match Limited::new(response.into_body(), RESPONSE_BYTES).collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) => bail!("read the response to {path}: {error}"),
         };

@@ -13,7 +13,6 @@ pub(crate) mod source;
 
 pub(crate) use config::{BackupConfig, Plan};
 pub(crate) use service::{Backups, before_upgrade};
-pub(crate) use shipper::FLUSH_INTERVAL;
 
 /// Runs file work off the runtime's threads.
 pub(crate) async fn blocking<T: Send + 'static>(

@@ -30,6 +30,7 @@ use crate::server::ServerConfig;
 const SCHEDULE_CHECK: Duration = Duration::from_secs(600);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
+const RECORDING_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Backups {
     pub(crate) plan: Plan,
@@ -42,6 +43,8 @@ pub(crate) struct Backups {
     writing: tokio::sync::Mutex<()>,
     state: watch::Sender<BackupState>,
     saved: AtomicU64,
+    /// No change up to this revision still waits for its segment.
+    pub(super) recorded: watch::Sender<i64>,
     /// Local files that the bucket lacks.
     pending: parking_lot::Mutex<BTreeSet<String>>,
     has_pending: Notify,
@@ -66,6 +69,7 @@ impl Backups {
             writing: tokio::sync::Mutex::default(),
             state: watch::Sender::default(),
             saved: AtomicU64::new(0),
+            recorded: watch::Sender::new(0),
             pending: parking_lot::Mutex::default(),
             has_pending: Notify::new(),
         }))
@@ -96,6 +100,22 @@ impl Backups {
 
     pub(super) fn config(&self) -> &ServerConfig {
         &self.config
+    }
+
+    /// Waits until the changes up to `time`, which has passed, are in segments.
+    pub(crate) async fn wait_until_recorded(&self, time: Timestamp) -> Result<()> {
+        // An older moment can be restored although recording fails now. Names are rounded up to a second.
+        let segments = history::segments(&self.plan.local(), self.origin().cluster).await?;
+        if segments.iter().any(|(name, _)| name.time.as_second() > time.as_second() + 1) {
+            return Ok(());
+        }
+        let (revision, mut recorded) = (self.store.read_barrier().await?, self.recorded.subscribe());
+        let reached = clock::timeout(RECORDING_TIMEOUT, recorded.wait_for(|recorded| *recorded >= revision)).await;
+        anyhow::ensure!(
+            matches!(reached, Ok(Ok(_))),
+            "this server has not recorded the changes up to {time:.0}; see `pintle status`, or try another server"
+        );
+        Ok(())
     }
 
     /// Takes a backup on request, and waits for its upload.

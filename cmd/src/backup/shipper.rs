@@ -15,14 +15,14 @@ use pintle_base::clock;
 use pintle_proto::mvccpb::Event;
 use pintle_proto::mvccpb::event::EventType;
 use pintle_store::{WatchError, WatchOptions};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::service::{Backups, Job, retries};
 use super::{blocking, file, history};
 use crate::pki::Authority;
 
 /// The longest that a change waits for its segment.
-pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_secs(4);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(4);
 const SEGMENT_BYTES: usize = 16 << 20;
 /// Without changes, an empty segment records the position this often, well within the 5 minutes of history that the
 /// store keeps. A restarted server goes on from there.
@@ -97,7 +97,7 @@ impl<'a> Shipper<'a> {
         self.backups.report(Job::Changes, None);
         loop {
             let flush = async {
-                let (payload, revision) = collect(&mut watcher, self.written).await?;
+                let (payload, revision) = collect(&mut watcher, self.written, &self.backups.recorded).await?;
                 self.flush(payload, revision).await
             };
             match flush.await {
@@ -145,11 +145,19 @@ impl<'a> Shipper<'a> {
     }
 }
 
-/// The payload of the next segment, and its last revision, which is after `written`.
-async fn collect(watcher: &mut pintle_store::Watcher, written: i64) -> Result<(Vec<u8>, i64), WatchError> {
+/// The payload of the next segment, and its last revision, which is after `written`. Advances `recorded` while the
+/// payload is empty.
+async fn collect(
+    watcher: &mut pintle_store::Watcher,
+    written: i64,
+    recorded: &watch::Sender<i64>,
+) -> Result<(Vec<u8>, i64), WatchError> {
     let (mut payload, mut revision) = (Vec::new(), written);
     let mut deadline = clock::now() + IDLE_INTERVAL;
     while payload.len() < SEGMENT_BYTES && (revision == written || clock::now() < deadline) {
+        if payload.is_empty() {
+            recorded.send_replace(revision);
+        }
         let batch = tokio::select! {
             batch = watcher.next() => batch?,
             () = clock::sleep_until(deadline), if revision > written => break,

@@ -66,7 +66,7 @@ pub struct ServerConfig {
     /// A directory whose manifests this server applies at its start and when they change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
-    /// Seconds without a sign of life after which a node is lost.
+    /// Seconds without a heartbeat after which a node is lost.
     pub node_grace_seconds: u64,
     /// Seconds between two comparisons of what the servers hold; 0 for never.
     pub corrupt_check_seconds: u64,

@@ -192,6 +192,7 @@ fn a_full_disk_fails_the_backup_and_not_the_server() {
     servers.create('a', "written");
     servers.until("the status says why", || servers.at('a', "status").stdout.contains("MiB are free on its disk"));
     refused(servers.at('a', "backup save"), 1, "MiB are free on its disk");
+    refused(servers.at('a', "restore --namespace default --to latest"), 1, "has not recorded the changes");
     servers.create('a', "still-written");
 }
 

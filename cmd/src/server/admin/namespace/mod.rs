@@ -18,14 +18,13 @@ use pintle_apiserver::UserInfo;
 use pintle_apiserver::cache::layout;
 use pintle_apiserver::types::Response;
 use pintle_backup::Target;
-use pintle_base::clock;
 use serde_json::{Value, json};
 
 use self::plan::Old;
 use super::Routes;
 use crate::admin::segment;
 use crate::admin::wire::{Action, NamespaceRestore, RestoreReport, RestoredObject};
-use crate::backup::{self, FLUSH_INTERVAL, history, source};
+use crate::backup::{self, history, source};
 use crate::data_dir::Scratch;
 
 impl Routes {
@@ -51,9 +50,7 @@ impl Routes {
     async fn old_objects(&self, namespace: &str, time: Timestamp) -> Result<Vec<Old>> {
         let plan = &self.parts.backups.plan;
         ensure!(!plan.history.is_zero(), "this server records no changes (backup: history is 0)");
-        // The last changes are not in a segment yet.
-        clock::sleep((FLUSH_INTERVAL * 3 / 2).saturating_sub(Timestamp::now().duration_since(time).unsigned_abs()))
-            .await;
+        self.parts.backups.wait_until_recorded(time).await?;
         let mut stored = self.stored_values(&plan.local(), namespace, time).await;
         // The bucket also has what the other servers recorded while this one was down.
         if let (Err(_), Some(remote)) = (&stored, plan.remote()) {
