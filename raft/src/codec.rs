@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::core::{Batch, Entry, Membership, RaftLogId};
 use crate::limits;
 
-const FORMAT: u8 = 1;
+pub(crate) const FORMAT: u8 = 1;
 const HEAD: usize = 5;
 
 /// Why a record cannot be read.

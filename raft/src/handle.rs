@@ -81,6 +81,22 @@ impl Handle {
         Description::of(&self.node)
     }
 
+    /// Whether the cluster was founded by a release without history ids, which can then still be a member.
+    pub fn has_legacy_history(&self) -> bool {
+        self.node.history() == crate::history::Tag::LEGACY
+    }
+
+    /// Makes releases up to `db24b0b` refuse this member's directory. Blocks.
+    ///
+    /// # Errors
+    /// That of the file system, or if the member is still joining.
+    pub fn refuse_legacy_releases(&self) -> std::io::Result<()> {
+        if self.status().joining {
+            return Err(std::io::Error::other("this member is still joining"));
+        }
+        crate::identity::mark_upgraded(&self.node.data_dir)
+    }
+
     /// The newest view of the cluster among this member and the others that respond. It may be uncommitted.
     pub async fn newest_description(&self) -> Description {
         let node = Arc::clone(&self.node);

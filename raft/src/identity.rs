@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::codec;
 
 pub(crate) const FILE: &str = "identity";
+/// The format byte of a directory that releases up to `db24b0b` must not open. They check nothing else before they serve.
+const UPGRADED: u8 = 2;
 
 /// Content of the identity file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,11 +58,14 @@ pub(crate) enum IdentityError {
 
 /// Reads the identity in `dir`, if there is one.
 pub(crate) fn read(dir: &Path) -> Result<Option<Identity>, IdentityError> {
-    let record = match fs::read(dir.join(FILE)) {
+    let mut record = match fs::read(dir.join(FILE)) {
         Ok(record) => record,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(IdentityError::Io { dir: dir.to_owned(), source }),
     };
+    if let Some(format @ &mut UPGRADED) = record.first_mut() {
+        *format = codec::FORMAT;
+    }
     let decoded = codec::decode(FILE.as_bytes(), &record);
     decoded.map(Some).map_err(|source| IdentityError::Damaged { dir: dir.to_owned(), source })
 }
@@ -106,6 +111,16 @@ pub(crate) fn write(dir: &Path, identity: Identity) -> io::Result<()> {
     durable::replace(&dir.join(FILE), &record)
 }
 
+/// Marks the identity of an admitted member, which is not written again.
+pub(crate) fn mark_upgraded(dir: &Path) -> io::Result<()> {
+    let mut record = fs::read(dir.join(FILE))?;
+    match record.first_mut() {
+        Some(format @ &mut codec::FORMAT) => *format = UPGRADED,
+        _ => return Ok(()),
+    }
+    durable::replace(&dir.join(FILE), &record)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,6 +137,18 @@ mod tests {
         let admitted = Identity { joining: false, ..ONE };
         write(dir.path(), admitted).expect("write");
         assert_eq!(claim(dir.path(), ONE).expect("claim"), admitted);
+    }
+
+    #[test]
+    fn an_upgraded_directory_is_read_here_and_refused_by_format_1() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        write(dir.path(), ONE).expect("write");
+        for _ in 0..2 {
+            mark_upgraded(dir.path()).expect("marked");
+            assert_eq!(read(dir.path()).expect("read"), Some(ONE));
+        }
+        let record = fs::read(dir.path().join(FILE)).expect("read");
+        assert_eq!(codec::decode::<Identity>(FILE.as_bytes(), &record), Err(codec::RecordError::Format(2)));
     }
 
     #[test]
