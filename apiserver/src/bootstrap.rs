@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
+use pintle_base::current::Current;
 use pintle_base::error::Chain;
 use pintle_base::task::Group;
 
@@ -60,8 +61,11 @@ pub enum BuildError {
 /// # Errors
 /// [`BuildError`] if keys or ranges of the configuration cannot be used.
 pub fn hooks(ctx: &Arc<Ctx>) -> Result<Hooks, BuildError> {
+    hooks_with(ctx, Arc::new(Issuer::new(&ctx.config.service_accounts).map_err(BuildError::Keys)?))
+}
+
+pub(crate) fn hooks_with(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, BuildError> {
     let config = &ctx.config;
-    let issuer = Arc::new(Issuer::new(&config.service_accounts).map_err(BuildError::Keys)?);
     let ranges = Ranges::new(&config.service_cidr, config.node_ports.clone()).map_err(BuildError::Ranges)?;
     let live: Arc<dyn Live> = Arc::new(Cached::new(Arc::clone(&ctx.cache), ctx.store.clone()));
     let authorizer = Arc::new(Authorizer::new(Arc::clone(&live)));
@@ -119,11 +123,16 @@ fn reach(ctx: &Arc<Ctx>, live: Arc<dyn Live>, issuer: Arc<Issuer>, authorizer: A
 
 /// Starts the reconciler; it acts while this server leads.
 pub fn start(ctx: &Arc<Ctx>, group: &Group) {
-    ctx.hooks().streams.start(group);
-    group.spawn_until_stopped("bootstrap", lead(Arc::clone(ctx)));
+    start_with(ctx, Arc::new(ctx.config.ca_pem.clone()).into(), group);
 }
 
-async fn lead(ctx: Arc<Ctx>) {
+/// `ca_pem` is the CA bundle to publish.
+pub(crate) fn start_with(ctx: &Arc<Ctx>, ca_pem: Current<String>, group: &Group) {
+    ctx.hooks().streams.start(group);
+    group.spawn_until_stopped("bootstrap", lead(Arc::clone(ctx), ca_pem));
+}
+
+async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
     let mut leadership = ctx.store.leadership();
     loop {
         let now = *leadership.borrow_and_update();
@@ -131,7 +140,7 @@ async fn lead(ctx: Arc<Ctx>) {
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = keep(&ctx, now.term) => (),
+                () = keep(&ctx, &ca_pem, now.term) => (),
                 () = absence::keep(&ctx, now.term) => (),
                 () = keeper::keep(&ctx, now.term) => (),
                 () = policies::keep(&ctx, now.term) => (),
@@ -144,14 +153,14 @@ async fn lead(ctx: Arc<Ctx>) {
 }
 
 /// Full rounds now and then, looks at the endpoints between; ends only by being dropped.
-async fn keep(ctx: &Ctx, term: u64) {
+async fn keep(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let (mut round_due, mut seen, mut flows_seen) = (clock::now(), None, None);
     loop {
         let full = clock::now() >= round_due;
         let done = match full {
-            true => reconcile::everything(ctx, term).await,
-            false => reconcile::endpoints(ctx, term).await,
+            true => reconcile::everything(ctx, &ca_pem.get(), term).await,
+            false => reconcile::endpoints(ctx, &ca_pem.get(), term).await,
         };
         let done = match done {
             Ok(()) => reconcile::addresses(ctx, term, &mut seen).await,

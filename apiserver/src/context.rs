@@ -33,6 +33,7 @@ pub struct Config {
     pub external_ip_ranges: Vec<String>,
     pub cluster_domain: String,
     /// Cluster CA certificate(s), PEM: published to pods, and the trust anchor of client certificates.
+    /// [`ApiServer::set_keys`](crate::ApiServer::set_keys) supersedes it, and the keys of `service_accounts`.
     pub ca_pem: String,
     pub service_accounts: ServiceAccountConfig,
     /// Who else vouches for users.

@@ -171,9 +171,17 @@ impl Connection {
             }
             Err(_) => return,
         };
+        let changes = self.clients.as_ref().map(ClientCertificates::changes);
         let certs = stream.get_ref().1.peer_certificates().map(|chain| PeerCerts {
             trusted: self.clients.as_ref().is_some_and(|clients| clients.trusts(chain)),
             chain: chain.iter().map(|cert| cert.clone().into_owned()).collect(),
+        });
+        let trusted = certs.as_ref().filter(|certs| certs.trusted).map(|certs| Arc::clone(&certs.chain));
+        let mut retired = pin!(async {
+            match (&self.clients, trusted, changes) {
+                (Some(clients), Some(chain), Some(changes)) => clients.distrusts(&chain, changes).await,
+                _ => std::future::pending().await,
+            }
         });
         let known =
             x509::Known::new(self.clients.as_ref().map(|clients| Arc::clone(&clients.policy)).unwrap_or_default());
@@ -203,6 +211,8 @@ impl Connection {
             let (first, idle) = if ending { (farewell, farewell) } else { (first_request, idle) };
             tokio::select! {
                 biased;
+                // Not gracefully: a watch would go on for as long as its client likes.
+                () = retired.as_mut() => return tracing::info!(peer = %self.address, "closed a connection: its CA was retired"),
                 result = connection.as_mut() => {
                     if let Err(error) = result {
                         tracing::debug!(peer = %self.address, %error, "connection ended");

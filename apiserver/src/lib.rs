@@ -36,6 +36,7 @@ pub mod registry;
 pub mod request;
 mod server;
 mod settings;
+pub mod skew;
 mod storage;
 mod throttle;
 pub mod usage;

@@ -5,9 +5,11 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use pintle_base::clock;
+use pintle_base::current::Current;
 use pintle_base::task::Group;
 use pintle_store::Store;
 use tokio::net::TcpListener;
@@ -27,12 +29,16 @@ use crate::registry::Registry;
 use crate::request::{self, Query};
 use crate::terms::{Body, Decision, UserInfo};
 use crate::throttle::Throttle;
+use crate::tokens::{Issuer, KeyError};
 use crate::{bootstrap, discovery, edge, limits, usage};
 
 /// Cheap to clone; clones are the same server.
 #[derive(Clone)]
 pub struct ApiServer {
     handler: Arc<Handler>,
+    ca_pem: Arc<ArcSwap<String>>,
+    /// `None` with other hooks.
+    issuer: Option<Arc<Issuer>>,
 }
 
 impl ApiServer {
@@ -41,8 +47,9 @@ impl ApiServer {
     /// # Errors
     /// [`BuildError`] if keys or address ranges of the configuration cannot be used.
     pub fn new(config: Config, store: Store) -> Result<Self, BuildError> {
-        let server = Self::bare(config, store);
-        let hooks = bootstrap::hooks(&server.handler.ctx)?;
+        let issuer = Arc::new(Issuer::new(&config.service_accounts).map_err(BuildError::Keys)?);
+        let server = Self { issuer: Some(Arc::clone(&issuer)), ..Self::bare(config, store) };
+        let hooks = bootstrap::hooks_with(&server.handler.ctx, issuer)?;
         server.handler.ctx.registry.install(hooks);
         Ok(server)
     }
@@ -55,6 +62,7 @@ impl ApiServer {
     }
 
     fn bare(config: Config, store: Store) -> Self {
+        let ca_pem = Arc::new(ArcSwap::from_pointee(config.ca_pem.clone()));
         let cache = Arc::new(Cache::new(config.encryption.clone()));
         let registry = Registry::new(store.clone(), Arc::clone(&cache));
         let ctx = Arc::new(Ctx { config, store, cache, registry, aggregation: Aggregation::default() });
@@ -69,7 +77,7 @@ impl ApiServer {
             expiring: Expiring::default(),
             stop: CancellationToken::new(),
         };
-        Self { handler: Arc::new(handler) }
+        Self { handler: Arc::new(handler), ca_pem, issuer: None }
     }
 
     /// Starts what runs beside requests: the watch cache, the reconcilers of the auth half, and what learns of other API
@@ -77,7 +85,23 @@ impl ApiServer {
     pub fn start(&self, group: &Group) {
         self.start_cache(group);
         group.spawn_until_stopped("aggregation", aggregation::documents::learn(Arc::clone(&self.handler.ctx)));
-        bootstrap::start(&self.handler.ctx, group);
+        let ca_pem = Arc::clone(&self.ca_pem);
+        bootstrap::start_with(&self.handler.ctx, Current::new(move || ca_pem.load_full()), group);
+    }
+
+    /// Replaces the published CA bundle and the service account keys, from the next request on.
+    ///
+    /// # Errors
+    /// [`KeyError`]; nothing changes then.
+    pub fn set_keys(&self, ca_pem: &str, signing_key_pem: &str, public_keys_pem: &[String]) -> Result<(), KeyError> {
+        self.issuer.iter().try_for_each(|issuer| issuer.set_keys(signing_key_pem, public_keys_pem))?;
+        self.ca_pem.store(Arc::new(ca_pem.to_owned()));
+        Ok(())
+    }
+
+    /// The store's keys whose values this server cannot decode or decrypt.
+    pub fn unreadable_keys(&self) -> Vec<String> {
+        self.handler.ctx.cache.unreadable_keys()
     }
 
     /// Starts the watch cache only.

@@ -10,6 +10,7 @@ pub(crate) mod request;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use pintle_api::tokens::jwt::{self, JwtError, Keys};
 use pintle_api::tokens::legacy;
@@ -129,10 +130,21 @@ impl Verified {
     }
 }
 
-/// Signs and checks the tokens of one cluster.
-pub(crate) struct Issuer {
+/// Replaced as one, so that the tokens of a retired key are forgotten with it.
+struct KeySet {
     keys: Keys,
     verified: Mutex<Verified>,
+}
+
+impl KeySet {
+    fn new(signing_key_pem: &str, public_keys_pem: &[String]) -> Result<Arc<Self>, KeyError> {
+        Ok(Arc::new(Self { keys: Keys::from_pem(signing_key_pem, public_keys_pem)?, verified: Mutex::default() }))
+    }
+}
+
+/// Signs and checks the tokens of one cluster.
+pub(crate) struct Issuer {
+    current: ArcSwap<KeySet>,
     /// The `iss` claim and the base of the discovery documents.
     pub issuer: String,
     /// Audiences this API server answers to.
@@ -141,14 +153,18 @@ pub(crate) struct Issuer {
 
 impl Issuer {
     pub fn new(config: &ServiceAccountConfig) -> Result<Self, KeyError> {
-        let keys = Keys::from_pem(&config.signing_key_pem, &config.public_keys_pem)?;
+        let current = ArcSwap::new(KeySet::new(&config.signing_key_pem, &config.public_keys_pem)?);
         let given = config.audiences.clone();
         let audiences = if given.is_empty() { vec![config.issuer.clone()] } else { given };
-        Ok(Self { keys, verified: Mutex::default(), issuer: config.issuer.clone(), audiences })
+        Ok(Self { current, issuer: config.issuer.clone(), audiences })
+    }
+
+    pub fn set_keys(&self, signing_key_pem: &str, public_keys_pem: &[String]) -> Result<(), KeyError> {
+        KeySet::new(signing_key_pem, public_keys_pem).map(|keys| self.current.store(keys))
     }
 
     pub fn sign(&self, claims: &Claims) -> Result<String, KeyError> {
-        self.keys.sign(claims)
+        self.current.load().keys.sign(claims)
     }
 
     /// Which of our kinds the token says it is, `None` if it is not ours; proves nothing.
@@ -184,17 +200,18 @@ impl Issuer {
 
     fn verify(&self, token: &str) -> Result<Arc<Claims>, TokenError> {
         let digest: [u8; 32] = Sha256::digest(token).into();
-        if let Some(known) = self.verified.lock().get(&digest) {
+        let current = self.current.load();
+        if let Some(known) = current.verified.lock().get(&digest) {
             return Ok(known);
         }
-        let claims: Arc<Claims> = Arc::new(self.keys.verify(token)?);
-        self.verified.lock().put(digest, Arc::clone(&claims));
+        let claims: Arc<Claims> = Arc::new(current.keys.verify(token)?);
+        current.verified.lock().put(digest, Arc::clone(&claims));
         Ok(claims)
     }
 
     /// As [`check`](Self::check), for a token out of a Secret. It names no audience: it is meant for this API and no other.
     pub fn check_legacy(&self, token: &str, audiences: &[String]) -> Result<(legacy::Claims, Vec<String>), TokenError> {
-        let claims: legacy::Claims = self.keys.verify(token)?;
+        let claims: legacy::Claims = self.current.load().keys.verify(token)?;
         if claims.iss != legacy::ISSUER {
             return Err(TokenError::Issuer);
         }

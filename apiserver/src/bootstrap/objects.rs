@@ -85,14 +85,14 @@ pub(super) fn service_range(config: &Config) -> Value {
 }
 
 /// ConfigMaps: what a new machine must know to join, and what servers of aggregated APIs must know to trust us.
-pub(super) fn config_maps(config: &Config) -> Vec<Value> {
+pub(super) fn config_maps(config: &Config, ca_pem: &str) -> Vec<Value> {
     let server = (config.peers)().into_iter().find(|peer| peer.id == config.server_id);
     let address = server.map_or_else(|| config.advertise.to_string(), |peer| peer.api_addr);
     let kubeconfig = json!({
         "apiVersion": "v1", "kind": "Config", "preferences": {}, "contexts": [], "users": [], "current-context": "",
         "clusters": [{ "name": "", "cluster": {
             "server": format!("https://{address}"),
-            "certificate-authority-data": base64_of(&config.ca_pem),
+            "certificate-authority-data": base64_of(ca_pem),
         } }],
     });
     vec![
@@ -104,22 +104,22 @@ pub(super) fn config_maps(config: &Config) -> Vec<Value> {
         json!({
             "apiVersion": "v1", "kind": "ConfigMap",
             "metadata": { "name": "extension-apiserver-authentication", "namespace": "kube-system" },
-            "data": extension_authentication(config),
+            "data": extension_authentication(config, ca_pem),
         }),
     ]
 }
 
 /// How a server of an aggregated API knows whom a request is from: by certificate, or by headers from one of our servers.
 /// Both have certificates of the same authority, so the servers are named.
-fn extension_authentication(config: &Config) -> Value {
+fn extension_authentication(config: &Config, ca_pem: &str) -> Value {
     let mut servers: Vec<String> = (config.peers)().iter().map(|peer| format!("{SERVER_NAME}{}", peer.name)).collect();
     if servers.is_empty() {
         servers.push(format!("{SERVER_NAME}{}", config.server_name)); // an empty list would stand for everybody
     }
     servers.sort();
     json!({
-        "client-ca-file": config.ca_pem,
-        "requestheader-client-ca-file": config.ca_pem,
+        "client-ca-file": ca_pem,
+        "requestheader-client-ca-file": ca_pem,
         "requestheader-allowed-names": json!(servers).to_string(),
         "requestheader-username-headers": r#"["X-Remote-User"]"#,
         "requestheader-uid-headers": r#"["X-Remote-Uid"]"#,

@@ -35,7 +35,7 @@ const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 pub(super) type Done = Result<(), Status>;
 
 /// One full round.
-pub(super) async fn everything(ctx: &Ctx, term: u64) -> Done {
+pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     catch_up(ctx).await?;
     let options = WriteOptions::fenced(term);
     for name in objects::NAMESPACES {
@@ -64,7 +64,7 @@ pub(super) async fn everything(ctx: &Ctx, term: u64) -> Done {
     ensure(ctx, SERVICES, objects::kubernetes_service(&ctx.config), &options).await?;
     service_range(ctx, &options).await?;
     catch_up(ctx).await?;
-    endpoints(ctx, term).await?;
+    endpoints(ctx, ca_pem, term).await?;
     repair::run(&ctx.store, &ctx.cache, term).await.map_err(|error| status_of(&error))
 }
 
@@ -78,9 +78,9 @@ async fn catch_up(ctx: &Ctx) -> Done {
 }
 
 /// The endpoints of `default/kubernetes` follow the servers that live, and what others are told of the servers those there are.
-pub(super) async fn endpoints(ctx: &Ctx, term: u64) -> Done {
+pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     let options = WriteOptions::fenced(term);
-    for config in objects::config_maps(&ctx.config) {
+    for config in objects::config_maps(&ctx.config, ca_pem) {
         ensure_fields(ctx, CONFIG_MAPS, config, &["data"], &options).await?;
     }
     let servers = live_servers(ctx).await?;

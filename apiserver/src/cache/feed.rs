@@ -2,7 +2,7 @@
 //!
 //! The fill starts [`limits::HISTORY_REVISIONS`] in the past and replays from there, so that watches which another
 //! server began resume here after a restart or a failover. Always holds: that past is nobody's to see; the state becomes
-//! the cache's when it has caught up with the store. An object that does not decode is logged and left out; one that cannot be
+//! the cache's when it has caught up with the store. An object that does not decode is left out and raises an alert; one that cannot be
 //! decrypted is remembered as that, and looked at again now and then.
 
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::state::{Input, State};
+use super::unreadable::Unreadable;
 use super::{Cache, Object, layout};
 use crate::encryption::{Encryption, Sealed};
 use crate::limits;
@@ -60,8 +61,8 @@ pub async fn run(cache: Arc<Cache>, store: Store, history: i64, stop: Cancellati
 async fn follow(cache: &Cache, store: &Store, history: i64) -> Result<(), FeedError> {
     let newest = store.read_barrier().await.map_err(FeedError::Read)?;
     let past = (newest - history).max(store.compact_revision()).max(1);
-    let state = match fill(&cache.encryption, store, past).await {
-        Err(_) if past < newest => fill(&cache.encryption, store, newest).await?,
+    let state = match fill(cache, store, past).await {
+        Err(_) if past < newest => fill(cache, store, newest).await?,
         filled => filled?,
     };
     let options = WatchOptions {
@@ -99,7 +100,7 @@ async fn replay(
     let from = state.revision;
     while state.revision < newest {
         let batch = batches.next().await.map_err(FeedError::Watch)?;
-        state.apply(batch.revision, inputs(&cache.encryption, &batch.events).await);
+        state.apply(batch.revision, inputs(cache, &batch.events).await);
     }
     let revision = state.revision;
     tracing::info!(from, revision, objects = state.objects(), "watch cache filled");
@@ -125,7 +126,7 @@ async fn replay(
                 continue;
             }
         };
-        cache.apply(batch.revision, inputs(&cache.encryption, &batch.events).await);
+        cache.apply(batch.revision, inputs(cache, &batch.events).await);
         cache.publish(batch.revision);
     }
 }
@@ -163,7 +164,8 @@ async fn look_again(cache: &Cache, store: &Store) {
 }
 
 /// All objects at `revision`, page by page; what was read is decoded on other cores meanwhile.
-async fn fill(encryption: &Encryption, store: &Store, revision: i64) -> Result<State, FeedError> {
+async fn fill(cache: &Cache, store: &Store, revision: i64) -> Result<State, FeedError> {
+    cache.unreadable.clear();
     let (mut state, mut sealed, mut pages) = (State::filled(revision, Vec::new()), Vec::new(), FuturesOrdered::new());
     let mut key = Bytes::from_static(layout::ROOT.as_bytes());
     loop {
@@ -177,8 +179,8 @@ async fn fill(encryption: &Encryption, store: &Store, revision: i64) -> Result<S
         };
         let RangeResponse { kvs, more, .. } = store.page(request).await.map_err(FeedError::Read)?;
         let next = kvs.last().filter(|_| more).map(|last| after(&last.key));
-        let encryption = encryption.clone();
-        let page = tokio::spawn(async move { decode(&encryption, &kvs, revision).await });
+        let (encryption, unreadable) = (cache.encryption.clone(), cache.unreadable.clone());
+        let page = tokio::spawn(async move { decode(&encryption, &unreadable, &kvs, revision).await });
         pages.push_back(AbortOnDropHandle::new(page));
         while pages.len() >= limits::PAGES_AHEAD || (next.is_none() && !pages.is_empty()) {
             let Some(page) = pages.next().await else { break };
@@ -196,11 +198,17 @@ async fn fill(encryption: &Encryption, store: &Store, revision: i64) -> Result<S
 }
 
 /// The objects of a page, and what of it cannot be decrypted.
-async fn decode(encryption: &Encryption, kvs: &[mvccpb::KeyValue], revision: i64) -> (Vec<Arc<Object>>, Vec<Input>) {
+async fn decode(
+    encryption: &Encryption,
+    unreadable: &Unreadable,
+    kvs: &[mvccpb::KeyValue],
+    revision: i64,
+) -> (Vec<Arc<Object>>, Vec<Input>) {
     let (mut objects, mut sealed) = (Vec::with_capacity(kvs.len()), Vec::new());
     for kv in kvs {
         match object(encryption, kv).await {
-            Ok(object) => objects.extend(object),
+            Ok(Some(object)) => objects.push(object),
+            Ok(None) => unreadable.set(&kv.key, layout::split(&kv.key).is_some()),
             Err(error) => sealed.extend(layout::split(&kv.key).map(|(slot, local)| Input {
                 slot,
                 key: local.into(),
@@ -239,19 +247,20 @@ pub async fn object(encryption: &Encryption, kv: &mvccpb::KeyValue) -> Result<Op
     })
 }
 
-async fn inputs(encryption: &Encryption, events: &[SharedEvent]) -> Vec<Input> {
+async fn inputs(cache: &Cache, events: &[SharedEvent]) -> Vec<Input> {
     let mut inputs = Vec::with_capacity(events.len());
     for event in events {
-        inputs.extend(input(encryption, event).await);
+        inputs.extend(input(cache, event).await);
     }
     inputs
 }
 
-async fn input(encryption: &Encryption, event: &mvccpb::Event) -> Option<Input> {
+async fn input(cache: &Cache, event: &mvccpb::Event) -> Option<Input> {
     let kv = event.kv.as_ref()?;
     let (slot, local) = layout::split(&kv.key)?;
     let deleted = event.r#type == EventType::Delete as i32;
-    let object = if deleted { Ok(None) } else { object(encryption, kv).await };
+    let object = if deleted { Ok(None) } else { object(&cache.encryption, kv).await };
+    cache.unreadable.set(&kv.key, !deleted && matches!(object, Ok(None)));
     Some(Input { slot, key: local.into(), revision: kv.mod_revision, object })
 }
 

@@ -11,6 +11,7 @@ mod packed;
 mod selected;
 mod state;
 pub mod text;
+mod unreadable;
 mod watcher;
 
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub struct Cache {
     state: RwLock<State>,
     /// Some objects cannot be decrypted here.
     hides: AtomicBool,
+    unreadable: unreadable::Unreadable,
     /// The revision of `state`; 0 while it is being filled.
     revision: tokio::sync::watch::Sender<i64>,
 }
@@ -140,6 +142,12 @@ impl Cache {
             return None;
         }
         self.state.read().kind(layout::slot(kind)?)?.sealed(interest)
+    }
+
+    /// The store's keys whose values do not decode, or cannot be decrypted here.
+    pub(crate) fn unreadable_keys(&self) -> Vec<String> {
+        let undecryptable = self.all_sealed().1.into_iter().map(|sealed| sealed.key.to_string());
+        self.unreadable.keys().into_iter().chain(undecryptable).collect()
     }
 
     /// An object that decides about writes of others, and cannot be decrypted here.

@@ -12,20 +12,38 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
+use tokio::sync::watch;
 
 use super::policy::{CertificatePolicy, issued_at};
+
+pub(super) type VerifierChanges = watch::Receiver<Arc<dyn ClientCertVerifier>>;
 
 /// Which client certificates identify somebody.
 #[derive(Clone, Debug)]
 pub struct ClientCertificates {
-    judge: Arc<dyn ClientCertVerifier>,
+    judge: watch::Sender<Arc<dyn ClientCertVerifier>>,
     pub(super) policy: Arc<ArcSwap<CertificatePolicy>>,
 }
 
 impl ClientCertificates {
     /// `judge` is asked once per connection, after the handshake.
     pub fn judged_by(judge: Arc<dyn ClientCertVerifier>) -> Self {
-        Self { judge, policy: Arc::default() }
+        Self { judge: watch::Sender::new(judge), policy: Arc::default() }
+    }
+
+    /// Replaces the trusted CAs. Open connections whose certificate is no longer trusted are closed.
+    pub fn set_verifier(&self, verifier: Arc<dyn ClientCertVerifier>) {
+        self.judge.send_replace(verifier);
+    }
+
+    /// Resolves once `chain` is not trusted.
+    pub(super) async fn distrusts(&self, chain: &[CertificateDer<'_>], mut changes: VerifierChanges) {
+        while changes.changed().await.is_ok() && self.trusts(chain) {}
+    }
+
+    /// To be taken before [`Self::trusts`], so that no change is missed.
+    pub(super) fn changes(&self) -> VerifierChanges {
+        self.judge.subscribe()
     }
 
     /// Takes effect with the next request, also on open connections.
@@ -42,7 +60,7 @@ impl ClientCertificates {
 
     /// The verifier to build the listener's TLS with: takes any certificate whose key the client holds, or none.
     pub fn for_tls(&self) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(AnySigner { judge: Arc::clone(&self.judge) })
+        Arc::new(AnySigner { judge: Arc::clone(&self.judge.borrow()) })
     }
 
     /// Whether the chain, leaf first, leads to the cluster's authority now, or did when the leaf expired.
@@ -50,7 +68,8 @@ impl ClientCertificates {
         let Some((leaf, rest)) = chain.split_first() else { return false };
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(leaf) else { return false };
         let end = Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0));
-        match self.judge.verify_client_cert(leaf, rest, UnixTime::now().min(UnixTime::since_unix_epoch(end))) {
+        let judge = Arc::clone(&self.judge.borrow());
+        match judge.verify_client_cert(leaf, rest, UnixTime::now().min(UnixTime::since_unix_epoch(end))) {
             Ok(_) => true,
             Err(error) => {
                 tracing::debug!(%error, "client certificate is not trusted");

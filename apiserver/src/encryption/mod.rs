@@ -9,6 +9,7 @@ mod ciphers;
 mod config;
 mod kms;
 mod limits;
+mod rotated;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use pintle_api::status::{Status, aggregate};
 use pintle_base::task::Group;
 
@@ -26,9 +28,21 @@ use crate::settings::{FileError, Followed, Text};
 use ciphers::Cipher;
 use config::{Configuration, Keys};
 use kms::Plugin;
+pub use rotated::{InvalidKey, RotatedKey, RotatedKeys};
 
 /// What every sealed value begins with, and no other.
 const SEALED: &[u8] = b"k8s:enc:";
+
+const ANY_SECRET: &[u8] = b"/registry/secrets/default/any";
+
+/// Prefix of all keys of a provider, and what is wrong with a value that has it and none of their names.
+type Family = (&'static str, &'static str);
+const NO_AES_KEY: &str = "no matching key was found for the provided AES transformer";
+const AES_GCM: Family = ("k8s:enc:aesgcm:v1:", NO_AES_KEY);
+const AES_CBC: Family = ("k8s:enc:aescbc:v1:", NO_AES_KEY);
+const SECRETBOX: Family = ("k8s:enc:secretbox:v1:", "no matching key was found for the provided Secretbox transformer");
+
+type MakeCipher = fn(&[u8]) -> Option<Box<dyn Cipher>>;
 
 /// The fingerprint of the provider `identity`, which does not encrypt.
 pub const NO_KEY: &str = "identity";
@@ -37,6 +51,14 @@ pub const NO_KEY: &str = "identity";
 #[derive(Clone, Default)]
 pub struct Encryption {
     rules: Arc<ArcSwap<Rules>>,
+    sources: Arc<Mutex<Sources>>,
+}
+
+/// What the rules in force are made of.
+#[derive(Default)]
+struct Sources {
+    file: Rules,
+    rotated: rotated::Layer,
 }
 
 /// A value that this server cannot read, or cannot write as it should be.
@@ -62,7 +84,7 @@ pub(crate) struct Opened {
 }
 
 /// Providers in their order, by group and resource; `*` stands for all.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Rules {
     providers: HashMap<Box<str>, HashMap<Box<str>, Vec<Arc<Provider>>>>,
     plugins: Vec<Arc<Plugin>>,
@@ -70,11 +92,24 @@ struct Rules {
 
 struct Provider {
     prefix: Vec<u8>,
-    /// Prefix of all keys of the provider, and what is wrong with a value that has it and none of their names.
-    family: (&'static str, &'static str),
+    family: Family,
     /// Tells keys apart without revealing them.
     fingerprint: String,
     how: How,
+}
+
+impl Provider {
+    /// `None` if the secret has the wrong length.
+    fn cipher(family: Family, name: &str, secret: &[u8], make: MakeCipher) -> Option<Self> {
+        let prefix = format!("{}{name}:", family.0).into_bytes();
+        let digest = ring::digest::digest(&ring::digest::SHA256, &[&prefix[..], secret].concat());
+        let fingerprint = format!("{name}:{}", hex::encode(&digest.as_ref()[..4]));
+        Some(Self { prefix, family, fingerprint, how: How::Cipher(make(secret)?) })
+    }
+
+    fn identity() -> Self {
+        Self { prefix: Vec::new(), family: ("", ""), fingerprint: NO_KEY.to_owned(), how: How::Identity }
+    }
 }
 
 enum How {
@@ -125,13 +160,41 @@ impl Encryption {
         for plugin in &rules.plugins {
             group.spawn_until_stopped("kms-plugin", Plugin::supervise(Arc::downgrade(plugin)));
         }
-        self.rules.store(Arc::new(rules));
+        self.update(|sources| sources.file = rules);
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Sources)) {
+        let mut sources = self.sources.lock();
+        change(&mut sources);
+        self.rules.store(Arc::new(sources.rotated.over(&sources.file)));
+    }
+
+    /// Layers `keys` over the file, in place of those before.
+    ///
+    /// # Errors
+    /// [`InvalidKey`]; nothing changes then.
+    pub fn set_rotated_keys(&self, keys: &RotatedKeys) -> Result<(), InvalidKey> {
+        let layer = rotated::Layer::new(keys)?;
+        self.update(|sources| sources.rotated = layer);
+        Ok(())
+    }
+
+    /// What to put in [`RotatedKeys::replaces`]. `None` if the file leaves Secrets to a KMS plugin or in plain text, and
+    /// encrypts nothing with a key of its own.
+    pub fn replaceable_keys(&self) -> Option<Vec<String>> {
+        rotated::replaceable(&self.sources.lock().file)
+    }
+
+    /// The stored `value` as it would be written now; `None` if it has the right key already.
+    pub async fn reencrypt(&self, key: &[u8], value: &Bytes) -> Result<Option<Bytes>, Sealed> {
+        let opened = self.open(key, value).await?;
+        opened.stale.then(|| self.seal(key, opened.value)).transpose()
     }
 
     /// Fingerprints of the keys for Secrets, to compare between servers. The first one writes; [`NO_KEY`] stands for
     /// plain text.
     pub fn fingerprints(&self) -> Vec<String> {
-        match self.rules.load().of(b"/registry/secrets/default/any") {
+        match self.rules.load().of(ANY_SECRET) {
             Some(providers) => providers.iter().map(|provider| provider.fingerprint.clone()).collect(),
             None => vec![NO_KEY.to_owned()],
         }
@@ -241,8 +304,6 @@ impl Rules {
     }
 
     fn providers_of(&mut self, config: &config::Provider) -> Vec<Provider> {
-        const AES: &str = "no matching key was found for the provided AES transformer";
-        const SECRETBOX: &str = "no matching key was found for the provided Secretbox transformer";
         if let Some(kms) = &config.kms {
             let plugin = Arc::new(Plugin::new(kms));
             self.plugins.push(Arc::clone(&plugin));
@@ -250,29 +311,14 @@ impl Rules {
             let fingerprint = format!("kms:{}", kms.name);
             return vec![Provider { prefix, family: ("", ""), fingerprint, how: How::Plugin(plugin) }];
         }
-        let keys =
-            |keys: &Option<Keys>, family: (&'static str, &'static str), make: fn(&[u8]) -> Option<Box<dyn Cipher>>| {
-                let keys = keys.iter().flat_map(|keys| &keys.keys);
-                let provider = |key: &config::Key| {
-                    let how = How::Cipher(make(&key.secret())?);
-                    let prefix = format!("{}{}:", family.0, key.name).into_bytes();
-                    let digest = ring::digest::digest(&ring::digest::SHA256, &[&prefix[..], &key.secret()].concat());
-                    let fingerprint = format!("{}:{}", key.name, hex::encode(&digest.as_ref()[..4]));
-                    Some(Provider { prefix, family, fingerprint, how })
-                };
-                keys.filter_map(provider).collect::<Vec<_>>()
-            };
-        let mut all = keys(&config.aesgcm, ("k8s:enc:aesgcm:v1:", AES), ciphers::aes_gcm);
-        all.extend(keys(&config.aescbc, ("k8s:enc:aescbc:v1:", AES), ciphers::aes_cbc));
-        all.extend(keys(&config.secretbox, ("k8s:enc:secretbox:v1:", SECRETBOX), ciphers::secretbox));
-        if config.identity.is_some() {
-            all.push(Provider {
-                prefix: Vec::new(),
-                family: ("", ""),
-                fingerprint: NO_KEY.to_owned(),
-                how: How::Identity,
-            });
-        }
+        let keys = |keys: &Option<Keys>, family: Family, make: MakeCipher| {
+            let keys = keys.iter().flat_map(|keys| &keys.keys);
+            keys.filter_map(|key| Provider::cipher(family, &key.name, &key.secret(), make)).collect::<Vec<_>>()
+        };
+        let mut all = keys(&config.aesgcm, AES_GCM, ciphers::aes_gcm);
+        all.extend(keys(&config.aescbc, AES_CBC, ciphers::aes_cbc));
+        all.extend(keys(&config.secretbox, SECRETBOX, ciphers::secretbox));
+        all.extend(config.identity.as_ref().map(|_| Provider::identity()));
         all
     }
 

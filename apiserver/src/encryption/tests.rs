@@ -22,7 +22,7 @@ pub(crate) fn encryption(resources: &str, providers: &[String]) -> Encryption {
     std::fs::write(&path, text).expect("written");
     let rules = Rules::read(&Text::read(&path).expect("read")).expect("a configuration");
     let encryption = Encryption::default();
-    encryption.rules.store(Arc::new(rules));
+    encryption.update(|sources| sources.file = rules);
     encryption
 }
 

@@ -80,6 +80,9 @@ impl Node for Service {
         if hello.node_name != node {
             return Err(Status::permission_denied("the certificate is of another node"));
         }
+        if let Some(conflict) = crate::skew::agent_conflict(&hello.agent_version, env!("CARGO_PKG_VERSION")) {
+            return Err(Status::failed_precondition(conflict));
+        }
         let (messages, receiver) = mpsc::channel(limits::OPENS);
         let pace = self.directory.is_attentive().await.then(|| super::pace(&self.cache));
         let _ = messages.try_send(Ok(self.welcome(pace)));

@@ -14,7 +14,7 @@ const KEYS_TYPE: &str = "application/jwk-set+json";
 pub(crate) fn document(issuer: &Issuer, path: &str) -> Option<(&'static str, Value)> {
     match path {
         CONFIGURATION_PATH => Some(("application/json", configuration(issuer))),
-        KEYS_PATH => Some((KEYS_TYPE, issuer.keys.jwks())),
+        KEYS_PATH => Some((KEYS_TYPE, issuer.current.load().keys.jwks())),
         _ => None,
     }
 }
@@ -25,7 +25,7 @@ fn configuration(issuer: &Issuer) -> Value {
         "jwks_uri": format!("{}{KEYS_PATH}", issuer.issuer.trim_end_matches('/')),
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
-        "id_token_signing_alg_values_supported": issuer.keys.algorithms(),
+        "id_token_signing_alg_values_supported": issuer.current.load().keys.algorithms(),
     })
 }
 
