@@ -46,6 +46,7 @@ pub mod gateways;
 mod history;
 pub mod ingresses;
 pub mod job;
+mod keys;
 pub mod limits;
 pub mod load_balancer;
 pub mod namespace;
@@ -78,6 +79,7 @@ use pintle_base::task;
 use pintle_client::{Clients, LeaderGate, LeaderLease, Reflectors};
 use pintle_kinds as _;
 
+pub use keys::KeyUpdates;
 use runtime::{Context, Runtime};
 
 /// What can be set about controllers.
@@ -104,6 +106,17 @@ pub struct Options {
 ///
 /// `clients` reaches the API as the controllers' identity; `reflectors` are shared with the scheduler.
 pub fn run(clients: Clients, reflectors: Reflectors, gate: LeaderGate, options: Options, group: &task::Group) {
+    start(clients, reflectors, gate, options, group);
+}
+
+/// As [`run`], for a cluster whose keys may be rotated.
+pub fn start(
+    clients: Clients,
+    reflectors: Reflectors,
+    gate: LeaderGate,
+    options: Options,
+    group: &task::Group,
+) -> KeyUpdates {
     let context = Context::new(clients, reflectors, group.child("controllers"));
     let lease = LeaderLease::new("kube-controller-manager", &options.server);
     let mut runtime = Runtime::new(context.clone(), lease);
@@ -139,11 +152,19 @@ pub fn run(clients: Clients, reflectors: Reflectors, gate: LeaderGate, options: 
     runtime.add(serviceaccount::ServiceAccounts::new(&context));
     runtime.add(clusterroleaggregation::AggregatedRoles::new(&context));
     runtime.add(servicecidrs::ServiceRanges::new(&context));
-    runtime.add(root_ca::RootCa::new(&context, options.authority.certificate.clone()));
-    let certificate = options.authority.certificate.clone();
-    runtime.add(service_account_token::ServiceAccountTokens::new(&context, options.token_keys, certificate));
+    let certificate = &options.authority.certificate;
+    let root_ca = root_ca::RootCa::new(&context, certificate.clone());
+    let tokens = service_account_token::ServiceAccountTokens::new(&context, options.token_keys, certificate.clone());
+    let requests = csr::CertificateRequests::new(&context, options.authority);
+    let keys = KeyUpdates {
+        signer: requests.authority.clone(),
+        token_keys: tokens.keys.clone(),
+        published: [root_ca.certificate.clone(), tokens.certificate.clone()],
+    };
+    runtime.add(root_ca);
+    runtime.add(tokens);
     runtime.add(token_cleaner::TokenCleaner::new(&context));
-    runtime.add(csr::CertificateRequests::new(&context, options.authority));
+    runtime.add(requests);
     runtime.add(cluster_dns::ClusterDns::new(&context, options.cluster_dns.to_string()));
     runtime.add(namespace::Namespaces::new(&context));
     runtime.add(persistent_volumes::Claims::new(&context));
@@ -164,4 +185,5 @@ pub fn run(clients: Clients, reflectors: Reflectors, gate: LeaderGate, options: 
     let pods = Arc::new(pod_gc::PodGc::new(&context));
     runtime.add_loop("pod-garbage-collector", move |lead| Arc::clone(&pods).run(lead));
     runtime.start(gate);
+    keys
 }

@@ -3,6 +3,7 @@
 //! Flow: checkpoint → reflectors, seeded → watches, which correct them → pod range → network → pods; beside it the node's
 //! registration, which nothing waits for. Always holds: with a checkpoint no step waits for a server (I10).
 
+mod credentials;
 mod networking;
 mod servers;
 
@@ -20,11 +21,12 @@ use pintle_client::{Connection, Recorder, SharedReflector};
 use serde::Serialize;
 use tokio::sync::watch;
 
+use self::credentials::Credentials;
 use self::networking::Network;
 use crate::checkpoint::{Checkpoint, Restored, Secrets, kind};
 use crate::csi::Drivers;
 use crate::devices::Devices;
-use crate::join::{self, Identity};
+use crate::join::Identity;
 use crate::kept_logs::KeptLogs;
 use crate::machine::heartbeat::Heartbeat;
 use crate::machine::lease::Pace;
@@ -144,21 +146,34 @@ impl Agent {
         let mut restored = self.checkpoint.restore();
         let views = self.views(&mut restored);
         let mut network = self.prepare_network();
+        let context = self.start_credentials(&views);
         self.start_node(&views.nodes);
         let follow = servers::follow(views.slices.clone(), Arc::clone(&self.options), self.connection.clone());
         self.group.spawn_until_stopped("servers", follow);
         self.start_network(&views, &mut network).await;
         self.start_plugins(&views.nodes);
-        self.start_pods(&views, restored.config_maps, restored.secrets, &network).await;
+        context.send_replace(Some(self.start_pods(&views, restored.config_maps, restored.secrets, &network).await));
         self.follow_range(&views.nodes, network).await;
     }
 
-    /// The node's certificate, object, status and Lease.
+    /// Returns where the pods' context goes, once there is one.
+    fn start_credentials(&self, views: &Views) -> watch::Sender<Option<Arc<Context>>> {
+        let (sender, context) = watch::channel(None);
+        let credentials = Credentials {
+            options: Arc::clone(&self.options),
+            connection: self.connection.clone(),
+            client: self.client.clone(),
+            nodes: views.nodes.clone(),
+            pods: views.pods.clone(),
+            context,
+            group: self.group.clone(),
+        };
+        self.group.spawn_until_stopped("certificate", credentials.run(self.identity.clone()));
+        sender
+    }
+
+    /// The node's object, status and Lease.
     fn start_node(&self, nodes: &SharedReflector<Node>) {
-        let (options, client) = (Arc::clone(&self.options), self.client.clone());
-        let (identity, connection) = (self.identity.clone(), self.connection.clone());
-        let renewal = join::renew(options, identity, connection, client, self.group.clone());
-        self.group.spawn_until_stopped("certificate", renewal);
         let renewal =
             lease::run(self.client.clone(), self.options.node_name.clone(), self.pace.subscribe(), nodes.clone());
         self.group.spawn_until_stopped("lease", renewal);
@@ -255,7 +270,13 @@ impl Agent {
         self.group.spawn_until_stopped("csi-room", room);
     }
 
-    async fn start_pods(&self, views: &Views, config_maps: Vec<Saved>, secrets: Secrets, network: &Network) {
+    async fn start_pods(
+        &self,
+        views: &Views,
+        config_maps: Vec<Saved>,
+        secrets: Secrets,
+        network: &Network,
+    ) -> Arc<Context> {
         let (options, pods) = (&self.options, &views.pods);
         let statuses = Statuses::start(self.client.clone(), &self.group);
         let recorder = Recorder::start(self.client.clone(), "kubelet", &options.node_name, &self.group);
@@ -304,13 +325,15 @@ impl Agent {
         }
         self.start_ingress(views, &context, network);
         let keeping = keep_logs(Arc::clone(options), Arc::clone(&context), pods.clone());
-        let (services, dispatch) = (views.services.clone(), Dispatch::new(context, pods.clone(), self.group.clone()));
+        let (services, dispatch) =
+            (views.services.clone(), Dispatch::new(Arc::clone(&context), pods.clone(), self.group.clone()));
         self.group.spawn_until_stopped("pods", async move {
             // Service variables need the services: a pod started without them would miss them for ever.
             checkpoint::settled(&services).await;
             keeping.await;
             dispatch.run().await;
         });
+        context
     }
 
     fn place(&self, nodes: SharedReflector<Node>, guard: Guard) -> NodePlace {

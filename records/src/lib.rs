@@ -81,6 +81,10 @@ pub trait Server: Send + Sync + 'static {
     fn key_conflicts(&self) -> Vec<String> {
         Vec::new()
     }
+    /// The store's keys whose values this server cannot decode or decrypt.
+    fn unreadable_keys(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// What `target` answers to `GET path`, up to `most` bytes. It has no deadline.
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>>;
     /// The alarms and certificates that this server knows of.

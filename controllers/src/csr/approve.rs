@@ -157,7 +157,7 @@ mod tests {
         });
         let lead = Lead { term: 1, client: Clients::in_process(service).fenced(1) };
         let authority = Authority { certificate: String::new(), key: String::new() };
-        let controller = CertificateRequests { requests: SharedReflector::detached(), authority };
+        let controller = CertificateRequests { requests: SharedReflector::detached(), authority: authority.into() };
         let mut asked = request("system:node:w1", "system:nodes", &[]);
         (asked.spec.username, asked.spec.groups) = (Some(user.to_owned()), Some(vec![group.to_owned()]));
         controller.requests.apply(asked);

@@ -19,6 +19,7 @@ use pintle_base::clock;
 use pintle_client::object::time_now;
 use pintle_client::{Key, SharedReflector};
 
+use crate::keys::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
 };
@@ -34,12 +35,12 @@ pub struct Authority {
 
 pub struct CertificateRequests {
     requests: SharedReflector<CertificateSigningRequest>,
-    authority: Authority,
+    pub(crate) authority: Replaceable<Authority>,
 }
 
 impl CertificateRequests {
     pub fn new(context: &Context, authority: Authority) -> Self {
-        Self { requests: context.reflectors.of(), authority }
+        Self { requests: context.reflectors.of(), authority: authority.into() }
     }
 }
 
@@ -78,7 +79,7 @@ impl Controller for CertificateRequests {
                 stored.replace_subresource("approval", &key.name, &PostParams::default(), &answered).await.map(drop)
             }
             plan::Next::Sign => {
-                match sign::sign(&self.authority, &request) {
+                match sign::sign(&self.authority.get(), &request) {
                     Ok(certificate) => status.certificate = Some(ByteString(certificate.into_bytes())),
                     Err(why) => status.conditions.get_or_insert_default().push(failed(&why)),
                 }

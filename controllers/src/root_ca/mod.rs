@@ -7,6 +7,7 @@ use kube::Api;
 use kube::api::PostParams;
 use pintle_client::{Key, SharedReflector};
 
+use crate::keys::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_conflict, is_not_found,
 };
@@ -19,13 +20,13 @@ const TEXT: &str = "Contains the certificate of the authority that signs the API
 pub struct RootCa {
     namespaces: SharedReflector<Namespace>,
     maps: SharedReflector<ConfigMap>,
-    certificate: String,
+    pub(crate) certificate: Replaceable<String>,
 }
 
 impl RootCa {
     /// `certificate` is the authority's, PEM.
     pub fn new(context: &Context, certificate: String) -> Self {
-        Self { namespaces: context.reflectors.of(), maps: context.reflectors.of(), certificate }
+        Self { namespaces: context.reflectors.of(), maps: context.reflectors.of(), certificate: certificate.into() }
     }
 }
 
@@ -34,6 +35,7 @@ impl Controller for RootCa {
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.namespaces);
+        intake.all_when_replaced(&self.namespaces, &self.certificate);
         intake.mapped(&self.maps, |map| {
             let ours = map.metadata.name.as_deref() == Some(NAME);
             map.metadata.namespace.clone().filter(|_| ours).map(Key::cluster)
@@ -49,7 +51,7 @@ impl Controller for RootCa {
         if !active {
             return Ok(Outcome::Done);
         }
-        let wanted = BTreeMap::from([(FIELD.to_owned(), self.certificate.clone())]);
+        let wanted = BTreeMap::from([(FIELD.to_owned(), self.certificate.get().to_string())]);
         let stored: Api<ConfigMap> = Api::namespaced(lead.client.clone(), &key.name);
         let written = match self.maps.get(&Key::new(key.name.clone(), NAME)) {
             Some(map) if map.data.as_ref() == Some(&wanted) => return Ok(Outcome::Done),

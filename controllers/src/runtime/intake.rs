@@ -7,6 +7,8 @@ use parking_lot::RwLock;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Key, ObjectEvent, SharedReflector, WorkQueue};
 
+use crate::keys::Replaceable;
+
 /// Cheap to clone; clones are the same intake.
 #[derive(Clone, Default)]
 pub struct Intake {
@@ -46,6 +48,12 @@ impl Intake {
     /// From now on, asks for a reconcile of each object of `reflector` that changes.
     pub fn every<K: Reflected>(&self, reflector: &SharedReflector<K>) {
         self.mapped(reflector, |object| [Key::of(object.meta())]);
+    }
+
+    /// From now on, asks for a reconcile of all objects of `reflector` when `value` is replaced.
+    pub(crate) fn all_when_replaced<K: Reflected, T>(&self, reflector: &SharedReflector<K>, value: &Replaceable<T>) {
+        let (intake, reflector) = (self.clone(), reflector.clone());
+        value.on_change(move || reflector.keys().into_iter().for_each(|key| intake.add(key)));
     }
 
     /// From now on, asks for a reconcile of `keys_of` each object of `reflector` that changes, before and after the change.

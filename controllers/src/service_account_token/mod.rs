@@ -18,6 +18,7 @@ use pintle_api::tokens::legacy::{Claims, SECRET_TYPE, TOKEN};
 use pintle_client::reflector::Selection;
 use pintle_client::{Index, Key, SharedReflector};
 
+use crate::keys::Replaceable;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
 };
@@ -27,8 +28,8 @@ pub struct ServiceAccountTokens {
     accounts: SharedReflector<ServiceAccount>,
     /// By the key of the service account, as text.
     secrets_by_account: Index<Secret>,
-    keys: Keys,
-    certificate: String,
+    pub(crate) keys: Replaceable<Keys>,
+    pub(crate) certificate: Replaceable<String>,
 }
 
 impl ServiceAccountTokens {
@@ -45,7 +46,7 @@ impl ServiceAccountTokens {
         certificate: String,
     ) -> Self {
         let secrets_by_account = Index::new(&secrets, |secret| account_key(secret).map(|key| key.to_string()));
-        Self { secrets, accounts, secrets_by_account, keys, certificate }
+        Self { secrets, accounts, secrets_by_account, keys: keys.into(), certificate: certificate.into() }
     }
 }
 
@@ -58,6 +59,7 @@ impl Controller for ServiceAccountTokens {
 
     fn watch(&self, intake: &Intake) {
         intake.every(&self.secrets);
+        intake.all_when_replaced(&self.secrets, &self.certificate);
         let secrets = self.secrets_by_account.clone();
         intake.mapped(&self.accounts, move |account| {
             let of_account = secrets.get(&Key::of(&account.metadata).to_string());
@@ -74,7 +76,7 @@ impl Controller for ServiceAccountTokens {
         let Some(account) = account_key(&secret) else { return Ok(Outcome::Done) };
         let account = self.account(&secret, &account, lead).await?;
         let stored: Api<Secret> = Api::namespaced(lead.client.clone(), &key.namespace);
-        let written = match plan::next(&secret, account.as_deref(), &self.certificate) {
+        let written = match plan::next(&secret, account.as_deref(), &self.certificate.get()) {
             plan::Next::Done => return Ok(Outcome::Done),
             plan::Next::Delete => {
                 tracing::info!(secret = %key, "the token's service account is gone, it goes too");
@@ -114,7 +116,7 @@ impl ServiceAccountTokens {
     }
 
     fn sign(&self, claims: &Claims) -> Result<ByteString, ReconcileError> {
-        let token = self.keys.sign(claims).map_err(|error| ReconcileError::Invalid(error.to_string()))?;
+        let token = self.keys.get().sign(claims).map_err(|error| ReconcileError::Invalid(error.to_string()))?;
         Ok(ByteString(token.into_bytes()))
     }
 }

@@ -65,7 +65,7 @@ async fn an_empty_secret_is_filled_with_a_token_that_verifies() {
     let filled: Secret = serde_json::from_value(body.clone()).expect("secret");
     let token = filled.data.as_ref().and_then(|data| data.get(TOKEN)).expect("token");
     let token = std::str::from_utf8(&token.0).expect("text");
-    let claims: Claims = world.controller.keys.verify(token).expect("signed by the key");
+    let claims: Claims = world.controller.keys.get().verify(token).expect("signed by the key");
     assert_eq!(claims, Claims::new("a", "t", "bot", "u1"));
     assert!(world.look(filled).await.is_empty(), "it is complete");
 }

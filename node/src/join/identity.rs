@@ -17,6 +17,8 @@ use x509_parser::prelude::FromDer;
 use super::JoinError;
 
 const CA: &str = "ca.crt";
+/// The CAs that rotations have replaced. They are not trusted; they tell that an old join token was for this cluster.
+const FORMER_CAS: &str = "former-ca.crt";
 /// Certificate and key together: one rename replaces both.
 const PAIR: &str = "client.pem";
 
@@ -60,12 +62,20 @@ pub fn hash_of_pem(pem: &[u8]) -> Result<String, JoinError> {
     Ok(hex::encode(Sha256::digest(first_der(pem)?)))
 }
 
-/// The public key of the first certificate in `pem`.
-pub(super) fn public_key(pem: &[u8]) -> Result<Vec<u8>, JoinError> {
-    let der = first_der(pem)?;
-    let parsed =
-        x509_parser::parse_x509_certificate(&der).map_err(|error| JoinError::Certificate(error.to_string()))?;
-    Ok(parsed.1.public_key().raw.to_vec())
+fn all_der(pem: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    x509_parser::pem::Pem::iter_from_buffer(pem).map_while(Result::ok).map(|pem| pem.contents)
+}
+
+/// Whether a certificate in `pem` has this [`hash_of_pem`].
+pub(super) fn has_hash(pem: &[u8], hash: &str) -> bool {
+    all_der(pem).any(|der| hex::encode(Sha256::digest(der)) == hash)
+}
+
+/// Whether two CA bundles have a public key in common.
+pub(super) fn share_key(one: &[u8], other: &[u8]) -> bool {
+    let key = |der: Vec<u8>| Some(x509_parser::parse_x509_certificate(&der).ok()?.1.public_key().raw.to_vec());
+    let others: Vec<_> = all_der(other).filter_map(key).collect();
+    all_der(one).filter_map(key).any(|key| others.contains(&key))
 }
 
 impl Identity {
@@ -79,6 +89,38 @@ impl Identity {
 
     pub fn ca_hash(&self) -> Result<String, JoinError> {
         hash_of_pem(&self.ca)
+    }
+
+    pub(super) fn with_ca(&self, ca: Vec<u8>) -> Self {
+        Self { ca, ..self.clone() }
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.ca == other.ca && self.key == other.key
+    }
+
+    /// Whether the first CA of the bundle has signed the certificate.
+    pub(super) fn is_from_first_ca(&self) -> Result<bool, JoinError> {
+        let (ca, own) = (first_der(&self.ca)?, first_der(&self.certificate)?);
+        let parse = |der| x509_parser::parse_x509_certificate(der).map_err(|it| JoinError::Certificate(it.to_string()));
+        let ((_, ca), (_, own)) = (parse(&ca)?, parse(&own)?);
+        Ok(own.verify_signature(Some(ca.public_key())).is_ok())
+    }
+
+    /// The former CAs and those of the bundle, each once.
+    pub(super) fn known_cas(&self, data_dir: &Path) -> Result<Vec<u8>, JoinError> {
+        let former = match fs::read(dir(data_dir).join(FORMER_CAS)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|source| JoinError::Files { what: "read certificate files", source })?,
+        };
+        let all: std::collections::BTreeSet<_> = all_der(&former).chain(all_der(&self.ca)).collect();
+        Ok(all.iter().flat_map(|der| to_pem(der)).collect())
+    }
+
+    /// To be called before the bundle is replaced.
+    pub(super) fn remember_ca(&self, data_dir: &Path) -> Result<(), JoinError> {
+        durable::replace_private(&dir(data_dir).join(FORMER_CAS), &self.known_cas(data_dir)?)
+            .map_err(|source| JoinError::Files { what: "write certificate files", source })
     }
 
     /// Reads what [`Identity::store`] wrote; `None` if the node never joined.
@@ -235,6 +277,9 @@ mod tests {
         options.node_name = "w2".into();
         assert!(matches!(super::super::identity(&options, &group).await, Err(JoinError::OtherNode { .. })));
         options.node_name = "w1".into();
+        held.remember_ca(dir.path()).expect("written");
+        made("system:node:w1").store(dir.path()).expect("stored");
+        assert!(super::super::identity(&options, &group).await.is_ok(), "the token names a CA that was rotated");
         options.trust = Some(Trust::CaHash("00".repeat(32)));
         assert!(matches!(super::super::identity(&options, &group).await, Err(JoinError::ForeignCluster { .. })));
         fs::write(dir.path().join("pki").join(PAIR), "garbage").expect("write");

@@ -5,6 +5,7 @@
 //! private key never leaves this machine. I10: a node that has joined needs no server to start, whatever its certificate's age.
 
 pub(crate) mod identity;
+pub mod rotation;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -131,21 +132,25 @@ fn user(node_name: &str) -> String {
     format!("system:node:{node_name}")
 }
 
+/// The configuration may name a CA that has been rotated since, or one that the node has learned but does not use yet.
 fn check_cluster(options: &AgentOptions, found: &Identity) -> Result<(), JoinError> {
-    let held = found.ca_hash()?;
+    let known = found.known_cas(&options.data_dir)?;
     let asked = match &options.trust {
         None => return Ok(()),
         Some(Trust::CaHash(hash)) => hash.strip_prefix("sha256:").unwrap_or(hash).to_lowercase(),
         Some(Trust::CaFile(path)) => {
             let pem = ca_file(path)?;
             // A renewed CA certificate has another hash and the same key.
-            if identity::public_key(&pem)? == identity::public_key(found.ca())? {
+            if identity::share_key(&pem, &known) {
                 return Ok(());
             }
             identity::hash_of_pem(&pem)?
         }
     };
-    if asked == held { Ok(()) } else { Err(JoinError::ForeignCluster { found: held, asked }) }
+    match identity::has_hash(&known, &asked) {
+        true => Ok(()),
+        false => Err(JoinError::ForeignCluster { found: found.ca_hash()?, asked }),
+    }
 }
 
 fn ca_file(path: &Path) -> Result<Vec<u8>, JoinError> {

@@ -138,6 +138,12 @@ impl Context {
         }
     }
 
+    /// Gives those of `pods` that still run new service account tokens.
+    pub(crate) async fn renew_tokens(&self, pods: &[Arc<Pod>]) -> Result<(), tokens::TokenError> {
+        let running: Vec<_> = pods.iter().filter(|pod| !plan::is_over(pod)).cloned().collect();
+        self.tokens.renew_all(&running).await
+    }
+
     /// What all pods but the one with this uid take of the node.
     pub fn others(&self, uid: &str) -> Claims {
         let mut total = Claims::default();

@@ -12,7 +12,7 @@ use kube::Api;
 use kube::api::PostParams;
 use parking_lot::Mutex;
 use pintle_base::clock;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::limits;
 use crate::volumes::payload::{TokenWish, token_wishes};
@@ -54,16 +54,24 @@ struct Held {
     expires: SystemTime,
 }
 
+impl Held {
+    fn new(token: String, issued: SystemTime, life: Duration) -> Self {
+        Self { token, renew_at: issued + life.mul_f64(0.8), expires: issued + life }
+    }
+}
+
 /// The tokens in use. One per agent.
 pub struct Tokens {
     client: kube::Client,
     held: Mutex<BTreeMap<(String, TokenWish), Held>>,
     changed: Notify,
+    /// Tells the pod workers to write their volumes.
+    all_renewed: watch::Sender<()>,
 }
 
 impl Tokens {
     pub fn new(client: kube::Client) -> Self {
-        Self { client, held: Mutex::default(), changed: Notify::new() }
+        Self { client, held: Mutex::default(), changed: Notify::new(), all_renewed: watch::Sender::new(()) }
     }
 
     /// Takes over the tokens of an earlier agent that have not expired.
@@ -130,6 +138,38 @@ impl Tokens {
         Ok(serde_json::Value::Object(tokens).to_string())
     }
 
+    /// Replaces the tokens of `pods` now, and all others when they are next needed.
+    pub(super) async fn renew_all(&self, pods: &[Arc<Pod>]) -> Result<(), TokenError> {
+        let mut keys = Vec::new();
+        for (key, held) in self.held.lock().iter_mut() {
+            held.renew_at = UNIX_EPOCH;
+            keys.push(key.clone());
+        }
+        for (uid, wish) in keys {
+            let Some(pod) = pods.iter().find(|pod| pod.metadata.uid.as_ref() == Some(&uid)) else { continue };
+            match self.request(pod, &wish).await {
+                Ok((token, life)) => {
+                    // The pod may have been forgotten meanwhile.
+                    if let Some(held) = self.held.lock().get_mut(&(uid, wish)) {
+                        *held = Held::new(token, clock::wall(), life);
+                    }
+                }
+                // The pod or its service account is gone, and so the old token is refused already.
+                Err(TokenError::Request { source: kube::Error::Api(status), .. })
+                    if matches!(status.code, 403 | 404 | 409) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.changed.notify_one();
+        self.all_renewed.send_replace(());
+        Ok(())
+    }
+
+    /// Changes after each [`Self::renew_all`].
+    pub(super) fn renewals(&self) -> watch::Receiver<()> {
+        self.all_renewed.subscribe()
+    }
+
     pub fn forget(&self, uid: &str) {
         self.held.lock().retain(|(other, _), _| other != uid);
     }
@@ -155,8 +195,7 @@ impl Tokens {
         };
         match (requested, old) {
             (Ok((token, life)), _) => {
-                let held = Held { token: token.clone(), renew_at: now + life.mul_f64(0.8), expires: now + life };
-                self.held.lock().insert(key, held);
+                self.held.lock().insert(key, Held::new(token.clone(), now, life));
                 self.changed.notify_one();
                 Ok(token)
             }

@@ -82,6 +82,7 @@ pub struct Worker {
     restored: Option<String>,
     last_words: BTreeMap<String, String>,
     refreshed: clock::Instant,
+    token_renewals: watch::Receiver<()>,
     /// What the other pods took when this one came; none if it was taken in before.
     others: Option<Claims>,
     /// The last status, from the moment the pod's traces are being removed.
@@ -114,6 +115,7 @@ impl Worker {
         let dirs = PodDirs::new(&context.data_dir, &id.uid)?;
         let probers = Probers::new(Arc::clone(&context), group.clone(), Arc::clone(&wake));
         Some(Self {
+            token_renewals: context.tokens.renewals(),
             context,
             id,
             wanted,
@@ -506,7 +508,9 @@ impl Worker {
         if foreign {
             limit = limit.min(RESTORE_AFTER);
         }
+        let mut has_new_tokens = false;
         tokio::select! {
+            Ok(()) = self.token_renewals.changed() => has_new_tokens = true,
             () = clock::sleep(limit) => {
                 if foreign && limit == RESTORE_AFTER {
                     self.restored.clone_from(&pod.metadata.resource_version);
@@ -520,7 +524,7 @@ impl Worker {
                 }
             }
         }
-        if self.refreshed.elapsed() >= limits::RESYNC && !plan::is_over(pod) {
+        if (has_new_tokens || self.refreshed.elapsed() >= limits::RESYNC) && !plan::is_over(pod) {
             self.refreshed = clock::now();
             let refreshing = Box::pin(start::volumes(&self.context, pod, &self.dirs, Stage::Refresh));
             if let Some(Err(text)) = until_deleted(&mut self.wanted, refreshing).await {

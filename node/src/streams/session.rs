@@ -30,6 +30,9 @@ use crate::pods::Context;
 use crate::pods::seen::{ContainerSeen, SandboxSeen};
 use crate::runtime::{Interactive, Wanted, channel, failure};
 
+/// A server refuses a session for the version of this agent.
+const REFUSED_RETRY: Duration = Duration::from_secs(30);
+
 type Client = NodeClient<Connection>;
 
 /// Why a stream is not opened: HTTP code, reason, message.
@@ -70,6 +73,13 @@ impl Sessions {
             }
             match served {
                 Ok(()) => tracing::info!("session ended by the server"),
+                Err(status) if status.code() == tonic::Code::FailedPrecondition => {
+                    tracing::error!(
+                        reason = status.message(),
+                        "session refused: no logs, exec or metrics of this node"
+                    );
+                    clock::sleep(REFUSED_RETRY).await;
+                }
                 Err(status) => tracing::debug!(code = ?status.code(), message = status.message(), "session lost"),
             }
             clock::sleep(backoff.next_delay()).await;

@@ -190,6 +190,7 @@ impl Watch {
             now: clock::unix_seconds(),
             servers,
             key_conflicts: self.cluster.server.key_conflicts(),
+            unreadable_keys: self.cluster.server.unreadable_keys(),
             unready_nodes: named("Ready", false),
             nodes_short_of_disk: named("DiskPressure", true),
             founded: home.and_then(|home| Some(home.metadata.creation_timestamp.as_ref()?.0.as_second())),

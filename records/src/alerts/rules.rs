@@ -40,6 +40,7 @@ pub(super) struct Facts {
     /// `None` for one that does not answer.
     pub servers: Vec<(Member, Option<Standing>)>,
     pub key_conflicts: Vec<String>,
+    pub unreadable_keys: Vec<String>,
     pub unready_nodes: Vec<String>,
     pub nodes_short_of_disk: Vec<String>,
     pub founded: Option<i64>,
@@ -55,7 +56,7 @@ pub(super) struct Rule {
     pub next: &'static str,
 }
 
-pub(super) static RULES: [Rule; 8] = [
+pub(super) static RULES: [Rule; 9] = [
     Rule {
         name: "QuorumAtRisk",
         severity: "critical",
@@ -73,6 +74,12 @@ pub(super) static RULES: [Rule; 8] = [
         severity: "critical",
         check: keys,
         next: "Give all servers the same sa.key and encryption configuration, and restart them.",
+    },
+    Rule {
+        name: "ObjectsUnreadable",
+        severity: "critical",
+        check: unreadable,
+        next: "The server's log has the cause. Add the missing encryption key, or delete the key with `pintle store del`.",
     },
     Rule {
         name: "ServerDown",
@@ -137,6 +144,10 @@ fn alarms(facts: &Facts) -> Option<String> {
 
 fn keys(facts: &Facts) -> Option<String> {
     listed("The servers have different keys", facts.key_conflicts.iter().cloned())
+}
+
+fn unreadable(facts: &Facts) -> Option<String> {
+    listed("Stored objects cannot be decoded or decrypted", facts.unreadable_keys.iter().map(|key| format!("{key:?}")))
 }
 
 fn disks(facts: &Facts) -> Option<String> {

@@ -1,0 +1,36 @@
+//! A node's part in `pintle rotate`.
+
+use super::{Identity, JoinError, certificate};
+use crate::options::AgentOptions;
+
+/// Annotation of a Node. A new value asks its agent to fetch the CA bundle, to get a certificate from the first CA in it,
+/// and to renew its pods' tokens.
+pub const REQUESTED: &str = "pintle.io/renewal-requested";
+/// Annotation of a Node: the last value of [`REQUESTED`] that its agent has carried out.
+pub const COMPLETED: &str = "pintle.io/renewal-completed";
+/// Where a server returns the CA bundle, as a JSON string.
+pub const CA_PATH: &str = "/pintle/v1/cluster/ca";
+
+/// `held` with the servers' CA bundle, and with a certificate from the CA that signs now. Stores what it returns.
+pub(crate) async fn follow_ca(
+    options: &AgentOptions,
+    held: &Identity,
+    client: &kube::Client,
+) -> Result<Identity, JoinError> {
+    let request = http::Request::get(CA_PATH).body(Vec::new());
+    let request = request.map_err(|error| JoinError::Request(kube::Error::HttpError(error)))?;
+    let ca: String = client.request(request).await.map_err(JoinError::Request)?;
+    let mut current = held.with_ca(ca.into_bytes());
+    if !current.is_from_first_ca()? {
+        let (certificate, key) = certificate(client, &options.node_name).await?;
+        current = Identity::new(current.ca().to_vec(), certificate, key);
+    }
+    if !current.is_from_first_ca()? {
+        return Err(JoinError::Certificate("another CA has signed it than the one that the servers name".to_owned()));
+    }
+    if !current.is_same(held) {
+        held.remember_ca(&options.data_dir)?;
+        current.store(&options.data_dir)?;
+    }
+    Ok(current)
+}
