@@ -18,6 +18,8 @@ pub enum Kind {
     Manual,
     /// Before a new version of pintle first wrote.
     Upgrade,
+    /// After a phase of a key rotation.
+    Rotation,
 }
 
 impl Kind {
@@ -26,6 +28,7 @@ impl Kind {
             Self::Scheduled => "scheduled",
             Self::Manual => "manual",
             Self::Upgrade => "upgrade",
+            Self::Rotation => "rotation",
         }
     }
 }
@@ -67,7 +70,9 @@ impl BackupName {
 
     pub fn parse(text: &str) -> Option<Self> {
         let [time, kind, cluster, server] = split(text.strip_suffix(".backup")?)?;
-        let kind = [Kind::Scheduled, Kind::Manual, Kind::Upgrade].into_iter().find(|known| known.as_str() == kind)?;
+        let kind = [Kind::Scheduled, Kind::Manual, Kind::Upgrade, Kind::Rotation]
+            .into_iter()
+            .find(|known| known.as_str() == kind)?;
         let name = Self { time: parse_time(time)?, kind, origin: Origin::parse(cluster, server)? };
         (name.to_string() == text).then_some(name)
     }

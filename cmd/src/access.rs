@@ -54,6 +54,21 @@ impl AccessArgs {
         Self { kubeconfig: Some(path), context: None }
     }
 
+    /// The files that kubectl would read.
+    pub(crate) fn files(&self) -> Result<Vec<PathBuf>> {
+        let listed = std::env::var_os("KUBECONFIG")
+            .map(|paths| std::env::split_paths(&paths).filter(|path| path.is_file()).collect::<Vec<_>>());
+        Ok(match (&self.kubeconfig, listed) {
+            (None, Some(paths)) if !paths.is_empty() => paths,
+            (None, listed) => {
+                let (own, installed) =
+                    (crate::kubeconfig::default_path()?, Path::new(SERVICE_DIRECTORY).join(ADMIN_KUBECONFIG));
+                vec![if listed.is_none() && !own.exists() && installed.exists() { installed } else { own }]
+            }
+            (Some(path), _) => vec![path.clone()],
+        })
+    }
+
     /// Whether a flag chooses the cluster.
     pub(crate) fn is_given(&self) -> bool {
         self.kubeconfig.is_some() || self.context.is_some()
@@ -155,18 +170,7 @@ fn decoded(body: &[u8]) -> Result<Value, Refusal> {
 
 /// The files that kubectl would read, merged as it does. Read here, so that they may be saved in any way that pintle's other files may.
 fn read(args: &AccessArgs) -> Result<Kubeconfig> {
-    let listed = std::env::var_os("KUBECONFIG")
-        .map(|paths| std::env::split_paths(&paths).filter(|path| path.is_file()).collect::<Vec<_>>());
-    let paths = match (&args.kubeconfig, listed) {
-        (None, Some(paths)) if !paths.is_empty() => paths,
-        (None, listed) => {
-            let (own, installed) =
-                (crate::kubeconfig::default_path()?, Path::new(SERVICE_DIRECTORY).join(ADMIN_KUBECONFIG));
-            vec![if listed.is_none() && !own.exists() && installed.exists() { installed } else { own }]
-        }
-        (Some(path), _) => vec![path.clone()],
-    };
-    paths.iter().try_fold(Kubeconfig::default(), |merged, path| {
+    args.files()?.iter().try_fold(Kubeconfig::default(), |merged, path| {
         let what = || format!("read {}", path.display());
         let mut one: Kubeconfig = serde_json::from_value(
             yaml::document(&pintle_base::text::read(path).with_context(what)?).with_context(what)?,

@@ -42,9 +42,8 @@ const FILE_SETTINGS: [&str; 11] = [
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct Bundle {
-    pub(crate) ca_certificate: String,
-    ca_key: String,
-    service_account_key: String,
+    #[serde(flatten)]
+    pub(crate) keys: Authority,
     settings: Value,
     /// Contents by entry of [`FILE_SETTINGS`].
     files: BTreeMap<String, String>,
@@ -56,7 +55,7 @@ pub(crate) struct Bundle {
 impl Bundle {
     /// Reads the files as they are now.
     pub(crate) fn collect(config: &ServerConfig) -> Result<Self> {
-        let Authority { certificate, key, service_account_key, .. } = Authority::load(&config.pki_dir)?;
+        let keys = Authority::load(&config.pki_dir)?;
         let mut settings = serde_json::to_value(config)?;
         if let Some(settings) = settings.as_object_mut() {
             settings.retain(|key, _| !PER_SERVER.contains(&key.as_str()));
@@ -68,9 +67,7 @@ impl Bundle {
             }
         }
         Ok(Self {
-            ca_certificate: certificate,
-            ca_key: key,
-            service_account_key,
+            keys,
             settings,
             files,
             ports: [config.listen_api, config.listen_client, config.listen_peer].map(|address| address.port()),
@@ -116,8 +113,12 @@ impl Bundle {
             path.exists().then(|| text::read(&path).with_context(|| format!("read {}", path.display()))).transpose()
         };
         let is_same = match read("ca.crt")? {
-            Some(certificate) => pki::share_key(&certificate, &self.ca_certificate)?,
-            None => read("ca.key")?.is_none_or(|key| key == self.ca_key),
+            Some(certificate) => {
+                // Either side may have rotated its CA since.
+                self.keys.knows_ca(&certificate)?
+                    || Authority::load(pki_dir).is_ok_and(|own| own.knows_ca(&self.keys.certificate).unwrap_or(false))
+            }
+            None => read("ca.key")?.is_none_or(|key| key == self.keys.key),
         };
         if is_same {
             return Ok(());
@@ -148,16 +149,14 @@ impl Bundle {
         Ok(())
     }
 
-    /// Writes the keys, unless they are there.
+    /// Writes the keys, unless `pki_dir` has them or later ones.
     pub(crate) fn write_keys(&self, pki_dir: &Path) -> Result<()> {
-        if pki_dir.join("ca.crt").exists() {
-            return Ok(());
-        }
-        pki::private_directory(pki_dir)?;
-        pki::write_private(&pki_dir.join("ca.key"), &self.ca_key)?;
-        pki::write_private(&pki_dir.join("sa.key"), &self.service_account_key)?;
-        // Last, so that a directory with a certificate is complete.
-        durable::replace(&pki_dir.join("ca.crt"), self.ca_certificate.as_bytes()).context("write ca.crt")
+        self.keys.install(pki_dir, |own| own.serial >= self.keys.keyring.serial)
+    }
+
+    /// As [`Self::write_keys`], for a new member. It takes the cluster's keys even if a restore has set those back.
+    pub(crate) fn adopt_keys(&self, pki_dir: &Path) -> Result<()> {
+        self.keys.install(pki_dir, |own| own.serial == 0 && self.keys.keyring.serial == 0)
     }
 
     /// Writes the files that [`Self::config`] names.
@@ -200,7 +199,7 @@ mod tests {
         assert!(bundle.check_settings(&ServerConfig { security: Default::default(), ..config.clone() }).is_err());
         bundle.write_keys(&config.pki_dir).and_then(|()| bundle.write_files(&new)).expect("written");
         let again = Bundle::collect(&config).expect("collected");
-        assert_eq!((again.ca_key, &*again.files[ENCRYPTION]), (authority.key, "the keys"));
+        assert_eq!((again.keys.key, &*again.files[ENCRYPTION]), (authority.key, "the keys"));
 
         Authority::load_or_create(&root.path().join("other"), "other").expect("authority");
         assert!(bundle.check_keys(&config.pki_dir).is_ok() && bundle.check_keys(&root.path().join("other")).is_err());

@@ -8,13 +8,17 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use pintle_apiserver::skew;
 use pintle_base::durable;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::exit::{self, Exit};
-use crate::pki;
+use crate::pki::{self, Authority};
+
+/// The newest cluster format that this version knows; `server/upgrade` lists them.
+pub(crate) const FORMAT: u32 = 2;
 
 const STAMP: &str = "server.json";
 const JOURNAL: &str = "restore-incomplete";
@@ -26,14 +30,28 @@ const MEMBER_FILES: [&str; 3] = [STAMP, STATE_DIR, RAFT_DIR];
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct Stamp {
     pub(crate) version: String,
-    /// See [`pki::key_hashes`]. They tie the directory to its cluster across renewals of the CA certificate.
+    /// See [`Authority::lineage`]. They tie the directory to its cluster.
     pub(crate) ca_keys: Vec<String>,
+    /// The confirmed format, once this server has seen it.
+    pub(crate) format: u32,
 }
 
 impl Stamp {
-    /// That of this version, with the CA certificates in `ca_pem`.
-    pub(crate) fn new(ca_pem: &str) -> Result<Self> {
-        Ok(Self { version: crate::VERSION.to_owned(), ca_keys: pki::key_hashes(ca_pem)? })
+    /// That of this version.
+    pub(crate) fn new(keys: &Authority) -> Result<Self> {
+        Ok(Self { version: crate::VERSION.to_owned(), ca_keys: keys.lineage()?, format: 0 })
+    }
+
+    /// Why this version must not open the directory.
+    pub(crate) fn conflict(&self) -> Option<String> {
+        let (last, own) = (&self.version, crate::VERSION);
+        if self.format > FORMAT {
+            Some(format!("the upgrade to {last} is confirmed, so {own} cannot run on it; install {last} or later"))
+        } else if !skew::servers_agree(last, own) {
+            Some(format!("{last} last ran on it, and this is {own}; go one minor version at a time"))
+        } else {
+            None
+        }
     }
 
     pub(crate) fn read(data_dir: &Path) -> Result<Self> {
@@ -186,6 +204,15 @@ mod tests {
 
     fn contents(directory: &Path) -> [Option<String>; 3] {
         MEMBER_FILES.map(|name| fs::read_to_string(directory.join(name)).ok())
+    }
+
+    #[test]
+    fn a_later_format_and_a_skipped_minor_version_are_refused() {
+        let stamp =
+            |version: &str, format| Stamp { version: version.to_owned(), format, ..Stamp::default() }.conflict();
+        assert_eq!((stamp("", 0), stamp(crate::VERSION, FORMAT)), (None, None));
+        assert!(stamp(crate::VERSION, FORMAT + 1).is_some_and(|text| text.contains("is confirmed")));
+        assert!(stamp("0.999.0", FORMAT).is_some_and(|text| text.contains("one minor version at a time")));
     }
 
     #[test]

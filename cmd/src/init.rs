@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use pintle_base::durable;
 
 use crate::exit::{self, Exit};
-use crate::kubeconfig::Access;
+use crate::kubeconfig::{self, Access};
 use crate::networks;
 use crate::pki::{self, Authority, Subject};
 use crate::server::{MemberConfig, ServerConfig};
@@ -109,13 +109,21 @@ pub(crate) fn write_files(directory: &Path, config: &ServerConfig) -> Result<Wri
         pki::write_private(&path, &serde_saphyr::to_string(config).context("write the configuration as YAML")?)?;
     }
     let path = directory.join(ADMIN_KUBECONFIG);
-    let new_kubeconfig = !path.exists();
+    let new_kubeconfig = !path.exists() || has_retired_ca(&path, &authority);
     if new_kubeconfig {
         write_kubeconfig(&path, config, &authority)?;
     }
     // A server must not store data under a CA that a power cut can take away.
     durable::sync_dir(directory).with_context(|| format!("sync {}", directory.display()))?;
     Ok(Written { authority, new_authority, new_kubeconfig })
+}
+
+/// Whether a rotation, or a restore from before one, has left the kubeconfig at `path` without a valid certificate.
+fn has_retired_ca(path: &Path, authority: &Authority) -> bool {
+    let certificates = kubeconfig::client_certificates(path);
+    let is_valid = |certificate| pki::issuer_position(&authority.certificate, certificate).is_some();
+    let was_rotated = authority.certificate_path().with_file_name(pki::KEYRING).exists();
+    was_rotated && !certificates.is_empty() && !certificates.iter().any(is_valid)
 }
 
 /// Writes the administrator's kubeconfig, with a new certificate.
@@ -167,7 +175,7 @@ fn lacks_authority(config: &ServerConfig) -> Result<bool> {
     }
     if let Some(key) = ["ca.key", "sa.key"].iter().find(|key| pki.join(key).exists()) {
         let text = format!(
-            "{} has {key} and no ca.crt: copy all three files of a server, or empty it if the cluster has none yet",
+            "{} has {key} and no ca.crt: copy all files of a server, or empty it if the cluster has none yet",
             pki.display()
         );
         return Err(exit::with(Exit::Usage, text));

@@ -200,7 +200,7 @@ impl Join {
 
     /// Has the server added, and writes its files.
     pub(crate) async fn finish(self) -> Result<ServerConfig> {
-        let Self { cluster, bundle, directory, mut config, has_config_file, is_member } = self;
+        let Self { cluster, mut bundle, directory, mut config, has_config_file, is_member } = self;
         let claimed = raft::claimed(&config.data_dir.join(RAFT_DIR)).ok().flatten();
         let id = config.myself()?.id;
         if is_member && claimed.is_none_or(|(_, claimed)| claimed == id) {
@@ -209,7 +209,8 @@ impl Join {
         }
         let _lock = member::claim(&config.data_dir).context("stop the server first")?;
         if !is_member {
-            config.members = cluster.request(Some(config.myself()?.clone())).await?.members;
+            // A rotation may have gone on meanwhile; from now on it waits for this server.
+            JoinResponse { bundle, members: config.members } = cluster.request(Some(config.myself()?.clone())).await?;
             config.join = true;
         }
         // Before the configuration, which makes this machine a member that has nothing left to do.
@@ -217,7 +218,7 @@ impl Join {
             eprintln!("The old data is in {}.", aside.display());
         }
         pki::private_directory(&directory)?;
-        bundle.write_keys(&config.pki_dir)?;
+        bundle.adopt_keys(&config.pki_dir)?;
         let path = directory.join("server.yaml");
         if has_config_file {
             let old = path.with_added_extension("old");

@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,12 +15,13 @@ use anyhow::{Context, Result, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use pintle_base::text;
+use rustls_pki_types::CertificateDer;
 use serde_json::{Value, json};
 
 use crate::cluster::state::Layout;
 use crate::init::ADMINISTRATOR;
 use crate::install::Installation;
-use crate::pki::{Authority, Leaf, Subject, write_private_for};
+use crate::pki::{self, Authority, Leaf, Subject, write_private_for};
 use crate::server::MemberConfig;
 use crate::yaml;
 
@@ -185,6 +186,53 @@ pub fn remove(path: &Path, context: &str, before: Option<&str>) -> Result<()> {
         return fs::remove_file(&file.real).with_context(|| format!("remove {}", path.display()));
     }
     file.write(&document)
+}
+
+/// After a CA rotation: gives `new_ca` to the clusters that trust a CA in `bundle`, and to users what `renew` returns for
+/// their certificate. Only embedded data changes, and the file keeps its owner.
+pub(crate) fn replace_credentials(
+    path: &Path,
+    bundle: &str,
+    new_ca: &str,
+    renew: impl Fn(&CertificateDer<'_>) -> Result<Option<Leaf>>,
+) -> Result<()> {
+    let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
+    let is_foreign = metadata.uid() != nix::unistd::geteuid().as_raw();
+    let owner = is_foreign.then(|| (metadata.uid(), metadata.gid()));
+    // One's own file may be a link, which stays one.
+    let real = if is_foreign { path.to_owned() } else { path.canonicalize()? };
+    let file = Place::of(&real, owner)?;
+    let Some(old) = file.read()? else { return Ok(()) };
+    let mut document = old.clone();
+    for entry in document.get_mut("clusters").and_then(Value::as_array_mut).into_iter().flatten() {
+        let Some(data) = entry.pointer_mut("/cluster/certificate-authority-data") else { continue };
+        if decoded(data).is_some_and(|trusted| pki::share_key(&trusted, bundle).unwrap_or(false)) {
+            *data = BASE64.encode(new_ca).into();
+        }
+    }
+    for entry in document.get_mut("users").and_then(Value::as_array_mut).into_iter().flatten() {
+        let Some(certificate) = client_certificate(entry) else { continue };
+        if let (Some(leaf), Some(user)) = (renew(&certificate)?, entry["user"].as_object_mut()) {
+            user.insert("client-certificate-data".to_owned(), BASE64.encode(leaf.certificate).into());
+            user.insert("client-key-data".to_owned(), BASE64.encode(leaf.key).into());
+            user.remove("client-key");
+        }
+    }
+    if document == old { Ok(()) } else { file.write(&document) }
+}
+
+/// The embedded certificates of the users in the file at `path`; none if it cannot be read.
+pub(crate) fn client_certificates(path: &Path) -> Vec<CertificateDer<'static>> {
+    let document = text::read(path).ok().and_then(|text| yaml::document(&text).ok()).unwrap_or_default();
+    document["users"].as_array().into_iter().flatten().filter_map(client_certificate).collect()
+}
+
+fn client_certificate(entry: &Value) -> Option<CertificateDer<'static>> {
+    pki::certificates(&decoded(&entry["user"]["client-certificate-data"])?).ok()?.into_iter().next()
+}
+
+fn decoded(data: &Value) -> Option<String> {
+    String::from_utf8(BASE64.decode(data.as_str()?.trim()).ok()?).ok()
 }
 
 fn upsert(document: &mut Value, list: &str, entry: Value) -> Result<()> {

@@ -126,6 +126,11 @@ enum Command {
     User(admin::user::UserCommand),
     /// Renew admin.kubeconfig, and let nodes renew expired certificates: after a long shutdown
     Renew(admin::user::RenewArgs),
+    /// Replace the CA, the service account key or the encryption key while the cluster runs
+    Rotate(admin::rotate::RotateArgs),
+    /// Confirm an upgrade, which can be undone until then
+    #[command(subcommand)]
+    Upgrade(admin::upgrade::UpgradeCommand),
     /// Collect logs and state for a bug report, without secrets
     SupportBundle(admin::support::SupportArgs),
     /// Run a worker: joins a cluster and runs its pods
@@ -300,8 +305,10 @@ fn run(cli: Cli) -> Result<()> {
     // A browser that goes away must not end it.
     let relay = matches!(cli.command, Command::Dashboard(_));
     // None may end halfway because a server or the container runtime closes a connection.
-    let installer =
-        matches!(cli.command, Command::Install(_) | Command::Uninstall(_) | Command::Join(_) | Command::Restore(_));
+    let installer = matches!(
+        cli.command,
+        Command::Install(_) | Command::Uninstall(_) | Command::Join(_) | Command::Restore(_) | Command::Rotate(_)
+    );
     if !daemon && !balancer && !bench && !relay && !installer {
         signals::end_with_the_reader();
     }
@@ -385,6 +392,8 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Import(args) => restore::import::run(*args).await,
         Command::User(command) => admin::user::run(command).await,
         Command::Renew(args) => admin::user::renew(args).await,
+        Command::Rotate(args) => admin::rotate::run(args).await,
+        Command::Upgrade(command) => admin::upgrade::run(command).await,
         Command::SupportBundle(args) => admin::support::run(args).await,
         Command::Agent(args) => agent::run(args).await,
         Command::Cluster(command) => cluster::run(command).await,

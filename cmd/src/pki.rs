@@ -1,8 +1,11 @@
 //! The cluster's certificate authority and the leaves it signs. Used by `cluster up`, `server` and `kubeconfig`.
 //!
 //! New keys are ECDSA P-256; imported ones may be RSA. Private keys are written with mode 0600 before anything refers to them. The directory holds
-//! `ca.crt`, `ca.key` and `sa.key` (the key that signs service account tokens); servers mint their own leaves from it, at
-//! every start and again while they run.
+//! `ca.crt`, `ca.key`, `sa.key` (the key that signs service account tokens) and, after a [`rotation`], `keyring.json`; servers
+//! mint their own leaves from it, at every start and again while they run.
+
+mod files;
+pub(crate) mod rotation;
 
 use std::fs;
 use std::io::Write;
@@ -15,16 +18,20 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use pintle_apiserver::edge::ClientCertificates;
-use pintle_base::text;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, SerialNumber,
+    KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
 };
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
+
+use self::files::Keyring;
+
+pub(crate) const KEYRING: &str = "keyring.json";
 
 /// Leaf certificates live a year; the authority ten.
 pub const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -47,13 +54,21 @@ pub struct Subject<'a> {
     pub names: &'a [String],
 }
 
-/// The certificate authority of one cluster.
+/// The keys of one cluster. Holds private keys, so it has no `Debug`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Authority {
+    #[serde(skip)]
     directory: PathBuf,
+    /// All trusted CAs; the first one signs.
+    #[serde(rename = "ca-certificate")]
     pub certificate: String,
+    #[serde(rename = "ca-key")]
     pub key: String,
     /// PKCS#8 PEM of the service account keys: the first signs tokens, all verify them.
     pub service_account_key: String,
+    #[serde(default)]
+    pub(crate) keyring: Keyring,
 }
 
 impl Authority {
@@ -65,29 +80,10 @@ impl Authority {
         Self::load(directory)
     }
 
-    pub fn load(directory: &Path) -> Result<Self> {
-        let read = |name: &str| {
-            let path = directory.join(name);
-            text::read(&path).with_context(|| format!("read {}", path.display()))
-        };
-        Ok(Self {
-            directory: directory.to_owned(),
-            certificate: read("ca.crt")?,
-            key: as_pkcs8(read("ca.key")?),
-            service_account_key: as_pkcs8(read("sa.key")?),
-        })
-    }
-
     fn create(directory: &Path, cluster: &str) -> Result<()> {
         fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
         let key = KeyPair::generate().context("generate the authority's key")?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = name(&format!("pintle-ca-{cluster}"), &[]);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages =
-            vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-        set_validity(&mut params, AUTHORITY_LIFETIME);
-        let certificate = params.self_signed(&key).context("sign the authority's certificate")?;
+        let certificate = ca_params(cluster).self_signed(&key).context("sign the authority's certificate")?;
         write_private(&directory.join("ca.key"), &key.serialize_pem())?;
         write_private(&directory.join("sa.key"), &KeyPair::generate()?.serialize_pem())?;
         // Last, so that a directory with a certificate is complete.
@@ -148,6 +144,16 @@ impl Authority {
         Ok(Leaf { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
+    /// A client certificate with the subject and the end of `old`.
+    pub(crate) fn reissue(&self, old: &CertificateDer<'_>) -> Result<Leaf> {
+        let (_, parsed) = X509Certificate::from_der(old).context("parse the client certificate")?;
+        let left = u64::try_from(parsed.validity().not_after.timestamp() - pintle_base::clock::unix_seconds());
+        let left = Duration::from_secs(left.ok().context("the client certificate has expired")?);
+        let (user, groups) = (common_name(old).unwrap_or_default(), organizations(old));
+        let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
+        self.issue_for(&Subject { common_name: &user, organizations: &groups, names: &[] }, left)
+    }
+
     /// The id of a cluster that is founded with this certificate. Its data directories keep it from then on.
     pub fn cluster_id(&self) -> Result<u64> {
         Ok(cluster_id_of(&self.der()?))
@@ -192,7 +198,12 @@ impl Authority {
         self.listening(clients.for_tls(), leaf, alpn)
     }
 
-    fn clients(&self) -> Result<Arc<dyn ClientCertVerifier>> {
+    /// What goes with `leaf` in a handshake: the cross certificates, for those who trust a former CA.
+    fn chain(&self, leaf: &Leaf) -> Result<Vec<CertificateDer<'static>>> {
+        certificates(&format!("{}\n{}", leaf.certificate, self.keyring.cross_certificates.concat()))
+    }
+
+    pub(crate) fn clients(&self) -> Result<Arc<dyn ClientCertVerifier>> {
         let verifier = rustls::server::WebPkiClientVerifier::builder(Arc::new(self.roots()?)).build();
         verifier.context("build the client certificate verifier")
     }
@@ -203,9 +214,9 @@ impl Authority {
         leaf: &Leaf,
         alpn: &[&str],
     ) -> Result<Arc<rustls::ServerConfig>> {
-        // The authority goes along, so that a joining worker can compare it with the hash in its token.
-        let mut chain = certificates(&leaf.certificate)?;
-        chain.push(self.der()?);
+        // The CAs go along, so that a joining worker can compare them with the hash in its token.
+        let mut chain = self.chain(leaf)?;
+        chain.extend(certificates(&self.certificate)?);
         let mut config = rustls::ServerConfig::builder()
             .with_client_cert_verifier(clients)
             .with_single_cert(chain, private_key(&leaf.key)?)
@@ -218,7 +229,7 @@ impl Authority {
     pub fn client_config(&self, leaf: &Leaf, alpn: &[&str]) -> Result<Arc<rustls::ClientConfig>> {
         let mut config = rustls::ClientConfig::builder()
             .with_root_certificates(self.roots()?)
-            .with_client_auth_cert(certificates(&leaf.certificate)?, private_key(&leaf.key)?)
+            .with_client_auth_cert(self.chain(leaf)?, private_key(&leaf.key)?)
             .context("use the client certificate")?;
         config.alpn_protocols = alpn.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
         Ok(Arc::new(config))
@@ -231,12 +242,35 @@ fn as_pkcs8(pem: String) -> String {
     if keys.iter().all(|key| matches!(key, PrivateKeyDer::Pkcs8(_))) {
         return pem;
     }
-    let block = |key| {
-        let text = BASE64_STANDARD.encode(pintle_api::tokens::jwt::to_pkcs8(key));
-        let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
-        format!("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----\n", lines.join("\n"))
-    };
-    keys.iter().map(block).collect()
+    keys.iter().map(|key| as_pem("PRIVATE KEY", &pintle_api::tokens::jwt::to_pkcs8(key))).collect()
+}
+
+pub(crate) fn as_pem(label: &str, der: &[u8]) -> String {
+    let text = BASE64_STANDARD.encode(der);
+    let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+}
+
+fn ca_params(suffix: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = name(&format!("pintle-ca-{suffix}"), &[]);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+    set_validity(&mut params, AUTHORITY_LIFETIME);
+    params
+}
+
+/// What [`key_hashes`] gives for a certificate of the private key in `pem`.
+fn key_id(pem: &str) -> Result<String> {
+    Ok(hex::encode(Sha256::digest(KeyPair::from_pem(pem)?.subject_public_key_info())))
+}
+
+/// Which of the CAs in `bundle` has signed `certificate`.
+pub(crate) fn issuer_position(bundle: &str, certificate: &CertificateDer<'_>) -> Option<usize> {
+    let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+    certificates(bundle).ok()?.iter().position(|ca| {
+        X509Certificate::from_der(ca).is_ok_and(|(_, ca)| certificate.verify_signature(Some(ca.public_key())).is_ok())
+    })
 }
 
 /// SHA-256 of the first certificate in `pem`, in hex.

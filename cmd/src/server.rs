@@ -8,12 +8,14 @@ mod check;
 mod config;
 mod consensus;
 pub(crate) mod identity;
+mod keys;
 mod manifests;
 mod membership;
 mod page;
 mod records;
 mod security;
 mod shared;
+mod upgrade;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,7 +23,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use pintle_api::tokens::jwt::Keys;
 use pintle_apiserver::audit::Keep;
 use pintle_apiserver::authz::SERVERS;
 use pintle_apiserver::edge::{ClientCertificates, Tls};
@@ -30,7 +31,7 @@ use pintle_apiserver::types::{MASTERS, PeerServer, ServiceAccountConfig};
 use pintle_apiserver::{ApiServer, UserInfo};
 use pintle_base::task::Group;
 use pintle_client::{Clients, LeaderGate, Leadership, Recorder, Reflectors};
-use pintle_controllers::csr;
+use pintle_controllers::KeyUpdates;
 use pintle_controllers::load_balancer::{Source, pool::Pool};
 use pintle_controllers::node_ipam::plan::Range;
 use pintle_raft as raft;
@@ -47,6 +48,7 @@ use acme::Acme;
 use config::LoadBalancers;
 pub(crate) use config::{MemberConfig, ServerConfig};
 use identity::Identity;
+use keys::KeyUsers;
 use security::{Guards, Security};
 use shared::Shared;
 
@@ -129,13 +131,15 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let keeper = Arc::clone(&records);
     let keep_audit: Keep = Arc::new(move |events| keeper.keep_audit(events));
     let guards = config.security.start(&issuer(&config), (kept.audit_bytes > 0).then_some(keep_audit), &server).await?;
+    let encryption = guards.encryption.clone();
+    encryption.set_rotated_keys(&identity.authority().keyring.encryption).context(pki::KEYRING)?;
     let consensus = Group::new("consensus");
     let Some((store, raft)) = consensus::start(&config, &identity, &server, &consensus).await? else { return Ok(()) };
-    let clients = identity.authority.api_clients()?;
+    let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
     let front = start_etcd_front(&store, &identity, clients.clone(), client_listener, &server)?;
     let backups = Backups::new(Arc::clone(&config), store.clone(), server.clone())?;
-    let parts = Parts { config, me, identity, store, raft, shared, backups, encryption: guards.encryption.clone() };
+    let parts = Parts { config, me, identity, store, raft, shared, backups, encryption, clients };
 
     let serve = async {
         // A server that is known to agree serves reads from its caches while there is no quorum.
@@ -145,9 +149,10 @@ pub async fn run(args: ServerArgs) -> Result<()> {
             true => Some(verify),
             false => verify.await.map(|()| None)?,
         };
+        let mut key_users = None;
         if let Some(listener) = api_listener {
-            let api = start_api(&parts, guards, clients, listener, &server)?;
-            start_services(&parts, &api, &records, &server)?;
+            let api = start_api(&parts, guards, listener, &server)?;
+            key_users = Some(KeyUsers { controllers: start_services(&parts, &api, &records, &server)?, api });
         }
         let ServerConfig { name, listen_api: api, listen_client: client, listen_peer: peer, .. } = &*parts.config;
         tracing::info!(name, %api, %client, %peer, witness = parts.me.witness, version = VERSION, "server runs");
@@ -159,11 +164,12 @@ pub async fn run(args: ServerArgs) -> Result<()> {
             api_address::start(address, &parts.raft, &server);
         }
         membership::start_voting(&parts, &server);
-        shared::start_publishing(&parts, &server);
         if !parts.me.witness {
             parts.backups.start(parts.shared.cluster_id());
         }
-        anyhow::Ok(())
+        keys::start(&parts, key_users, &server);
+        shared::start_publishing(&parts, &server);
+        upgrade::start(&parts, &server)
     };
     let mut end = std::pin::pin!(member::run_to_end(&parts.store, &parts.raft, &server, &consensus, vec![front]));
     let served = tokio::select! {
@@ -188,12 +194,13 @@ struct Parts {
     shared: Arc<Shared>,
     backups: Arc<Backups>,
     encryption: Encryption,
+    clients: ClientCertificates,
 }
 
 /// Everything that runs on top of the API.
-fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group: &Group) -> Result<()> {
+fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group: &Group) -> Result<KeyUpdates> {
     let Parts { config, identity, store, raft, .. } = parts;
-    let (reflectors, gate) = start_actors(config, identity, api, store, group)?;
+    let (reflectors, gate, key_updates) = start_actors(config, identity, api, store, group)?;
     let myself = records::Server {
         parts: parts.clone(),
         collector: api.collector(),
@@ -211,7 +218,7 @@ fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group:
         let recorder = Recorder::start(client.clone(), "pintle-manifests", &config.name, group);
         group.spawn_until_stopped("manifests", manifests::run(directory, client, recorder));
     }
-    Ok(())
+    Ok(key_updates)
 }
 
 /// Who signs the tokens of service accounts.
@@ -264,15 +271,9 @@ fn start_etcd_front(
     Ok(member::serve_clients(store, listener, Some(tls), group))
 }
 
-fn start_api(
-    parts: &Parts,
-    guards: Guards,
-    clients: ClientCertificates,
-    listener: TcpListener,
-    group: &Group,
-) -> Result<ApiServer> {
-    let Parts { config, me, identity, store, .. } = parts;
-    let issuer = issuer(config);
+fn start_api(parts: &Parts, guards: Guards, listener: TcpListener, group: &Group) -> Result<ApiServer> {
+    let Parts { config, me, identity, store, clients, .. } = parts;
+    let (issuer, authority) = (issuer(config), identity.authority());
     let status = parts.raft.clone();
     let peers = move || {
         let status = status.status();
@@ -292,12 +293,12 @@ fn start_api(
         node_ports: 30000..=32767,
         external_ip_ranges: config.external_ip_ranges.clone(),
         cluster_domain: config.cluster_domain.clone(),
-        ca_pem: identity.authority.certificate.clone(),
+        ca_pem: authority.certificate.clone(),
         service_accounts: ServiceAccountConfig {
             audiences: vec![issuer.clone()],
             issuer,
-            signing_key_pem: identity.authority.service_account_key.clone(),
-            public_keys_pem: identity.authority.service_account_public_keys(),
+            signing_key_pem: authority.service_account_key.clone(),
+            public_keys_pem: authority.service_account_public_keys(),
         },
         outside: guards.outside,
         audit: guards.audit,
@@ -309,7 +310,7 @@ fn start_api(
     api.start(group);
     let judged = clients.clone();
     let shown = identity.current(move |authority, leaf| authority.api_config(&judged, leaf, &["h2", "http/1.1"]))?;
-    let tls = Tls { server: shown, clients: Some(clients) };
+    let tls = Tls { server: shown, clients: Some(clients.clone()) };
     let (serving, stopper) = (api.clone(), group.clone());
     group.spawn("api", async move {
         if let Err(error) = serving.serve(listener, tls).await {
@@ -327,28 +328,25 @@ fn start_actors(
     api: &ApiServer,
     store: &Store,
     group: &Group,
-) -> Result<(Reflectors, LeaderGate)> {
+) -> Result<(Reflectors, LeaderGate, KeyUpdates)> {
     let gate = LeaderGate::new(leadership(store, group));
     let controllers = Clients::in_process(api.local(component("system:kube-controller-manager")));
     let scheduler = Clients::in_process(api.local(component("system:kube-scheduler")));
     let reflectors = Reflectors::for_controllers(controllers.unfenced(), group);
     let options = pintle_controllers::Options {
         server: config.name.clone(),
-        authority: csr::Authority {
-            certificate: identity.authority.certificate.clone(),
-            key: identity.authority.key.clone(),
-        },
-        token_keys: Keys::from_pem(&identity.authority.service_account_key, &[]).context("read sa.key")?,
+        authority: keys::signer(&identity.authority()),
+        token_keys: keys::token_keys(&identity.authority())?,
         pod_network: Range::new(&config.cluster_cidr, NODE_BLOCK).context("cluster-cidr")?,
         node_grace: Duration::from_secs(config.node_grace_seconds),
         cluster_dns: networks::service_address(&config.service_cidr, networks::CLUSTER_DNS)?,
         balancers: balancers(config)?,
         acme: config.acme.as_ref().map(Acme::authority).transpose()?,
     };
-    pintle_controllers::run(controllers, reflectors.clone(), gate.clone(), options, group);
+    let key_updates = pintle_controllers::start(controllers, reflectors.clone(), gate.clone(), options, group);
     let started = pintle_scheduler::run(scheduler, reflectors.clone(), gate.clone(), &config.scheduler()?, group);
     started.map_err(|why| anyhow!("scheduler-config: {why}"))?;
-    Ok((reflectors, gate))
+    Ok((reflectors, gate, key_updates))
 }
 
 /// The user of a part of this process.

@@ -3,7 +3,9 @@
 
 pub(crate) mod member;
 pub(crate) mod report;
+pub(crate) mod rotate;
 pub(crate) mod support;
+pub(crate) mod upgrade;
 pub(crate) mod user;
 pub(crate) mod wire;
 
@@ -126,6 +128,18 @@ pub(crate) fn refused(refusal: Refusal) -> anyhow::Error {
 /// One segment of a path.
 pub(crate) fn segment(name: &str) -> String {
     percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    crate::amounts::duration(text).ok_or("write a time such as 30s, 12h or 90d")
+}
+
+/// The first few of `names`.
+pub(crate) fn summarize(names: &[String]) -> String {
+    match names.split_at_checked(3) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
 }
 
 /// Columns as wide as their content. Cells may come from a server, so they are escaped.

@@ -43,18 +43,25 @@ impl ClusterStatus {
         if let Some(end) = self.ca_expires {
             println!("\nThe CA certificate expires on {}.", end.strftime("%Y-%m-%d"));
         }
+        if let Some(key) = self.unfinished_rotation {
+            println!("A key rotation is unfinished, and the old key is still accepted. Finish it: pintle rotate {key}");
+        }
+        if self.is_upgrade_unconfirmed {
+            println!("The last upgrade can still be undone. When all servers run it: pintle upgrade confirm");
+        }
     }
 
     /// What is wrong beside servers that are down, each with the next step.
     pub(crate) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        for MemberStatus { member, voter, revision, backup, .. } in &self.members {
+        for MemberStatus { member, voter, revision, backup, rotation_error, .. } in &self.members {
             let name = &member.name;
             if !voter && revision.is_none() {
                 problems
                     .push(format!("{name} has not finished joining: start it, or run `pintle member remove {name}`"));
             }
             problems.extend(backup.errors.iter().map(|(job, error)| format!("{job} fails on {name}: {error}")));
+            problems.extend(rotation_error.iter().map(|error| format!("key rotation fails on {name}: {error}")));
         }
         if let Some(address) = self.members.iter().find_map(|status| status.api_address) {
             let reported = self.members.iter().filter(|status| !status.member.witness && !status.version.is_empty());
@@ -64,8 +71,11 @@ impl ClusterStatus {
         }
         problems
             .extend(self.key_conflicts.iter().map(|conflict| format!("{conflict}: give all servers the same keys")));
+        problems.extend(self.skewed_nodes.iter().cloned());
         if self.ca_expires.is_some_and(|end| end.duration_since(Timestamp::now()) < CA_NOTICE) {
-            problems.push("the CA certificate expires soon: renew it, see docs/keys.md".to_owned());
+            problems.push(
+                "the CA certificate expires soon: run `pintle rotate ca`, or renew it as in docs/keys.md".to_owned(),
+            );
         }
         problems.iter().map(|problem| plain(problem)).collect()
     }

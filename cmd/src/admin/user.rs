@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::wire::{self, Credentials, Lifetime, NewUser, UserEntry};
-use super::{Admin, print_table, segment};
+use super::{Admin, duration, print_table, segment};
 use crate::access::AccessArgs;
 use crate::init::{self, ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
 use crate::kubeconfig::Access;
@@ -56,10 +56,6 @@ pub(crate) struct RenewArgs {
     window: Duration,
     #[command(flatten)]
     access: AccessArgs,
-}
-
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    crate::amounts::duration(text).ok_or("write a time such as 12h or 90d")
 }
 
 pub(crate) async fn run(command: UserCommand) -> Result<()> {

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::bundle::Bundle;
+use crate::pki::rotation::KeyKind;
 use crate::server::MemberConfig;
 
 /// The paths below are relative to this one; `GET` on it returns the [`ClusterStatus`].
@@ -28,6 +29,14 @@ pub(crate) const RESTORES: &str = "/restores";
 pub(crate) const USERS: &str = "/users";
 /// `PUT` a [`Lifetime`], during which nodes may renew expired certificates.
 pub(crate) const RENEWAL: &str = "/renewal";
+/// `POST` a [`RotationRequest`] for a [`RotationState`].
+pub(crate) const ROTATIONS: &str = "/rotations";
+/// `GET` the trusted CAs as one string of PEM. Agents use it too.
+pub(crate) const CA: &str = "/ca";
+/// `POST`, for [`Credentials`] from the new CA in place of the caller's client certificate; `null` if none are needed.
+pub(crate) const CERTIFICATE: &str = "/certificate";
+/// `POST` confirms an upgrade, and returns whether there was one.
+pub(crate) const UPGRADE: &str = "/upgrade";
 
 /// The body of a job's response. Blank lines precede it while the job runs, which may outlast a request's deadline.
 #[derive(Serialize, Deserialize)]
@@ -47,6 +56,9 @@ pub(crate) struct ClusterStatus {
     pub(crate) settings: BTreeMap<String, String>,
     pub(crate) key_conflicts: Vec<String>,
     pub(crate) ca_expires: Option<Timestamp>,
+    pub(crate) unfinished_rotation: Option<KeyKind>,
+    pub(crate) is_upgrade_unconfirmed: bool,
+    pub(crate) skewed_nodes: Vec<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -62,6 +74,7 @@ pub(crate) struct MemberStatus {
     /// The moving address that it holds while it leads.
     pub(crate) api_address: Option<IpAddr>,
     pub(crate) backup: BackupState,
+    pub(crate) rotation_error: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,4 +182,55 @@ pub(crate) struct UserEntry {
     pub(crate) roles: Vec<String>,
     /// Certificates issued up to this time are refused.
     pub(crate) revoked: Option<Timestamp>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RotationRequest {
+    pub(crate) kind: KeyKind,
+    /// From the last response. Without an id, an unfinished rotation goes on, or a new one starts.
+    #[serde(default)]
+    pub(crate) id: String,
+    #[serde(default)]
+    pub(crate) cursor: String,
+    /// Skip the nodes that cannot renew.
+    #[serde(default)]
+    pub(crate) force: bool,
+    #[serde(default)]
+    pub(crate) may_retire: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum RotationStep {
+    #[default]
+    Add,
+    Use,
+    Nodes,
+    Objects,
+    Retire,
+    NodesRetire,
+    TokenSecrets,
+    Finished,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct RotationState {
+    pub(crate) id: String,
+    pub(crate) step: RotationStep,
+    pub(crate) done: usize,
+    pub(crate) total: usize,
+    /// Such as `node w1`.
+    pub(crate) waiting: Vec<String>,
+    pub(crate) cursor: String,
+    /// The rotation goes on only with [`RotationRequest::may_retire`].
+    pub(crate) is_ready_to_retire: bool,
+    pub(crate) notes: Vec<String>,
+}
+
+impl RotationState {
+    pub(crate) fn new(step: RotationStep, total: usize) -> Self {
+        Self { step, total, ..Self::default() }
+    }
 }

@@ -39,11 +39,6 @@ pub(crate) struct Manifest {
     pub(crate) bundle: Bundle,
 }
 
-/// The secret of a cluster. It follows from the CA key, so all servers have it, and it is in no data directory.
-pub(crate) fn secret_of(authority: &Authority) -> Result<Secret> {
-    Ok(Secret::derive(&authority.key_material()?))
-}
-
 /// A backup that was written and verified.
 pub(super) struct Saved {
     pub(super) name: BackupName,
@@ -58,7 +53,7 @@ pub(super) fn save_backup(
     (kind, origin): (Kind, Origin),
     stop: CancellationToken,
 ) -> Result<Saved> {
-    let secret = secret_of(&Authority::load(&config.pki_dir)?)?;
+    let secret = Authority::load(&config.pki_dir)?.backup_secret()?;
     let manifest = Manifest {
         version: crate::VERSION.to_owned(),
         server: config.name.clone(),
@@ -110,7 +105,16 @@ pub(crate) fn unpack(file: &Path, secret: &Secret, snapshot: &Path) -> Result<Ma
     let mut sink = Partial::at(snapshot.with_extension("partial"), CancellationToken::new())?;
     io::copy(&mut BufReader::with_capacity(1 << 20, &mut payload), &mut sink)?;
     sink.complete(snapshot)?;
-    serde_json::from_slice(&manifest).context("the manifest cannot be read; use the version of pintle that wrote it")
+    decode(&manifest)
+}
+
+/// Reads only the beginning of the backup `file`.
+pub(crate) fn manifest(file: &Path, secret: &Secret) -> Result<Manifest> {
+    decode(&archive::Reader::new(BufReader::new(File::open(file)?), secret)?.0)
+}
+
+fn decode(manifest: &[u8]) -> Result<Manifest> {
+    serde_json::from_slice(manifest).context("the manifest cannot be read; use the version of pintle that wrote it")
 }
 
 /// A file that is being written. Removed unless it is completed.

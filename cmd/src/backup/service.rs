@@ -133,6 +133,14 @@ impl Backups {
         Ok(BackupEntry { name: name.to_string(), bytes, targets })
     }
 
+    /// Takes a backup after the keys have changed, unless backups are off.
+    pub(crate) async fn save_keys(&self) -> Result<()> {
+        if !self.plan.interval.is_zero() {
+            self.upload_later(self.save(Kind::Rotation).await?.name.to_string());
+        }
+        Ok(())
+    }
+
     /// Takes a scheduled backup now. Returns its revision.
     pub(super) async fn save_scheduled(&self) -> Result<i64> {
         let saved = self.save(Kind::Scheduled).await?;

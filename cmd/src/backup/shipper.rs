@@ -68,7 +68,7 @@ impl<'a> Shipper<'a> {
     /// Goes on after this server's last segment, if the store still has what followed it.
     async fn resume(backups: &'a Arc<Backups>) -> Result<Self> {
         let (local, store) = (backups.plan.local(), &backups.store);
-        let secret = file::secret_of(&Authority::load(&backups.config().pki_dir)?)?;
+        let secret = Authority::load(&backups.config().pki_dir)?.backup_secret()?;
         let mut segments = history::segments(&local, backups.origin().cluster).await?;
         segments.retain(|(name, _)| name.origin == backups.origin());
         let last_backup = backups.own_backups(&local).await?.into_iter().map(|name| name.time).max();

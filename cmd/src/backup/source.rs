@@ -81,7 +81,7 @@ impl SourceArgs {
         };
         match given {
             Some(text) => text.parse().map_err(|error| usage(format!("{error}"))),
-            None if pki_dir.join("ca.crt").exists() => file::secret_of(&Authority::load(pki_dir)?),
+            None if pki_dir.join("ca.crt").exists() => Authority::load(pki_dir)?.backup_secret(),
             None => {
                 Err(usage("backups are encrypted; pass the output of `pintle backup secret` with --secret-file".into()))
             }

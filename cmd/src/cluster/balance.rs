@@ -142,22 +142,26 @@ impl AsyncWrite for Heard<'_> {
 }
 
 type Backends = Arc<[Arc<Backend>]>;
+/// Makes a client with a new certificate.
+pub(super) type Credentials = Arc<dyn Fn() -> Result<Https> + Send + Sync>;
 
 /// Serves `listen` until the group stops. `servers` is called again and again, since servers are added and removed.
 pub async fn run(
     listen: SocketAddr,
     servers: impl Fn() -> Result<Vec<(SocketAddr, Process)>> + Send + 'static,
-    https: Https,
+    credentials: Credentials,
     group: &Group,
 ) -> Result<()> {
     let listener = TcpListener::bind(listen).await.with_context(|| format!("listen on {listen}"))?;
-    let current = watch::Sender::new(update(&Backends::default(), servers()?, &https, group));
+    let current = watch::Sender::new(update(&Backends::default(), servers()?, &credentials, group));
     let (backends, probes) = (current.subscribe(), group.clone());
     group.spawn_until_stopped("servers", async move {
         loop {
             clock::sleep(RELOAD_PERIOD).await;
             match servers() {
-                Ok(servers) => current.send_modify(|backends| *backends = update(backends, servers, &https, &probes)),
+                Ok(servers) => {
+                    current.send_modify(|backends| *backends = update(backends, servers, &credentials, &probes))
+                }
                 Err(error) => tracing::debug!(error = format!("{error:#}"), "the list of servers is not reloaded"),
             }
         }
@@ -188,11 +192,11 @@ pub async fn run(
 }
 
 /// The backends for `servers`: the known ones, and new ones whose probes are started.
-fn update(known: &Backends, servers: Vec<(SocketAddr, Process)>, https: &Https, group: &Group) -> Backends {
+fn update(known: &Backends, servers: Vec<(SocketAddr, Process)>, credentials: &Credentials, group: &Group) -> Backends {
     let backend = |(address, process): (SocketAddr, Process)| {
         known.iter().find(|backend| backend.address == address).cloned().unwrap_or_else(|| {
             let backend = Arc::new(Backend::new(address, process));
-            group.spawn_until_stopped("probe", probe(Arc::downgrade(&backend), https.clone()));
+            group.spawn_until_stopped("probe", probe(Arc::downgrade(&backend), Arc::clone(credentials)));
             backend
         })
     };
@@ -200,14 +204,30 @@ fn update(known: &Backends, servers: Vec<(SocketAddr, Process)>, https: &Https, 
 }
 
 /// Ends when the server is neither listed nor in use.
-async fn probe(backend: Weak<Backend>, https: Https) {
-    let mut ticker = clock::ticker(PROBE_PERIOD);
+async fn probe(backend: Weak<Backend>, credentials: Credentials) {
+    let (mut ticker, mut https) = (clock::ticker(PROBE_PERIOD), None);
     loop {
         ticker.tick().await;
         let Some(backend) = backend.upgrade() else { return };
-        let request =
-            async { is_local(backend.address) && matches!(https.get(backend.address, "/readyz").await, Ok((200, _))) };
+        let request = async { is_local(backend.address) && is_ready(backend.address, &mut https, &credentials).await };
         await_probe(&backend, request).await;
+    }
+}
+
+/// A refused certificate has expired, or its CA was rotated; the probe is then repeated with a new one.
+async fn is_ready(server: SocketAddr, https: &mut Option<Https>, credentials: &Credentials) -> bool {
+    if let Some(https) = https {
+        match https.get(server, "/readyz").await {
+            Ok((401, _)) => (),
+            response => return matches!(response, Ok((200, _))),
+        }
+    }
+    match credentials() {
+        Ok(new) => matches!(https.insert(new).get(server, "/readyz").await, Ok((200, _))),
+        Err(error) => {
+            tracing::warn!(error = format!("{error:#}"), "no certificate for probing the servers");
+            false
+        }
     }
 }
 

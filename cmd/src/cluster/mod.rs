@@ -16,8 +16,12 @@ pub mod state;
 mod up;
 mod workers;
 
+use std::sync::Arc;
+
 use anyhow::Result;
 use pintle_base::task::Group;
+
+use crate::pki::Authority;
 
 use control::{KillArgs, StartArgs, StatusArgs};
 use down::DownArgs;
@@ -78,12 +82,13 @@ pub async fn run(command: ClusterCommand) -> Result<()> {
 async fn balance(name: &str) -> Result<()> {
     let layout = Layout::of(name)?;
     let state = layout.existing()?;
-    let https = control::admin(&layout)?;
+    let pki = layout.pki();
+    let credentials = Arc::new(move || control::administrator(&Authority::load(&pki)?));
     let servers = move || {
         let state = layout.existing()?;
         Ok(state.api_servers().map(|server| (server.api, process::Process::of(&layout, &server.name))).collect())
     };
     let group = Group::new("balancer");
     crate::signals::stop_on_signal(&group)?;
-    balance::run(state.balancer, servers, https, &group).await
+    balance::run(state.balancer, servers, credentials, &group).await
 }

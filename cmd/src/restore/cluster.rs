@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;
+use pintle_backup::name::Kind;
 use pintle_backup::{Secret, Target};
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
@@ -56,11 +57,12 @@ impl Restore<'_> {
         }
         let (step, snapshot) = (self.progress.begin("backup"), self.scratch.join("snapshot"));
         let secret = self.args.reading.secret(&self.destination.pki_dir())?;
-        let manifest =
+        let mut manifest =
             self.progress.during(&step, source::unpack(&name, path, secret.clone(), snapshot.clone())).await?;
         self.progress.done(step, &format!("taken by {} at {:.0}", manifest.server, manifest.taken));
         if let Some(time) = time {
             self.roll_forward(&source.target, &secret, &manifest, &snapshot, time).await?;
+            self.take_latest_keys(&source.target, &secret, &mut manifest).await?;
         }
         let (raft_cluster_id, bundle) = (Some(manifest.raft_cluster_id), Some(manifest.bundle));
         Ok(Loaded { snapshot, bundle, raft_cluster_id, target: Some(source.target) })
@@ -101,6 +103,21 @@ impl Restore<'_> {
         };
         let summary = self.progress.during(&step, replay).await?;
         self.progress.done(step, &summary);
+        Ok(())
+    }
+
+    /// Going back in time must not bring a retired key back, and nodes have only the latest CA.
+    async fn take_latest_keys(&self, target: &Target, secret: &Secret, manifest: &mut Manifest) -> Result<()> {
+        let all = history::backups(target).await?.into_iter().map(|(name, _)| name);
+        let mut rotations = all.filter(|name| name.kind == Kind::Rotation && name.origin.cluster == manifest.cluster);
+        let Some(latest) = rotations.rfind(|name| name.time >= manifest.taken) else { return Ok(()) };
+        let source = Source { target: target.clone(), file: Some(latest.to_string()) };
+        let (name, path) = source.fetch(Timestamp::MAX, self.scratch, self.progress).await?;
+        let secret = secret.clone();
+        let keys = blocking(move || file::manifest(&path, &secret)).await.context(format!("read {name}"))?.bundle.keys;
+        if keys.keyring.serial > manifest.bundle.keys.keyring.serial {
+            manifest.bundle.keys = keys;
+        }
         Ok(())
     }
 

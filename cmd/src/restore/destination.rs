@@ -85,17 +85,17 @@ impl<'a> Destination<'a> {
         let Loaded { snapshot, bundle, raft_cluster_id, target } = loaded;
         let (step, file) = (self.progress.begin("data"), snapshot.clone());
         let contents = self.progress.during(&step, blocking(move || snapshot::inspect(&file))).await?;
-        let (config, ca) = match (&self.existing, &bundle) {
+        let (config, keys) = match (&self.existing, &bundle) {
             (existing, Some(bundle)) => {
                 let config = existing.clone().map_or_else(|| self.machine.config(bundle), Ok)?;
                 bundle.check_keys(&config.pki_dir)?;
                 bundle.check_settings(&config)?;
-                (config, bundle.ca_certificate.clone())
+                (config, bundle.keys.clone())
             }
             (Some(config), None) => {
-                let ca = Authority::load(&config.pki_dir)?.certificate;
-                contents.check_ca(&ca, &config.pki_dir)?;
-                (config.clone(), ca)
+                let keys = Authority::load(&config.pki_dir)?;
+                contents.check_ca(&keys, &config.pki_dir)?;
+                (config.clone(), keys)
             }
             (None, None) => {
                 let pki = self.pki_dir();
@@ -108,13 +108,13 @@ impl<'a> Destination<'a> {
         };
         // The old id, so that old servers recognize the new history and stop.
         let claimed = raft::claimed(&self.data_dir.join(RAFT_DIR)).ok().flatten().map(|(cluster_id, _)| cluster_id);
-        let cluster_id = raft_cluster_id.or(claimed).unwrap_or(pki::cluster_id_of(&pki::certificates(&ca)?[0]));
+        let cluster_id = raft_cluster_id.or(claimed).unwrap_or(keys.cluster_id()?);
         let (staged, me) = (self.scratch.join("staged"), config.myself()?.to_peer());
         let recorded = self.highest_recorded_revision(&config, target).await;
         let (directory, bump) = (staged.clone(), snapshot::bump(contents.revision, recorded, clock::unix_seconds()));
         let restoring = blocking(move || snapshot::restore(&snapshot, &directory, cluster_id, me, bump));
         let restored = self.progress.during(&step, restoring).await?;
-        Stamp::new(&ca)?.write(&staged)?;
+        Stamp::new(&keys)?.write(&staged)?;
 
         let aside = data_dir::replace(&self.data_dir, &staged, || {
             let directory = std::path::absolute(&self.machine.directory)?;

@@ -10,7 +10,7 @@ use pintle_store::snapshot::{self, RestoreOptions, Restored};
 use serde_json::Value;
 
 use crate::exit::{self, Exit};
-use crate::pki;
+use crate::pki::Authority;
 
 const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
 const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";
@@ -56,9 +56,9 @@ pub(super) fn inspect(file: &Path) -> Result<Contents> {
 
 impl Contents {
     /// Refuses the data of a cluster with another CA: none of its nodes or tokens would work.
-    pub(super) fn check_ca(&self, certificate: &str, pki_dir: &Path) -> Result<()> {
+    pub(super) fn check_ca(&self, keys: &Authority, pki_dir: &Path) -> Result<()> {
         match &self.ca_certificate {
-            Some(published) if !pki::share_key(published, certificate)? => {
+            Some(published) if !keys.knows_ca(published)? => {
                 let text =
                     format!("the data is from a cluster with other keys; put that cluster's in {}", pki_dir.display());
                 Err(exit::with(Exit::Conflict, text))

@@ -90,6 +90,7 @@ fn possible(config: &ServerConfig) -> Result<()> {
     config.records()?;
     crate::backup::Plan::of(config)?;
     config.webhook()?;
+    config.confirm_upgrade_after()?;
     config.acme.as_ref().map(super::Acme::authority).transpose()?;
     Range::new(&config.cluster_cidr, NODE_BLOCK).context("cluster-cidr")?;
     for (_, services) in networks::pairs(&config.cluster_cidr, &config.service_cidr)? {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use pintle_apiserver::webhook::Receiver;
@@ -12,11 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::acme::Acme;
 use super::security::Security;
 use super::{api_address, check, records};
+use crate::amounts::{self, Amount};
 use crate::backup::BackupConfig;
 use crate::exit::{self, Exit};
 use crate::yaml;
 
 pub(crate) const SHARED_SETTINGS: [&str; 3] = ["service-cidr", "cluster-cidr", "cluster-domain"];
+const CONFIRM_UPGRADE_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
@@ -60,6 +63,9 @@ pub struct ServerConfig {
     /// When backups are taken, and where they are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupConfig>,
+    /// How long all servers run a new version before its upgrade is confirmed without an operator; 0 for never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) confirm_upgrade_after: Option<Amount>,
     /// A KubeSchedulerConfiguration, the same on all servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduler_config: Option<PathBuf>,
@@ -150,6 +156,7 @@ impl Default for ServerConfig {
             records: None,
             alerts: None,
             backup: None,
+            confirm_upgrade_after: None,
             scheduler_config: None,
             manifests_dir: None,
             node_grace_seconds: 8,
@@ -186,6 +193,11 @@ impl ServerConfig {
         };
         let configuration = self.scheduler_config.as_ref().map(read).transpose()?;
         Ok(pintle_scheduler::Options { server: self.name.clone(), configuration, ..Default::default() })
+    }
+
+    pub(super) fn confirm_upgrade_after(&self) -> Result<Duration> {
+        let given = self.confirm_upgrade_after.as_ref();
+        given.map_or(Ok(CONFIRM_UPGRADE_AFTER), |given| amounts::time("confirm-upgrade-after", given))
     }
 
     pub(super) fn webhook(&self) -> Result<Option<Receiver>> {

@@ -39,7 +39,11 @@ pub(super) async fn start(
     consensus: &Group,
 ) -> Result<Option<(Store, raft::Handle)>> {
     let (me, peering, raft_dir) = (config.myself()?, identity.peering()?, config.data_dir.join(RAFT_DIR));
-    let (found, stamp) = (Stamp::read(&config.data_dir)?, Stamp::new(&identity.authority.certificate)?);
+    let found = Stamp::read(&config.data_dir)?;
+    if let Some(conflict) = found.conflict() {
+        return Err(exit::with(Exit::Conflict, format!("data directory {}: {conflict}", config.data_dir.display())));
+    }
+    let stamp = Stamp { format: found.format, ..Stamp::new(&identity.authority())? };
     let claimed = raft::claimed(&raft_dir).map_err(member::refused)?;
     let Start { cluster_id, peers, join } = match claimed {
         Some((cluster_id, _)) => {
@@ -81,7 +85,7 @@ fn as_configured(config: &ServerConfig, cluster_id: u64) -> Start {
 
 /// Refuses a data directory that was written under another CA.
 fn check_authority(config: &ServerConfig, identity: &Identity, id: u64, found: &Stamp, current: &Stamp) -> Result<()> {
-    let certificates = pki::certificates(&identity.authority.certificate)?;
+    let certificates = pki::certificates(&identity.authority().certificate)?;
     let has_founded = certificates.iter().any(|certificate| pki::cluster_id_of(certificate) == id);
     if has_founded || found.ca_keys.iter().any(|key| current.ca_keys.contains(key)) {
         return Ok(());
@@ -90,7 +94,7 @@ fn check_authority(config: &ServerConfig, identity: &Identity, id: u64, found: &
         "data directory {} belongs to cluster {id:x}, whose CA is not in {}; put the cluster's ca.crt back, or use an \
          empty directory",
         config.data_dir.display(),
-        identity.authority.certificate_path().display()
+        identity.authority().certificate_path().display()
     );
     Err(exit::with(Exit::Failure, text))
 }
@@ -115,7 +119,7 @@ async fn discover(
             Some(cluster) if refusals + 1 >= DISCOVERY_ATTEMPTS => return Err(not_a_member(me, &cluster)),
             Some(_) => refusals += 1,
             None if config.join => tracing::info!("waiting for another server in `members` to respond"),
-            None => return Ok(as_configured(config, identity.authority.cluster_id()?)),
+            None => return Ok(as_configured(config, identity.authority().cluster_id()?)),
         }
         clock::sleep(DISCOVERY_RETRY).await;
     }

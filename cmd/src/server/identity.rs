@@ -26,7 +26,6 @@ const CLOCK_STEP: Duration = Duration::from_secs(600);
 /// What the server shows and dials with. Cheap to clone.
 #[derive(Clone)]
 pub struct Identity {
-    pub authority: Arc<Authority>,
     leaf: Arc<Renewed>,
 }
 
@@ -39,14 +38,24 @@ struct Renewed {
 }
 
 struct Held {
+    authority: Arc<Authority>,
     leaf: Arc<Leaf>,
     /// Renewed outside this span. Before it, the clock was set back, and the certificate may not be valid yet.
     fresh: Range<SystemTime>,
 }
 
 impl Held {
-    fn new(leaf: Leaf, now: SystemTime, lifetime: Duration) -> Self {
-        Self { leaf: Arc::new(leaf), fresh: now - CLOCK_STEP..now + lifetime * 2 / 3 }
+    fn new(authority: Arc<Authority>, leaf: Leaf, now: SystemTime, lifetime: Duration) -> Self {
+        Self { authority, leaf: Arc::new(leaf), fresh: now - CLOCK_STEP..now + lifetime * 2 / 3 }
+    }
+}
+
+impl Renewed {
+    fn issue(&self, authority: Arc<Authority>) -> Result<Held> {
+        let subject =
+            Subject { common_name: &self.common_name, organizations: &[self.organization], names: &self.names };
+        let leaf = authority.issue_for(&subject, self.lifetime)?;
+        Ok(Held::new(authority, leaf, clock::wall(), self.lifetime))
     }
 }
 
@@ -63,24 +72,32 @@ impl Identity {
         lifetime: Duration,
     ) -> Result<Self> {
         let subject = Subject { common_name: &common_name, organizations: &[organization], names: &names };
-        let held = Mutex::new(Held::new(authority.issue_for(&subject, lifetime)?, clock::wall(), lifetime));
-        let leaf = Arc::new(Renewed { common_name, organization, names, lifetime, held });
-        Ok(Self { authority: Arc::new(authority), leaf })
+        let leaf = authority.issue_for(&subject, lifetime)?;
+        let held = Mutex::new(Held::new(Arc::new(authority), leaf, clock::wall(), lifetime));
+        Ok(Self { leaf: Arc::new(Renewed { common_name, organization, names, lifetime, held }) })
+    }
+
+    /// The cluster's keys as they are now.
+    pub(crate) fn authority(&self) -> Arc<Authority> {
+        Arc::clone(&self.leaf.held.lock().authority)
+    }
+
+    /// Takes rotated keys, and a new certificate from them, for all new connections.
+    pub(super) fn replace(&self, authority: Authority) -> Result<()> {
+        self.leaf.issue(Arc::new(authority)).map(|held| *self.leaf.held.lock() = held)
     }
 
     /// The certificate as it is now.
     pub fn leaf(&self) -> Arc<Leaf> {
-        let (renewed, now) = (&*self.leaf, clock::wall());
-        let mut held = renewed.held.lock();
+        self.credentials().1
+    }
+
+    fn credentials(&self) -> (Arc<Authority>, Arc<Leaf>) {
+        let (mut held, now) = (self.leaf.held.lock(), clock::wall());
         if !held.fresh.contains(&now) {
-            let subject = Subject {
-                common_name: &renewed.common_name,
-                organizations: &[renewed.organization],
-                names: &renewed.names,
-            };
-            match self.authority.issue_for(&subject, renewed.lifetime) {
-                Ok(leaf) => {
-                    *held = Held::new(leaf, now, renewed.lifetime);
+            match self.leaf.issue(Arc::clone(&held.authority)) {
+                Ok(renewed) => {
+                    *held = renewed;
                     tracing::info!("the server's certificate was renewed: new connections use it");
                 }
                 Err(error) => {
@@ -92,7 +109,7 @@ impl Identity {
                 }
             }
         }
-        Arc::clone(&held.leaf)
+        (Arc::clone(&held.authority), Arc::clone(&held.leaf))
     }
 
     /// Mutual TLS for Raft's transport.
@@ -104,7 +121,8 @@ impl Identity {
 
     /// etcd's `Maintenance.Status` of the server with this client address; `None` if it does not respond in time.
     pub(crate) async fn member_status(&self, client_address: &str) -> Option<StatusResponse> {
-        let https = Https::new(&self.authority, &self.leaf()).ok()?;
+        let (authority, leaf) = self.credentials();
+        let https = Https::new(&authority, &leaf).ok()?;
         clock::timeout(STATUS_TIMEOUT, https.member_status_at(client_address)).await.ok()?.ok()
     }
 
@@ -116,14 +134,14 @@ impl Identity {
         &self,
         make: impl Fn(&Authority, &Leaf) -> Result<Arc<T>> + Send + Sync + 'static,
     ) -> Result<Current<T>> {
-        let leaf = self.leaf();
-        let made = make(&self.authority, &leaf).context("use the server's certificate")?;
+        let (authority, leaf) = self.credentials();
+        let made = make(&authority, &leaf).context("use the server's certificate")?;
         let (identity, state) = (self.clone(), Mutex::new((leaf, made)));
         Ok(Current::new(move || {
-            let leaf = identity.leaf();
             let mut state = state.lock();
+            let (authority, leaf) = identity.credentials();
             if !Arc::ptr_eq(&state.0, &leaf) {
-                match make(&identity.authority, &leaf) {
+                match make(&authority, &leaf) {
                     Ok(made) => *state = (leaf, made),
                     Err(error) => tracing::error!(error = format!("{error:#}"), "the new certificate cannot be used"),
                 }
@@ -171,7 +189,8 @@ mod tests {
         let first = identity.leaf();
         for (was_ahead, is_renewed) in [(60, false), (86_400, true)] {
             let then = clock::wall() + Duration::from_secs(was_ahead);
-            *identity.leaf.held.lock() = Held::new(Leaf::clone(&first), then, lifetime);
+            let held = Held::new(identity.authority(), Leaf::clone(&first), then, lifetime);
+            *identity.leaf.held.lock() = held;
             assert_eq!(identity.leaf().certificate != first.certificate, is_renewed, "{was_ahead} s ahead");
         }
     }

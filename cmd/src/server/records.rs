@@ -142,6 +142,10 @@ impl pintle_records::Server for Server {
         self.parts.shared.key_conflicts()
     }
 
+    fn unreadable_keys(&self) -> Vec<String> {
+        self.api.unreadable_keys()
+    }
+
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>> {
         match target {
             Target::Node(name) => Box::pin(self.collector.of_node(name, path, most)),
@@ -157,7 +161,7 @@ impl pintle_records::Server for Server {
             format!("{} on {server}", AlarmType::try_from(alarm.kind).unwrap_or_default().as_str_name())
         });
         let own = [
-            (&self.parts.identity.authority.certificate, AUTHORITY_NOTICE, "the cluster's authority".to_owned()),
+            (&self.parts.identity.authority().certificate, AUTHORITY_NOTICE, "the cluster's authority".to_owned()),
             (&self.parts.identity.leaf().certificate, LEAF_NOTICE, format!("the server {}", self.parts.me.name)),
         ]
         .map(|(pem, notice, of)| pki::end(pem).filter(|ends| ends - now < notice).map(|ends| Certificate { ends, of }));

@@ -7,8 +7,10 @@
 //! | `servers/ID` | a [`ServerRecord`] |
 //! | `revoked/USER` | the time up to which the user's certificates are revoked |
 //! | `renew-until` | the time until which nodes may renew expired certificates |
+//! | `rotation` | the running or last [`Rotation`] |
+//! | `format`, `probe` | the confirmed format, and a nonce that servers repeat in their records before it rises |
 //!
-//! Always holds: no key or secret is stored here, only fingerprints.
+//! Always holds: no key or secret is stored here in plain text.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use parking_lot::RwLock;
 use pintle_apiserver::edge::{CertificatePolicy, ClientCertificates};
 use pintle_apiserver::encryption::{Encryption, NO_KEY};
+use pintle_apiserver::skew;
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -29,9 +31,12 @@ use pintle_raft as raft;
 use pintle_store::{Store, StoreError, WatchOptions};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use tokio::sync::watch;
 
+use super::keys::{KeyState, Rotation};
 use super::{Parts, ServerConfig};
 use crate::admin::wire::BackupState;
+use crate::data_dir::FORMAT;
 use crate::exit::{self, Exit};
 
 const PREFIX: &str = "/pintle/cluster/";
@@ -41,6 +46,9 @@ pub(super) const SETTINGS: &str = "settings/";
 const SERVERS: &str = "servers/";
 pub(super) const REVOKED: &str = "revoked/";
 pub(super) const RENEW_UNTIL: &str = "renew-until";
+const ROTATION: &str = "rotation";
+pub(super) const FORMAT_KEY: &str = "format";
+pub(super) const PROBE: &str = "probe";
 
 const RETRY: Duration = Duration::from_millis(500);
 /// How often a server compares its record with the stored one. Encryption keys may be reloaded at any time.
@@ -56,6 +64,12 @@ pub(super) struct ServerRecord {
     encryption_keys: Vec<String>,
     pub(super) api_address: Option<IpAddr>,
     pub(super) backup: BackupState,
+    pub(super) keys: KeyState,
+    /// The newest format that it supports, and the last probe that it has seen.
+    pub(super) format: u32,
+    pub(super) probe: String,
+    /// It has run for its `confirm-upgrade-after`.
+    pub(super) is_settled: bool,
 }
 
 /// All keys, decoded.
@@ -66,6 +80,12 @@ pub(super) struct View {
     pub(super) settings: BTreeMap<String, String>,
     pub(super) servers: BTreeMap<u64, ServerRecord>,
     pub(super) policy: CertificatePolicy,
+    pub(super) rotation: Option<Rotation>,
+    /// Of the key `rotation`; 0 if there is none.
+    rotation_revision: i64,
+    /// 0 in a cluster that is older than formats.
+    pub(super) format: u32,
+    probe: String,
     revision: i64,
 }
 
@@ -80,6 +100,12 @@ impl View {
             self.policy.revoked.insert(user.to_owned(), value.parse().unwrap_or(u64::MAX));
         } else if key == RENEW_UNTIL {
             self.policy.renew_expired_until = value.parse().ok()?;
+        } else if key == ROTATION {
+            self.rotation = Some(serde_json::from_str(value).ok()?);
+        } else if key == FORMAT_KEY {
+            self.format = value.parse().ok()?;
+        } else if key == PROBE {
+            value.clone_into(&mut self.probe);
         } else if key == ID {
             self.cluster_id = value.parse().ok()?;
         }
@@ -93,7 +119,17 @@ impl View {
 
     /// Why a server with this configuration must not run.
     fn disagreement(&self, config: &ServerConfig, encryption_keys: &[String], status: &raft::Status) -> Option<String> {
-        let name = &config.name;
+        let (name, version) = (&config.name, crate::VERSION);
+        if self.format > FORMAT {
+            return Some(format!("the cluster's upgrade is confirmed, and {version} on {name} is too old; upgrade it"));
+        }
+        let mut others = self.records(status).filter(|(other, _)| other != name);
+        if let Some((other, record)) = others.find(|(_, record)| !skew::servers_agree(&record.version, version)) {
+            return Some(format!(
+                "server {name} has version {version}, and {other} has {}; servers may be one minor version apart",
+                record.version
+            ));
+        }
         for (key, own) in config.shared_settings() {
             if let Some(stored) = self.settings.get(&key).filter(|stored| **stored != own) {
                 return Some(format!(
@@ -140,6 +176,9 @@ pub(super) async fn read(store: &Store) -> Result<View, StoreError> {
     let mut view = View { revision: found.header.map_or(0, |header| header.revision), ..View::default() };
     for pair in found.kvs {
         let (key, value) = (String::from_utf8_lossy(&pair.key[PREFIX.len()..]), String::from_utf8_lossy(&pair.value));
+        if key == ROTATION {
+            view.rotation_revision = pair.mod_revision;
+        }
         if view.insert(&key, &value).is_none() {
             tracing::warn!(%key, "an entry below {PREFIX} cannot be read, and is ignored");
         }
@@ -152,7 +191,9 @@ pub(super) struct Shared {
     store: Store,
     raft: raft::Handle,
     clients: ClientCertificates,
-    view: RwLock<Arc<View>>,
+    view: watch::Sender<Arc<View>>,
+    /// The fields of this server's record that other tasks set.
+    own: watch::Sender<ServerRecord>,
 }
 
 impl Shared {
@@ -163,7 +204,8 @@ impl Shared {
         clients: ClientCertificates,
         group: &Group,
     ) -> Result<Arc<Self>> {
-        let shared = Arc::new(Self { store, raft, clients, view: RwLock::default() });
+        let shared =
+            Arc::new(Self { store, raft, clients, view: watch::Sender::default(), own: watch::Sender::default() });
         shared.refresh().await.context("read the shared settings")?;
         let follower = Arc::clone(&shared);
         group.spawn_until_stopped("shared-settings", async move {
@@ -188,16 +230,40 @@ impl Shared {
 
     async fn refresh(&self) -> Result<Arc<View>, StoreError> {
         let new = read(&self.store).await?;
-        let mut view = self.view.write();
-        if new.revision >= view.revision {
-            self.clients.set_policy(new.policy.clone());
-            *view = Arc::new(new);
-        }
-        Ok(Arc::clone(&view))
+        self.view.send_if_modified(|view| {
+            let is_newer = new.revision > view.revision;
+            if is_newer {
+                self.clients.set_policy(new.policy.clone());
+                *view = Arc::new(new);
+            }
+            is_newer
+        });
+        Ok(self.view())
     }
 
     pub(super) fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view.read())
+        Arc::clone(&self.view.borrow())
+    }
+
+    pub(super) fn views(&self) -> watch::Receiver<Arc<View>> {
+        self.view.subscribe()
+    }
+
+    /// A linearizable read.
+    pub(super) async fn current(&self) -> Result<Arc<View>, StoreError> {
+        self.store.read_barrier().await?;
+        self.refresh().await
+    }
+
+    /// Changes this server's record, which is then published.
+    pub(super) fn describe(&self, change: impl FnOnce(&mut ServerRecord)) {
+        self.own.send_modify(change);
+    }
+
+    /// Returns false if the rotation has changed since `view`.
+    pub(super) async fn replace_rotation(&self, view: &View, rotation: &Rotation) -> Result<bool> {
+        let put = put_request(ROTATION, serde_json::to_string(rotation)?);
+        Ok(put_if_unchanged(&self.store, put, view.rotation_revision).await?)
     }
 
     pub(super) fn cluster_id(&self) -> u32 {
@@ -211,8 +277,7 @@ impl Shared {
     /// Writes a key below the prefix. It is in force on this server when this returns.
     pub(super) async fn put(&self, key: &str, value: String) -> Result<(), StoreError> {
         self.store.put(put_request(key, value)).await?;
-        self.store.read_barrier().await?;
-        self.refresh().await.map(drop)
+        self.current().await.map(drop)
     }
 
     /// Whether this server may serve before [`Self::verify`] has succeeded.
@@ -238,8 +303,11 @@ impl Shared {
     }
 
     async fn store_settings(&self, config: &ServerConfig) -> Result<Arc<View>, StoreError> {
-        self.store.read_barrier().await?;
-        let (view, status) = (self.refresh().await?, self.raft.status());
+        let (view, status) = (self.current().await?, self.raft.status());
+        // No older release can have been a member of such a history, so there is nothing to go back to.
+        if view.format == 0 && !self.raft.has_legacy_history() {
+            self.put_if_absent(FORMAT_KEY, FORMAT.to_string()).await?;
+        }
         if view.cluster_id == 0 {
             self.put_if_absent(ID, (1 + rng::below(u32::MAX.into())).to_string()).await?;
         }
@@ -260,21 +328,11 @@ impl Shared {
                 Some(_) => (),
             }
         }
-        self.store.read_barrier().await?;
-        self.refresh().await
+        self.current().await
     }
 
     async fn put_if_absent(&self, key: &str, value: String) -> Result<(), StoreError> {
-        let put = put_request(key, value);
-        let absent = Compare {
-            key: put.key.clone(),
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Create.into(),
-            target_union: Some(TargetUnion::CreateRevision(0)),
-            ..Compare::default()
-        };
-        let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
-        self.store.txn(TxnRequest { compare: vec![absent], success, failure: Vec::new() }, None).await.map(drop)
+        put_if_unchanged(&self.store, put_request(key, value), 0).await.map(drop)
     }
 
     /// Stores this server's record if it has changed. The leader also deletes those of removed servers.
@@ -291,6 +349,19 @@ impl Shared {
     }
 }
 
+/// Writes if the key was last changed at `revision`, which is 0 for a missing key. Returns whether it did.
+pub(super) async fn put_if_unchanged(store: &Store, put: PutRequest, revision: i64) -> Result<bool, StoreError> {
+    let unchanged = Compare {
+        key: put.key.clone(),
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+        ..Compare::default()
+    };
+    let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
+    Ok(store.txn(TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }, None).await?.succeeded)
+}
+
 fn put_request(key: &str, value: String) -> PutRequest {
     PutRequest { key: format!("{PREFIX}{key}").into(), value: value.into(), ..PutRequest::default() }
 }
@@ -298,14 +369,16 @@ fn put_request(key: &str, value: String) -> PutRequest {
 /// Keeps this server's record current.
 pub(super) fn start_publishing(parts: &Parts, group: &Group) {
     let parts = parts.clone();
-    let public_keys = parts.identity.authority.service_account_public_keys();
-    let signing: Vec<String> = public_keys.iter().map(|key| hex::encode(&Sha256::digest(key)[..4])).collect();
     group.spawn_until_stopped("server-record", async move {
-        let mut backup = parts.backups.state();
+        let (mut backup, mut own, mut views) =
+            (parts.backups.state(), parts.shared.own.subscribe(), parts.shared.views());
         loop {
-            let mut record = ServerRecord { version: crate::VERSION.to_owned(), ..ServerRecord::default() };
+            let (version, probe) = (crate::VERSION.to_owned(), views.borrow_and_update().probe.clone());
+            let mut record = ServerRecord { version, format: FORMAT, probe, ..own.borrow_and_update().clone() };
             if !parts.me.witness {
-                record.service_account_keys.clone_from(&signing);
+                let public_keys = parts.identity.authority().service_account_public_keys();
+                record.service_account_keys =
+                    public_keys.iter().map(|key| hex::encode(&Sha256::digest(key)[..4])).collect();
                 record.encryption_keys = parts.encryption.fingerprints();
                 record.api_address = parts.config.api_address;
                 record.backup = backup.borrow_and_update().clone();
@@ -314,7 +387,9 @@ pub(super) fn start_publishing(parts: &Parts, group: &Group) {
                 tracing::debug!(error = format!("{error:#}"), "this server's record is not stored, will retry");
             }
             tokio::select! {
-                Ok(()) = backup.changed() => (),
+                Ok(()) = backup.changed(), if !parts.me.witness => (),
+                Ok(()) = own.changed() => (),
+                Ok(()) = views.changed() => (),
                 () = clock::sleep(PUBLISH_INTERVAL) => (),
             }
         }

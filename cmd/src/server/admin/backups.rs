@@ -32,6 +32,6 @@ impl Routes {
     }
 
     pub(super) fn backup_secret(&self) -> Result<String, Status> {
-        Ok(backup::file::secret_of(&self.parts.identity.authority).map_err(internal)?.expose())
+        Ok(self.parts.identity.authority().backup_secret().map_err(internal)?.expose())
     }
 }

@@ -1,27 +1,32 @@
 //! Lists, adds and removes servers, and changes the settings that they share.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
-use pintle_api::names;
 use pintle_api::status::Status;
-use pintle_apiserver::UserInfo;
+use pintle_api::{kinds, names};
+use pintle_apiserver::cache::Object;
+use pintle_apiserver::{UserInfo, skew};
 use pintle_base::rng;
 use pintle_raft::{ChangeError, PeerStatus};
 
+use super::rotation::agent_version;
 use super::{Routes, conflict, internal, no_quorum, not_found};
 use crate::admin::wire::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use crate::bundle::Bundle;
+use crate::data_dir::FORMAT;
 use crate::pki;
 use crate::server::config::SHARED_SETTINGS;
 use crate::server::shared::SETTINGS;
-use crate::server::{MemberConfig, ServerConfig, check};
+use crate::server::{MemberConfig, ServerConfig, check, upgrade};
 
 /// Certificates are backdated by an hour; tokens and leases tolerate less.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 /// Each one costs the leader a stream of the log, or a snapshot.
 const MAX_LEARNERS: usize = 4;
+const SKEWED_NODES_SHOWN: usize = 10;
 
 impl Routes {
     /// Needs no quorum.
@@ -41,6 +46,7 @@ impl Routes {
                 version: record.version,
                 api_address: record.api_address,
                 backup: record.backup,
+                rotation_error: record.keys.error,
             }
         };
         let mut members = join_all(parts.raft.members().into_iter().map(member)).await;
@@ -51,9 +57,23 @@ impl Routes {
             term: raft.term,
             settings: view.settings.clone(),
             key_conflicts: parts.shared.key_conflicts(),
-            ca_expires: pki::end(&parts.identity.authority.certificate)
+            ca_expires: pki::end(&parts.identity.authority().certificate)
                 .and_then(|end| Timestamp::from_second(end).ok()),
+            unfinished_rotation: view.rotation.as_ref().filter(|it| !it.is_finished).map(|it| it.kind),
+            // Without an id, no server has had a quorum yet to store the format.
+            is_upgrade_unconfirmed: view.cluster_id != 0 && view.format < FORMAT,
+            skewed_nodes: self.skewed_nodes(),
         }
+    }
+
+    /// The nodes whose agents this server refuses for their version, with the reason.
+    fn skewed_nodes(&self) -> Vec<String> {
+        let nodes = kinds::by_resource("", "v1", "nodes").map(|kind| self.api.ctx().cache.list(kind, ""));
+        let conflict = |node: &Arc<Object>| {
+            let conflict = skew::agent_conflict(agent_version(&node.tree())?, crate::VERSION)?;
+            Some(format!("node {}: {conflict}", node.name()))
+        };
+        nodes.unwrap_or_default().iter().filter_map(conflict).take(SKEWED_NODES_SHOWN).collect()
     }
 
     pub(super) async fn join(
@@ -72,10 +92,14 @@ impl Routes {
                 "this machine's clock is {minutes} minutes {side} the server's; set both right"
             )));
         }
-        let bundle = Bundle::collect(&self.parts.config).map_err(internal)?;
+        // No member is added that could not get its files.
+        let mut bundle = Bundle::collect(&self.parts.config).map_err(internal)?;
         let mut members = self.current_members().await?;
         tracing::info!(to = user.name, "handing out the keys of the cluster, for a join");
         if let Some(member) = request.member {
+            if member.witness {
+                upgrade::require_confirmed(&self.parts.shared.view(), "a witness")?;
+            }
             let member = admit(&self.parts.config, &members, member)?;
             self.parts.raft.add_learner(member.to_peer()).await.map_err(|error| refused(&error, &member.name))?;
             tracing::info!(
@@ -85,6 +109,8 @@ impl Routes {
                 "added a server, which does not vote yet"
             );
             members = self.current_members().await?;
+            // A rotation waits for the new member only from now on.
+            bundle = Bundle::collect(&self.parts.config).map_err(internal)?;
         }
         Ok(JoinResponse {
             bundle,

@@ -1,11 +1,12 @@
 //! The routes of the administration API, on the API's port. [`crate::admin::wire`] lists them.
 //!
 //! Always holds: a request is authorized by RBAC as one for a non-resource URL, which by default only `cluster-admin` may
-//! use. The one exception is a join, which a server's token authorizes.
+//! use. The exceptions are a join, which a server's token authorizes, and the CA certificates, which are public.
 
 mod backups;
 mod members;
 mod namespace;
+mod rotation;
 mod tokens;
 mod users;
 
@@ -31,12 +32,14 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tower::ServiceExt;
 
-use super::Parts;
+use super::{Parts, upgrade};
+use crate::admin::segment;
 use crate::admin::wire::{self, JobOutcome};
 
 const REQUEST_BYTES: usize = 64 << 10;
 /// Of a call to the Kubernetes API: one object, or the bindings of all users.
 const RESPONSE_BYTES: usize = 64 << 20;
+const PAGE_OBJECTS: usize = 500;
 const JOB_KEEPALIVE: Duration = Duration::from_secs(10);
 
 struct Routes {
@@ -71,6 +74,7 @@ impl Routes {
         let is_allowed = self.api.allows_method(&user, &head.method, head.uri.path());
         match (head.method.as_str(), collection, name) {
             ("POST", wire::MEMBERS, None) => json(self.join(&user, is_allowed, decode(body).await?).await?),
+            ("GET", wire::CA, None) => json(&self.parts.identity.authority().certificate),
             (method, ..) if !is_allowed => {
                 let (verb, path) = (method.to_lowercase(), head.uri.path());
                 Err(forbidden(format!("User {:?} cannot {verb} path {path:?}", user.name)))
@@ -88,6 +92,9 @@ impl Routes {
             ("POST", wire::USERS, None) => json(self.add_user(&user, decode(body).await?).await?),
             ("DELETE", wire::USERS, Some(name)) => json(self.revoke_user(name).await?),
             ("PUT", wire::RENEWAL, None) => json(self.allow_renewal(decode(body).await?).await?),
+            ("POST", wire::ROTATIONS, None) => json(self.rotate(decode(body).await?).await?),
+            ("POST", wire::CERTIFICATE, None) => json(self.reissue(head.extensions.get())?),
+            ("POST", wire::UPGRADE, None) => json(upgrade::confirm(&self.parts).await?),
             _ => Err(Status::no_such_path()),
         }
     }
@@ -103,6 +110,20 @@ impl Routes {
         match is_success {
             true => serde_json::from_slice(&body).map_err(Status::internal),
             false => Err(serde_json::from_slice(&body).unwrap_or_else(Status::internal)),
+        }
+    }
+
+    /// What `take` keeps of each object of a list, which is read page by page.
+    async fn list<T>(&self, path: &str, query: &str, take: impl Fn(&Value) -> T) -> Result<Vec<T>, Status> {
+        let (mut all, mut next) = (Vec::new(), String::new());
+        loop {
+            let path = format!("{path}?limit={PAGE_OBJECTS}&continue={next}&{query}");
+            let page = self.call(&UserInfo::internal(), Method::GET, &path, &Value::Null).await?;
+            all.extend(page["items"].as_array().into_iter().flatten().map(&take));
+            next = segment(page["metadata"]["continue"].as_str().unwrap_or_default());
+            if next.is_empty() {
+                return Ok(all);
+            }
         }
     }
 
@@ -149,7 +170,7 @@ fn not_found(message: String) -> Status {
     Status { code: 404, reason: Reason::NotFound, ..Status::bad_request(message) }
 }
 
-fn conflict(message: String) -> Status {
+pub(super) fn conflict(message: String) -> Status {
     Status { code: 409, reason: Reason::Conflict, ..Status::bad_request(message) }
 }
 
@@ -157,6 +178,6 @@ fn internal(error: anyhow::Error) -> Status {
     Status::internal(format!("{error:#}"))
 }
 
-fn no_quorum(error: impl std::fmt::Display) -> Status {
+pub(super) fn no_quorum(error: impl std::fmt::Display) -> Status {
     Status::service_unavailable(format!("the servers have no quorum ({error}); see `pintle status`"))
 }

@@ -22,7 +22,7 @@ impl Routes {
         secret["stringData"][token::FOR_SERVERS] = "true".into();
         let stored = self.call(&UserInfo::internal(), Method::POST, token::SECRETS, &secret).await?;
         let proof = hex::encode(hmac::sign(&self.proof_key()?, uid(&stored)));
-        let ca_hash = self.parts.identity.authority.fingerprint().map_err(internal)?;
+        let ca_hash = self.parts.identity.authority().fingerprint().map_err(internal)?;
         Ok(ServerToken { ca_hash, bootstrap, proof }.expose())
     }
 
@@ -38,7 +38,7 @@ impl Routes {
 
     fn proof_key(&self) -> Result<hmac::Key, Status> {
         let ca_key =
-            hmac::Key::new(hmac::HMAC_SHA256, &self.parts.identity.authority.key_material().map_err(internal)?);
+            hmac::Key::new(hmac::HMAC_SHA256, &self.parts.identity.authority().key_material().map_err(internal)?);
         Ok(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&ca_key, b"pintle server token").as_ref()))
     }
 }

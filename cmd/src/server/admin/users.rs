@@ -16,6 +16,7 @@ use crate::admin::segment;
 use crate::admin::wire::{Credentials, Lifetime, NewUser, UserEntry};
 use crate::pki::{Leaf, Subject};
 use crate::server::shared::{RENEW_UNTIL, REVOKED};
+use crate::server::upgrade;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 /// On the bindings that `user add` has created.
@@ -54,7 +55,7 @@ impl Routes {
                 _ => (),
             }
         }
-        let authority = &self.parts.identity.authority;
+        let authority = self.parts.identity.authority();
         let subject = Subject { common_name: &name, organizations: &[], names: &[] };
         let Leaf { certificate, key } = authority.issue_for(&subject, lifetime).map_err(internal)?;
         tracing::info!(user = name, role, by = caller.name, "issued a client certificate");
@@ -63,6 +64,7 @@ impl Routes {
 
     pub(super) async fn revoke_user(&self, name: &str) -> Result<(), Status> {
         check_name(name)?;
+        upgrade::require_confirmed(&*self.parts.shared.current().await.map_err(no_quorum)?, "revoking a user")?;
         self.parts
             .shared
             .put(&format!("{REVOKED}{name}"), clock::unix_millis().to_string())

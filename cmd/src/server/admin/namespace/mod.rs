@@ -75,8 +75,7 @@ impl Routes {
     }
 
     async fn stored_values(&self, target: &Target, namespace: &str, time: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
-        let (cluster, secret) =
-            (self.parts.backups.origin().cluster, backup::file::secret_of(&self.parts.identity.authority)?);
+        let (cluster, secret) = (self.parts.backups.origin().cluster, self.parts.identity.authority().backup_secret()?);
         let name = history::choose(target, time, Some(cluster)).await?.to_string();
         let scratch = Scratch::new(self.parts.config.data_dir.join("restore"))?;
         let (file, snapshot) =

@@ -1,0 +1,30 @@
+//! `pintle upgrade`: ends the time in which an upgrade can be undone.
+
+use anyhow::Result;
+use http::Method;
+use serde_json::json;
+
+use super::{Admin, wire};
+use crate::access::AccessArgs;
+use crate::cluster::progress::{Output, Progress};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum UpgradeCommand {
+    /// Let the servers use this version's stored formats; the previous release then no longer starts
+    Confirm {
+        #[command(flatten)]
+        access: AccessArgs,
+    },
+}
+
+pub(crate) async fn run(UpgradeCommand::Confirm { access }: UpgradeCommand) -> Result<()> {
+    let (admin, progress) = (Admin::open(&access).await?, Progress::new(Output::Text));
+    let step = progress.begin("servers");
+    let confirmed = progress.during(&step, admin.send(Method::POST, wire::UPGRADE, &json!({}))).await;
+    progress.clear();
+    match confirmed? {
+        true => println!("The upgrade is confirmed. From now on, only a restore leads back to the previous release."),
+        false => println!("There is no unconfirmed upgrade."),
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! Rewrites the stored objects that depend on an old key.
+
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use http::Method;
+use pintle_api::status::Status;
+use pintle_api::tokens::legacy::{SECRET_TYPE, TOKEN};
+use pintle_apiserver::UserInfo;
+use pintle_base::clock;
+use pintle_proto::etcdserverpb::{PutRequest, RangeRequest};
+use pintle_proto::mvccpb::KeyValue;
+use serde_json::{Value, json};
+
+use super::super::{Routes, internal, no_quorum};
+use crate::admin::segment;
+use crate::admin::wire::{RotationState, RotationStep};
+use crate::server::{keys, shared};
+
+const OBJECTS: Bytes = Bytes::from_static(b"/registry/");
+const OBJECTS_END: Bytes = Bytes::from_static(b"/registry0");
+const PAGE_KEYS: i64 = 100;
+const PARALLEL_WRITES: usize = 16;
+/// The work of one request, between two reports of progress.
+const SLICE: Duration = Duration::from_secs(1);
+
+impl Routes {
+    /// Goes on at `cursor`, a key in hex. The response's cursor is empty at the end.
+    pub(super) async fn reencrypt(&self, cursor: &str) -> Result<RotationState, Status> {
+        let cursor = hex::decode(cursor).map_err(|_| Status::bad_request("the cursor is not hexadecimal"))?;
+        let (store, began) = (&self.parts.store, clock::now());
+        let (mut state, mut next) =
+            (RotationState::new(RotationStep::Objects, 0), Some(Bytes::from(cursor).max(OBJECTS)));
+        while let Some(key) = next.take_if(|_| began.elapsed() < SLICE) {
+            let request = RangeRequest { key, range_end: OBJECTS_END, limit: PAGE_KEYS, ..RangeRequest::default() };
+            let page = store.page(request).await.map_err(no_quorum)?;
+            next = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], b"\0"].concat().into());
+            let rewrites = stream::iter(page.kvs).map(|pair| self.rewrite(pair)).buffer_unordered(PARALLEL_WRITES);
+            state.notes.extend(rewrites.try_collect::<Vec<_>>().await?.into_iter().flatten());
+        }
+        let count = async |range_end: Bytes| {
+            let request = RangeRequest { key: OBJECTS, range_end, count_only: true, ..RangeRequest::default() };
+            store.range(request).await.map(|found| usize::try_from(found.count).unwrap_or(0)).map_err(no_quorum)
+        };
+        state.total = count(OBJECTS_END).await?;
+        state.done = match next.clone() {
+            Some(next) => count(next).await?,
+            None => state.total,
+        };
+        state.cursor = next.map(hex::encode).unwrap_or_default();
+        Ok(state)
+    }
+
+    /// Returns a note if the value cannot be read. Whoever changes the object meanwhile uses the new key.
+    async fn rewrite(&self, pair: KeyValue) -> Result<Option<String>, Status> {
+        match self.parts.encryption.reencrypt(&pair.key, &pair.value).await {
+            Ok(Some(value)) => {
+                let put = PutRequest { key: pair.key, value, ignore_lease: true, ..PutRequest::default() };
+                shared::put_if_unchanged(&self.parts.store, put, pair.mod_revision).await.map_err(no_quorum)?;
+                Ok(None)
+            }
+            Ok(None) => Ok(None),
+            Err(_) => {
+                Ok(Some(format!("{} cannot be decrypted, and is left as it is", String::from_utf8_lossy(&pair.key))))
+            }
+        }
+    }
+
+    /// Empties the token Secrets of retired keys; the token controller fills them again.
+    pub(super) async fn replace_secret_tokens(&self) -> Result<RotationState, Status> {
+        let keys = keys::token_keys(&self.parts.identity.authority()).map_err(internal)?;
+        let stale = |secret: &Value| {
+            let token = String::from_utf8(BASE64_STANDARD.decode(secret["data"][TOKEN].as_str()?).ok()?).ok()?;
+            keys.verify::<Value>(&token).is_err().then(|| secret["metadata"].clone())
+        };
+        let selector = format!("fieldSelector={}", segment(&format!("type={SECRET_TYPE}")));
+        let secrets = self.list("/api/v1/secrets", &selector, stale).await?;
+        let (mut state, began) = (RotationState::new(RotationStep::TokenSecrets, secrets.len()), clock::now());
+        for metadata in &secrets {
+            let Some(metadata) = metadata else {
+                state.done += 1;
+                continue;
+            };
+            let [namespace, name] = ["namespace", "name"].map(|field| metadata[field].as_str().unwrap_or_default());
+            if began.elapsed() >= SLICE {
+                state.waiting.push(format!("Secret {namespace}/{name}"));
+                continue;
+            }
+            let path = format!("/api/v1/namespaces/{namespace}/secrets/{}", segment(name));
+            let patch = json!({"metadata": {"resourceVersion": metadata["resourceVersion"]}, "data": {TOKEN: null}});
+            match self.call(&UserInfo::internal(), Method::PATCH, &path, &patch).await {
+                Ok(_) => state
+                    .notes
+                    .push(format!("Secret {namespace}/{name} gets a new token; copies of the old one are refused")),
+                Err(status) if matches!(status.code, 404 | 409) => {
+                    state.waiting.push(format!("Secret {namespace}/{name}"))
+                }
+                Err(status) if status.code < 500 && status.code != 429 => {
+                    state
+                        .notes
+                        .push(format!("Secret {namespace}/{name} keeps a token that is refused: {}", status.message));
+                }
+                Err(status) => return Err(status),
+            }
+            state.done += 1;
+        }
+        Ok(state)
+    }
+}

@@ -1,0 +1,189 @@
+//! A server's part in a key rotation: applies each phase to its files, puts it into effect, and acknowledges it.
+//!
+//! Invariant: a phase is acknowledged only when it is on disk, in effect, and in a backup. `admin/rotation` starts the next
+//! phase only when all members have acknowledged, so no two servers are more than one phase apart.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use pintle_api::tokens::jwt;
+use pintle_apiserver::ApiServer;
+use pintle_backup::{Secret, archive};
+use pintle_base::clock;
+use pintle_base::task::Group;
+use pintle_controllers::{KeyUpdates, csr};
+use serde::{Deserialize, Serialize};
+
+use super::Parts;
+use crate::backup::blocking;
+use crate::init::ADMIN_KUBECONFIG;
+use crate::kubeconfig;
+use crate::pki::rotation::{KeyKind, NewKey};
+use crate::pki::{self, Authority};
+
+const RETRY: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Phase {
+    Add,
+    Use,
+    Retire,
+}
+
+/// The running or last rotation, as the store has it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Rotation {
+    pub(super) kind: KeyKind,
+    /// Of the new key, and so of this rotation.
+    pub(super) id: String,
+    pub(super) phase: Phase,
+    /// The keyring's serial once the phase is applied.
+    pub(super) serial: u64,
+    /// The new key, encrypted under the CA key. Empty after the first phase.
+    sealed: String,
+    pub(super) is_finished: bool,
+}
+
+impl Rotation {
+    pub(super) fn begin(kind: KeyKind, serial: u64, current: &Authority) -> Result<Self> {
+        let new = NewKey::generate(kind, current)?;
+        let mut writer = archive::Writer::new(Vec::new(), &sealing_secret(current)?, &[])?;
+        writer.write_all(&serde_json::to_vec(&new)?)?;
+        let sealed = BASE64_STANDARD.encode(writer.finish()?);
+        Ok(Self { kind, id: new.id()?, phase: Phase::Add, serial, sealed, is_finished: false })
+    }
+
+    pub(super) fn in_phase(&self, phase: Phase) -> Self {
+        Self { phase, serial: self.serial + 1, sealed: String::new(), ..self.clone() }
+    }
+
+    fn apply(&self, keys: &mut Authority, replaceable: Vec<String>) -> Result<()> {
+        match self.phase {
+            Phase::Add => keys.add_key(self.unseal(keys).context("decrypt the new key with ca.key")?, replaceable),
+            Phase::Use => keys.use_key(self.kind, &self.id),
+            Phase::Retire => keys.retire_others(self.kind, &self.id),
+        }
+    }
+
+    fn unseal(&self, keys: &Authority) -> Result<NewKey> {
+        let sealed = BASE64_STANDARD.decode(&self.sealed)?;
+        let (_, payload) = archive::Reader::new(&sealed[..], &sealing_secret(keys)?)?;
+        Ok(serde_json::from_reader(payload)?)
+    }
+}
+
+fn sealing_secret(keys: &Authority) -> Result<Secret> {
+    Ok(Secret::derive(&[b"rotation", &keys.key_material()?[..]].concat()))
+}
+
+/// How far a server is, in its record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct KeyState {
+    /// The acknowledged serial.
+    pub(super) serial: u64,
+    /// Why the next phase fails here.
+    pub(super) error: Option<String>,
+}
+
+/// What holds keys on a server with an API.
+pub(super) struct KeyUsers {
+    pub(super) api: ApiServer,
+    pub(super) controllers: KeyUpdates,
+}
+
+/// To be called once the view is current.
+pub(super) fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
+    let (parts, mut views) = (parts.clone(), parts.shared.views());
+    let (view, loaded) = (parts.shared.view(), parts.identity.authority().keyring.serial);
+    // A crash may have come between the files and the backup.
+    let serial = match view.rotation.as_ref().filter(|rotation| !rotation.is_finished) {
+        Some(_) => view.servers.get(&parts.me.id).map_or(0, |record| record.keys.serial).min(loaded),
+        None => loaded,
+    };
+    parts.shared.describe(|record| record.keys = KeyState { serial, error: None });
+    group.spawn_until_stopped("key-rotation", async move {
+        let mut acknowledged = serial;
+        loop {
+            let rotation = views.borrow_and_update().rotation.clone();
+            let Some(rotation) = rotation.filter(|rotation| rotation.serial > acknowledged) else {
+                match views.changed().await {
+                    Ok(()) => continue,
+                    Err(_) => return,
+                }
+            };
+            let followed = follow(&parts, users.as_ref(), &rotation).await;
+            let error = followed.map(|serial| acknowledged = serial).err().map(|error| format!("{error:#}"));
+            parts.shared.describe(|record| record.keys = KeyState { serial: acknowledged, error: error.clone() });
+            match error {
+                None => {
+                    tracing::info!(key = %rotation.kind, phase = ?rotation.phase, "applied a phase of a key rotation")
+                }
+                Some(error) => {
+                    tracing::error!(error, key = %rotation.kind, "key rotation failed on this server, will retry");
+                    clock::sleep(RETRY).await;
+                }
+            }
+        }
+    });
+}
+
+/// Returns the serial to acknowledge.
+async fn follow(parts: &Parts, users: Option<&KeyUsers>, rotation: &Rotation) -> Result<u64> {
+    let (config, phase) = (Arc::clone(&parts.config), rotation.clone());
+    let replaceable = parts.encryption.replaceable_keys().unwrap_or_default();
+    let update = move || Authority::update(&config.pki_dir, phase.serial, |keys| phase.apply(keys, replaceable));
+    let keys = blocking(update).await?;
+    let serial = keys.keyring.serial;
+    if keys != *parts.identity.authority() {
+        activate(parts, users, keys)?;
+    }
+    if rotation.kind == KeyKind::Ca {
+        let parts = parts.clone();
+        if let Err(error) = blocking(move || renew_kubeconfig(&parts)).await {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "{ADMIN_KUBECONFIG} is not renewed; run `pintle renew --for 0`"
+            );
+        }
+    }
+    // The changes that follow may need the new key, and only a backup holds keys.
+    if !parts.me.witness {
+        parts.backups.save_keys().await.context("take a backup with the new keys")?;
+    }
+    Ok(serial)
+}
+
+fn activate(parts: &Parts, users: Option<&KeyUsers>, keys: Authority) -> Result<()> {
+    parts.encryption.set_rotated_keys(&keys.keyring.encryption)?;
+    if let Some(KeyUsers { api, controllers }) = users {
+        api.set_keys(&keys.certificate, &keys.service_account_key, &keys.service_account_public_keys())?;
+        controllers.replace(signer(&keys), token_keys(&keys)?);
+    }
+    // First, since the API's TLS settings are rebuilt from it with the new certificate.
+    parts.clients.set_verifier(keys.clients()?);
+    parts.identity.replace(keys)
+}
+
+pub(super) fn signer(keys: &Authority) -> csr::Authority {
+    csr::Authority { certificate: keys.certificate.clone(), key: keys.key.clone() }
+}
+
+/// Signs with the first key in `sa.key`, and verifies only that key's tokens.
+pub(super) fn token_keys(keys: &Authority) -> Result<jwt::Keys> {
+    jwt::Keys::from_pem(&keys.service_account_key, &[]).context("read sa.key")
+}
+
+/// The file that `pintle init` writes beside the key directory. A revoked certificate stays as it is.
+fn renew_kubeconfig(parts: &Parts) -> Result<()> {
+    let (path, keys) = (parts.config.pki_dir.with_file_name(ADMIN_KUBECONFIG), parts.identity.authority());
+    kubeconfig::replace_credentials(&path, &keys.certificate, &keys.certificate, |certificate| {
+        let is_old = pki::issuer_position(&keys.certificate, certificate).is_some_and(|position| position > 0);
+        (is_old && !parts.clients.is_revoked(certificate)).then(|| keys.reissue(certificate)).transpose()
+    })
+}
