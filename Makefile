@@ -89,8 +89,8 @@ failover: setup-run build ## Kill the leader twenty times under load; print writ
 	@$(PINTLE) cluster status > /dev/null || $(PINTLE) cluster up
 	scripts/figures failover target/release/pintle-jepsen failover
 
-operations: setup-run setup-test build ## Joins, backups and restores at length: 200 commands killed, 10,000 objects from S3
-	PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
+operations: setup-run setup-test build ## Operations at length: 200 commands killed, 10,000 objects from S3, an upgrade and back (PREVIOUS=binary)
+	$(if $(PREVIOUS),PINTLE_PREVIOUS="$(abspath $(PREVIOUS))") PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
 
 jepsen: setup-run setup-tools build ## Faults at length: a store beside an etcd, a cluster, simulated members (JEPSEN_TIME=1m for each run)
 	ETCD=$(ETCD) scripts/jepsen

@@ -196,7 +196,7 @@ impl View {
             format!("; waiting for {}", summarize(&state.waiting))
         };
         self.progress.waiting(&line, &plain(&format!("{}/{} {unit}{waiting}", state.done, state.total)));
-        let summary = format!("{} {unit}", state.done + state.waiting.len());
+        let summary = format!("{}/{} {unit}", (state.done + state.waiting.len()).min(state.total), state.total);
         self.current = Some(Running { step: state.step, line, done: state.done, summary });
         before.is_none_or(|done| state.done > done)
     }

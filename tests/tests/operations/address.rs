@@ -22,6 +22,10 @@ const NETWORK: &str = "mount -t tmpfs tmpfs /run; mount -t sysfs sysfs /sys; ip 
 /// A neighbour that hears no announcement keeps the old holder for longer than this. `make operations` demands 2 s.
 const GATE_PAUSE: Duration = Duration::from_secs(12);
 
+pub fn longest_pause() -> Duration {
+    if std::env::var_os("PINTLE_KILLS").is_some() { Duration::from_secs(2) } else { GATE_PAUSE }
+}
+
 struct Network<'a> {
     servers: &'a Servers,
     enter: String,
@@ -88,7 +92,6 @@ fn fails_over(address: &str, listen: &str) {
         assert!(servers.read(&format!("{name}/server.yaml")).contains(listen));
         network.start(name);
     }
-    let limit = if std::env::var_os("PINTLE_KILLS").is_some() { Duration::from_secs(2) } else { GATE_PAUSE };
     let holder = || {
         let mut holders = String::new();
         servers.until("one server has the address", || {
@@ -101,7 +104,7 @@ fn fails_over(address: &str, listen: &str) {
     let check = |fault: &str| {
         let pause = network.write();
         println!("{address}: after {fault}, the next write took {pause:?}");
-        assert!(pause < limit, "{fault}: {pause:?}");
+        assert!(pause < longest_pause(), "{fault}: {pause:?}");
     };
 
     let first = holder();

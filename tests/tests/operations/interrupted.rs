@@ -9,7 +9,9 @@ use pintle_tests::{Killed, pintle};
 use crate::servers::{Servers, now};
 
 /// Kills in one round of [`operations_are_finished_by_running_them_again`].
-const KILLS_PER_ROUND: usize = 8;
+const KILLS_PER_ROUND: usize = 12;
+
+const KEYS: [(&str, &str); 3] = [("ca", ""), ("service-account-key", "--grace 0"), ("encryption-key", "")];
 
 struct Killer<'a> {
     servers: &'a Servers,
@@ -19,8 +21,8 @@ struct Killer<'a> {
 }
 
 impl Killer<'_> {
-    /// Starts `pintle LINE`, and kills it at a random point of its usual duration.
-    fn interrupt(&mut self, kind: &'static str, line: &str) {
+    /// Starts `pintle LINE`, and returns it at a random point of its usual duration.
+    fn begin(&mut self, kind: &'static str, line: &str) -> Killed {
         let mut command = self.servers.bare(&pintle());
         command
             .args(line.split_whitespace())
@@ -31,12 +33,23 @@ impl Killer<'_> {
         let usual = self.took.get(kind).copied().unwrap_or(Duration::from_millis(100));
         std::thread::park_timeout(usual.mul_f64(rng::below(1000) as f64 / 1000.0));
         self.interrupted += usize::from(child.0.try_wait().expect("wait").is_none());
+        child
+    }
+
+    /// Kills server `name` together with the command, starts it, and runs the command again.
+    #[track_caller]
+    fn kill_server_during(&mut self, kind: &'static str, line: &str, name: char) {
+        let command = self.begin(kind, line);
+        self.servers.kill(&name.to_string());
+        drop(command);
+        self.servers.start(&name.to_string());
+        self.servers.at('a', line).ok();
     }
 
     /// Interrupts the command, and runs it again. A command whose first run had succeeded may exit with `done`.
     #[track_caller]
     fn finish(&mut self, kind: &'static str, line: &str, done: i32) {
-        self.interrupt(kind, line);
+        drop(self.begin(kind, line));
         let began = Instant::now();
         let ran = self.servers.at('a', line);
         assert!(ran.code == 0 || ran.code == done, "{line}: {ran:?}");
@@ -68,6 +81,22 @@ fn operations_are_finished_by_running_them_again() {
         servers.start("b");
         servers.until("b votes", || servers.voters('a') == "ab");
         has_all('b');
+        servers.apply(
+            'a',
+            &format!("{{apiVersion: v1, kind: Secret, metadata: {{name: round-{round}}}, data: {{key: eA==}}}}"),
+        );
+        for (kind, flags) in KEYS {
+            killer.finish(kind, &format!("rotate {kind} {flags}"), 0);
+        }
+        let (kind, flags) = KEYS[round % KEYS.len()];
+        killer.kill_server_during(kind, &format!("rotate {kind} {flags}"), ['a', 'b'][round % 2]);
+        assert_eq!(
+            servers.kubectl('b', "get secrets -o jsonpath={..data.key}").ok().matches("eA==").count(),
+            round + 1
+        );
+        for file in ["ca.crt", "ca.key", "sa.key", "keyring.json"] {
+            assert!(servers.read(&format!("a/pki/{file}")) == servers.read(&format!("b/pki/{file}")), "{file}");
+        }
         killer.finish("remove", "member remove b", 3);
         servers.kill("b");
         assert_eq!(servers.members('a').len(), 1);

@@ -1,84 +1,187 @@
-//! A local cluster with real containers changes all its servers while clients write and watch, and is then restored.
+//! A cluster's life: an upgrade, changes of all servers, and all key rotations, while containers run and clients write.
+//!
+//! `PINTLE_PREVIOUS` is the binary of release `db24b0b`. Without it, the cluster is founded by this version.
 
-use std::time::Duration;
+use std::path::{Path, PathBuf};
 
-use k8s_openapi::api::core::v1::ConfigMap;
 use pintle_base::clock::Instant;
-use pintle_base::task::Group;
 use pintle_base::testing::skip;
-use pintle_client::SharedReflector;
-use pintle_client::reflector::Selection;
-use pintle_tests::{Cluster, can_run_containers, pintle, ran};
+use pintle_tests::{can_run_containers, pintle};
 
-use crate::backups::LEDGER;
+use crate::address::longest_pause;
+use crate::clients::Clients;
+use crate::servers::{Servers, contains, refused};
+use crate::site::Site;
 
-const CLIENTS: u32 = 5;
-const WRITES_PER_SECOND: u32 = 50;
+const CREDENTIALS: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+struct Life {
+    /// First, so that they end before the servers do.
+    clients: Clients,
+    site: Site,
+}
 
 #[test]
-fn servers_come_and_go_and_a_restore_keeps_containers_and_volumes() {
+fn a_cluster_is_upgraded_changes_all_servers_and_rotates_all_keys() {
     if let Err(reason) = can_run_containers() {
         return skip(reason);
     }
-    let cluster = Cluster::up("life", &["--port", "0", "--agents", "1"]);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime");
-    let _entered = runtime.enter();
-    let (load, reading) = (Group::new("load"), Group::new("reading"));
-    let container =
-        "image: 'pintle.local/busybox:1', command: [sleep, '3600'], volumeMounts: [{name: data, mountPath: /data}]";
-    cluster.kubectl_with(&["apply", "-f", "-"], &LEDGER.replace("image: 'pintle.local/busybox:1'", container)).ok();
-    // Needs the agent's session, and shows the process that has run since the start.
-    let exec = |script: &str| {
-        cluster.until("exec works", 60, || {
-            Some(cluster.kubectl(&["exec", "ledger-0", "--", "sh", "-c", script]))
-                .filter(|ran| ran.code == 0)
-                .map(|ran| ran.stdout)
-        })
-    };
-    let state = "cat /data/balance; cut -d' ' -f22 /proc/1/stat";
-    let before = exec(&format!("echo 42 > /data/balance; {state}"));
-    let client = runtime.block_on(cluster.client(&reading));
-    let watch = SharedReflector::<ConfigMap>::start(client.clone(), Selection::all(), &reading);
-    let (log, began) = (cluster.write(CLIENTS, WRITES_PER_SECOND, &load), Instant::now());
+    let previous = std::env::var_os("PINTLE_PREVIOUS").map(PathBuf::from);
+    let site = Site::new("life", "abcdefgh", true);
+    site.servers.install(&previous.clone().unwrap_or_else(pintle));
+    site.servers.init("abc", "");
+    site.servers.start("abc");
+    site.run_workload("abc");
+    let workload = site.workload('a');
+    let life =
+        Life { clients: Clients::start(&site.servers, &['a', 'b', 'c'].map(|it| site.servers.api(it)), true), site };
+    let (clients, servers, address) = (&life.clients, &life.site.servers, life.site.spare_address());
 
-    let change = |line: &str| {
-        let words: Vec<&str> = ["cluster"].into_iter().chain(line.split(' ')).collect();
-        let (done, written) = (cluster.pintle(&words), log.writes().len());
-        assert_eq!(done.code, 0, "{line}: {done:?}\n{}", cluster.logs());
-        cluster.until("clients write", 30, || (log.writes().len() > written + 25).then_some(()));
-    };
-    // 3 → 5 → 3 → 1: none of the servers that the agent was configured with is left.
-    ["add-server", "add-server", "remove-server s1", "remove-server s2", "remove-server s3", "remove-server s4"]
-        .into_iter()
-        .for_each(change);
-    assert_eq!(exec(state), before);
-    // → 3, and a dead one is replaced at new ports.
-    ["add-server", "add-server", "kill s5", "remove-server s5", "add-server"].into_iter().for_each(change);
-    println!("{} writes; the longest pause was {:?}", log.writes().len(), log.longest_gap(began, Instant::now()));
-    runtime.block_on(load.stop(Duration::from_secs(10))).expect("the load ends");
-    let is_watched = |name: &str| watch.list().iter().any(|it| it.metadata.name.as_deref() == Some(name));
-    let last = log.writes().last().expect("a write").name.clone();
-    cluster.until("the watch has the last write", 30, || is_watched(&last).then_some(()));
-    cluster.pintle(&["status"]).ok();
+    clients.checked(servers, &['a', 'b', 'c'].map(|name| servers.address(name)), || {
+        previous.iter().for_each(|previous| life.upgrade(previous));
+        life.cut_off_the_agents_server();
+        for name in "abc".chars() {
+            servers.append(name, &format!("api-address: {address}"));
+            life.restart(name);
+        }
+    });
+    clients.use_address(&servers.api_at(&address));
+    life.wait_for_writes();
 
-    let backup = cluster.path("saved.backup").display().to_string();
-    ran(cluster.command(&pintle()).args(["backup", "save", &backup])).ok();
-    cluster.kubectl(&["create", "configmap", "lost"]).ok();
-    cluster.until("the watch has the write after the backup", 30, || is_watched("lost").then_some(()));
-    for server in ["s1", "s2", "s3"] {
-        cluster.pintle(&["cluster", "kill", server]).ok();
-        std::fs::remove_dir_all(cluster.path(server).join("data")).expect("remove the data");
+    let began = Instant::now();
+    clients.checked(servers, &[address], || {
+        life.change_servers();
+        life.rotate_keys();
+    });
+    let pause = clients.log.longest_gap(began, Instant::now());
+    println!("{} writes; the longest pause at the one address was {pause:?}", clients.log.writes().len());
+    assert!(pause < longest_pause(), "{pause:?}");
+    assert_eq!(life.site.workload('h'), workload, "the container and its volume");
+    servers.until("the status is healthy", || servers.at('h', "status").code == 0);
+    life.clients.finish(&life.site.servers);
+}
+
+impl Life {
+    fn servers(&self) -> &Servers {
+        &self.site.servers
     }
-    ran(cluster.command(&pintle()).args(["restore", &backup, "--config"]).arg(cluster.path("s1/config.yaml"))).ok();
-    cluster.pintle(&["cluster", "start", "s1"]).ok();
-    cluster.until("the watch has listed again", 60, || (!is_watched("lost")).then_some(()));
-    for line in [&["remove-server", "s2"][..], &["remove-server", "s3"], &["add-server"]] {
-        cluster.pintle(&[&["cluster"], line].concat()).ok();
+
+    fn wait_for_writes(&self) {
+        let written = self.clients.log.writes().len();
+        self.servers().until("clients write", || self.clients.log.writes().len() > written + 25);
     }
-    assert_eq!(exec(state), before, "the container and its volume");
-    assert_eq!(
-        runtime.block_on(log.lost(&client, "default")).expect("list"),
-        Vec::<String>::new(),
-        "acknowledged writes"
-    );
+
+    fn restart(&self, name: char) {
+        self.servers().stop(&name.to_string());
+        self.servers().start(&name.to_string());
+        self.wait_for_writes();
+    }
+
+    fn upgrade(&self, previous: &Path) {
+        let (servers, current) = (self.servers(), pintle());
+        let roll = |program: &Path, names: &str| {
+            servers.install(program);
+            names.chars().for_each(|name| self.restart(name));
+            self.site.restart_agent();
+        };
+        roll(&current, "abc");
+        contains(&servers.at('a', "backup list").ok(), "-upgrade-");
+        contains(&servers.at('a', "status").stdout, "can still be undone");
+        refused(servers.at('a', "rotate encryption-key"), 4, "pintle upgrade confirm");
+        roll(previous, "abc");
+        roll(&current, "ab");
+        // The store still has the record that c wrote as the new version.
+        refused(servers.at('a', "upgrade confirm"), 4, "run an older release: c");
+        roll(&current, "c");
+        contains(&servers.at('a', "upgrade confirm").ok(), "is confirmed");
+        servers.until("c has recorded the format", || servers.read("c/data/server.json").contains(r#""format":2"#));
+        servers.stop("c");
+        servers.install(previous);
+        servers.spawn('c');
+        contains(&servers.exits('c'), "format 2");
+        servers.install(&current);
+        servers.start("c");
+    }
+
+    /// The server still responds to the agent, which must move to one with a quorum.
+    fn cut_off_the_agents_server(&self) {
+        let servers = self.servers();
+        let server = || {
+            let log = servers.read("w.log");
+            log.rsplit_once(r#""session open","server":""#)
+                .and_then(|(_, name)| name.chars().next())
+                .expect("a session")
+        };
+        self.site.workload('a');
+        let (lone, began) = (server(), Instant::now());
+        let routes = |verb: &str| {
+            for other in "abc".chars().filter(|name| *name != lone) {
+                let (holder, address) = (servers.pid(lone.to_ascii_uppercase()), servers.address(other));
+                servers.shell(&format!("nsenter --target {holder} --net ip route {verb} blackhole {address}")).ok();
+            }
+        };
+        routes("add");
+        servers.until("the agent has moved", || server() != lone);
+        println!("the agent left a server without a quorum after {:?}", began.elapsed());
+        self.site.workload(server());
+        routes("delete");
+        servers.until("all servers are up", || servers.at(lone, "status").code == 0);
+    }
+
+    /// 3 → 5 → 3 → 1 → 3, and a dead server is replaced at a new address. None of the founders is left.
+    fn change_servers(&self) {
+        let servers = self.servers();
+        let join = |name, through| {
+            servers.join(name, through);
+            self.wait_for_writes();
+        };
+        let remove = |name: char, through| {
+            // The request may be lost with the server that had the address.
+            servers.until("the server is removed", || {
+                [0, 3].contains(&servers.at(through, &format!("member remove {name}")).code)
+            });
+            self.wait_for_writes();
+        };
+        "de".chars().for_each(|name| join(name, 'a'));
+        assert_eq!(servers.voters('e'), "abcde");
+        "abcd".chars().for_each(|name| remove(name, 'e'));
+        "abcd".chars().for_each(|name| contains(&servers.exits(name), "server stopped"));
+        assert_eq!(servers.voters('e'), "e");
+        "fg".chars().for_each(|name| join(name, 'e'));
+        servers.until("the agent knows them", || servers.read("w.log").contains(&servers.api('g')));
+        assert_eq!(servers.names('e', "leader"), "e", "the server that dies has the address");
+        servers.kill("e");
+        self.wait_for_writes();
+        remove('e', 'f');
+        join('h', 'f');
+        assert_eq!(servers.voters('h'), "fgh");
+    }
+
+    fn rotate_keys(&self) {
+        let servers = self.servers();
+        let read = |file: &str| self.site.exec('h', &format!("cat {CREDENTIALS}/{file}"));
+        let old_token = read("token");
+        servers.write("pod-ca.crt", &read("ca.crt"));
+        let is_accepted = |token: &str| {
+            let line = format!(
+                "-s https://{} --certificate-authority pod-ca.crt --token {token} auth whoami",
+                servers.api('g')
+            );
+            servers.kubectl_as("/dev/null", &line).code == 0
+        };
+
+        servers.at('h', "rotate ca --keep-old").ok();
+        self.clients.reload_certificate(servers, 'h');
+        servers.at('h', "rotate ca").ok();
+        assert!(is_accepted(&old_token), "a process that has read ca.crt at its start");
+        servers.until("the pod has the new CA", || read("ca.crt") == servers.read("h/pki/ca.crt"));
+
+        servers.at('h', "rotate service-account-key --grace 1s").ok();
+        assert!(is_accepted(&read("token")) && !is_accepted(&old_token));
+
+        servers.kubectl('h', "create secret generic one --from-literal key=value").ok();
+        servers.at('h', "rotate encryption-key").ok();
+        assert_eq!(servers.kubectl('h', "get secret one -o jsonpath={.data.key}").ok(), "dmFsdWU=");
+        self.wait_for_writes();
+    }
 }

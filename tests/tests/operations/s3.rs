@@ -3,9 +3,11 @@
 use std::time::{Duration, Instant};
 
 use pintle_base::testing::skip;
-use pintle_tests::{free_ports, pintle, ran, tools};
+use pintle_tests::{can_run_containers, free_ports, pintle, ran, tools};
 
-use crate::servers::{Servers, address, contains, refused};
+use crate::clients::Clients;
+use crate::servers::{Servers, contains, refused};
+use crate::site::Site;
 
 const CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=pintle\nAWS_SECRET_ACCESS_KEY=hunter2\n";
 const IDENTITIES: &str = r#"{"identities": [{"name": "pintle", "actions": ["Admin", "Read", "Write", "List"],
@@ -49,9 +51,13 @@ fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
     if !tools().join("seaweedfs/bin/weed").exists() {
         return skip("SeaweedFS is missing; `make setup` installs it with micromamba or conda");
     }
+    if let Err(reason) = can_run_containers() {
+        return skip(reason);
+    }
     let objects: usize = std::env::var("PINTLE_OBJECTS").map_or(500, |text| text.parse().expect("a number"));
-    let servers = Servers::new();
-    let weed = Weed::new(&servers);
+    let site = Site::new("s3", "abc", false);
+    let servers = &site.servers;
+    let weed = Weed::new(servers);
     let s3 = format!("{{url: 's3://backups/prod', endpoint: '{}', credentials-file: HOME/credentials}}", weed.endpoint);
     servers.init(
         "abc",
@@ -62,8 +68,11 @@ fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
         servers.at('a', "status").stdout.contains("upload fails on a")
     });
     refused(servers.at('a', "backup save"), 1, "will retry the upload");
-    weed.start(&servers);
+    weed.start(servers);
     servers.until("the uploads have caught up", || servers.at('a', "status").code == 0);
+    site.run_workload("abc");
+    let (workload, operator) =
+        (site.workload('a'), Clients::start(servers, &['a', 'b', 'c'].map(|it| servers.api(it)), false));
 
     // Random, so that the backup is large enough for a multipart upload.
     let large = "for i in $(seq 14); do printf '{\"apiVersion\":\"v1\",\"kind\":\"Secret\",\"metadata\":{\"name\":\"large-%s\"},\
@@ -103,10 +112,10 @@ fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
     });
     println!("the change was in the bucket after {:?}", written.elapsed());
     servers.kill("abc");
-    servers.shell("mv a/admin.kubeconfig old-admin; rm -r a b encryption.yaml credentials; mv c old").ok();
+    servers.shell("mv a/admin.kubeconfig old-admin; rm -r a b; mv c old; for f in encryption.yaml credentials; do mv $f old-$f; done").ok();
 
     let restore = |secret_key: &str| {
-        let machine = format!("--name a --address {} --directory a --data-dir a/data", address('a'));
+        let machine = format!("--name a --address {} --directory a --data-dir a/data", servers.address('a'));
         let line = format!("restore s3://backups/prod --s3-endpoint {} --secret-file secret {machine}", weed.endpoint);
         ran(servers
             .command(&pintle(), &line)
@@ -123,6 +132,9 @@ fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
     assert!(objects < 10_000 || began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
 
     assert_eq!(servers.config_maps('c'), "after-the-backup");
+    assert_eq!(site.workload('b'), workload, "the container and its volume");
+    servers.create('b', "after-the-restore");
+    servers.until("the operator's watch has recovered", || operator.has_seen("after-the-restore"));
     assert_eq!(servers.kubectl_as("old-admin", "get serviceaccounts -o name").ok().lines().count(), objects + 1);
     assert_eq!(servers.kubectl('b', "get secrets -o name").ok().lines().count(), 14, "the encryption keys are back");
     let whoami = format!(
@@ -132,4 +144,10 @@ fn a_bucket_and_the_secret_bring_a_lost_cluster_back() {
     contains(&servers.kubectl_as("/dev/null", &whoami).ok(), "object-1");
     contains(&servers.at('c', "backup save").stderr, "s3://backups/prod/");
     assert!(!servers.shell("cat a.log b.log c.log").ok().contains("X-Amz"), "no signed URL is logged");
+
+    servers.stop("c");
+    servers.shell("rm -r c; mv old c; mv old-encryption.yaml encryption.yaml; mv old-credentials credentials").ok();
+    servers.spawn('c');
+    contains(&servers.exits('c'), "another history");
+    assert_eq!(servers.config_maps('a'), "after-the-backup after-the-restore");
 }

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(90);
+const FIRST_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// Upstream takes a file that begins with a brace for JSON.
 pub const ENCRYPTION: &str = "---\n{apiVersion: apiserver.config.k8s.io/v1, kind: EncryptionConfiguration, resources: [\
@@ -26,10 +28,21 @@ pub struct Servers {
     processes: RefCell<BTreeMap<char, Killed>>,
     home: TempDir,
     ports: Vec<u16>,
+    /// The address of `a`.
+    first: Ipv4Addr,
+    /// Each server runs in the network namespace of the process with its name in capitals.
+    has_namespaces: bool,
+    /// What `init`, `server` and `agent` run.
+    program: RefCell<PathBuf>,
 }
 
+/// The address of `name` among servers on loopback.
 pub fn address(name: char) -> String {
-    format!("127.0.0.{}", name as u8 - b'a' + 11)
+    counted_from(FIRST_LOOPBACK, name)
+}
+
+fn counted_from(first: Ipv4Addr, name: char) -> String {
+    Ipv4Addr::from_bits(first.to_bits() + u32::from(name) - u32::from('a')).to_string()
 }
 
 impl Servers {
@@ -42,30 +55,73 @@ impl Servers {
     }
 
     pub fn new() -> Self {
-        let servers = Self { processes: RefCell::default(), home: home(), ports: free_ports(3) };
+        Self::in_network(FIRST_LOOPBACK, false)
+    }
+
+    /// The caller provides the addresses, and with `has_namespaces` the namespaces.
+    pub fn in_network(first: Ipv4Addr, has_namespaces: bool) -> Self {
+        let (processes, program) = (RefCell::default(), RefCell::new(pintle()));
+        let servers = Self { processes, home: home(), ports: free_ports(3), first, has_namespaces, program };
         servers.write("encryption.yaml", ENCRYPTION);
         servers
     }
 
+    /// From now on, servers are initialized and started with this binary.
+    pub fn install(&self, program: &Path) {
+        *self.program.borrow_mut() = program.to_owned();
+    }
+
+    pub fn program(&self) -> PathBuf {
+        self.program.borrow().clone()
+    }
+
+    pub fn address(&self, name: char) -> String {
+        counted_from(self.first, name)
+    }
+
+    pub fn pid(&self, name: char) -> u32 {
+        self.processes.borrow()[&name].0.id()
+    }
+
+    /// Program and arguments that run `pintle LINE` on the machine of `name`.
+    fn on_machine(&self, name: char, line: &str) -> (PathBuf, String) {
+        match self.has_namespaces {
+            true => {
+                let holder = self.pid(name.to_ascii_uppercase());
+                ("nsenter".into(), format!("--target {holder} --net {} {line}", self.program().display()))
+            }
+            false => (self.program(), line.to_owned()),
+        }
+    }
+
+    fn run_on(&self, name: char, line: &str) -> Ran {
+        let (program, line) = self.on_machine(name, line);
+        ran(&mut self.command(&program, &line))
+    }
+
     pub fn init(&self, names: &str, settings: &str) {
-        let founders: String = names.chars().map(|name| format!(" --server {name}={}", address(name))).collect();
+        let founders: String = names.chars().map(|name| format!(" --server {name}={}", self.address(name))).collect();
         for name in names.chars() {
             if let Some(first) = names.chars().next().filter(|first| *first != name) {
                 self.shell(&format!("mkdir -p {name}; cp -a {first}/pki {name}/")).ok();
             }
-            self.run(&format!("init --name {name} --directory {name} --data-dir {name}/data{founders}")).ok();
+            self.run_on(name, &format!("init --name {name} --directory {name} --data-dir {name}/data{founders}")).ok();
             self.use_own_ports(name);
             self.append(name, settings);
         }
     }
 
-    /// Moves a server from the default ports to this cluster's, and gives it timeouts for a loaded machine.
+    /// Moves a server from the default ports to this cluster's, and gives it timeouts for a loaded machine. One with a
+    /// namespace keeps its other defaults.
     pub fn use_own_ports(&self, name: char) {
         for (usual, port) in [":6443", ":2379", ":2380"].into_iter().zip(&self.ports) {
             // A free port may begin with the digits of a usual one.
             self.shell(&format!("sed -i -E 's/{usual}\\b/:{port}/' {name}/server.yaml {name}/admin.kubeconfig")).ok();
         }
-        self.edit(name, "0.0.0.0:", &format!("{}:", address(name)));
+        if self.has_namespaces {
+            return;
+        }
+        self.edit(name, "0.0.0.0:", &format!("{}:", self.address(name)));
         self.edit(name, "election-min-ms: 160", "election-min-ms: 400");
         self.edit(name, "election-max-ms: 320", "election-max-ms: 800");
     }
@@ -96,11 +152,19 @@ impl Servers {
     }
 
     pub fn api(&self, name: char) -> String {
-        format!("{}:{}", address(name), self.ports[0])
+        self.api_at(&self.address(name))
+    }
+
+    pub fn api_at(&self, host: &str) -> String {
+        format!("{host}:{}", self.ports[0])
+    }
+
+    pub fn store_at(&self, host: &str) -> String {
+        format!("{host}:{}", self.ports[1])
     }
 
     pub fn client_url(&self, name: char) -> String {
-        format!("https://{}:{}", address(name), self.ports[1])
+        format!("https://{}", self.store_at(&self.address(name)))
     }
 
     /// A command in the home directory, without a deadline.
@@ -150,19 +214,21 @@ impl Servers {
     /// The command line with which `name` joins through `through`, with a new token.
     pub fn join_line(&self, name: char, through: char) -> String {
         let token = self.at(through, "token create --server").ok();
-        let machine = format!("--name {name} --address {} --directory {name} --data-dir {name}/data", address(name));
+        let machine =
+            format!("--name {name} --address {} --directory {name} --data-dir {name}/data", self.address(name));
         format!("join {} {machine} --token {}", self.api(through), token.trim())
     }
 
     /// Joins and starts `name`, and waits until it votes.
     pub fn join(&self, name: char, through: char) {
-        self.run(&self.join_line(name, through)).ok();
+        self.run_on(name, &self.join_line(name, through)).ok();
         self.start(&name.to_string());
         self.until("the new server votes", || self.voters(through).contains(name));
     }
 
     pub fn spawn(&self, name: char) {
-        self.spawn_with(name, &pintle(), &format!("server --config {name}/server.yaml"));
+        let (program, line) = self.on_machine(name, &format!("server --config {name}/server.yaml"));
+        self.spawn_with(name, &program, &line);
     }
 
     /// Starts any program as the process `name`, with its output in `NAME.log`.
@@ -179,9 +245,34 @@ impl Servers {
         names.chars().for_each(|name| self.spawn(name));
         for name in names.chars() {
             self.until("the server is ready", || {
-                self.kubectl(name, "get --raw /readyz --request-timeout 5s").code == 0
+                self.kubectl(name, &format!("-s https://{} get --raw /readyz --request-timeout 5s", self.api(name)))
+                    .code
+                    == 0
             });
         }
+    }
+
+    /// Starts the simulated node `name` in the directory of that name, and waits until it is Ready.
+    pub fn add_node(&self, name: char, through: char) {
+        let (api, data, token) =
+            (self.api(through), self.path(&name.to_string()), self.at(through, "token create").ok());
+        let node = format!("name: {name}, runtime: simulated, node-ip: {}, ingress-port: 0", self.address(name));
+        let config = format!("{{{node}, servers: ['{api}'], data-dir: {}, token: {}}}", data.display(), token.trim());
+        self.write(&format!("{name}.yaml"), &config);
+        self.start_node(name, through);
+    }
+
+    pub fn start_node(&self, name: char, through: char) {
+        let heartbeat = || {
+            self.kubectl(through, &format!("-n kube-node-lease get lease {name} -o jsonpath={{.spec.renewTime}}"))
+                .stdout
+        };
+        let before = heartbeat();
+        self.spawn_with(name, &pintle(), &format!("agent --config {name}.yaml"));
+        self.until("the node is Ready", || {
+            heartbeat() > before
+                && self.kubectl(through, &format!("wait --for=condition=Ready node/{name} --timeout 5s")).code == 0
+        });
     }
 
     pub fn kill(&self, names: &str) {
@@ -190,7 +281,7 @@ impl Servers {
 
     pub fn stop(&self, names: &str) {
         for name in names.chars() {
-            let pid = i32::try_from(self.processes.borrow()[&name].0.id()).expect("pid");
+            let pid = i32::try_from(self.pid(name)).expect("pid");
             kill(Pid::from_raw(pid), Signal::SIGTERM).expect("signal");
             self.exits(name);
         }
