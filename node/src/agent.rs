@@ -174,8 +174,10 @@ impl Agent {
 
     /// The node's object, status and Lease.
     fn start_node(&self, nodes: &SharedReflector<Node>) {
-        let renewal =
-            lease::run(self.client.clone(), self.options.node_name.clone(), self.pace.subscribe(), nodes.clone());
+        let (name, is_late) = (self.options.node_name.clone(), Arc::default());
+        let failover = servers::leave_without_quorum(self.connection.clone(), Arc::clone(&is_late));
+        self.group.spawn_until_stopped("server-failover", failover);
+        let renewal = lease::run(self.client.clone(), name, self.pace.subscribe(), nodes.clone(), is_late);
         self.group.spawn_until_stopped("lease", renewal);
         let heartbeat = Heartbeat {
             options: Arc::clone(&self.options),

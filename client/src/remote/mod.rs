@@ -162,6 +162,16 @@ impl Connection {
         }
     }
 
+    /// Moves to the next server, or connects to the only one again.
+    pub async fn leave_server(&self) {
+        let live = self.state.borrow().live.as_ref().map(|live| live.id);
+        if let Some(id) = live
+            && self.wishes.send(Wish::Abandon(id)).await.is_err()
+        {
+            tracing::debug!("the connection is closed already");
+        }
+    }
+
     /// Uses `tls` (a renewed certificate) from now on, on a new connection.
     pub async fn set_tls(&self, tls: Arc<rustls::ClientConfig>) {
         let _ = self.wishes.send(Wish::Tls(tls)).await;

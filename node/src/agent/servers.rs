@@ -1,5 +1,5 @@
 //! Keeps the agent's list of servers current, from the endpoints of the Service `kubernetes`. These are part of the
-//! checkpoint, so an agent also restarts after all its configured servers were replaced.
+//! checkpoint, so an agent also restarts after all its configured servers were replaced. Leaves a server that has no quorum.
 //!
 //! Always holds: configured addresses stay in the list.
 
@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_client::remote::Endpoint;
 use pintle_client::{Connection, SharedReflector};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 
 use crate::join;
 use crate::options::AgentOptions;
@@ -23,6 +25,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_RETRY: Duration = Duration::from_secs(30);
 /// Other Services' slices change often in a large cluster.
 const SETTLE: Duration = Duration::from_millis(250);
+/// Longer than a server waits for its store before it fails the check.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Between two moves. If no server has a quorum, thousands of agents must not keep reconnecting.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// Runs for ever.
 pub(super) async fn follow(slices: SharedReflector<EndpointSlice>, options: Arc<AgentOptions>, connection: Connection) {
@@ -47,6 +54,30 @@ pub(super) async fn follow(slices: SharedReflector<EndpointSlice>, options: Arc<
         tokio::select! {
             () = changes.changed() => clock::sleep(SETTLE).await,
             () = clock::sleep(PROBE_RETRY), if listed != learned => (),
+        }
+    }
+}
+
+/// A server that is cut off from the others, or was removed, still responds to pings, and the node would become NotReady
+/// on it. `is_late` is notified when the node's Lease is not renewed in time. A server that is only slow is not left.
+pub(super) async fn leave_without_quorum(connection: Connection, is_late: Arc<Notify>) {
+    let (client, mut server) = (connection.kube_client(), connection.current());
+    let (mut backoff, mut moved) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), clock::now());
+    loop {
+        is_late.notified().await;
+        let Some(endpoint) = server.borrow_and_update().clone() else { continue };
+        let mut request = http::Request::new(kube::client::Body::empty());
+        *request.uri_mut() = http::Uri::from_static("/readyz");
+        let response = clock::timeout(READY_TIMEOUT, client.send(request)).await;
+        let has_failed =
+            matches!(response, Ok(Ok(response)) if response.status() == http::StatusCode::INTERNAL_SERVER_ERROR);
+        if has_failed && !server.has_changed().unwrap_or(true) {
+            tracing::warn!(%endpoint, "the server is not ready, and may have no quorum; trying another one");
+            connection.leave_server().await;
+            if std::mem::replace(&mut moved, clock::now()).elapsed() > LONGEST_PAUSE * 2 {
+                backoff.reset();
+            }
+            clock::sleep(backoff.next_delay()).await;
         }
     }
 }

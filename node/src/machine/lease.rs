@@ -1,5 +1,6 @@
 //! Renews the node's Lease in `kube-node-lease`: the cheap sign of life.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -12,11 +13,13 @@ use pintle_base::error::Chain;
 use pintle_client::object::micro_time_now;
 use pintle_client::{Key, SharedReflector};
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 const NAMESPACE: &str = "kube-node-lease";
 /// Longest pause after a renewal that failed.
 const RETRY: Duration = Duration::from_secs(2);
+/// An election delays a renewal by less.
+const LATE_AT_LEAST: Duration = Duration::from_millis(900);
 
 /// How often the Lease is renewed, and how long it says it lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,12 +38,14 @@ impl Pace {
 /// Renews until dropped, and at once when `pace` is set: the session with a server has begun or ended.
 ///
 /// The Lease belongs to the Node object as `nodes` has it: a node that was deleted and registered again is another owner, and
-/// a Lease of the earlier one would be collected over and over.
+/// a Lease of the earlier one would be collected over and over. `is_late` is notified when a renewal fails, or has
+/// taken a tenth of its time.
 pub async fn run(
     client: kube::Client,
     node_name: String,
     mut pace: watch::Receiver<Pace>,
     nodes: SharedReflector<Node>,
+    is_late: Arc<Notify>,
 ) {
     let api: Api<Lease> = Api::namespaced(client, NAMESPACE);
     let mut changes = nodes.changes();
@@ -60,8 +65,17 @@ pub async fn run(
         let owned = owner.as_ref() == Some(&uid);
         // A renewal that takes longer than the next one is worth nothing.
         let limit = renew.max(Duration::from_secs(1));
-        match clock::timeout(limit, renew_once(&api, &node_name, duration, &uid, owned)).await {
-            Ok(Ok(())) => (misses, owner) = (0, Some(uid)),
+        let mut renewal = std::pin::pin!(renew_once(&api, &node_name, duration, &uid, owned));
+        let late = (limit / 10).max(LATE_AT_LEAST);
+        let mut outcome = clock::timeout(late, &mut renewal).await;
+        if !matches!(outcome, Ok(Ok(()))) {
+            is_late.notify_one();
+        }
+        if outcome.is_err() {
+            outcome = clock::timeout(limit.saturating_sub(late), renewal).await;
+        }
+        match outcome {
+            Ok(Ok(())) => (misses, owner) = (0, Some(uid.clone())),
             Ok(Err(error)) => {
                 misses += 1;
                 tracing::debug!(misses, error = %Chain(&error), "lease not renewed");
@@ -165,7 +179,7 @@ mod tests {
         let nodes = SharedReflector::detached();
         let second = Duration::from_secs(1);
         let (paces, pace) = watch::channel(Pace::every(second));
-        let task = tokio::spawn(run(client, "w1".into(), pace, nodes.clone()));
+        let task = tokio::spawn(run(client, "w1".into(), pace, nodes.clone(), Arc::default()));
         let mut next = async || clock::timeout(60 * second, owners.recv()).await.expect("in time").expect("a renewal");
         nodes.replace(vec![node("u1")]);
         assert_eq!(next().await, "PATCH u1");

@@ -97,10 +97,13 @@ impl Sessions {
         out.send(hello).await.map_err(|_| tonic::Status::internal("session queue closed"))?;
         let mut client: Client = NodeClient::new(self.connection.clone());
         let mut wishes = client.session(ReceiverStream::new(messages)).await?.into_inner();
-        let mut beats = clock::ticker(limits::SESSION_BEAT);
+        let (mut beats, mut server) = (clock::ticker(limits::SESSION_BEAT), self.connection.current());
+        server.mark_unchanged();
         loop {
             let next = tokio::select! {
                 next = wishes.message() => next?,
+                // The old connection drains for a while, but the streams of this session would go to the new server.
+                Ok(()) = server.changed() => return Err(tonic::Status::unavailable("the connection was replaced")),
                 _ = beats.tick() => {
                     *heard = clock::now();
                     // A full queue is a sign of life, too.
