@@ -16,6 +16,8 @@ STEPS=(
     a_clean_reboot_lets_pods_finish
     a_power_cut_loses_nothing
     a_second_machine_joins
+    the_api_address_is_held
+    keys_rotate
     uninstall_leaves_nothing
 )
 
@@ -208,6 +210,26 @@ a_second_machine_joins() {
     apply second && pods_ready pod/second
     eventually 120 prints '^web-' fetch_from second http://web
     eventually 120 prints '^second$' fetch_from deploy/web "http://$(field pod/second .status.podIP)"
+}
+
+# The unit must leave the server the capabilities for it.
+the_api_address_is_held() {
+    on 1 'echo "api-address: 192.168.77.100" >> /etc/pintle/server.yaml; systemctl restart pintle-server'
+    eventually 120 prints '^ok$' on 2 curl -sm 10 --cacert /var/lib/pintle-agent/pki/ca.crt https://192.168.77.100:6443/readyz
+    on 1 'sed -i /^api-address/d /etc/pintle/server.yaml; systemctl restart pintle-server'
+    eventually 600 on 1 pintle status
+}
+
+# The unit makes /etc read-only, except for the keys.
+keys_rotate() {
+    on 1 'set -e; pintle rotate ca; pintle rotate service-account-key --grace 0; pintle rotate encryption-key'
+    fails_with 'logged in' kubectl get nodes
+    on 1 pintle kubeconfig | sed 's/192.168.77.1:6443/127.0.0.1:6441/' > "$KUBECONFIG"
+    on 1 systemctl restart pintle-server pintle-agent
+    prints 'Add a node, with a token from' on 1 pintle install
+    on 2 systemctl restart pintle-agent
+    eventually 600 prints 'Node m2 is Ready' on 2 pintle status
+    eventually 120 prints '^web-' fetch_from second http://web
 }
 
 uninstall_leaves_nothing() {

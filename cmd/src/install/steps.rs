@@ -415,7 +415,9 @@ async fn join_token(config: &ServerConfig, api: SocketAddr) -> Result<Option<Str
     let (https, path) = (administrator(&authority)?, config_path(JOIN_TOKEN));
     if path.exists() {
         let token = text::read(&path).with_context(|| format!("read {}", path.display()))?.trim().to_owned();
-        return Ok(token::is_valid(&https, api, &token).await?.then_some(token));
+        // It pins the CA, which may have been rotated.
+        let is_valid = token.contains(&authority.fingerprint()?) && token::is_valid(&https, api, &token).await?;
+        return Ok(is_valid.then_some(token));
     }
     let wanted = token::Wanted { lifetime: JOIN_TOKEN_TTL, single_use: false };
     let token = token::create(&https, api, &authority.fingerprint()?, wanted).await?;
