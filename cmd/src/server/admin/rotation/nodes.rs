@@ -1,6 +1,6 @@
 //! Has the agents renew their certificates and their pods' tokens, through an annotation of their Nodes.
 
-use futures::future::join_all;
+use futures::future::try_join_all;
 use http::Method;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
@@ -59,8 +59,8 @@ impl Routes {
 
     /// With `force`, nodes that cannot renew are not waited for.
     pub(super) async fn renew_nodes(&self, rotation: &Rotation, force: bool) -> Result<RotationState, Status> {
-        let (request, nodes) =
-            (rotation.serial.to_string() + "-" + &rotation.id[..8], self.list(NODES, "", Node::of).await?);
+        let request = format!("{}-{:.8}", rotation.serial, rotation.id);
+        let nodes = self.list(NODES, "", Node::of).await?;
         let step = if rotation.phase == Phase::Retire { RotationStep::NodesRetire } else { RotationStep::Nodes };
         let mut state = RotationState::new(step, nodes.len());
         let (done, pending): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.completed == request);
@@ -72,16 +72,13 @@ impl Routes {
         let patch = json!({"metadata": {"annotations": {REQUESTED: request}}});
         let annotate = async |node: &Node| {
             let path = format!("{NODES}/{}", segment(&node.name));
-            self.call(&UserInfo::internal(), Method::PATCH, &path, &patch).await
+            match self.call(&UserInfo::internal(), Method::PATCH, &path, &patch).await {
+                Err(status) if status.code != 404 => Err(status),
+                _ => Ok(()),
+            }
         };
         let due: Vec<&Node> = next.chain(absent).collect();
-        if let Some(failed) = join_all(due.into_iter().map(annotate))
-            .await
-            .into_iter()
-            .find_map(|it| it.err().filter(|it| it.code != 404))
-        {
-            return Err(failed);
-        }
+        try_join_all(due.into_iter().map(annotate)).await?;
         state.done = done.len();
         state.waiting = able.iter().map(|node| format!("node {}", node.name)).collect();
         if force {
