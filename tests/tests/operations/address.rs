@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use pintle_base::testing::skip;
 use pintle_tests::{Ran, pintle, tool};
 
-use crate::servers::{Servers, refused};
+use crate::servers::{Servers, is_long_run, refused};
 
 /// The process `n`: a bridge with the client's addresses, and a namespace for each server.
 const NETWORK: &str = "mount -t tmpfs tmpfs /run; mount -t sysfs sysfs /sys; ip link set lo up
@@ -23,7 +23,7 @@ const NETWORK: &str = "mount -t tmpfs tmpfs /run; mount -t sysfs sysfs /sys; ip 
 const GATE_PAUSE: Duration = Duration::from_secs(12);
 
 pub fn longest_pause() -> Duration {
-    if std::env::var_os("PINTLE_KILLS").is_some() { Duration::from_secs(2) } else { GATE_PAUSE }
+    if is_long_run() { Duration::from_secs(2) } else { GATE_PAUSE }
 }
 
 struct Network<'a> {

@@ -149,12 +149,19 @@ impl Life {
         assert_eq!(servers.voters('e'), "e");
         "fg".chars().for_each(|name| join(name, 'e'));
         servers.until("the agent knows them", || servers.read("w.log").contains(&servers.api('g')));
-        assert_eq!(servers.names('e', "leader"), "e", "the server that dies has the address");
-        servers.kill("e");
+        // The leader has the address.
+        let mut leader = None;
+        servers.until("there is a leader", || {
+            leader = servers.names('e', "leader").chars().next();
+            leader.is_some()
+        });
+        let dead = leader.expect("a leader");
+        let survivor = if dead == 'f' { 'g' } else { 'f' };
+        servers.kill(&dead.to_string());
         self.wait_for_writes();
-        remove('e', 'f');
-        join('h', 'f');
-        assert_eq!(servers.voters('h'), "fgh");
+        remove(dead, survivor);
+        join('h', survivor);
+        assert_eq!(servers.voters('h'), "efgh".replace(dead, ""));
     }
 
     fn rotate_keys(&self) {
@@ -165,7 +172,7 @@ impl Life {
         let is_accepted = |token: &str| {
             let line = format!(
                 "-s https://{} --certificate-authority pod-ca.crt --token {token} auth whoami",
-                servers.api('g')
+                servers.api('h')
             );
             servers.kubectl_as("/dev/null", &line).code == 0
         };

@@ -20,7 +20,7 @@ fn servers_come_and_go_and_a_restore_keeps_containers_and_volumes() {
     if let Err(reason) = can_run_containers() {
         return skip(reason);
     }
-    let cluster = Cluster::up("life", &["--port", "0", "--agents", "1"]);
+    let cluster = Cluster::up("local", &["--port", "0", "--agents", "1"]);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("runtime");
     let _entered = runtime.enter();
     let (load, reading) = (Group::new("load"), Group::new("reading"));

@@ -41,6 +41,11 @@ pub fn address(name: char) -> String {
     counted_from(FIRST_LOOPBACK, name)
 }
 
+/// Whether this is `make operations`, which has the machine to itself.
+pub fn is_long_run() -> bool {
+    std::env::var_os("PINTLE_KILLS").is_some()
+}
+
 fn counted_from(first: Ipv4Addr, name: char) -> String {
     Ipv4Addr::from_bits(first.to_bits() + u32::from(name) - u32::from('a')).to_string()
 }
@@ -111,19 +116,19 @@ impl Servers {
         }
     }
 
-    /// Moves a server from the default ports to this cluster's, and gives it timeouts for a loaded machine. One with a
-    /// namespace keeps its other defaults.
+    /// Moves a server from the default ports to this cluster's, and in the gate gives it timeouts for a loaded machine.
     pub fn use_own_ports(&self, name: char) {
         for (usual, port) in [":6443", ":2379", ":2380"].into_iter().zip(&self.ports) {
             // A free port may begin with the digits of a usual one.
             self.shell(&format!("sed -i -E 's/{usual}\\b/:{port}/' {name}/server.yaml {name}/admin.kubeconfig")).ok();
         }
-        if self.has_namespaces {
-            return;
+        if !self.has_namespaces {
+            self.edit(name, "0.0.0.0:", &format!("{}:", self.address(name)));
         }
-        self.edit(name, "0.0.0.0:", &format!("{}:", self.address(name)));
-        self.edit(name, "election-min-ms: 160", "election-min-ms: 400");
-        self.edit(name, "election-max-ms: 320", "election-max-ms: 800");
+        if !(self.has_namespaces && is_long_run()) {
+            self.edit(name, "election-min-ms: 160", "election-min-ms: 400");
+            self.edit(name, "election-max-ms: 320", "election-max-ms: 800");
+        }
     }
 
     pub fn path(&self, file: &str) -> PathBuf {
@@ -244,11 +249,10 @@ impl Servers {
     pub fn start(&self, names: &str) {
         names.chars().for_each(|name| self.spawn(name));
         for name in names.chars() {
-            self.until("the server is ready", || {
-                self.kubectl(name, &format!("-s https://{} get --raw /readyz --request-timeout 5s", self.api(name)))
-                    .code
-                    == 0
-            });
+            // In a namespace, the kubeconfig has the shared API address, which any of the servers may hold.
+            let server = if self.has_namespaces { format!("-s https://{}", self.api(name)) } else { String::new() };
+            let line = format!("{server} get --raw /readyz --request-timeout 5s");
+            self.until("the server is ready", || self.kubectl(name, &line).code == 0);
         }
     }
 

@@ -30,7 +30,8 @@ impl Site {
         let node = state["agents"][0]["address"].as_str().expect("address");
         let first = format!("{}.21", node.rsplit_once('.').expect("IPv4").0).parse().expect("address");
         let servers = Servers::in_network(first, has_namespaces);
-        servers.shell(&format!("rm -r {}", host.path("w1/data").display())).ok();
+        // The directory itself stays: where the root mount is private, the killed agent has left it as a mount point.
+        servers.shell(&format!("find {} -mindepth 1 -delete", host.path("w1/data").display())).ok();
         for name in names.chars() {
             let (address, holder) = (servers.address(name), name.to_ascii_uppercase());
             if !has_namespaces {
