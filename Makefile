@@ -67,7 +67,7 @@ release-check: previous setup-run setup-test setup-upgrade setup-machines packag
 previous: # Fails before an hour of building, not after it
 	@[ -f "$(PREVIOUS)" ] || { echo "release-check: name the package or binary of the last release: make release-check PREVIOUS=FILE" >&2; exit 2; }
 
-page: ## Build dashboard/built from dashboard/page, after a change there
+page: ## Build observability/dashboard/built from observability/dashboard/page, after a change there
 	@scripts/page build
 
 pictures: setup-run setup-test build ## Take README's pictures of the page; needs root

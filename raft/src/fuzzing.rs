@@ -175,7 +175,7 @@ mod tests {
     fn what_the_fuzzer_begins_with_is_read_and_what_it_found_is_mended() {
         for (name, target, seeds) in TARGETS {
             seeds().iter().for_each(|seed| target(seed));
-            let found = std::fs::read_dir(format!("{}/../fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR")));
+            let found = std::fs::read_dir(format!("{}/../tools/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR")));
             for file in found.into_iter().flatten() {
                 target(&std::fs::read(file.expect("an entry").path()).expect("read"));
             }

@@ -1,4 +1,4 @@
-//! The page in a real browser, against three servers and two workers with real containers. The journeys are in `dashboard/page/tests/journeys.js`.
+//! The page in a real browser, against three servers and two workers with real containers. The journeys are in `observability/dashboard/page/tests/journeys.js`.
 
 use std::fs;
 use std::process::Command;
@@ -20,7 +20,7 @@ rules: [{level: Metadata, verbs: [delete]}]
 
 #[test]
 fn people_find_their_way_through_the_page() {
-    let page = root().join("dashboard/page");
+    let page = root().join("observability/dashboard/page");
     let has =
         |program: &str| Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
     if let Err(reason) = can_run_containers() {

@@ -11,7 +11,7 @@ import { chromium } from "playwright-core";
 const { PINTLE, KUBECTL, CLUSTER } = process.env;
 const children = [];
 
-export const inRepository = (path) => fileURLToPath(new URL(`../../../${path}`, import.meta.url));
+export const inRepository = (path) => fileURLToPath(new URL(`../../../../${path}`, import.meta.url));
 const run = (program, words, input) => execFileSync(program, words, { input, encoding: "utf8", stdio: "pipe", maxBuffer: 1 << 28 }).trim();
 export const kubectl = (...words) => run(KUBECTL, words);
 export const pintle = (...words) => run(PINTLE, [...words, "--name", CLUSTER]);

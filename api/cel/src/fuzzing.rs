@@ -64,7 +64,7 @@ mod tests {
     fn seeds_and_what_failed_once_run() {
         for (name, run, seeds) in TARGETS {
             seeds().iter().for_each(|seed| run(seed));
-            let found = std::fs::read_dir(format!("{}/../fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR")));
+            let found = std::fs::read_dir(format!("{}/../../tools/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR")));
             for file in found.into_iter().flatten() {
                 run(&std::fs::read(file.expect("list the inputs").path()).expect("read an input"));
             }
