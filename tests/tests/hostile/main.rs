@@ -4,9 +4,7 @@
 //! Rates are compared within a test, just before an attack and during it, and the best of a few tries counts: the attacker shares the
 //! machine with the member, which it would not elsewhere.
 
-#[path = "hostile/attack.rs"]
 mod attack;
-#[path = "hostile/http2.rs"]
 mod http2;
 
 use std::sync::atomic::Ordering;
