@@ -95,7 +95,7 @@ operations: setup-run setup-test build ## Operations at length: 200 commands kil
 jepsen: setup-run setup-tools build ## Faults at length: a store beside an etcd, a cluster, simulated members (JEPSEN_TIME=1m for each run)
 	ETCD=$(ETCD) scripts/jepsen
 
-conformance: setup-run setup-tools build ## The official conformance suite of Kubernetes v1.36 (FOCUS=expression), and docs/conformance.md
+conformance: setup-run setup-tools build ## The official conformance suite of Kubernetes v1.36 (FOCUS=expression), and docs/reference/conformance.md
 	scripts/conformance $(if $(FOCUS),--focus '$(FOCUS)')
 
 gateways: setup-run setup-tools build ## The conformance suite of the Gateway API (TEST=HTTPRouteWeight)
@@ -131,5 +131,5 @@ bench-scale: setup-run setup-tools build ## 5,000 simulated nodes with 100,000 p
 
 ETCD ?= $(PINTLE_TOOLS)/sid/usr/bin/etcd
 BENCH_STORE ?=
-bench-store: setup-tools build ## The store against an etcd (ETCD=/path/to/etcd, BENCH_STORE=--quick): every figure, goals, docs/BENCH.md
-	scripts/figures --page docs/.store.md store $(PINTLE) bench store --against $(ETCD) $(BENCH_STORE) --svg docs/bench-store.svg --markdown docs/.store.md
+bench-store: setup-tools build ## The store against an etcd (ETCD=/path/to/etcd, BENCH_STORE=--quick): every figure, goals, docs/reference/benchmarks.md
+	scripts/figures --page docs/.store.md store $(PINTLE) bench store --against $(ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md

@@ -1,4 +1,4 @@
-//! Which versions of pintle may run in one cluster. docs/upgrading.md states the same rules.
+//! Which versions of pintle may run in one cluster. docs/operate/upgrading.md states the same rules.
 
 use std::ops::RangeInclusive;
 

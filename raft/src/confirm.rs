@@ -11,7 +11,7 @@
 //!   index to the members that show them. That was this very process: after a restart a member does not lead its old term any more.
 //!
 //! openraft's own confirmation is not used: it takes an answer to an entry for one to whatever else was sent after that entry, so that a
-//! leader that had slept could serve a read on the strength of answers given before it was replaced (docs/adr/0012).
+//! leader that had slept could serve a read on the strength of answers given before it was replaced (docs/internals/adr/0012).
 
 use std::collections::BTreeSet;
 use std::pin::pin;

@@ -3,7 +3,7 @@
 //! A member whose disk was wiped may have voted for a leader and forgotten it. If it then took entries from an older leader,
 //! one that was cut off and does not know that it was replaced, the two could be a majority that overrules what the newer
 //! one has acknowledged. So it first asks the others for their newest votes and takes the newest of them for its own, with
-//! one sync, before it answers the first append. docs/adr/0005 has the whole argument.
+//! one sync, before it answers the first append. docs/internals/adr/0005 has the whole argument.
 //!
 //! Always holds: with `n` voters, an answer comes from a majority of the `n - 1` others, none of which is joining itself; if
 //! some did not answer, the answers were given after every election that this member may have forgotten was over.

@@ -2,7 +2,7 @@
 //!
 //! rustc compiles a generic function again in every crate that uses it, unless a dependency has it already. Crates that are optimised
 //! for size reuse any such function; the others only those marked `#[inline(never)]`. A crate opts in with `use pintle_kinds as _`.
-//! Leaving a kind out of the list costs only build time and binary size (docs/adr/0037-code-is-compiled-once.md).
+//! Leaving a kind out of the list costs only build time and binary size (docs/internals/adr/0037-code-is-compiled-once.md).
 
 use std::hint::black_box;
 

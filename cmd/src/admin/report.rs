@@ -74,7 +74,8 @@ impl ClusterStatus {
         problems.extend(self.skewed_nodes.iter().cloned());
         if self.ca_expires.is_some_and(|end| end.duration_since(Timestamp::now()) < CA_NOTICE) {
             problems.push(
-                "the CA certificate expires soon: run `pintle rotate ca`, or renew it as in docs/keys.md".to_owned(),
+                "the CA certificate expires soon: run `pintle rotate ca`, or renew it as in docs/operate/keys.md"
+                    .to_owned(),
             );
         }
         problems.iter().map(|problem| plain(problem)).collect()

@@ -76,7 +76,7 @@ pub struct ServerConfig {
     pub node_grace_seconds: u64,
     /// Seconds between two comparisons of what the servers hold; 0 for never.
     pub corrupt_check_seconds: u64,
-    /// Milliseconds between heartbeats, and the range of the election timeout. See docs/servers.md.
+    /// Milliseconds between heartbeats, and the range of the election timeout. See docs/operate/servers.md.
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,

@@ -1,6 +1,6 @@
 //! Settings with the names, defaults and meaning of kube-apiserver's flags: as flags of `pintle server`, and in its file under `security`.
 //!
-//! Always holds: a flag goes over the file. What a setting means is said in docs/security.md.
+//! Always holds: a flag goes over the file. What a setting means is said in docs/operate/security.md.
 
 use std::path::PathBuf;
 

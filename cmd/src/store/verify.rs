@@ -101,7 +101,7 @@ fn next(dir: &Path, found: &Verified) -> String {
     match found.members.len() {
         0 | 1 => format!(
             "restore a snapshot into an empty directory: pintle store snapshot restore FILE --data-dir {dir} \
-             (for a server of a Kubernetes cluster, follow docs/damage.md instead)"
+             (for a server of a Kubernetes cluster, follow docs/operate/corruption.md instead)"
         ),
         _ => format!(
             "for a server of a Kubernetes cluster, empty {dir} and start it while the others run, and never remove it, \

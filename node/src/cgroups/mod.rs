@@ -2,7 +2,7 @@
 //!
 //! Flow: the runtime's driver → [`Cgroup`] (name) and [`Limits`] → [`hierarchy`] (files) or [`systemd`] (slices).
 //! Always holds: a pod's cgroup has its limits before the sandbox starts; a pod has at most one cgroup, and keeps it
-//! while its sandbox runs, even if the runtime changes its driver (docs/adr/0035).
+//! while its sandbox runs, even if the runtime changes its driver (docs/internals/adr/0035).
 
 mod hierarchy;
 pub(crate) mod hugepages;

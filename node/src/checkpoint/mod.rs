@@ -1,5 +1,5 @@
 //! What the agent last knew, on disk: an agent that starts while no server can be reached goes on from it (I10,
-//! docs/adr/0006).
+//! docs/internals/adr/0006).
 //!
 //! Flow: reflectors, references and tokens → [`Checkpoint::keep`] and [`Checkpoint::keep_references`] (debounced) →
 //! files of a [`Shelf`] → [`Checkpoint::restore`] at the next start → reflectors, seeded and unconfirmed.

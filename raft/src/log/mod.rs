@@ -1,4 +1,4 @@
-//! The replicated log on this member's disk: files of its own (docs/adr/0014), written by one thread.
+//! The replicated log on this member's disk: files of its own (docs/internals/adr/0014), written by one thread.
 //!
 //! [`segment`] says how a file lies on disk and tells damage from what a crash leaves; [`segments`] are the files and the index of the entries
 //! in them; [`current`] is the one that is written to. Reads of recent entries come from memory ([`tail`]); everything older is on disk.

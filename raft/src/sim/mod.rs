@@ -100,7 +100,7 @@ fn nothing_acknowledged_is_lost_d() {
     run_all(3);
 }
 
-/// The case of docs/adr/0005: an old leader that was cut off meets a member that has forgotten the new one.
+/// The case of docs/internals/adr/0005: an old leader that was cut off meets a member that has forgotten the new one.
 #[test]
 fn a_wiped_member_does_not_help_an_old_leader_to_undo_what_a_newer_one_acknowledged() {
     log();

@@ -2,7 +2,7 @@
 //
 // Always holds: no two pods have started at the same time, so that upstream's choice of victims has no tie.
 //
-// Left out is what pintle decides otherwise on purpose, as docs/scheduling.md lists it: nodes that declare no feature, volumes of in-tree
+// Left out is what pintle decides otherwise on purpose, as docs/guides/scheduling.md lists it: nodes that declare no feature, volumes of in-tree
 // drivers, a claim with a selected node whose driver tells its capacity, NotIn in a namespaceSelector of the pod to place, and the
 // anti-affinity, empty spread selectors and ending of pods that are moved in thought. So are a claim for one pod that several use, and an
 // open claim that one pod names twice.

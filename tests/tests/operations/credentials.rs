@@ -100,7 +100,7 @@ fn after_two_years_and_a_renewed_ca_one_command_brings_everything_back() {
             "config set-credentials pintle --client-certificate admin.pem --client-key admin.pem --embed-certs",
         )
         .ok();
-    // The command in docs/keys.md.
+    // The command in docs/operate/keys.md.
     servers.shell("openssl x509 -in a/pki/ca.crt -key a/pki/ca.key -days 3650 -out new.crt; cp new.crt a/pki/ca.crt; cp new.crt b/pki/ca.crt").ok();
 
     servers.spawn('a');

@@ -10,7 +10,7 @@ const PROGRAMS: [&str; 3] = ["pintle ", "cd ", "openssl "];
 
 /// The commands in the code blocks of a page, without their comments.
 fn commands(page: &str) -> Vec<String> {
-    let text = std::fs::read_to_string(root().join(format!("docs/{page}.md"))).expect("read the page");
+    let text = std::fs::read_to_string(root().join(format!("docs/operate/{page}.md"))).expect("read the page");
     let lines = text.split("```").skip(1).step_by(2).flat_map(str::lines);
     let lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim().trim_start_matches("$ "));
     lines.filter(|line| PROGRAMS.iter().any(|program| line.starts_with(program))).map(str::to_owned).collect()

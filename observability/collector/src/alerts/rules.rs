@@ -97,7 +97,7 @@ pub(super) static RULES: [Rule; 9] = [
         name: "CertificateExpiring",
         severity: "warning",
         check: certificates,
-        next: "Renew it: docs/keys.md. `pintle renew --for 0` on a server writes a new admin.kubeconfig.",
+        next: "Renew it: docs/operate/keys.md. `pintle renew --for 0` on a server writes a new admin.kubeconfig.",
     },
     Rule {
         name: "BackupTooOld",

@@ -9,10 +9,10 @@ await within(async (browser) => {
   page.setDefaultTimeout(90_000);
   await page.goto(await dashboard().address());
   for (const text of ["has no Service payments", "the largest node has", "the Secret smtp", "CrashLoopBackOff"]) await page.getByText(text).first().waitFor();
-  await page.screenshot({ path: inRepository("docs/page-health.png") });
+  await page.screenshot({ path: inRepository("docs/guides/dashboard-health.png") });
   kubectl("patch", "deployment/web", "-p", JSON.stringify({ spec: { template: { spec: { containers: [{ name: "httpd", readinessProbe: { httpGet: { path: "/healthz" } } }] } } } }));
   await page.emulateMedia({ colorScheme: "dark" });
   for (const name of ["Deployments", "web"]) await page.getByRole("link", { name, exact: true }).click();
   for (const text of ["Readiness probe failed", "0 of 2", "5 objects"]) await page.getByText(text).first().waitFor();
-  await page.screenshot({ path: inRepository("docs/page-rollout.png") });
+  await page.screenshot({ path: inRepository("docs/guides/dashboard-rollout.png") });
 });
