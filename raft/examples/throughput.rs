@@ -1,5 +1,5 @@
-//! Prints what three members in one process do: proposals per second, read indexes per second, and how long nothing is
-//! acknowledged after the leader is gone. Figures to look at; nothing is asserted.
+//! Benchmarks three members in one process: proposals per second, read indexes per second, and the write gap after the
+//! leader crashes. It prints the results and asserts nothing.
 //!
 //! `cargo run --release -p pintle-raft --example throughput [seconds]`
 

@@ -1,11 +1,12 @@
-//! The thread that applies: it owns the state machine and does one thing after the other, in log order. openraft's side of
-//! it ([`Machine`]) only passes entries on, and waits.
+//! The apply thread, which owns the state machine and runs its tasks one at a time, in log order. [`Machine`], the
+//! state machine that openraft sees, only forwards entries and waits.
 //!
-//! Always holds: an entry is applied only after it is on this member's stable storage, so what is applied never reaches
-//! beyond the log (I14); entries are applied without gaps; each entry's proposer is answered right after it, not after the
-//! chunk; the first error is final (I4).
+//! Always holds: an entry is applied only after it is on this member's stable storage, so the applied index never
+//! passes the end of the log (I14). Entries are applied without gaps, which State Machine Safety (Raft paper, section
+//! 5.4.3) relies on. A proposer gets its response right after its entry, not after the whole chunk. The first error is
+//! final (I4).
 //!
-//! [`Worker`] does one task at a time; [`ApplyThread`] is the thread around it.
+//! [`Worker`] runs the tasks, and [`ApplyThread`] is the thread around it.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,7 +44,7 @@ pub(crate) struct SnapshotPolicy {
     pub bytes: u64,
     /// Bytes of entries kept in the log although a snapshot holds them.
     pub bytes_kept: u64,
-    /// Such entries, however small.
+    /// Number of such entries to retain, however small they are.
     pub entries_kept: u64,
 }
 
@@ -52,12 +53,13 @@ pub(crate) struct Applying {
     state: Mutex<(Option<RaftLogId>, StoredMembership)>,
     /// Index after the last entry applied.
     next: watch::Sender<u64>,
-    /// Index of the last entry whose applying has begun: of what can be seen of the state, nothing is after it.
+    /// Index of the last entry that started to be applied. Nothing that is visible in the state comes from a later
+    /// entry.
     begun: AtomicU64,
     entries: AtomicU64,
     bytes: AtomicU64,
     policy: SnapshotPolicy,
-    /// Entries kept in the log: by size, and for members that lack them.
+    /// Size trackers for log retention: one for the normal retention, one for lagging members.
     recent: Mutex<[Recent; 2]>,
     /// Notified when a snapshot is due.
     pub snapshot_due: Notify,
@@ -83,12 +85,12 @@ impl Applying {
         self.next().saturating_sub(1)
     }
 
-    /// Index of the last entry of which anything can be seen here, 0 if there is none.
+    /// Index of the last entry whose effects may be visible on this member, or 0 if there is none.
     pub fn begun(&self) -> u64 {
         self.begun.load(Ordering::SeqCst)
     }
 
-    /// Notes an applied entry.
+    /// Subscribes to the index after the last applied entry.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.next.subscribe()
     }
@@ -109,17 +111,17 @@ impl Applying {
         entries >= self.policy.entries || bytes >= self.policy.bytes
     }
 
-    /// Whether somebody waits to hear of what is applied.
+    /// Whether this member has watchers that wait for applied entries.
     pub fn is_watched(&self) -> bool {
         self.watched.as_ref().is_some_and(|watched| watched())
     }
 
-    /// Flushes what is applied, beside applying.
+    /// Flushes the applied state on another thread, while applying continues.
     pub async fn flush_ahead(&self) {
         if let Some(flusher) = self.flusher.clone()
             && tokio::task::spawn_blocking(move || flusher()).await.is_err()
         {
-            tracing::debug!("flushing ahead of a checkpoint was broken off");
+            tracing::debug!("flushing ahead of a checkpoint was interrupted");
         }
     }
 
@@ -141,12 +143,12 @@ impl Applying {
 
 pub(crate) enum Task {
     Apply(Vec<Item>),
-    /// Answered when everything before it is applied.
+    /// Completes when all earlier tasks are done.
     Barrier(oneshot::Sender<io::Result<()>>),
     Checkpoint(Temporary, oneshot::Sender<io::Result<(Temporary, SnapshotMeta)>>),
     Install(Temporary, SnapshotMeta, oneshot::Sender<io::Result<()>>),
     Flush(oneshot::Sender<io::Result<()>>),
-    /// The last one, whoever may still hold a sender.
+    /// Ends the thread, even if other tasks still hold a sender.
     Stop,
 }
 
@@ -158,7 +160,7 @@ pub(crate) struct Machine {
     flushed: watch::Receiver<u64>,
 }
 
-/// The thread, and the way to flush and to stop it.
+/// Handle for flushing and stopping the apply thread.
 pub(crate) struct ApplyThread {
     tasks: mpsc::Sender<Task>,
     thread: Running,
@@ -175,8 +177,8 @@ impl ApplyThread {
         Ok(Self { tasks, thread })
     }
 
-    /// Makes everything applied durable and lets the thread end after that, although openraft's [`Machine`] may be held
-    /// by a task that has not ended.
+    /// Makes the applied state durable and then ends the thread, even if a running task still holds openraft's
+    /// [`Machine`].
     pub async fn flush_and_stop(&self) -> io::Result<()> {
         let (done, flushed) = oneshot::channel();
         self.tasks.send(Task::Flush(done)).await.map_err(|_| stopped())?;
@@ -186,14 +188,16 @@ impl ApplyThread {
 
     /// Waits for the thread, at most for `limit`: a state machine that hangs must not keep the process from ending. Blocks.
     pub fn join(self, limit: Duration) -> bool {
-        // If there was no time to flush. A full queue is drained first, by a thread that ends with its last sender.
+        // Needed if there was no time to flush. If the queue is full, the thread drains it and ends with its last
+        // sender.
         let _ = self.tasks.try_send(Task::Stop);
         drop(self.tasks);
         self.thread.wait(limit)
     }
 }
 
-/// openraft's side, the worker, and the way to its tasks. `flushed` is the index after the last log entry on stable storage.
+/// Builds the state machine for openraft, the worker, and the sender of its tasks. `flushed` is the index after the
+/// last log entry on stable storage.
 pub(crate) fn prepare(
     machine: Box<dyn StateMachine>,
     snapshots: Arc<Snapshots>,
@@ -238,7 +242,7 @@ fn stopped() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the apply thread has stopped")
 }
 
-/// Work of the thread: one task after the other.
+/// Runs the tasks of the apply thread, one at a time.
 pub(crate) struct Worker {
     machine: Box<dyn StateMachine>,
     waiting: mpsc::Receiver<Task>,
@@ -259,7 +263,7 @@ impl Worker {
         }
     }
 
-    /// The same as a task of a runtime, for simulations. After `end` nothing more is done.
+    /// Runs the worker as an async task, for simulations. Does nothing after `end` is cancelled.
     pub async fn run_until(mut self, end: CancellationToken) {
         while let Some(Some(task)) = end.run_until_cancelled(self.waiting.recv()).await {
             if end.is_cancelled() || !self.perform(task) {
@@ -268,7 +272,7 @@ impl Worker {
         }
     }
 
-    /// Does one task. False after the last one.
+    /// Runs one task. Returns false after [`Task::Stop`].
     fn perform(&mut self, task: Task) -> bool {
         match task {
             Task::Apply(items) => self.apply_all(items),
@@ -294,7 +298,7 @@ impl Worker {
         self.failed.as_ref().map_or(Ok(()), |error| Err(io::Error::other(error.clone())))
     }
 
-    /// The first error is the last: nothing is applied after it.
+    /// Records the first error as fatal. Nothing is applied after it.
     fn finally<T>(&mut self, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result
             && self.failed.is_none()
@@ -319,7 +323,8 @@ impl Worker {
         }
     }
 
-    /// An entry that does not follow the last one would leave the members with different states, for ever.
+    /// Checks that an entry directly follows the last applied one. A gap would make the members' states diverge for
+    /// good.
     fn check_follows(&self, id: RaftLogId) -> io::Result<()> {
         #[cfg(test)]
         if self.gaps_allowed {
@@ -394,7 +399,7 @@ impl Worker {
 }
 
 fn answer<T>(done: oneshot::Sender<T>, result: T) {
-    // The asker may have been cancelled; what was done stands.
+    // The caller may have been cancelled. The task's effect remains.
     let _ = done.send(result);
 }
 
@@ -409,7 +414,7 @@ impl Machine {
         answer.await.map_err(|_| stopped())?
     }
 
-    /// A checkpoint of what is applied now. Cheap: the files are synced by the builder.
+    /// Checkpoints the applied state. This is cheap, because the snapshot builder syncs the files.
     async fn checkpoint(&self) -> io::Result<Made> {
         self.ask(Task::Barrier).await?;
         if let Some(current) = self.snapshots.current()
@@ -448,8 +453,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
             self.flushed.wait_for(|flushed| *flushed > last).await.map_err(io::Error::other)?;
             self.tasks.send(Task::Apply(items)).await.map_err(|_| stopped())?;
         }
-        // Not waited for: what openraft does with its own idea of how far is applied comes by the same queue, or asks below. An error
-        // ends the process (I4) without its help.
+        // Return without waiting for the worker. Whatever openraft does next with its applied index goes through the
+        // same queue or a barrier, so it is ordered after these entries. An apply error ends the process (I4) without
+        // openraft's help.
         Ok(())
     }
 
@@ -494,7 +500,7 @@ enum Made {
     Existing(Arc<SnapshotDir>),
 }
 
-/// Turns a checkpoint into the current snapshot, beside applying.
+/// Turns a checkpoint into the current snapshot, while applying continues.
 pub(crate) struct Builder {
     snapshots: Arc<Snapshots>,
     made: Option<io::Result<Made>>,
@@ -593,7 +599,7 @@ mod tests {
         }
     }
 
-    /// Notes, while it applies an entry, up to where applying has begun by then: what it changes may be seen from that moment on.
+    /// Records `begun` from inside `apply`, the moment from which an entry's effects may be visible.
     #[derive(Clone, Default)]
     struct Watched {
         applying: Arc<std::sync::OnceLock<Arc<Applying>>>,
@@ -624,7 +630,7 @@ mod tests {
         }
     }
 
-    /// A read index is taken from it: were it behind, a read could miss what somebody has seen.
+    /// The read index comes from `begun`. If it lagged, a read could miss a write that another client has seen.
     #[test]
     fn who_sees_what_an_entry_changed_finds_that_its_applying_has_begun() {
         let watched = Watched::default();

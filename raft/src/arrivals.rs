@@ -1,5 +1,6 @@
-//! A channel from many senders to one task on another thread, which takes all items together. The receiver is woken for the first item and for
-//! the last one that it waits for, not for each: reads and proposals come by the thousand, and each wake is a turn of Raft's thread.
+//! A multi-producer channel whose receiver takes all items at once. The receiver is woken for the first item and when
+//! the wanted count is reached, not for each item: reads and proposals arrive by the thousand, and each wake-up costs
+//! time on Raft's thread.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ struct State<T> {
 #[derive(Debug)]
 pub(crate) struct Closed;
 
-/// The channel has no bound of its own: senders count commands, bytes or reads.
+/// Creates the channel. It is unbounded: senders limit the commands, bytes or reads themselves.
 pub(crate) fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let state = Mutex::new(State { waiting: Vec::new(), wanted: 1, closed: false });
     let shared = Arc::new(Shared { state, told: Notify::new() });
@@ -94,7 +95,7 @@ impl<T> Receiver<T> {
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        drop(self.close()); // outside the lock: dropping an item may answer its sender
+        drop(self.close()); // outside the lock: dropping an item may wake its sender
     }
 }
 

@@ -1,9 +1,13 @@
-//! Start of a member with an empty data directory: it founds the cluster together with the others, or it joins.
+//! Bootstrap of a member with an empty data directory: it either founds the cluster with the other initial members, or
+//! joins it.
 //!
-//! The member founds if a majority of the founders, itself included, says that there is no cluster yet. Otherwise, or if it is no
-//! founder, it joins: it learns which leaders are too old ([`crate::fence`]) and only then receives the log, but neither
-//! votes nor campaigns until it has applied what a leader had committed after it started. A member whose disk was wiped has
-//! forgotten its votes and the entries it acknowledged; so it can do no harm (I14).
+//! The member founds if a majority of the founders, itself included, report that no cluster exists yet. Otherwise, or
+//! if it is not a founder, it joins. It first fences off stale leaders ([`crate::fence`]) and only then receives the
+//! log. It neither votes nor campaigns until it has applied a commit index that a leader confirmed after the member
+//! started.
+//!
+//! Raft assumes that votes and acknowledged entries are never lost. A member whose disk was wiped has lost both, and
+//! these steps keep it from doing harm (I14).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,14 +22,14 @@ use crate::identity::{self, Identity};
 use crate::node::Node;
 use crate::{fence, limits, read};
 
-/// The founders' answers, taken together.
+/// The outcome of probing the founders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Answer {
     /// A majority has no cluster.
     Found,
     /// A cluster exists.
     Join,
-    /// Too few have answered.
+    /// Too few founders responded.
     Unclear,
 }
 
@@ -56,7 +60,7 @@ async fn enter(node: &Node, has_log: bool, step: Duration) {
     if !joining {
         return;
     }
-    tracing::info!("joining the cluster: asking the others which leaders are too old");
+    tracing::info!("joining the cluster: fencing off stale leaders");
     fence::learn(node).await;
     tracing::info!("joining the cluster: receiving the log, not voting yet");
     while let Err(error) = read::round_applied(node).await {
@@ -81,8 +85,8 @@ fn admit(node: &Node) {
     node.set_admitted();
 }
 
-/// Starts the first election. All founders would write the same first entry; they do it one after the other, so that the
-/// first one has their votes before the next one asks for votes of its own.
+/// Starts the first election. Every founder would write the same first entry. They start at staggered times, so that
+/// the first one wins its votes before the next one campaigns.
 async fn found(node: &Node, step: Duration) {
     let rank = node.founders.keys().take_while(|id| **id != node.me().id).count();
     let deadline = clock::now() + step * u32::try_from(rank).unwrap_or(u32::MAX);
@@ -119,7 +123,7 @@ async fn probe(node: &Node) -> Answer {
         match answer {
             Ok(answer) if answer.established => return Answer::Join,
             Ok(_) => fresh += 1,
-            Err(error) => tracing::debug!(%error, "a founder does not answer"),
+            Err(error) => tracing::debug!(%error, "a founder does not respond"),
         }
     }
     if fresh >= majority && !node.is_established() { Answer::Found } else { Answer::Unclear }

@@ -1,8 +1,8 @@
-//! Records on this member's disk: `[format][crc32c of key and body, little endian][body]`.
+//! On-disk record format: `[format][crc32c of key and body, little endian][body]`.
 //!
-//! The checksum covers the key a record is stored under, so that an intact record in the wrong place is found too. Bodies
-//! of openraft's small serde types are bincode 1 with a size limit; this is the only file that uses it. The commands of an
-//! entry follow its head unchanged, as the prost batch they arrived as.
+//! The checksum covers the record's key, so an intact record under the wrong key is detected too. openraft's small
+//! serde types are encoded with bincode 1 and a size limit; no other file uses bincode. An entry's commands follow its
+//! header unchanged, as the prost batch in which they arrived.
 
 use bincode::Options;
 use bytes::Bytes;
@@ -46,7 +46,7 @@ fn options(limit: u64) -> impl Options {
     bincode::DefaultOptions::new().with_fixint_encoding().with_limit(limit)
 }
 
-/// A small record stored under `key`.
+/// Encodes a small record to be stored under `key`.
 pub(crate) fn encode<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, RecordError> {
     let mut record = vec![0; HEAD];
     options(limits::META_BYTES).serialize_into(&mut record, value).map_err(|e| RecordError::Body(e.to_string()))?;
@@ -58,7 +58,7 @@ pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], record: &[u8]) -> Result<T
     options(limits::META_BYTES).deserialize(open(key, record)?).map_err(|e| RecordError::Body(e.to_string()))
 }
 
-/// A record whose body is encoded already.
+/// Builds a record from a body that is already encoded.
 pub(crate) fn wrap(key: &[u8], body: &[u8]) -> Vec<u8> {
     let mut record = vec![0; HEAD];
     record.extend_from_slice(body);
@@ -66,12 +66,12 @@ pub(crate) fn wrap(key: &[u8], body: &[u8]) -> Vec<u8> {
     record
 }
 
-/// The body of such a record.
+/// Verifies a record and returns its body.
 pub(crate) fn unwrap<'a>(key: &[u8], record: &'a [u8]) -> Result<&'a [u8], RecordError> {
     open(key, record)
 }
 
-/// An entry stored under `key`.
+/// Encodes an entry to be stored under `key`.
 #[cfg(any(test, debug_assertions))]
 pub(crate) fn encode_entry(key: &[u8], entry: &Entry) -> Result<Vec<u8>, RecordError> {
     let mut record = Vec::new();
@@ -79,7 +79,7 @@ pub(crate) fn encode_entry(key: &[u8], entry: &Entry) -> Result<Vec<u8>, RecordE
     Ok(record)
 }
 
-/// An entry stored under `key`, at the end of `record`.
+/// Appends the encoding of an entry, stored under `key`, to `record`.
 pub(crate) fn append_entry(key: &[u8], entry: &Entry, record: &mut Vec<u8>) -> Result<(), RecordError> {
     let (kind, tail) = match &entry.payload {
         EntryPayload::Blank => (Kind::Blank, None),
@@ -114,7 +114,7 @@ pub(crate) fn decode_entry(key: &[u8], record: &[u8]) -> Result<Entry, RecordErr
     Ok(Entry { log_id: head.log_id, payload })
 }
 
-/// `record` has room for the head, then the body.
+/// Fills in the header of `record`, which is a placeholder for the header followed by the body.
 fn seal(key: &[u8], record: &mut [u8]) {
     let crc = checksum(key, &record[HEAD..]);
     record[0] = FORMAT;

@@ -1,17 +1,22 @@
-//! A leader's proof, for a read, that no other leader has followed it (Raft thesis, section 6.4). It asks the voters for the newest term in which
-//! they may have voted; a majority must name no later term than the leader's own. Raft's core takes no part at either end: a question costs two
-//! messages. The leader asks the nearest voters, as many as a majority needs, and the others when one of these is late.
+//! The leader's side of ReadIndex (Raft thesis, section 6.4): confirms that no newer leader has been elected.
 //!
-//! Always holds: the index that is returned covers every entry that was acknowledged, or shown as committed by any member, before the question
-//! was asked.
-//! - Entries of a later leader: a majority had voted in its term, durably, before it could acknowledge anything. Every majority asked here
-//!   has one of these voters, who would have named that term.
-//! - Entries of earlier leaders are before the first entry of this term, which is applied here.
-//! - Entries of this leader: it has begun to apply those that it acknowledged or shows to its own readers and watchers, and it has sent the commit
-//!   index to the members that show them. That was this very process: after a restart a member does not lead its old term any more.
+//! The leader asks the voters for the highest term in which they may have voted. A quorum must report no term above the
+//! leader's own. openraft's core is not involved at either end, so a request costs two messages. The leader asks the
+//! nearest voters that make a quorum, and hedges with the others if one of them is late.
 //!
-//! openraft's own confirmation is not used: it takes an answer to an entry for one to whatever else was sent after that entry, so that a
-//! leader that had slept could serve a read on the strength of answers given before it was replaced (docs/internals/adr/0012).
+//! Always holds: the returned index covers every entry that was acknowledged, or exposed as committed by any member,
+//! before the request was sent.
+//! - Entries of a later leader: a majority had durably voted in its term before it could commit anything. Any two
+//!   majorities intersect, so the quorum asked here includes a voter that would have reported that term.
+//! - Entries of earlier leaders: by Leader Completeness (Raft paper, section 5.4) they precede the first entry of this
+//!   term, which has been applied here.
+//! - Entries of this leader: it has begun to apply those that it acknowledged or shows to its own readers and watchers,
+//!   and it has sent the commit index to every follower that shows them. This very process did both, because a
+//!   restarted member never resumes leading its old term.
+//!
+//! openraft's own confirmation is not used. It counts the response to an entry as a response to whatever was sent after
+//! that entry, so a paused leader could serve a read based on responses from before it was replaced
+//! (docs/internals/adr/0012).
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -30,15 +35,15 @@ use crate::node::Node;
 use crate::refusal::Refused;
 use crate::transport::client::Link;
 
-/// Voters that have agreed, held against the sets of voters: there are two sets while members are being changed.
+/// Counts voters towards a quorum. During joint consensus there are two voter sets, and each needs a majority.
 pub(crate) struct Tally {
     sets: Vec<BTreeSet<u64>>,
-    /// Voters that have agreed: to a read, they have not voted in a later term.
+    /// Voters that have agreed. For a read, this means that they have not voted in a later term.
     faithful: BTreeSet<u64>,
 }
 
 impl Tally {
-    /// A tally without answers.
+    /// Creates an empty tally for the voters of `membership`.
     pub fn of(membership: &StoredMembership) -> Self {
         Self { sets: membership.membership().get_joint_config().clone(), faithful: BTreeSet::new() }
     }
@@ -68,20 +73,22 @@ impl Tally {
 }
 
 impl Node {
-    /// The newest term in which this member may have voted for anybody, by its durable vote: votes are given only after that is written.
-    /// Refused by one that may have forgotten a vote and has not yet made up for it ([`crate::fence`]).
+    /// Returns the highest term in which this member may have voted. It reads the durable vote, because a vote is
+    /// granted only after it is synced. Fails on a member that may have lost a vote and is not fenced yet
+    /// ([`crate::fence`]).
     pub fn newest_term(&self) -> Result<u64, tonic::Status> {
         self.check_may_receive()?;
         let vote = self.persisted_vote();
         vote.map(|vote| vote.leader_id.term).ok_or_else(|| tonic::Status::unavailable("no vote was ever written here"))
     }
 
-    /// The index that a read which has arrived by now must wait for.
+    /// Confirms leadership and returns the read index for every read that arrived before this call.
     pub(crate) async fn confirm(&self) -> Result<u64, Refused> {
         let term = self.led_term().ok_or(Refused::NotLeader(None))?;
         let began = clock::timeout(self.lease, self.term_began(term)).await;
         began.map_err(|_| Refused::NotLeader(None))?;
-        // Before anybody is asked: what is acknowledged from here on, the read need not see.
+        // Take the index before contacting the quorum. An entry that is acknowledged later is concurrent with the read,
+        // which need not see it. The quorum then proves that no later term had committed anything at this point.
         let index = self.applying.begun().max(self.links.told());
         if !planted::is(Bug::StaleRead) {
             self.ask_voters(term).await?;
@@ -89,7 +96,7 @@ impl Node {
         Ok(index)
     }
 
-    /// The term that this process was elected in, by openraft's last word; it may have lost it since.
+    /// The term in which this process was elected, according to openraft. It may have been deposed since.
     pub fn led_term(&self) -> Option<u64> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -97,7 +104,8 @@ impl Node {
         (metrics.state.is_leader() && leader.voted_for == self.me().id).then_some(leader.term)
     }
 
-    /// Waits until an entry of this term is applied: everything that was committed in earlier ones is before it.
+    /// Waits until an entry of `term` is applied. Until then a new leader does not know the commit index (Raft paper,
+    /// section 8); afterwards it has applied everything that earlier terms committed.
     async fn term_began(&self, term: u64) {
         let mut next = self.applying.watch();
         while self.applying.applied().is_none_or(|id| id.leader_id.term < term) {
@@ -133,9 +141,10 @@ impl Node {
             };
             match answer {
                 Some((Ok(newest), link)) if newest <= term => tally.count(link.id),
+                // A voter has moved on to a later term, whose leader may have committed entries that this one lacks.
                 Some((Ok(_), _)) => return Err(Refused::NotLeader(None)),
                 Some((Err(status), link)) => {
-                    tracing::debug!(voter = link.id, %status, "no answer about its newest term");
+                    tracing::debug!(voter = link.id, %status, "voter did not report its term");
                     link.is_late();
                     answers.extend(later.drain(..).map(ask));
                 }
@@ -146,7 +155,8 @@ impl Node {
     }
 }
 
-/// Longest wait for the answers of `asked`. A peer that was late before does not make it longer.
+/// How long to wait for the voters in `asked` before asking the others too. A peer that was late before does not extend
+/// it.
 fn patience(asked: &[Arc<Link>]) -> Duration {
     let distances = asked.iter().map(|link| link.distance()).filter(|distance| *distance < u64::MAX);
     let twice = Duration::from_micros(distances.max().unwrap_or(0).saturating_mul(2));

@@ -12,7 +12,7 @@ use crate::machine::{LogId, Peer};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig {}
 
-/// openraft's macro leaves no choice of a responder.
+/// Written out, because openraft's macro does not allow a custom responder.
 impl openraft::RaftTypeConfig for TypeConfig {
     type D = Batch;
     type R = Replies;
@@ -35,11 +35,12 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// Callback for the result of a write, called by the thread that has it: the apply thread, if all went well. `None` if there will be no result.
+/// Callback for the result of a write. It runs on the thread that produces the result, normally the apply thread, and
+/// gets `None` if there will be no result.
 pub(crate) struct Responder<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
 impl<T> Responder<T> {
-    /// `tell` must not wait for anything.
+    /// `callback` must not block.
     pub fn new(tell: impl FnOnce(Option<T>) + Send + 'static) -> Self {
         Self(Some(Box::new(tell)))
     }
@@ -109,16 +110,16 @@ impl fmt::Display for Batch {
     }
 }
 
-/// The answers to a batch's commands, in order.
+/// The replies to a batch's commands, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Replies(pub Vec<Bytes>);
 
-/// openraft's form of a position.
+/// Converts a log id to openraft's type.
 pub(crate) fn raft_log_id(id: LogId) -> RaftLogId {
     RaftLogId::new_term_index(id.term, id.index)
 }
 
-/// Our form of a position.
+/// Converts a log id from openraft's type.
 pub(crate) fn log_id(id: RaftLogId) -> LogId {
     LogId { term: id.leader_id.term, index: id.index }
 }

@@ -1,5 +1,5 @@
-//! Which cluster is at an address, and which member a data directory is of: what a process asks that was told neither its own id nor
-//! its cluster's.
+//! Discovery for a process that knows neither its member id nor its cluster id: describes the cluster at an address,
+//! and reads the owner of a data directory.
 
 use std::path::Path;
 
@@ -21,7 +21,7 @@ use crate::{limits, wire};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
     pub cluster_id: u64,
-    /// Empty if the member that was asked is in no cluster itself yet.
+    /// Empty if the queried member is not in a cluster yet.
     pub members: Vec<Peer>,
     /// Index of the membership's log entry; the greater one is newer.
     pub index: u64,
@@ -53,7 +53,7 @@ impl Description {
     }
 }
 
-/// No description was given: nobody answers there, or not a member.
+/// The address did not respond, or is not that of a member.
 #[derive(Debug, thiserror::Error)]
 #[error("ask {address} which cluster it is of: {reason}")]
 pub struct DescribeError {
@@ -61,13 +61,13 @@ pub struct DescribeError {
     pub reason: String,
 }
 
-/// Asks the member at `address`, `host:port` of its peer transport. Where certificates name members, use
+/// Queries the member whose peer transport is at `address` (`host:port`). If certificates name members, use
 /// [`describe_member`].
 pub async fn describe(peering: &Peering, address: &str) -> Result<Description, DescribeError> {
     describe_member(peering, &Peer { peer_addr: address.to_owned(), ..Peer::default() }).await
 }
 
-/// Asks `peer`, by its name and peer address.
+/// Queries `peer`, by its name and peer address.
 pub async fn describe_member(peering: &Peering, peer: &Peer) -> Result<Description, DescribeError> {
     let failed = |reason: String| DescribeError { address: peer.peer_addr.clone(), reason };
     let mut client = ConsensusClient::new(over_tcp(peering, &[])(&Record::from(peer.clone()), Traffic::default()));
@@ -78,7 +78,7 @@ pub async fn describe_member(peering: &Peering, peer: &Peer) -> Result<Descripti
     Ok(Description { cluster_id, members: members.into_iter().map(wire::from_member).collect(), index })
 }
 
-/// Cluster and member that Raft's data directory `dir` belongs to; `None` if it is nobody's yet.
+/// Returns the cluster id and member id that own the Raft data directory `dir`, or `None` if it has no owner yet.
 pub fn claimed(dir: &Path) -> Result<Option<(u64, u64)>, StartError> {
     let found = identity::read(dir)?;
     Ok(found.map(|identity| (identity.cluster_id, identity.node_id)))

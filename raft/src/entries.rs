@@ -1,5 +1,5 @@
-//! Log entries, made by the leader out of batches. An entry holds all batches that wait, its own and those of followers, so that an entry,
-//! and with it a synced write on every member, serves as many commands as possible.
+//! The leader's half of proposal batching (group commit). One log entry holds all waiting batches, the leader's own and
+//! those that followers forwarded, so that one synced write on each member serves as many commands as possible.
 //!
 //! ```text
 //! callers of this member        batcher (propose)               this file                   openraft
@@ -7,13 +7,18 @@
 //!                 followers ─────┼─── batches ────────────────► │ waits until the entry before is applied
 //!     commands ────────────────► │ ◄─────────────────── slot ── │ begins the next entry
 //!                                │ ── batch of all commands ──► │ ── one entry of all batches ─► │
-//!     replies  ◄─────────────────┴────── apply thread, the batches' answers ◄── log, followers ── │
+//!     replies  ◄─────────────────┴────── apply thread, the batches' results ◄── log, followers ── │
 //! ```
 //!
-//! The batcher fills its slot as late as possible: commands that arrive while an entry is under way are in the next one.
+//! The batcher fills its slot as late as possible, so commands that arrive while one entry is in flight go into the
+//! next.
 //!
-//! Always holds: a batch keeps its order and is never divided. It is in one entry or in none, and has one answer. The thread that applied the
-//! entry gives the answer; for batches of this member that is the way to the callers, and Raft's thread is not woken.
+//! Batching does not affect Raft's safety. To Raft an entry is one opaque command, which commits as a whole or not at
+//! all, and every member applies the commands inside it in the same order.
+//!
+//! Always holds: a batch keeps its order and is never split. It is in one entry or in none, and gets one result. The
+//! apply thread delivers the result. For this member's batches it goes straight to the callers, without waking Raft's
+//! thread.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,7 +37,7 @@ use crate::node::Node;
 use crate::refusal::{Refused, not_leader};
 use crate::wire;
 
-/// Makes entries of the parts that wait until the node stops; then refuses what still waits.
+/// Builds entries from the waiting parts until the node stops, then rejects the parts that still wait.
 pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
     let room = Arc::new(Semaphore::new(limits::ENTRIES_UNDER_WAY));
     let mut under_way = VecDeque::new();
@@ -71,7 +76,7 @@ pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
     }
 }
 
-/// Waits for `done`, and meanwhile gives up entries that were not applied in time.
+/// Waits for `done`, and meanwhile times out entries that were not applied by their deadline.
 async fn expiring<T>(under_way: &mut VecDeque<(Instant, Arc<ProposedEntry>)>, done: impl Future<Output = T>) -> T {
     let mut done = std::pin::pin!(done);
     loop {
@@ -89,8 +94,8 @@ async fn expiring<T>(under_way: &mut VecDeque<(Instant, Arc<ProposedEntry>)>, do
     }
 }
 
-/// Takes batches in their order, within the bounds of one entry; the others stay in `waiting`. Followers have several batches each and the
-/// batcher of this member one, so its reservation comes first in every second entry.
+/// Takes batches in order, up to the limits of one entry, and leaves the rest in `waiting`. Each follower may have
+/// several batches queued but the local batcher only one, so its reservation goes first in every second entry.
 async fn gather(waiting: &mut VecDeque<Part>, own_first: &mut bool) -> Vec<Batch> {
     let own = waiting.iter().position(|part| matches!(part, Part::Reservation(_)));
     if let Some(own) = own {
@@ -112,7 +117,7 @@ async fn gather(waiting: &mut VecDeque<Part>, own_first: &mut bool) -> Vec<Batch
                 }
             }
         };
-        // Nothing was proposed yet, so a batch that nobody waits for can be left out.
+        // The batch is not in the log yet, so it can be dropped if its caller has gone.
         let Some(batch) = batch.filter(|batch| !batch.reply_to.is_closed()) else { continue };
         commands += batch.commands.len();
         bytes += batch.bytes;
@@ -125,7 +130,7 @@ async fn gather(waiting: &mut VecDeque<Part>, own_first: &mut bool) -> Vec<Batch
     batches
 }
 
-/// An entry from its proposal to its answer.
+/// Tracks an entry from its proposal to its result.
 struct ProposedEntry(Mutex<State>);
 
 enum State {
@@ -133,11 +138,11 @@ enum State {
     HandedOver { batches: Recipients, lost: bool },
     /// The core has taken it.
     Taken(Recipients),
-    /// Answered.
+    /// The result has been delivered.
     Settled,
 }
 
-/// Recipients of an entry's answer: one for each batch, with the number of its commands.
+/// Recipients of an entry's result: one for each batch, with the number of its commands.
 struct Recipients {
     batches: Vec<(usize, ReplyTo)>,
     permit: OwnedSemaphorePermit,
@@ -163,7 +168,7 @@ impl ProposedEntry {
         self.settle(answer);
     }
 
-    /// Whether the core took it.
+    /// Records whether openraft's core accepted the entry.
     fn handed_over(&self, taken: bool) {
         if !taken {
             return self.settle(Err(Refused::Stopped));
@@ -183,7 +188,7 @@ impl ProposedEntry {
         matches!(*self.0.lock(), State::Settled)
     }
 
-    /// Answers the batches. The first answer counts.
+    /// Delivers the result to the batches. Only the first result counts.
     fn settle(&self, answer: Answer) {
         let before = std::mem::replace(&mut *self.0.lock(), State::Settled);
         if let State::HandedOver { batches, .. } | State::Taken(batches) = before {
@@ -199,7 +204,7 @@ fn no_answer() -> Answer {
 impl Recipients {
     fn tell(self, answer: Answer) {
         let Self { batches, permit } = self;
-        drop(permit); // the next entry need not wait until all are told
+        drop(permit); // the next entry need not wait until every caller is notified
         let answers = divide(answer, batches.iter().map(|(count, _)| *count));
         for ((_, reply_to), answer) in batches.into_iter().zip(answers) {
             reply_to.send(answer);
@@ -223,7 +228,7 @@ async fn propose(node: &Node, batches: Vec<Batch>, permit: OwnedSemaphorePermit)
     entry
 }
 
-/// The answer in a result of openraft.
+/// Converts the result of an openraft write.
 fn answer(result: ClientWriteResult<TypeConfig>) -> Answer {
     match result {
         Ok(response) => Ok(response.data.0),
@@ -232,8 +237,8 @@ fn answer(result: ClientWriteResult<TypeConfig>) -> Answer {
     }
 }
 
-/// The answer of each batch, from that of their entry. An entry has one reply for each command; with another number the replies belong to
-/// nobody, and the outcome is unknown.
+/// Splits the result of an entry into one result for each batch. An entry has one reply per command. With any other
+/// count the replies cannot be attributed, and the outcome is unknown.
 fn divide(answer: Answer, counts: impl Iterator<Item = usize> + Clone) -> Vec<Answer> {
     let expected: usize = counts.clone().sum();
     let refused = match answer {
@@ -248,7 +253,7 @@ fn divide(answer: Answer, counts: impl Iterator<Item = usize> + Clone) -> Vec<An
 }
 
 impl Node {
-    /// Has a batch of commands proposed, if this member leads.
+    /// Queues a batch for the next entry. It is proposed only if this member is the leader.
     pub async fn hand_in(&self, batch: Batch) {
         if self.is_stopping() {
             return batch.give_back();
@@ -258,7 +263,7 @@ impl Node {
         }
     }
 
-    /// [`Node::hand_in`] for a task that waits for the answer.
+    /// Like [`Node::submit`], and waits for the result.
     pub async fn propose_as_leader(&self, commands: Vec<Bytes>) -> Answer {
         let (reply, answer) = oneshot::channel();
         self.hand_in(Batch::new(commands, ReplyTo::Task(reply))).await;

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 /// trusted, a restart reads what is on disk.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
-    /// Asked for by [`crate::Handle::shutdown`].
+    /// Requested by [`crate::Handle::shutdown`].
     #[error("raft was shut down")]
     Shutdown,
     #[error("write the raft log: {0}")]
@@ -19,7 +19,7 @@ pub enum Fatal {
     Core(String),
 }
 
-/// The first reason to stop, for those who wait for one. Cheap to clone.
+/// Holds the first reason to stop, and wakes the tasks that wait for it. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct FatalCell(Arc<watch::Sender<Option<Fatal>>>);
 

@@ -1,12 +1,14 @@
-//! Protection of an empty member against leaders that are too old, before it takes entries from any.
+//! Fencing of stale leaders, which an empty member does before it accepts any entry.
 //!
-//! A member whose disk was wiped may have voted for a leader and forgotten it. If it then took entries from an older leader,
-//! one that was cut off and does not know that it was replaced, the two could be a majority that overrules what the newer
-//! one has acknowledged. So it first asks the others for their newest votes and takes the newest of them for its own, with
-//! one sync, before it answers the first append. docs/internals/adr/0005 has the whole argument.
+//! Raft's safety relies on `currentTerm` and `votedFor` being durable (Raft paper, figure 2). A member whose disk was
+//! wiped may have voted for a leader and lost that vote. If it then accepted entries from an older leader, one that is
+//! partitioned and unaware of its successor, the two could form a majority and overwrite entries that the newer leader
+//! has committed. So the member first asks the others for their votes and adopts the highest term, with one sync,
+//! before it responds to the first AppendEntries. docs/internals/adr/0005 has the whole argument.
 //!
-//! Always holds: with `n` voters, an answer comes from a majority of the `n - 1` others, none of which is joining itself; if
-//! some did not answer, the answers were given after every election that this member may have forgotten was over.
+//! Always holds: with `n` voters, a majority of the `n - 1` others has responded, and none of those is joining itself.
+//! That majority intersects the other voters of any quorum this member was part of. Unless all others responded, the
+//! responses were given after every election that this member may have forgotten was over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +23,7 @@ use crate::limits;
 use crate::node::Node;
 use crate::wire;
 
-/// This member's answer to a probe.
+/// Builds this member's response to a probe.
 pub(crate) fn testimony(node: &Node) -> pb::ProbeResponse {
     let membership = node.membership();
     let known = membership.membership().nodes().next().is_some();
@@ -35,7 +37,7 @@ pub(crate) fn testimony(node: &Node) -> pb::ProbeResponse {
     }
 }
 
-/// Answers to one round of probes.
+/// Responses to one round of probes.
 #[derive(Debug, Default)]
 struct Round {
     /// Votes of members that are not joining themselves.
@@ -43,7 +45,7 @@ struct Round {
     newest: Option<StoredMembership>,
 }
 
-/// Members that have answered in a round.
+/// How many of the other voters responded in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heard {
     TooFew,
@@ -67,8 +69,8 @@ impl Round {
         }
     }
 
-    /// Judged by the newest membership that any of those asked knows; by `given` if none knows any. While members are being
-    /// changed there are two sets of voters, and the answers must do for both.
+    /// Evaluates the responses against the newest membership that any responder knows, or against `given` if none knows
+    /// one. During joint consensus the responses must suffice for both voter sets.
     fn heard(&self, me: u64, given: &BTreeSet<u64>) -> Heard {
         let sets = match &self.newest {
             Some(newest) => newest.membership().get_joint_config().clone(),
@@ -97,7 +99,7 @@ impl Round {
     }
 }
 
-/// Returns once this member may take entries.
+/// Probes the other members until the fence is durable. This member may accept entries afterwards.
 pub(crate) async fn learn(node: &Node) {
     let given: BTreeSet<u64> = node.given.keys().copied().collect();
     let settled = clock::now() + node.lease * limits::ELECTION_LIFE;
@@ -106,7 +108,10 @@ pub(crate) async fn learn(node: &Node) {
         let began = clock::now();
         let round = ask(node, &known).await;
         match round.heard(node.me().id, &given) {
+            // Any candidate that got the lost vote has responded itself, with that term or a later one.
             Heard::Everybody if take(node, round.newest_term()).await => break,
+            // A silent candidate may still be collecting votes in a term that no responder has seen. So a majority
+            // counts only once such an election has ended.
             Heard::Majority if began >= settled && take(node, round.newest_term()).await => break,
             heard => tracing::debug!(?heard, answers = round.votes.len(), "not yet fenced"),
         }
@@ -128,22 +133,23 @@ async fn ask(node: &Node, known: &BTreeMap<u64, Record>) -> Round {
     while let Some((id, answer)) = answers.next().await {
         match answer {
             Ok(answer) => round.note(id, answer),
-            Err(error) => tracing::debug!(id, %error, "a member does not answer"),
+            Err(error) => tracing::debug!(id, %error, "a member does not respond"),
         }
     }
     round
 }
 
-/// Votes for nobody in `term`, durably: no older leader is followed after that, and no candidate of that term gets a vote
-/// that may have been given to another. The leader of that term is followed, since it has been elected.
+/// Durably votes for nobody (id 0) in `term`. Afterwards this member rejects older leaders, and cannot vote a second
+/// time in `term`, which preserves Election Safety (Raft paper, section 5.2). It still follows the elected leader of
+/// `term`.
 async fn take(node: &Node, term: Option<u64>) -> bool {
     let Some(term) = term else { return true };
     let mut request = VoteRequest::new(Vote::new(term, 0), Some(RaftLogId::new_term_index(u64::MAX, u64::MAX)));
-    // Also if a leader was followed before a restart.
+    // Bypasses the leader lease, in case this member followed a leader before a restart.
     request.leadership_transfer = true;
     let asked = node.raft.vote(request).await;
     let newest = node.persisted_vote().map(|vote| vote.leader_id.term);
-    tracing::info!(term, ?newest, "leaders before this term are too old");
+    tracing::info!(term, ?newest, "fenced off leaders of earlier terms");
     asked.is_ok() && newest >= Some(term)
 }
 
@@ -168,7 +174,7 @@ mod tests {
         wire::to_membership(Some(RaftLogId::new_term_index(1, index)), &membership)
     }
 
-    /// `voters` includes this member; `from` are those who answer.
+    /// `voters` includes this member; `from` are the members that respond.
     #[track_caller]
     fn check(voters: &[u64], from: &[u64], want: Heard) {
         let given: BTreeSet<u64> = voters.iter().copied().collect();
@@ -190,7 +196,7 @@ mod tests {
         check(&[1, 2, 3, 4], &[2, 4], Heard::Majority);
         check(&[1, 2, 3, 4, 5], &[2, 3], Heard::TooFew);
         check(&[1, 2, 3, 4, 5], &[2, 3, 5], Heard::Majority);
-        // This member's own word, and that of strangers, counts for nothing.
+        // Responses of this member and of non-members do not count.
         check(&[1, 2, 3], &[1, 2, 9], Heard::TooFew);
     }
 

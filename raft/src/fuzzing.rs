@@ -1,7 +1,8 @@
-//! What the fuzzer gives its bytes to: every decoder of this crate that reads what came from a peer or from the disk. Only in tests, and in builds
-//! with debug assertions, which the fuzzer's is. A target panics if something is wrong; the first byte chooses what the rest is read as.
+//! Fuzz targets for every decoder of this crate that reads data from a peer or from disk. Compiled only for tests and
+//! with debug assertions, which the fuzzer enables. The first byte of the input selects the decoder, and a target
+//! panics if it finds a bug.
 //!
-//! Beside that nothing panics, each checks that what was read can be written and read again without a change.
+//! Each target also checks that decoded values survive a round trip unchanged.
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -16,7 +17,7 @@ use crate::identity::Identity;
 use crate::machine::LogId;
 use crate::{log, wire};
 
-/// The targets of this crate, with inputs to begin with.
+/// The targets of this crate, with their seed inputs.
 pub const TARGETS: [(&str, fn(&[u8]), fn() -> Vec<Vec<u8>>); 3] = [
     ("raft-records", records, record_seeds),
     ("raft-log", log::fuzzing::file, log::fuzzing::seeds),
@@ -25,7 +26,8 @@ pub const TARGETS: [(&str, fn(&[u8]), fn() -> Vec<Vec<u8>>); 3] = [
 
 const KEY: &[u8] = b"k";
 
-/// Records of the log, and the small ones beside it. They are given a right checksum, which no fuzzer finds; and are also read as they are.
+/// Fuzzes log records and the small metadata records. The input is decoded as it is, and again with a valid checksum,
+/// which a fuzzer would never find.
 pub fn records(data: &[u8]) {
     let Some((which, body)) = data.split_first() else { return };
     let _ = codec::decode_entry(KEY, body);
@@ -81,7 +83,7 @@ fn membership() -> Membership {
     wire::from_membership(seed).expect("valid").1
 }
 
-/// Messages of other members.
+/// Fuzzes the messages of other members.
 pub fn wire_messages(data: &[u8]) {
     let Some((which, body)) = data.split_first() else { return };
     let body = Bytes::copy_from_slice(body);

@@ -1,4 +1,4 @@
-//! The door to a running member: the rest of the process calls consensus through [`Handle`].
+//! [`Handle`], through which the rest of the process uses the running member.
 
 use std::sync::Arc;
 
@@ -39,39 +39,43 @@ impl std::fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// Has `command` committed and applied, and returns the state machine's reply.
+    /// Proposes `command`, waits until it is committed and applied, and returns the state machine's reply.
     ///
-    /// Works at every member; others than the leader pass it on. Commands of many callers share log entries. Waits up to
-    /// [`limits::LEADER_WAIT`] for a leader. If the returned future is dropped the command may still be committed.
+    /// Works on every member: followers forward to the leader. Commands of many callers share log entries. Waits up to
+    /// [`limits::LEADER_WAIT`] for a leader. If the returned future is dropped, the command may still be committed.
+    ///
     /// # Errors
-    /// All but [`ProposeError::Unknown`] mean that nothing was proposed.
+    /// [`ProposeError::Unknown`] means that the command may be committed, and [`ProposeError::ReplyTooLarge`] that it
+    /// was applied. All others mean that nothing was proposed.
     pub async fn propose(&self, command: Bytes) -> Result<Bytes, ProposeError> {
         self.propose_in(Lane::Flow(0), command).await
     }
 
-    /// [`Handle::propose`], with a say in what waits for what when there is more than goes at once.
+    /// Like [`Handle::propose`]. `lane` sets the command's priority and fair share when more is waiting than fits one
+    /// batch.
     pub async fn propose_in(&self, lane: Lane, command: Bytes) -> Result<Bytes, ProposeError> {
         self.proposals.propose(command, lane).await
     }
 
-    /// Returns once this member has applied everything that was committed anywhere before the call; with its index.
+    /// ReadIndex: waits until this member has applied everything that was committed before the call, and returns that
+    /// index.
     ///
     /// A read of the state machine after that is linearizable.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         self.reads.read_index().await
     }
 
-    /// Looks at the last published status without a copy. Role, term and leader are of this moment; indexes may be older.
+    /// Borrows the last published status. Role, term and leader are current; the indexes may be older.
     pub fn with_status<T>(&self, look: impl FnOnce(&Status) -> T) -> T {
         look(&self.node.status.borrow())
     }
 
-    /// This moment's view.
+    /// Returns the current status.
     pub fn status(&self) -> Status {
         self.node.current()
     }
 
-    /// Changes of role, term, leader and members at once; of the indexes every now and then.
+    /// Subscribes to the status. Role, term, leader and members are published at once, the indexes periodically.
     pub fn status_watch(&self) -> watch::Receiver<Status> {
         self.node.watch()
     }
@@ -89,7 +93,7 @@ impl Handle {
     /// Makes releases up to `db24b0b` refuse this member's directory. Blocks.
     ///
     /// # Errors
-    /// That of the file system, or if the member is still joining.
+    /// A file system error, or the member is still joining.
     pub fn refuse_legacy_releases(&self) -> std::io::Result<()> {
         if self.status().joining {
             return Err(std::io::Error::other("this member is still joining"));
@@ -114,7 +118,8 @@ impl Handle {
         self.node.founders.iter().map(|(id, record)| PeerStatus { peer: record.peer(*id), voter: true }).collect()
     }
 
-    /// Hands leadership to a voter, or to the one whose log is longest. Returns when it is known that it has changed.
+    /// Transfers leadership to a voter; by default to the most up-to-date one. Returns once the leader is known to have
+    /// changed.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<(), ChangeError> {
         self.change(Change::TransferLeader(to)).await
     }
@@ -124,12 +129,12 @@ impl Handle {
         self.change(Change::AddLearner(peer)).await
     }
 
-    /// Lets a learner vote. Refused while it lacks more than [`limits::PROMOTE_LAG`] entries.
+    /// Promotes a learner to a voter. Refused while it lags by more than [`limits::PROMOTE_LAG`] entries.
     pub async fn promote(&self, id: u64) -> Result<(), ChangeError> {
         self.change(Change::Promote(id)).await
     }
 
-    /// Records another name or other addresses of a member.
+    /// Updates the name or the addresses of a member.
     pub async fn update(&self, peer: Peer) -> Result<(), ChangeError> {
         self.change(Change::Update(peer)).await
     }
@@ -155,7 +160,8 @@ impl Handle {
         self.node.fatal.wait().await
     }
 
-    /// Hands leadership over if it has it, makes everything durable and stops. Returns when all threads have ended.
+    /// Transfers leadership if this member leads, makes everything durable and stops. Returns when all threads have
+    /// ended.
     pub async fn shutdown(&self) {
         let others = self.node.current().voters().any(|peer| peer.id != self.node.me().id);
         if !self.halt.is_cancelled() && others && self.node.leader() == Some(self.node.me().id) {
@@ -167,7 +173,7 @@ impl Handle {
         self.stop_at_once().await;
     }
 
-    /// Stops without handing over: to the others it looks like a crash.
+    /// Stops without a leadership transfer. To the other members this looks like a crash.
     pub async fn stop_at_once(&self) {
         self.halt.cancel();
         self.closed().await;

@@ -1,8 +1,8 @@
-//! Whose data directory this is: cluster, group and member, and whether the member has been admitted. A directory of another
-//! cluster or member is refused before anything in it is read.
+//! The identity file, which records the cluster, group and member that own the data directory, and whether the member
+//! has been admitted. A directory of another cluster or member is refused before anything in it is read.
 //!
-//! A member starts as *joining* and must not vote until it has either founded the cluster together with the others or caught
-//! up with a leader: a member whose disk was wiped has forgotten what it promised (I14).
+//! A member starts as *joining*. It must not vote until it has founded the cluster with the others or caught up with a
+//! leader, because a member whose disk was wiped has lost its votes and the entries that it acknowledged (I14).
 
 use std::fs;
 use std::io;
@@ -96,8 +96,8 @@ pub(crate) fn claim(dir: &Path, fresh: Identity) -> Result<Identity, IdentityErr
             want: fresh.node_id,
         });
     }
-    // Both exist, durably, before a member is admitted. One that is still joining has promised nothing that it would have
-    // to remember: it starts over.
+    // The log and the mark are both durable before a member is admitted. A joining member has cast no vote that it must
+    // remember, so it can start over.
     let whole = log && mark;
     if !found.joining && !whole {
         return Err(IdentityError::LogMissing { dir: dir.to_owned() });
@@ -111,7 +111,7 @@ pub(crate) fn write(dir: &Path, identity: Identity) -> io::Result<()> {
     durable::replace(&dir.join(FILE), &record)
 }
 
-/// Marks the identity of an admitted member, which is not written again.
+/// Marks the identity of an admitted member as upgraded. The file is not written again after admission.
 pub(crate) fn mark_upgraded(dir: &Path) -> io::Result<()> {
     let mut record = fs::read(dir.join(FILE))?;
     match record.first_mut() {

@@ -1,7 +1,7 @@
-//! Inspection of a member's data directory while no member runs on it: every record of the log and its checksum, and
-//! whether identity, low-water mark, log, snapshots and state are pieces of one history (I14). Nothing is changed.
+//! Offline, read-only check of a member's data directory. It verifies every log record and its checksum, and that
+//! identity, low-water mark, log, snapshots and state belong to one history (I14).
 //!
-//! The state machine's own files are the caller's to inspect: see [`Inspection::snapshots`] and [`Inspection::fits`].
+//! The caller checks the state machine's own files: see [`Inspection::snapshots`] and [`Inspection::fits`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,11 +19,11 @@ use crate::offline::OfflineError;
 use crate::storage::{self, CheckError, History};
 use crate::{snapshot, wire};
 
-/// Something that is not as it should be, in one sentence that names the file.
+/// A problem in the data directory, described in one sentence that names the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub what: String,
-    /// A crash leaves such things, and nothing is lost by it.
+    /// True for normal leftovers of a crash, which lose no data.
     pub harmless: bool,
 }
 
@@ -49,7 +49,7 @@ pub struct Inspection {
     pub last: Option<LogId>,
     /// Entries in the log.
     pub entries: u64,
-    /// Bytes of log files that were looked at.
+    /// Bytes of log files that were read.
     pub bytes: u64,
     /// Last entries of the readable snapshots, with the paths of their files; the newest is the last.
     pub snapshots: Vec<(LogId, PathBuf)>,
@@ -57,10 +57,10 @@ pub struct Inspection {
     log: Option<Inspected>,
 }
 
-/// Looks at everything of Raft's in `dir`. Blocks.
+/// Checks all of Raft's files in `dir`. Blocks.
 ///
 /// # Errors
-/// There is no member. Damage is no error, but a finding.
+/// The directory holds no member. Damage is reported as a finding, not as an error.
 pub fn inspect(dir: &Path) -> Result<Inspection, OfflineError> {
     let there = |name: &str| dir.join(name).exists();
     let (has_log, has_mark) = (there(log::DIR), there(mark::FILE));
@@ -146,7 +146,7 @@ fn look_at_log(dir: &Path, mark: Mark, findings: &mut Vec<Finding>) -> (Option<I
     }
 }
 
-/// Rest of a write that a crash cut off.
+/// The finding for a torn write.
 pub fn unfinished(rest: &dbfiles::Unfinished) -> Finding {
     Finding::harmless(format!(
         "{}: the last write, {} bytes at byte {}, was cut off by a crash; nobody was told that it was done, and the next start drops it",
@@ -157,8 +157,8 @@ pub fn unfinished(rest: &dbfiles::Unfinished) -> Finding {
 }
 
 impl Inspection {
-    /// Whether a state that ends with `applied` belongs to this log and its snapshots, and the membership recorded with it to this
-    /// member. Call it with what could be read.
+    /// Checks that a state which ends with `applied`, and the membership recorded with it, are consistent with this log
+    /// and its snapshots. Pass whatever could be read of the state.
     pub fn fits(&self, applied: Option<LogId>, membership: &Bytes) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut say = |what: String| findings.push(Finding::damage(format!("{}: {what}", self.dir.display())));
@@ -183,7 +183,7 @@ impl Inspection {
         findings
     }
 
-    /// The members by the newest entry that names them, or by what is recorded with the state.
+    /// The member ids from the newest membership entry, or else from the membership recorded with the state.
     pub fn members(&self, membership: &Bytes) -> Vec<u64> {
         let logged = self.log.as_ref().and_then(|log| log.newest_membership().ok().flatten());
         let recorded = || wire::decode_membership(membership).ok().map(|stored| stored.membership().clone());

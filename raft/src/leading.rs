@@ -1,4 +1,5 @@
-//! Channels to the two tasks that only a leader has use for: one makes log entries ([`crate::entries`]), one confirms reads ([`crate::read`]).
+//! Channels to the two leader-only tasks: one builds log entries ([`crate::entries`]), the other confirms reads
+//! ([`crate::read`]).
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
@@ -9,29 +10,29 @@ use crate::refusal::Refused;
 /// One reply for each command of a batch, in order.
 pub(crate) type Answer = Result<Vec<Bytes>, Refused>;
 
-/// Where the answer to a batch goes.
+/// Destination of a batch's result.
 pub(crate) enum ReplyTo {
     Task(oneshot::Sender<Answer>),
-    /// Called by the thread that has the answer; it must not wait for anything.
+    /// Called on the thread that produces the result. It must not block.
     Callback(Box<dyn FnOnce(Answer) + Send>),
 }
 
 impl ReplyTo {
-    /// Whether nobody waits for the answer any more.
+    /// Whether the receiver of the result has gone.
     pub fn is_closed(&self) -> bool {
         matches!(self, Self::Task(sender) if sender.is_closed())
     }
 
     pub fn send(self, answer: Answer) {
         match self {
-            // A closed channel is a caller that gave up; its commands stand.
+            // A closed channel means that the caller gave up. Its commands still take effect.
             Self::Task(sender) => drop(sender.send(answer)),
             Self::Callback(call) => call(answer),
         }
     }
 }
 
-/// Commands that keep their order and share one entry and one answer.
+/// Commands that keep their order and share one entry and one result.
 pub(crate) struct Batch {
     pub commands: Vec<Bytes>,
     pub bytes: usize,
@@ -43,7 +44,7 @@ impl Batch {
         Self { bytes: commands.iter().map(Bytes::len).sum(), commands, reply_to }
     }
 
-    /// Answers that the batch was not proposed and can be tried again.
+    /// Reports that the batch was not proposed and can be retried.
     pub fn give_back(self) {
         self.reply_to.send(Err(Refused::NotLeader(None)));
     }
@@ -59,7 +60,7 @@ pub(crate) enum Part {
     Reservation(oneshot::Sender<Slot>),
 }
 
-/// Asks for the index that a read must wait for.
+/// A request for a read index.
 pub(crate) type ReadQuestion = oneshot::Sender<Result<u64, Refused>>;
 
 /// The sending ends.

@@ -1,15 +1,21 @@
-//! Consensus: one replicated log of opaque commands, applied in the same order by every member (L2, below `store`).
+//! Raft consensus on openraft: one replicated log of opaque commands, which every member applies in the same order (L2,
+//! below `store`).
 //!
-//! A write's way: [`Handle::propose`] → [`propose`] (everything waiting becomes one entry) → openraft's core → [`log`]
-//! (one synced write) in parallel with [`transport`] (append streams to the followers) → quorum → [`apply`] (one thread,
-//! [`StateMachine::apply`]) → the caller. A read's way: [`Handle::read_index`] → [`read`] → leader → wait until applied.
+//! Write path: [`Handle::propose`] → [`propose`] (all waiting commands become one entry) → openraft's core → [`log`]
+//! (one synced write) in parallel with [`transport`] (append streams to the followers) → quorum → [`apply`] (one
+//! thread, [`StateMachine::apply`]) → the caller.
+//!
+//! Read path (ReadIndex): [`Handle::read_index`] → [`read`] → leader → wait until applied.
 //!
 //! Always holds:
-//! - I1: commands are bytes. Nothing here knows what they mean.
-//! - I4, I6: an error of the log, of its disk or of the state machine is final: [`Handle::stopped`] tells, the process ends.
-//! - I14: a data directory that contradicts itself is refused at start ([`StartError`]).
+//! - I1: commands are opaque bytes.
+//! - I4, I6: an error of the log, its disk or the state machine is final: [`Handle::stopped`] reports it, and the
+//!   process ends.
+//! - I14: an inconsistent data directory is refused at start ([`StartError`]).
 //! - Members of two histories of a cluster refuse each other ([`history`]).
-//! - openraft is seen by this crate alone; none of its types is public.
+//! - Only this crate sees openraft; none of its types is public.
+//!
+//! "Raft paper" in comments is the extended version of Ongaro and Ousterhout, 2014; "Raft thesis" is Ongaro, 2014.
 
 mod apply;
 mod arrivals;

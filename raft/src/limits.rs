@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Bytes of a single command. Above what etcd (1.5 MiB) and Kubernetes (about 3 MiB) accept, so that the store's own limit answers first.
+/// Bytes of a single command. Above what etcd (1.5 MiB) and Kubernetes (about 3 MiB) accept, so that the store's own
+/// limit is hit first.
 pub const COMMAND_BYTES: usize = 4 << 20;
 
 /// Commands in one batch and in one log entry: one write batch of the state machine, some milliseconds of apply time.
@@ -11,26 +12,29 @@ pub const BATCH_COMMANDS: usize = 1024;
 /// Bytes of commands in one batch or log entry, unless its only command is larger: an entry must fit one message with room to spare.
 pub const BATCH_BYTES: usize = 1 << 20;
 
-/// Batches that a member has proposed and that have no answer yet. More do not raise throughput, they only make batches smaller.
+/// Batches that a member has proposed and that have no result yet. More do not raise throughput; they only make batches
+/// smaller.
 pub const BATCHES_IN_FLIGHT: usize = 4;
 
-/// Longest wait of a follower's batch for three quarters as many commands as the last one had, while other batches are on their way.
+/// How long a follower's batch waits to reach three quarters of the previous batch's size, while other batches are in
+/// flight.
 pub const PROPOSAL_LINGER: Duration = Duration::from_millis(1);
 
 /// Entries that the leader has proposed and that are not yet applied. Commands that arrive while one is under way become the next. A second one
 /// beside it makes entries smaller, costs a tenth more CPU per command and a quarter more synced writes, and does not raise throughput.
 pub const ENTRIES_UNDER_WAY: usize = 1;
 
-/// Batches that wait at the leader to become entries. Members wait for room; each has few batches.
+/// Batches that wait at the leader to become entries. Senders wait when the queue is full; each has few batches.
 pub const BATCHES_WAITING: usize = 64;
 
 /// Batches of followers that the leader works on at once: the bounds of each follower, with room for their retries.
 pub const FORWARDED_IN_FLIGHT: usize = 64;
 
-/// Questions of one peer that are worked on at once: its batches, a read index, heartbeats. Further ones wait in its stream.
+/// Requests of one peer that are served at once: its batches, a read index, heartbeats. Further ones wait in its
+/// stream.
 pub const ASKS_UNDER_WAY: usize = 16;
 
-/// Longest wait for the first message of a peer's stream of questions.
+/// Timeout for the first message of a peer's request stream.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Commands waiting or in flight. Further ones are refused as `Overloaded`.
@@ -63,10 +67,11 @@ pub const LEADER_RETRY: Duration = Duration::from_millis(20);
 /// the entry.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Longest wait of a follower for the answer to a forwarded batch or read index. Longer than the leader's own [`COMMIT_TIMEOUT`].
+/// Timeout of a follower for the response to a forwarded batch or read index. Longer than the leader's own
+/// [`COMMIT_TIMEOUT`].
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The same once the leader has been followed by another: time for what it had committed before.
+/// The same timeout after the leader has changed, so that the old leader can still report what it had committed.
 pub const LAST_ANSWER: Duration = Duration::from_secs(1);
 
 /// Longest wait of a read index round for more reads, if the round before served many.
@@ -88,9 +93,10 @@ pub const MESSAGE_BYTES: usize = 16 << 20;
 /// a full batch below [`MESSAGE_BYTES`].
 pub const REPLY_BYTES: usize = 12 << 20;
 
-/// Longest time that a newer commit index is kept back from a follower that has nothing else to be sent. With the next entry it costs nothing; alone
-/// it costs a message, its answer and two wakes. A read that waits at a follower ends the wait for all followers. Followers with watchers get the
-/// commit index at once, unless commands already wait for the next entry.
+/// How long a commit index update is delayed when there is nothing else to send to a follower. Piggybacked on the next
+/// entry it is free; alone it costs a message, its response and two wake-ups. A read that waits at a follower ends the
+/// delay for all followers. Followers with watchers get the commit index at once, unless commands already wait for the
+/// next entry.
 pub const COMMIT_LINGER: Duration = Duration::from_millis(1);
 
 /// Append requests in one stream; then the leader ends it. An open stream keeps openraft from purging the log.
@@ -102,7 +108,7 @@ pub const STREAM_AGE: Duration = Duration::from_secs(2);
 /// Bytes of recent entries kept in memory for replication and apply. Entries that are not yet on disk are kept beyond it.
 pub const TAIL_BYTES: usize = 32 << 20;
 
-/// How often entries are dropped from memory that were there the time before and are on disk.
+/// Interval of tail eviction: entries that are on disk and were already in memory at the previous pass are dropped.
 pub const TAIL_AGE: Duration = Duration::from_secs(60);
 
 /// Operations that wait for the log writer. openraft's own windows are smaller; a full queue holds Raft's core back.
@@ -111,11 +117,11 @@ pub const WRITER_QUEUE: usize = 4096;
 /// Bytes of a log file, unless its only write is larger. Purged entries are removed file by file; writes wait while the next file is made.
 pub const SEGMENT_BYTES: u64 = 32 << 20;
 
-/// Bytes of synced zeros that the log file has behind its last write. As many are added once half of them are used: larger steps make the write
-/// slower that they are synced with, smaller steps come with more writes.
+/// Bytes of synced zeros after the last write in the log file. As many are added once half of them are used. Larger
+/// steps slow down the write that they are synced with; smaller steps affect more writes.
 pub const PREPARED_BYTES: u64 = 512 << 10;
 
-/// Bytes of memory kept from one write to the next.
+/// Largest write buffer that is reused for the next write.
 pub const WRITE_MEMORY: usize = 2 << 20;
 
 /// Bytes of entries in one synced write.
@@ -164,13 +170,13 @@ pub const ENTRIES_KEPT_ALWAYS: u64 = 64;
 /// Bytes of entries kept for a member that is alive and lacks them, while it receives a snapshot or catches up.
 pub const BYTES_HELD: u64 = 1 << 30;
 
-/// Age of a member's last answer up to which it counts as alive.
+/// A member counts as alive for this long after its last response.
 pub const ANSWERED: Duration = Duration::from_secs(3);
 
-/// Pause between two looks at whether the log can be cut: members that it was kept for may have caught up, or be gone.
+/// Interval of checks whether the log can be purged: members that it was retained for may have caught up, or be gone.
 pub const CUT_TICK: Duration = Duration::from_secs(1);
 
-/// Longest wait for a snapshot that was asked for; then the log is cut up to the snapshot before it.
+/// Timeout for a triggered snapshot. After it, the log is purged up to the previous snapshot.
 pub const SNAPSHOT_MADE: Duration = Duration::from_secs(60);
 
 /// Bytes of a snapshot chunk: small enough not to delay other traffic of the connection.
@@ -197,7 +203,7 @@ pub const PROMOTE_LAG: u64 = 1000;
 /// Longest wait of a membership change until the members that it needs are seen to be alive and to have enough of the log: several heartbeats.
 pub const READY_WAIT: Duration = Duration::from_millis(700);
 
-/// Pause between two looks meanwhile, unless news comes before.
+/// Polling interval during that wait, unless the metrics change first.
 pub const READY_TICK: Duration = Duration::from_millis(50);
 
 /// Longest time to connect to a peer, with TLS.
@@ -221,23 +227,23 @@ pub const PING_INTERVAL: Duration = Duration::from_millis(600);
 /// Silence after a ping that closes the connection.
 pub const PING_TIMEOUT: Duration = Duration::from_millis(1200);
 
-/// Shortest wait of a read for the voters that were asked whether this member still leads; then the other voters are asked, too. The wait is twice
-/// the last round trip, within this bound and [`CONFIRM_PATIENCE_MOST`].
+/// Minimum hedging delay of a ReadIndex round: how long the leader waits for the nearest voters before it asks the
+/// others too. The delay is twice the last round trip, clamped to this bound and [`CONFIRM_HEDGE_MAX`].
 pub const CONFIRM_PATIENCE: Duration = Duration::from_millis(20);
 
-/// Longest such wait.
+/// Maximum hedging delay.
 pub const CONFIRM_PATIENCE_MOST: Duration = Duration::from_millis(200);
 
-/// Interval at which a member measures its round trips to the others, and the longest wait for an answer.
+/// Interval of round-trip measurements to the other members, and their timeout.
 pub const ROUND_TRIP_EVERY: Duration = Duration::from_secs(3);
 
 /// HTTP/2 flow-control windows of streams and connections: several full append messages in flight.
 pub const WINDOW_BYTES: u32 = 16 << 20;
 
-/// Longest wait for a peer that is asked whether it is in a cluster, or whether it still leads.
+/// Timeout of a probe, which asks a peer whether it is in a cluster or still leads.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Pause between two rounds of asking.
+/// Pause between two rounds of probes.
 pub const PROBE_RETRY: Duration = Duration::from_millis(100);
 
 /// Interval at which a member without a leader asks the voters whether they belong to another history.
@@ -262,7 +268,7 @@ pub const CORE_STOP: Duration = Duration::from_secs(5);
 /// Longest flush of the state machine before stopping. An unfinished one costs a replay of the log at the next start.
 pub const FLUSH_STOP: Duration = Duration::from_secs(15);
 
-/// Longest wait for a thread that was told to stop. Then the thread is abandoned, and the process ends all the same.
+/// Timeout for a thread to stop. After it the thread is abandoned, and the process ends anyway.
 pub const THREAD_STOP: Duration = Duration::from_secs(5);
 
 /// Longest wait for Raft's runtime to stop; its remaining tasks are abandoned.
@@ -271,8 +277,9 @@ pub const RUNTIME_STOP: Duration = Duration::from_secs(5);
 /// Niceness of Raft's threads and of the log writer, where the system permits it: elections and writes must not wait behind requests.
 pub const NICENESS: i32 = -10;
 
-/// Threads of Raft's own runtime, for its core, transport and timers. Its tasks wake each other all the time; with a second thread each wake is one
-/// of a thread. One thread, together with one stream between two members, saved a sixth of all CPU of a put.
+/// Threads of Raft's own runtime, for its core, transport and timers. Its tasks wake each other constantly, and with a
+/// second thread each wake-up crosses threads. One thread, together with one stream between two members, saved a sixth
+/// of the CPU time of a put.
 pub const RUNTIME_THREADS: usize = 1;
 
 /// Threads for blocking reads of old entries and snapshot files.

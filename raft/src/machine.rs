@@ -50,7 +50,7 @@ pub struct Applied {
 /// See [`StateMachine::flusher`]. Blocks.
 pub type Flusher = Arc<dyn Fn() + Send + Sync>;
 
-/// See [`StateMachine::watched`]. Must not wait for anything: Raft's thread asks it for every answer to a leader.
+/// See [`StateMachine::watched`]. Must not block: Raft's thread calls it for every response to a leader.
 pub type Watched = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Applies committed entries. Called from one thread of its own, in log order, without gaps.
@@ -68,14 +68,16 @@ pub trait StateMachine: Send + 'static {
     /// Returns once all applied entries would survive a crash.
     fn flush(&mut self) -> io::Result<()>;
 
-    /// Flushes beside applying, before a checkpoint is asked for: applying waits for a checkpoint, which then flushes only what was applied
-    /// since. Asked for once; nothing is told of an outcome.
+    /// Returns a function that flushes concurrently with applying. It runs before a checkpoint, which blocks applying
+    /// and then has only the most recent entries left to flush. This method is called once, and the function reports no
+    /// result.
     fn flusher(&self) -> Option<Flusher> {
         None
     }
 
-    /// Tells whether somebody waits to hear of what is applied here. A leader tells such a member at once what is committed, which costs a
-    /// message of its own; others hear of it a moment later, with the next entry if there is one. Asked for once.
+    /// Returns a function that reports whether this member has watchers. The leader sends such a member the commit
+    /// index at once, at the cost of an extra message. Other members get it a moment later, with the next entry if
+    /// there is one. This method is called once.
     fn watched(&self) -> Option<Watched> {
         None
     }

@@ -1,11 +1,12 @@
-//! The low-water mark: a small file outside the log that says what the log must at least hold (I14). A log restored from an
-//! old copy, or whose synced tail was lost, is found by comparing the two.
+//! The low-water mark: a small file outside the log that records the least that the log must hold (I14). Comparing the
+//! two detects a log that was restored from an old copy or lost its synced tail. Such a member could vote twice in a
+//! term, or help elect a leader that lacks a committed entry.
 //!
-//! Always holds: the file never promises more than has been synced in the log. So it is lowered before the log is truncated
-//! and raised after the log was synced. Votes are recorded before they are answered.
+//! Always holds: the mark never claims more than the log has synced. So it is lowered before the log is truncated, and
+//! raised after the log is synced. A vote is recorded before the response is sent.
 //!
-//! Two slots are written in turn, so that a crash while writing leaves the other one intact. The file appears whole, with its
-//! first slot: a crash while it is made leaves none.
+//! Two slots are written alternately, so a crash during a write leaves the other one intact. The file is created
+//! atomically, with its first slot.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -75,7 +76,7 @@ impl MarkFile {
         if mark == self.mark { Ok(()) } else { self.store(mark) }
     }
 
-    /// Writes it again, even if it is the same.
+    /// Writes the mark durably, even if it is unchanged.
     pub fn renew(&mut self, mark: Mark) -> io::Result<()> {
         self.store(mark)
     }
@@ -110,7 +111,7 @@ fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "both slots of the low-water mark are damaged")
 }
 
-/// Which of the two places a slot goes to, and its bytes there.
+/// Encodes a slot, and returns which of the two positions it belongs in.
 fn encode(slot: &Slot) -> io::Result<(u64, Vec<u8>)> {
     let place = slot.sequence % 2;
     let record = codec::encode(&[place as u8], slot).map_err(io::Error::other)?;
@@ -152,7 +153,7 @@ mod tests {
     #[test]
     fn a_file_that_could_not_be_made_whole_is_not_there() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        // What a crash leaves while the file is being made; and something that makes the making fail.
+        // The leftover of a crash during creation, and something that makes the creation fail.
         let unfinished = dir.path().join(format!("{FILE}.new"));
         std::fs::create_dir(&unfinished).expect("create");
         assert!(MarkFile::open(dir.path()).is_err());

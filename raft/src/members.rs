@@ -1,4 +1,8 @@
-//! Changes of members and of the leader. They are made by the leader; other members pass them on to it.
+//! Membership changes and leadership transfer. The leader executes them; other members forward them to it.
+//!
+//! openraft changes the voters by joint consensus (Raft paper, section 6), so the old and the new configuration can
+//! never decide independently. A new member starts as a learner, which counts in no quorum. This module adds the checks
+//! of [`crate::readiness`], which protect availability.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +33,7 @@ pub enum ChangeError {
     /// Nothing was changed and nothing will be by the same request.
     #[error("{0}")]
     Refused(String),
-    /// Nothing was changed: too few of the members that would have to agree afterwards have been heard of lately.
+    /// Nothing was changed: too few members of the resulting quorum have responded recently.
     #[error("{0}")]
     Unhealthy(String),
     #[error("raft has stopped")]
@@ -39,7 +43,7 @@ pub enum ChangeError {
     Unknown(String),
 }
 
-/// A change that was asked for.
+/// A requested change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     AddLearner(Peer),
@@ -75,7 +79,7 @@ impl TryFrom<Option<Wire>> for Change {
     }
 }
 
-/// Has `change` made, by this member or by the leader it knows of.
+/// Executes `change` here if this member leads, or else forwards it to the leader.
 pub(crate) async fn change(node: &Arc<Node>, change: Change) -> Result<(), ChangeError> {
     let deadline = clock::now() + limits::LEADER_WAIT;
     loop {
@@ -105,7 +109,8 @@ async fn ask(node: &Node, leader: u64, change: Change) -> Result<(), Refused> {
     response.refusal.map_or(Ok(()), |refusal| Err(refused(refusal)))
 }
 
-/// For a member that has moved: the leader calls its old address, so it never learns who leads.
+/// Sends the change to every voter. A member that has moved needs this: the leader dials its old address, so it never
+/// learns who leads.
 async fn ask_all(node: &Node, change: &Change) -> Result<(), Refused> {
     let membership = node.membership();
     let others = membership.voter_ids().filter(|id| *id != node.me().id);
@@ -120,8 +125,8 @@ async fn ask_all(node: &Node, change: &Change) -> Result<(), Refused> {
 }
 
 impl Node {
-    /// Makes a change, here. Changes of members are made one at a time: each is judged by what the one before it left, and
-    /// openraft refuses a second one while the first is being committed.
+    /// Executes a change on this member. Membership changes run one at a time: each is validated against the result of
+    /// the previous one, and openraft refuses a second one while the first is uncommitted.
     pub async fn change_as_leader(self: &Arc<Self>, change: Change) -> Result<(), Refused> {
         if let Change::TransferLeader(to) = change {
             let status = self.current();
@@ -132,7 +137,8 @@ impl Node {
             return Err(Refused::Overloaded);
         };
         let node = Arc::clone(self);
-        // A task of its own: a change in two steps must not end after the first because nobody listens any more.
+        // Run in a separate task: if the caller is cancelled, the change must not stop halfway, in the joint
+        // configuration.
         let changing = tokio::spawn(async move {
             let changed = node.change_members(change).await;
             drop(only);
@@ -178,7 +184,8 @@ impl Node {
                 let Some(found) = known(id) else { return Ok(()) };
                 self.ready(|view| view.judge_removal(id)).await?;
                 if found.voter && id == self.me().id {
-                    // The others would have to wait for an election, and a write that one of them sends here for an answer.
+                    // Transfer leadership first. Otherwise the others would wait for an election, and their forwarded
+                    // writes for a response.
                     match self.transfer(None).await {
                         Ok(()) => return Err(Refused::NotLeader(self.leader())),
                         Err(refused) => {
@@ -194,8 +201,8 @@ impl Node {
         }
     }
 
-    /// Asks `judge` until it agrees, for [`limits::READY_WAIT`] at most: a follower's answer may be on its way, and a new leader has
-    /// heard of nobody yet.
+    /// Retries `check` until it passes, for at most [`limits::READY_WAIT`]: a follower's response may be in flight, and
+    /// a new leader has not heard from anyone yet.
     async fn ready(&self, judge: impl Fn(&View) -> Result<(), Refused>) -> Result<(), Refused> {
         let deadline = clock::now() + limits::READY_WAIT;
         let mut metrics = self.raft.metrics();
@@ -206,12 +213,13 @@ impl Node {
             if judged.is_ok() || left.is_zero() {
                 return judged;
             }
-            // Signs of life age without a change being told.
+            // Heartbeats age without a change of the metrics, so poll as well.
             let _ = clock::timeout(left.min(limits::READY_TICK), metrics.changed()).await;
         }
     }
 
-    /// Hands leadership to `to`, or to the voter that is ready for it, and waits until this member does not lead any more.
+    /// Transfers leadership to `to`, or to the best-suited voter (Raft thesis, section 3.10), and waits until another
+    /// leader is known.
     pub async fn transfer(&self, to: Option<u64>) -> Result<(), Refused> {
         let id = self.me().id;
         let metrics = self.raft.metrics().borrow_watched().clone();
@@ -236,7 +244,7 @@ impl Node {
     }
 }
 
-/// Two members at one address would be taken for each other.
+/// Rejects an address that another member has: the two would be mistaken for each other.
 fn check_address(peer: &Peer, known: &[crate::PeerStatus]) -> Result<(), Refused> {
     match known.iter().find(|other| other.peer.id != peer.id && share_address(&other.peer.peer_addr, &peer.peer_addr)) {
         Some(other) => Err(Refused::Invalid(format!("member {} is at {}", other.peer.id, peer.peer_addr))),
@@ -248,7 +256,7 @@ fn check_new(peer: &Peer, known: &[crate::PeerStatus]) -> Result<(), Refused> {
     if peer.id == 0 || peer.peer_addr.is_empty() {
         return Err(Refused::Invalid("a member needs an id and a peer address".to_owned()));
     }
-    let named = !peer.name.is_empty(); // where certificates name nobody, a member may say later what it is called
+    let named = !peer.name.is_empty(); // if certificates do not name members, the name may be set later
     match known.iter().find(|k| k.peer.id == peer.id || (named && k.peer.name == peer.name)) {
         Some(same) if same.peer.id == peer.id && same.peer.name == peer.name => Ok(()),
         Some(other) => Err(Refused::Invalid(format!("member {} is called {}", other.peer.id, other.peer.name))),

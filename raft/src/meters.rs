@@ -10,7 +10,7 @@ use prometheus::{
     exponential_buckets,
 };
 
-/// Registers a collector in the place of the one that a member which ran before it in the same process left.
+/// Registers a collector, replacing the one that an earlier member in the same process left behind.
 fn replace<T: Collector + Clone + 'static>(registry: &Registry, collector: T) -> prometheus::Result<T> {
     let _ = registry.unregister(Box::new(collector.clone())); // mostly there is none
     registry.register(Box::new(collector.clone()))?;
@@ -51,10 +51,10 @@ impl Maker<'_> {
     }
 }
 
-/// Buckets of what a disk does: from a millisecond to eight seconds.
+/// Buckets for disk latencies: from a millisecond to eight seconds.
 const DISK: (f64, usize) = (0.001, 14);
 
-/// The log's writes to disk.
+/// Metrics of the log's writes to disk.
 #[derive(Clone)]
 pub(crate) struct Meters {
     written: Histogram,
@@ -63,7 +63,7 @@ pub(crate) struct Meters {
 }
 
 impl Meters {
-    /// Registers them in `registry`: one member's.
+    /// Registers the metrics in `registry`, which belongs to one member.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
         let maker = Maker(registry);
         // A gauge, because it is one in etcd.
@@ -77,7 +77,7 @@ impl Meters {
         })
     }
 
-    /// `bytes` were written, and synced.
+    /// Records a synced write of `bytes`.
     pub fn wrote(&self, bytes: usize, took: Took) {
         self.bytes.add(i64::try_from(bytes).unwrap_or(i64::MAX));
         self.written.observe(took.writing.as_secs_f64());
@@ -92,7 +92,7 @@ pub(crate) struct Took {
     pub syncing: Duration,
 }
 
-/// Snapshots of the state: made here, sent, received.
+/// Metrics of snapshots that are created, sent and received.
 #[derive(Clone)]
 pub(crate) struct SnapshotMeters {
     made: Histogram,
@@ -215,7 +215,7 @@ pub(crate) struct PeerMeters {
 }
 
 impl PeerMeters {
-    /// Registers them in `registry`: those of the member `me`.
+    /// Registers the metrics of member `me` in `registry`.
     pub fn new(registry: &Registry, me: u64) -> prometheus::Result<Self> {
         let maker = Maker(registry);
         let pair = ["Local", "Remote"];
@@ -224,18 +224,18 @@ impl PeerMeters {
             me: format!("{me:x}"),
             round_trips: maker.histograms(
                 "etcd_network_peer_round_trip_time_seconds",
-                "Time from a message to its answer, measured every few seconds.",
+                "Round-trip time to a peer, measured every few seconds.",
                 "To",
                 (0.0001, 16),
             )?,
             failures: maker.counters(
                 "etcd_network_peer_sent_failures_total",
-                "Messages to peers that were not answered, of those that measure the way.",
+                "Round-trip probes to peers that got no response.",
                 &["To"],
             )?,
             heartbeat_failures: maker.counter(
                 "etcd_server_heartbeat_send_failures_total",
-                "Heartbeats of this leader that were not answered in time.",
+                "Heartbeats of this leader that timed out.",
             )?,
             sent: maker.counters("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", &["To"])?,
             received: maker.counters(
@@ -243,8 +243,8 @@ impl PeerMeters {
                 "Bytes received from peers.",
                 &["From"],
             )?,
-            active: maker.gauges("etcd_network_active_peers", "Whether a peer answers.", &pair)?,
-            lost: maker.counters("etcd_network_disconnected_peers_total", "Peers that ceased to answer.", &pair)?,
+            active: maker.gauges("etcd_network_active_peers", "Whether a peer responds.", &pair)?,
+            lost: maker.counters("etcd_network_disconnected_peers_total", "Peers that stopped responding.", &pair)?,
         })
     }
 
@@ -268,13 +268,13 @@ impl PeerMeters {
         }
     }
 
-    /// `peer` is no member any more.
+    /// Removes the series of a peer that is no longer a member.
     pub fn forget(&self, peer: u64) {
-        let _ = self.active.remove_label_values(&[&self.me, &format!("{peer:x}")]); // it may never have been asked
+        let _ = self.active.remove_label_values(&[&self.me, &format!("{peer:x}")]); // it may never have been measured
     }
 }
 
-/// Messages to one peer.
+/// Metrics of the messages to one peer.
 pub(crate) struct PeerMeter {
     round_trips: Histogram,
     failures: IntCounter,
@@ -284,13 +284,14 @@ pub(crate) struct PeerMeter {
 }
 
 impl PeerMeter {
-    /// A message to measure the way was.
+    /// Records the response to a round-trip probe.
     pub fn answered(&self, elapsed: Duration) {
         self.round_trips.observe(elapsed.as_secs_f64());
         self.active.set(1);
     }
 
-    /// Such a message was not. etcd's alert calls a member down from one in 100 seconds on, so a late heartbeat must not count here.
+    /// Records a failed round-trip probe. etcd's alert considers a member down at one failure in 100 seconds, so late
+    /// heartbeats must not count here.
     pub fn failed(&self) {
         self.failures.inc();
         if self.active.get() == 1 {
@@ -304,7 +305,7 @@ impl PeerMeter {
     }
 }
 
-/// Counts the bytes of one connection, once [`PeerMeters::claim`] has said whose it is.
+/// Counts the bytes of one connection, once [`PeerMetrics::claim`] has identified its peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traffic(Arc<OnceLock<Bytes>>);
 

@@ -36,13 +36,13 @@ pub(crate) struct Setup {
     pub founders: BTreeMap<u64, Record>,
     /// All members given at start.
     pub given: BTreeMap<u64, Record>,
-    /// Longest time that a leader leads without hearing from a quorum. By silence alone no other leader is elected before.
+    /// How long a leader keeps leading without hearing from a quorum. No election timeout fires sooner.
     pub lease: Duration,
     pub heartbeat: Duration,
     pub callers: tokio::runtime::Handle,
 }
 
-/// A running member. Its tasks hold it together.
+/// A running member, shared by its tasks.
 pub(crate) struct Node {
     pub raft: Raft,
     pub links: Arc<Links>,
@@ -72,7 +72,7 @@ pub(crate) struct Node {
     pub fatal: FatalCell,
     /// Longest time that a leader leads without hearing from a quorum.
     pub lease: Duration,
-    /// Signs that the leader's process has ended.
+    /// Detects that the leader's process has ended.
     pub signs: Signs,
     pub leading: Leading,
     /// Runtime of the callers. Replies are delivered there, to keep Raft's thread free.
@@ -145,7 +145,7 @@ impl Node {
         status
     }
 
-    /// The status by openraft's newest word, not by what was published last.
+    /// The status from openraft's latest metrics, not the last published one.
     pub fn fresh(&self) -> Status {
         let silent = self.signs.is_silent();
         // Copied first: `publish_status` takes the two locks in the other order.
@@ -172,7 +172,7 @@ impl Node {
         self.leader() == Some(self.me().id)
     }
 
-    /// Returns once this member leads, or does not.
+    /// Waits until [`Node::leads`] equals `leads`.
     pub async fn leads_or_not(&self, leads: bool) {
         let me = self.me().id;
         // The sender lives in `self`, so this cannot fail.
@@ -220,8 +220,8 @@ impl Node {
         }
     }
 
-    /// Refuses messages of other clusters or groups, for other members, or from somebody else than they say. Without a name
-    /// from the connection the sender is believed. Returns its id.
+    /// Rejects messages of another cluster or group, for another member, or whose sender does not match the
+    /// certificate. If the connection carries no name, the header is trusted. Returns the sender's id.
     pub fn check_header(&self, header: Option<&pb::Header>, sender: &Caller) -> Result<u64, tonic::Status> {
         let header = header.ok_or_else(|| tonic::Status::invalid_argument("message has no header"))?;
         let me = self.me();
@@ -234,7 +234,7 @@ impl Node {
         if header.to != me.id {
             return Err(tonic::Status::failed_precondition(format!("this is member {}", me.id)));
         }
-        // Without names in certificates a member is who it says: it may have been added before it had a name.
+        // If certificates carry no names, the header is trusted: the member may have been added before it had a name.
         let recorded = self.peer(header.from);
         let other = recorded.as_ref().is_some_and(|peer| named && peer.name != certificate);
         if header.from_name != certificate || other {
@@ -255,7 +255,7 @@ impl Node {
         Ok(())
     }
 
-    /// Refuses entries and snapshots as long as it is not known which leaders are too old, see [`crate::fence`].
+    /// Rejects entries and snapshots until stale leaders are fenced off, see [`crate::fence`].
     pub fn check_may_receive(&self) -> Result<(), tonic::Status> {
         if self.fenced.load(Ordering::Acquire) {
             return Ok(());
@@ -268,12 +268,12 @@ impl Node {
         self.fenced.store(true, Ordering::Release);
     }
 
-    /// How long the log's write has taken that is under way.
+    /// How long the log write in progress has taken so far.
     pub fn write_takes(&self) -> Duration {
         self.log.upgrade().map_or(Duration::ZERO, |log| log.write_takes())
     }
 
-    /// The first entry that this member has and no majority; only a leader knows.
+    /// Index of the first entry that no majority has yet. Only meaningful on the leader.
     pub fn uncommitted(&self) -> Option<u64> {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
@@ -305,7 +305,7 @@ impl Node {
                 () = self.stop.cancelled() => return,
                 changed = metrics.changed() => {
                     if changed.is_err() {
-                        self.publish_status(); // it may say why
+                        self.publish_status(); // the metrics may hold the cause
                         self.fatal.report(Fatal::Core("raft's core has ended".to_owned()));
                         self.stop.cancel();
                         return;
@@ -346,7 +346,7 @@ impl Node {
         true
     }
 
-    /// Asks openraft for a snapshot whenever one is due, and cuts the log behind it.
+    /// Triggers a snapshot whenever one is due, and purges the log behind it (log compaction).
     pub async fn run_snapshots(self: Arc<Self>) {
         let mut ticker = clock::ticker(limits::CUT_TICK);
         let mut cut = None;
@@ -381,12 +381,12 @@ impl Node {
             _ = clock::timeout(limits::SNAPSHOT_MADE, made) => (),
         }
         if self.applying.is_due() {
-            self.applying.snapshot_due.notify_one(); // it was not made, or much came meanwhile
+            self.applying.snapshot_due.notify_one(); // the snapshot failed, or many entries were applied meanwhile
         }
         Ok(())
     }
 
-    /// The last entry that the log need not hold any more.
+    /// Index of the last entry that can be purged.
     fn upto(&self) -> Option<u64> {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();

@@ -1,8 +1,9 @@
-//! Changes to a member's data directory while no member runs on it: beginning a cluster from a given state, and letting one
-//! member go on alone after the others are lost for good.
+//! Offline changes to a member's data directory: founding a cluster from a given state (restore), and forcing one
+//! member to continue alone after the others are lost for good (etcd's `--force-new-cluster`).
 //!
-//! Always holds: a directory is made elsewhere and renamed by the caller, so a member never starts on half of one; what is written
-//! into an existing log goes through the log's own writer, in one synced write, and mark and checks hold as for any other write.
+//! Always holds: the caller builds a directory elsewhere and renames it, so a member never starts on a partial one.
+//! Changes to an existing log go through the log's writer, in one synced write, with the usual low-water mark and
+//! checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,7 +26,7 @@ use crate::mark::MarkFile;
 use crate::snapshot::Snapshots;
 use crate::wire;
 
-/// Why a directory was left as it was.
+/// Why an offline change was not made.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
     #[error("data directory {dir} is not empty", dir = .dir.display())]
@@ -63,7 +64,7 @@ pub struct Founding {
     pub node_id: u64,
     /// All voters, this member among them; the same everywhere.
     pub peers: Vec<Peer>,
-    /// The entry the state counts as the outcome of; the log goes on after it.
+    /// The log id at which the state is taken to end. The log continues after it.
     pub at: LogId,
 }
 
@@ -79,8 +80,8 @@ impl Founding {
     }
 }
 
-/// Makes the directory of a member whose log goes on where a state ends. `write_state` writes the state machine's checkpoint into an
-/// empty directory. Blocks.
+/// Creates the directory of a member whose log continues where a given state ends. `write_state` writes the state
+/// machine's checkpoint into an empty directory. Blocks.
 pub fn found(
     dir: &Path,
     founding: &Founding,
@@ -108,29 +109,29 @@ pub fn found_from(
     write_state(temporary.data()).map_err(access("the state"))?;
     let meta = SnapshotMeta { last_log_id: Some(at), last_membership: founding.stored()? };
     snapshots.adopt(temporary, &meta).map_err(access("the snapshots"))?;
-    // Its vote for itself in the term of the state is worth nothing to others: every leader comes after it.
+    // The vote for itself in the state's term has no effect: every leader is elected in a later term.
     let vote = Vote::new(founding.at.term, founding.node_id);
     write_log(dir, |_| Ok(vec![vote_operation(vote), Operation::Purge(at)]))?;
     // An origin of 0 means an empty state.
     file::write(dir, Stored::Active(Tag::random(digest.max(1)))).map_err(access("the history file"))?;
-    // Last: without it the directory is that of nobody.
+    // Written last: without it the directory belongs to no member.
     let Founding { cluster_id, group_id, node_id, .. } = *founding;
     identity::write(dir, Identity { cluster_id, group_id, node_id, joining: false })
         .map_err(access("the identity file"))
 }
 
-/// Makes the member in `dir` the only one of its cluster, by an entry at the end of its log that says so: everything in its log counts
-/// as committed, which it may not have been; whatever only the others have is lost, and they are refused from now on, since the
-/// member begins a new history. Does nothing if the log says so already. Blocks.
+/// Makes the member in `dir` the only member of its cluster, by appending a membership entry to its log. Everything in
+/// its log then counts as committed, even if it was not, and entries that only the others have are lost. The member
+/// begins a new history, so it refuses the others from then on. Does nothing if it is the only member already. Blocks.
 ///
-/// Answers the members that are no more.
+/// Returns the ids of the removed members.
 pub fn force_alone(dir: &Path) -> Result<Vec<u64>, OfflineError> {
     let identity = identity::read(dir).map_err(|error| OfflineError::Identity(Chain(&error).to_string()))?;
     let identity = identity.ok_or_else(|| OfflineError::NoMember { dir: dir.to_owned() })?;
     if identity.joining {
         return Err(OfflineError::Joining { dir: dir.to_owned() });
     }
-    // A log that is gone must not be made anew: the next start would take the member for one that never promised anything.
+    // Do not recreate a missing log: the next start would assume that the member never voted or acknowledged an entry.
     if !dir.join(log::DIR).exists() || !MarkFile::exists(dir) {
         return Err(OfflineError::Log(format!("the raft log in {} is gone, or its low-water mark", dir.display())));
     }
@@ -176,7 +177,7 @@ fn begin_history(dir: &Path) -> Result<(), OfflineError> {
     file::write(dir, Stored::Active(tag)).map_err(|source| OfflineError::Io { what: "the history file", source })
 }
 
-/// A vote and an entry of a term nobody has led in.
+/// The operations that write a vote and the membership entry, in a term above all that the log knows.
 fn alone_operations(log: &Shared, node_id: u64, alone: Membership) -> Vec<Operation> {
     let term = log.vote().map_or(0, |vote| vote.leader_id.term).max(log.last().map_or(0, |last| last.term)) + 1;
     let index = log.last().map_or(0, |last| last.index + 1);
@@ -197,7 +198,7 @@ fn vote_operation(vote: Vote) -> Operation {
     Operation::Vote(vote, done)
 }
 
-/// Opens the log, proves it whole, and performs what `plan` says in one synced write.
+/// Opens and verifies the log, and performs the operations from `plan` in one synced write.
 fn write_log(
     dir: &Path,
     plan: impl FnOnce(&Shared) -> Result<Vec<Operation>, OfflineError>,

@@ -12,8 +12,8 @@ use crate::identity::IdentityError;
 use crate::machine::{LogId, Peer};
 use crate::{limits, log};
 
-/// Certificates for the peer transport. Both sides show one and check the other's; its host is the one in
-/// [`Peer::peer_addr`]. Asked for with each connection, so that they can be renewed.
+/// Certificates for the peer transport (mutual TLS). A certificate must be valid for the host in [`Peer::peer_addr`].
+/// They are fetched for each connection, so that they can be renewed.
 #[derive(Clone)]
 pub struct Tls {
     pub server: Current<rustls::ServerConfig>,
@@ -43,7 +43,7 @@ pub struct Options {
     /// This member. Never reused.
     pub id: u64,
     pub cluster_id: u64,
-    /// Which of the cluster's logs; 0 as long as there is one.
+    /// Id of the Raft group; 0 as long as a cluster has only one.
     pub group_id: u64,
     /// Holds log, snapshots and identity; created if missing.
     pub data_dir: PathBuf,
@@ -57,17 +57,18 @@ pub struct Options {
     pub join: bool,
     pub peering: Peering,
     pub heartbeat: Duration,
-    /// A follower that does not hear from its leader stands for election after `election_max`, in which it votes for nobody else either, and
-    /// a time between `election_min` and `election_max` that it draws by lot. A leader whose process has ended is followed at once.
+    /// A follower that does not hear from its leader waits for `election_max`, during which it grants no votes, plus a
+    /// random time between `election_min` and `election_max`, and then campaigns. A leader whose process has ended is
+    /// replaced at once.
     pub election_min: Duration,
     pub election_max: Duration,
-    /// Entries applied since the last snapshot that ask for the next one.
+    /// Number of applied entries after which the next snapshot is due.
     pub snapshot_entries: u64,
-    /// Bytes applied since the last snapshot that ask for the next one.
+    /// Number of applied bytes after which the next snapshot is due.
     pub snapshot_bytes: u64,
     /// Entries kept in the log although a snapshot holds them.
     pub entries_kept: u64,
-    /// Bytes of such entries, about; large entries are kept in smaller number.
+    /// Approximate size limit of those entries: fewer are retained if they are large.
     pub bytes_kept: u64,
     /// Bytes of each file of the log. Purged entries are removed file by file, and a start reads the newest file whole.
     pub log_file_bytes: u64,
@@ -159,8 +160,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether what is in the data directory is damaged, or pieces of it are missing or do not belong together. No start will go
-    /// better then.
+    /// Whether files in the data directory are damaged, missing or inconsistent with each other. Retrying the start
+    /// does not help then.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Options(_) | Self::Identity(_) | Self::Log(_) | Self::Listen { .. } | Self::Core(_) => false,

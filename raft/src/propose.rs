@@ -1,10 +1,12 @@
-//! The proposal batcher of a member: all commands that wait become one batch, and a few batches are in flight at once. A lone command leaves at
-//! once. While it is on its way others gather: at the leader until the next entry is made, at a follower for a moment.
+//! Proposal batching on every member: all waiting commands become one batch, and a few batches are in flight at once. A
+//! lone command is sent immediately. While it is in flight others accumulate: on the leader until the next entry is
+//! built, on a follower for a moment.
 //!
-//! Commands that are too many for one batch are taken in a fair order ([`crate::waiting`]).
+//! If more commands wait than fit one batch, they are taken in a fair order ([`crate::waiting`]).
 //!
-//! The leader, this member or another, makes entries of the batches ([`crate::entries`] draws the exchange). A batch is sent a second time only
-//! if it is certain that it was not proposed.
+//! The leader turns the batches into entries ([`crate::entries`] has a diagram). Commands are not deduplicated (Raft
+//! paper, section 8), so a batch is sent again only if it certainly did not enter the log. Otherwise its callers get
+//! [`ProposeError::Unknown`]. A command is therefore applied at most once.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use crate::{arrivals, limits};
 /// Replies to the commands of a batch, in order.
 type Replies = Vec<Result<Bytes, ProposeError>>;
 
-/// Replies as messages of bounded size. One that fits into none is left out and said to be.
+/// Packs replies into messages of bounded size. A reply that fits no message is omitted and marked as such.
 pub(crate) fn to_messages(replies: Vec<Bytes>) -> Vec<pb::Replies> {
     let mut messages = vec![pb::Replies::default()];
     let mut bytes = 0;
@@ -45,7 +47,7 @@ pub(crate) fn to_messages(replies: Vec<Bytes>) -> Vec<pb::Replies> {
     messages
 }
 
-/// Replies in one such message.
+/// Unpacks the replies of one such message.
 fn from_message(message: pb::Replies) -> Replies {
     let mut replies: Replies = message.replies.into_iter().map(Ok).collect();
     for position in message.omitted {
@@ -57,7 +59,7 @@ fn from_message(message: pb::Replies) -> Replies {
     replies
 }
 
-/// Entrance for proposals. Cheap to clone.
+/// The sending end for proposals. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Proposals {
     /// Bounded by `load`.
@@ -92,7 +94,7 @@ impl Proposals {
 }
 
 impl Batcher {
-    /// Makes batches of what waits until the node stops; then refuses what still waits.
+    /// Builds batches until the node stops, then rejects the commands that still wait.
     pub async fn run(mut self, node: Arc<Node>) {
         let [own, others] = [(); 2].map(|()| Arc::new(Semaphore::new(limits::BATCHES_IN_FLIGHT)));
         let mut before = 0;
@@ -120,7 +122,7 @@ impl Batcher {
             };
             let Ok(permit) = permit else { return };
             if others.available_permits() + 1 < limits::BATCHES_IN_FLIGHT && self.waiting.is_empty() {
-                // Others are under way: this one need not leave with the first that comes.
+                // Other batches are in flight, so this one can wait a moment to fill up.
                 let _ = clock::timeout(limits::PROPOSAL_LINGER, self.queue.until(before * 3 / 4)).await;
             }
             node.wait_until_applied_enough().await;
@@ -137,7 +139,7 @@ impl Batcher {
         }
     }
 
-    /// All that has come, within the bounds of a batch.
+    /// Takes the commands that have arrived, up to the limits of a batch.
     fn batch(&mut self) -> Vec<Proposal> {
         for next in self.queue.take() {
             self.waiting.add(next);
@@ -145,8 +147,9 @@ impl Batcher {
         self.waiting.batch()
     }
 
-    /// Fills a slot of the next entry with all commands that have arrived when the entry is made; does nothing if another member leads by then.
-    /// Permits bound the batches without an answer: a leader that is refused its entries, as while it hands over, does not go on making small ones.
+    /// Fills a slot of the next entry with all commands that have arrived when the entry is built. Does nothing if
+    /// another member leads by then. Permits bound the batches without a result, so that a leader whose entries are
+    /// rejected, as during a leadership transfer, does not keep making small ones.
     async fn fill_slot(&mut self, node: &Arc<Node>, in_flight: &Arc<Semaphore>) {
         let reserved = async {
             let permit = Arc::clone(in_flight).acquire_owned().await.ok()?;
@@ -171,12 +174,12 @@ impl Batcher {
     }
 }
 
-/// A batch until it has an answer.
+/// A batch that has no result yet.
 struct InFlight {
     proposals: Vec<Proposal>,
-    /// Until when a leader is looked for.
+    /// Deadline for finding a leader.
     deadline: Instant,
-    /// `None` once others need not wait for the answer any more.
+    /// `None` once later batches need not wait for this one's result.
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -185,14 +188,14 @@ impl InFlight {
         self.proposals.iter().map(|proposal| proposal.command.clone()).collect()
     }
 
-    /// The batch as a part of an entry. The thread that applies the entry answers it.
+    /// Converts the batch into a part of an entry. The apply thread delivers its result.
     fn for_entry(self, node: &Arc<Node>) -> Batch {
         let (commands, runtime) = (self.commands(), tokio::runtime::Handle::current());
         let node = Arc::clone(node);
         Batch::new(commands, ReplyTo::Callback(Box::new(move |answer| answered(node, &runtime, self, answer))))
     }
 
-    /// Answers the callers. A closed channel is a caller that gave up; its command stands.
+    /// Sends the replies to the callers. A caller that gave up has closed its channel; its command still takes effect.
     fn answer(self, node: &Node, replies: Replies) {
         let Self { proposals, permit, .. } = self;
         drop(permit);
@@ -214,7 +217,7 @@ fn refuse_all(proposals: Vec<Proposal>, error: &ProposeError) {
     }
 }
 
-/// Gets one batch proposed and its commands answered. Tries until there is an answer, or it cannot be known what happened, or no leader
+/// Proposes one batch and delivers its replies. Retries until there is a result, the outcome is unknown, or no leader
 /// appears in time.
 async fn dispatch(node: Arc<Node>, mut batch: InFlight) {
     loop {
@@ -235,7 +238,7 @@ async fn dispatch(node: Arc<Node>, mut batch: InFlight) {
     }
 }
 
-/// This member's own answer to a batch: told by the thread that applied it.
+/// Handles the result of a batch that this member proposed as the leader. Normally runs on the apply thread.
 fn answered(node: Arc<Node>, runtime: &tokio::runtime::Handle, batch: InFlight, answer: Answer) {
     match answer {
         Ok(replies) => batch.answer(&node, replies.into_iter().map(Ok).collect()),
@@ -248,9 +251,10 @@ fn answered(node: Arc<Node>, runtime: &tokio::runtime::Handle, batch: InFlight, 
     }
 }
 
-/// Waits until it is worth while to try again what was refused; an error if it is not.
+/// Waits until a refused batch may be retried, or returns the error for its callers.
 async fn again(node: &Node, refused: Refused, deadline: Instant) -> Result<(), ProposeError> {
     match refused {
+        // The batch is in no log, so a retry cannot apply it twice.
         Refused::NotLeader(_) => wait_for_leader(node, deadline).await,
         Refused::Overloaded => Err(ProposeError::Overloaded),
         Refused::Stopped => Err(ProposeError::Stopped),
@@ -280,7 +284,8 @@ async fn forward(node: &Node, leader: u64, batch: &mut InFlight) -> Result<Repli
         biased;
         answered = &mut answer => answered,
         () = node.loses(leader) => {
-            // A leader that handed over still answers; one that was cut off or sleeps does not, and the next one has time for others.
+            // A leader that transferred leadership still responds, but a partitioned or paused one does not. Release
+            // the permit, so that other batches can go to the new leader.
             batch.permit = None;
             let late = clock::timeout(limits::LAST_ANSWER, answer).await;
             late.map_err(|_| Refused::Unknown("the leader changed before it answered".to_owned()))?
@@ -293,7 +298,7 @@ async fn forward(node: &Node, leader: u64, batch: &mut InFlight) -> Result<Repli
     }
 }
 
-/// The leader's answer to `count` commands.
+/// Assembles the leader's response to `count` commands.
 fn collect(outcomes: Vec<Outcome>, count: usize) -> Result<Replies, Refused> {
     let mut all = Vec::with_capacity(count);
     for outcome in outcomes {
@@ -302,7 +307,7 @@ fn collect(outcomes: Vec<Outcome>, count: usize) -> Result<Replies, Refused> {
                 all.extend(from_message(replies))
             }
             Outcome::Refusal(refusal) if all.is_empty() => return Err(refused(refusal)),
-            _ => return Err(Refused::Unknown("the leader's answer makes no sense".to_owned())),
+            _ => return Err(Refused::Unknown("invalid response from the leader".to_owned())),
         }
     }
     Ok(all)

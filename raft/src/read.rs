@@ -1,9 +1,15 @@
-//! Linearizable reads by read index: one round at a time, which serves all reads that arrived before it began. A member asks the leader. The
-//! leader makes sure that no other has followed it, once for all members that asked before ([`crate::confirm`]). Then each read waits until its
-//! own member has applied that index.
+//! Linearizable reads by ReadIndex (Raft thesis, section 6.4). One round runs at a time, and serves all reads that
+//! arrived before it began.
 //!
-//! A round costs messages to a majority, however many reads it serves: under load a round waits for three quarters as many
-//! reads as the last one had, for a moment at most.
+//! 1. The member asks the leader for a read index.
+//! 2. The leader confirms with a quorum that it has not been deposed, once for all members that asked before
+//!    ([`crate::confirm`]). The index then covers every write that completed before the read began.
+//! 3. Each read waits until its own member has applied that index, so the local state includes those writes.
+//!
+//! Safety does not depend on clocks or leases.
+//!
+//! A round costs the same messages however many reads it serves. So under load a round waits briefly, until it has
+//! three quarters as many reads as the previous one.
 
 use std::sync::Arc;
 
@@ -30,7 +36,7 @@ pub enum ReadError {
 
 type Waiter = oneshot::Sender<Result<u64, ReadError>>;
 
-/// Entrance for reads. Cheap to clone.
+/// The sending end for reads. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Reads(arrivals::Sender<Waiter>);
 
@@ -65,21 +71,22 @@ impl Rounds {
         }
     }
 
-    /// Reads for the next round: waits for one, then for `wanted` of them, or a moment. `None` once the node stops.
+    /// Collects the reads of the next round: waits for one, then briefly for `wanted` of them. `None` once the node
+    /// stops.
     async fn gather(&self, stop: &CancellationToken, wanted: usize) -> Option<Vec<Waiter>> {
         tokio::select! {
             biased;
             () = stop.cancelled() => return None,
             () = self.0.until(1) => (),
         }
-        // Whether they come in time or not.
+        // The round starts after the timeout, too.
         let _ = clock::timeout(limits::READ_LINGER, self.0.until(wanted)).await;
         Some(self.0.take())
     }
 }
 
-/// Makes one confirmation after the other until the node stops. A question that comes while one is under way is answered by the next: only a
-/// confirmation that began after a read arrived says anything about that read.
+/// Runs one leadership confirmation after another until the node stops. A request that arrives during a confirmation is
+/// served by the next one: a quorum that responded before a read arrived proves nothing about that read.
 pub(crate) async fn confirm(mut questions: mpsc::Receiver<ReadQuestion>, node: Arc<Node>) {
     loop {
         let first = tokio::select! {
@@ -94,7 +101,7 @@ pub(crate) async fn confirm(mut questions: mpsc::Receiver<ReadQuestion>, node: A
         }
         let result = node.confirm().await;
         for question in asked {
-            // A closed channel is a reader that gave up.
+            // The reader may have given up.
             let _ = question.send(result.clone());
         }
     }
@@ -109,12 +116,13 @@ async fn release(node: Arc<Node>, waiters: Vec<Waiter>, result: Result<u64, Read
         }
     }
     for waiter in waiters {
-        // A closed channel is a reader that gave up.
+        // The reader may have given up.
         let _ = waiter.send(result.clone());
     }
 }
 
-/// The leader's index, asked for until there is one or the time is over. Asking twice does no harm.
+/// Gets a read index from the leader, retrying until the deadline. The request has no side effects, so retries are
+/// safe.
 async fn round(node: &Node) -> Result<u64, ReadError> {
     let deadline = clock::now() + limits::LEADER_WAIT;
     loop {
@@ -123,7 +131,7 @@ async fn round(node: &Node) -> Result<u64, ReadError> {
             Some(leader) => tokio::select! {
                 biased;
                 asked = ask(node, leader) => asked,
-                // A leader that was cut off or sleeps does not answer, and everybody else would wait behind this round.
+                // A partitioned or paused leader does not respond, and all later reads would wait behind this round.
                 () = node.loses(leader) => continue,
             },
             None => Err(Refused::NotLeader(None)),
@@ -150,7 +158,7 @@ async fn ask(node: &Node, leader: u64) -> Result<u64, Refused> {
     match link.read_index().await.map_err(|status| Refused::Unknown(status.message().to_owned()))? {
         Some(Outcome::Index(index)) => Ok(index),
         Some(Outcome::Refusal(refusal)) => Err(refused(refusal)),
-        _ => Err(Refused::Unknown("the leader's answer makes no sense".to_owned())),
+        _ => Err(Refused::Unknown("invalid response from the leader".to_owned())),
     }
 }
 

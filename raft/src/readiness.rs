@@ -1,6 +1,8 @@
-//! Whether members may be changed as things are: a change must never leave a group that cannot agree on anything any more, not
-//! even on taking the change back. Pure: it judges what the leader knows ([`View`]), and the leader asks until the answer is yes
-//! or its patience is over, because what it knows is some milliseconds old.
+//! Health checks for membership changes, like etcd's strict reconfiguration check. A change must never leave the group
+//! without a live quorum, which could not even undo the change.
+//!
+//! Pure: it evaluates the leader's [`View`]. That view is some milliseconds old, so the leader repeats a check until it
+//! passes or times out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +20,7 @@ pub(crate) struct View {
     voters: BTreeSet<u64>,
     /// Members with an API address. The others of a Kubernetes cluster are witnesses, which run no controllers.
     serving: BTreeSet<u64>,
-    /// Heard of lately, the leader itself among them.
+    /// Members that responded recently, including the leader.
     alive: BTreeSet<u64>,
     /// The index after the last entry each has on stable storage; absent before anything is known.
     matched: BTreeMap<u64, u64>,
@@ -27,7 +29,7 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// `patience` is how old a sign of life may be.
+    /// A member counts as alive if its last heartbeat response is at most `max_age` old.
     pub fn of(metrics: &RaftMetrics<TypeConfig>, patience: Duration) -> Self {
         let heard = metrics.heartbeat.iter().flatten();
         let lately = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() <= patience));
@@ -42,8 +44,8 @@ impl View {
         }
     }
 
-    /// A member may go if a quorum of those that vote now is alive, who must agree to it, and one of those that stay. Removing a dead
-    /// one is therefore always possible where anything is.
+    /// Allows a removal if a quorum of the current voters is alive, to commit it, and a quorum of the remaining voters
+    /// too. A dead member can therefore be removed whenever the cluster can commit at all.
     pub fn judge_removal(&self, id: u64) -> Result<(), Refused> {
         let mut staying = self.voters.clone();
         if !staying.remove(&id) {
@@ -56,8 +58,8 @@ impl View {
         self.judge_quorum(&staying, "there would be")
     }
 
-    /// A learner may vote once it has nearly everything and is alive, and if the larger quorum is alive too: until it had caught up it
-    /// would hold up every write.
+    /// Allows a promotion if the learner is alive and nearly caught up, and the larger quorum is alive too. A lagging
+    /// voter could delay every write until it has caught up.
     pub fn judge_promotion(&self, id: u64) -> Result<(), Refused> {
         let behind = |what: String| Err(Refused::Invalid(format!("member {id} has still to catch up: {what}")));
         let most = limits::PROMOTE_LAG.min(self.next.saturating_sub(1) / 10);
@@ -72,7 +74,8 @@ impl View {
         self.judge_quorum(&voting, "there would be")
     }
 
-    /// The voter to lead after member `id`: one that is alive, if possible no witness, and of these the one that lacks least.
+    /// Chooses the successor of leader `id`: preferably a voter that is alive, then one that is not a witness, then the
+    /// most up to date.
     pub fn successor(&self, id: u64) -> Option<u64> {
         let others = self.voters.iter().copied().filter(|voter| *voter != id);
         others.max_by_key(|voter| (self.alive.contains(voter), self.serving.contains(voter), self.matched.get(voter)))

@@ -1,14 +1,14 @@
-//! The point up to which the log can be cut. Entries stay for a while after a snapshot holds them, so that a member that was away for a short
-//! time finds what it missed, and for as long as a member that is alive catches up.
+//! Log retention: decides how far the log can be purged. Entries are retained for a while after a snapshot covers them,
+//! so that a member that was briefly away can catch up from the log, and for as long as a live member is catching up.
 //!
-//! Pure. Always holds: at least the bytes asked for, and at most one step and one entry more, lie at or above [`Recent::first`]; what is
-//! cut is in the snapshot.
+//! Pure. Always holds: the entries from [`Recent::first`] on have at least the requested bytes, and at most one step
+//! and one entry more. Purged entries are covered by the snapshot.
 
 use std::collections::VecDeque;
 
 use crate::limits;
 
-/// Marks, so that at most an eighth more is kept than asked for.
+/// Number of marks, so that at most an eighth more is retained than requested.
 const STEPS: usize = 8;
 
 pub(crate) struct Recent {
@@ -53,12 +53,12 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    /// The last entry that may go, if there is one. `missing` are the first entries that members lack which are there.
+    /// The last entry that may be purged, if any. `missing` has, for each live member, the first entry that it lacks.
     pub fn cut(&self, missing: impl Iterator<Item = u64>) -> Option<u64> {
         let after = self.snapshot.saturating_add(1);
         let by_number = after.saturating_sub(self.entries);
         let by_size = self.recent.min(after.saturating_sub(limits::ENTRIES_KEPT_ALWAYS.min(self.entries)));
-        // The disk is not filled for one that is slow: it gets the next snapshot.
+        // Do not fill the disk for a slow member: it gets the next snapshot instead.
         let held = missing.filter(|first| *first >= self.held);
         held.chain([by_number.max(by_size)]).min()?.checked_sub(1)
     }

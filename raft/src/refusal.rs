@@ -1,5 +1,4 @@
-//! Why commands, reads and changes were not carried out: what callers are told ([`ProposeError`]), and what members tell each other
-//! ([`Refused`]).
+//! Errors of proposals, reads and membership changes: [`ProposeError`] for callers, and [`Refused`] between members.
 
 use openraft::errors::ForwardToLeader;
 use pintle_proto::raft_v1 as pb;
@@ -39,10 +38,10 @@ impl ProposeError {
     }
 }
 
-/// Why a member did not do what leaders do. The forms a leader's refusal has on the wire too.
+/// Why a member did not carry out a request meant for the leader. It is also sent over the wire.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
-    /// Nothing was done; another leads, if it is known which.
+    /// Nothing was done. Holds the current leader, if it is known.
     NotLeader(Option<u64>),
     Overloaded,
     /// Nothing was done and nothing will be for the same request.
@@ -83,7 +82,7 @@ pub(crate) fn failed(status: &tonic::Status) -> Refused {
     if was_not_sent(status) { Refused::NotLeader(None) } else { Refused::Unknown(status.message().to_owned()) }
 }
 
-/// openraft's "somebody else leads"; a leader that names itself has only lost touch.
+/// Converts openraft's `ForwardToLeader`. A leader that names itself has only lost contact with its quorum.
 pub(crate) fn not_leader(forward: &ForwardToLeader<TypeConfig>) -> Refused {
     Refused::NotLeader(forward.leader_id)
 }

@@ -1,5 +1,6 @@
-//! Round trip times to the other members, measured every few seconds, and with them which members answer. Heartbeats are no measure: a late one is
-//! given up, so that a slow peer would seem to have no round trips at all, and followers send none.
+//! Measures the round-trip time to the other members every few seconds, and thereby which of them respond. Heartbeats
+//! cannot serve for this: followers send none, and a late one is abandoned, so a slow peer would have no samples at
+//! all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

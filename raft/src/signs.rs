@@ -1,4 +1,5 @@
-//! Signs that the leader's process has ended, and a follower's promise to one candidate. [`crate::succession`] acts on them.
+//! Tracks whether the leader's process is alive, and which candidate this follower has agreed to. [`crate::succession`]
+//! acts on both.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,23 +10,24 @@ use tokio::sync::{Notify, watch};
 
 use crate::core::Vote;
 
-/// Signs that the leader's process has ended, and whom this member has agreed to as the next leader.
+/// Evidence that the leader's process has ended, and the candidate that this member has agreed to as its successor.
 pub(crate) struct Signs {
     heartbeat: Duration,
-    /// Shortest silence of leaders that is taken for a sign.
+    /// Shortest silence of the leader that counts as evidence.
     pub silence: Duration,
-    /// Messages that came from leaders.
+    /// Number of messages received from leaders.
     spoken: AtomicU64,
-    /// Ticks since the last of them. Not time: a member that was itself stopped must not blame the leader.
+    /// Ticks since the last such message. Ticks rather than time, so that a member that was paused does not blame the
+    /// leader.
     silent_ticks: AtomicU64,
     /// A stream that a peer had open has ended.
     pub stream_ended: Notify,
-    /// The leadership that was found to have ended last, and the messages that had come from leaders by then.
+    /// The last leader that was found to have ended, and the message count at that time.
     ended: watch::Sender<Option<(Vote, u64)>>,
     agreed: Mutex<Option<Agreement>>,
 }
 
-/// Whom this member last agreed to as the one who follows a leader.
+/// The candidate that this member last agreed to as the successor of a leader.
 #[derive(Clone, Copy, Debug)]
 struct Agreement {
     leader: Vote,
@@ -36,8 +38,8 @@ struct Agreement {
 impl Signs {
     pub const TICKS_IN_LEASE: u32 = 4;
 
-    /// `lease` is the shortest silence after which another leader is elected without any other sign. A quarter of it is long enough for a leader
-    /// that lives to open a broken connection anew.
+    /// `lease` is the shortest silence after which the election timeout fires. A quarter of it is long enough for a
+    /// live leader to reopen a broken connection.
     pub fn new(heartbeat: Duration, lease: Duration) -> Self {
         Self {
             heartbeat,
@@ -50,7 +52,7 @@ impl Signs {
         }
     }
 
-    /// A message has come from a member that leads, or believes so.
+    /// Records a message from a member that leads, or believes that it does.
     pub fn leader_spoke(&self) {
         self.spoken.fetch_add(1, Ordering::Relaxed);
         self.silent_ticks.store(0, Ordering::Relaxed);
@@ -61,7 +63,8 @@ impl Signs {
         self.silent_ticks.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether no leader has spoken for two leases, in which another one would have been elected if that were possible.
+    /// Whether no leader has sent a message for two leases, in which another one would have been elected if that were
+    /// possible.
     pub fn is_silent(&self) -> bool {
         self.silent_ticks.load(Ordering::Relaxed) > u64::from(2 * Self::TICKS_IN_LEASE)
     }
@@ -71,12 +74,12 @@ impl Signs {
         self.spoken.load(Ordering::Relaxed)
     }
 
-    /// Notes that the process of `leader` has ended, unless a message comes after the first `spoken`.
+    /// Records that the process of `leader` has ended. This holds only while the message count stays at `messages`.
     pub fn found_ended(&self, leader: Vote, spoken: u64) {
         self.ended.send_replace(Some((leader, spoken)));
     }
 
-    /// Whether the process of `leader` was found to have ended, and nobody has spoken as a leader since.
+    /// Whether the process of `leader` was found to have ended, and no leader has sent a message since.
     pub fn has_ended(&self, leader: Vote) -> bool {
         *self.ended.borrow() == Some((leader, self.spoken()))
     }
@@ -88,7 +91,7 @@ impl Signs {
         matches!(clock::timeout(limit, found).await, Ok(Ok(_)))
     }
 
-    /// Agrees to one candidate at a time: two that stood for election at once would take each other's votes.
+    /// Agrees to one candidate at a time: two simultaneous candidates would split the vote.
     pub fn agree(&self, leader: Vote, candidate: u64) -> bool {
         let (mut agreed, now) = (self.agreed.lock(), clock::now());
         if agreed.is_some_and(|one| one.leader == leader && one.candidate != candidate && now < one.until) {
@@ -98,7 +101,7 @@ impl Signs {
         true
     }
 
-    /// The candidate found no majority: another may try.
+    /// Withdraws the agreement after the candidate found no majority, so that another may try.
     pub fn disagree(&self) {
         *self.agreed.lock() = None;
     }

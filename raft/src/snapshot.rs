@@ -1,11 +1,13 @@
-//! Checkpoints of the state machine on disk: made here, sent to members that are too far behind, received from a leader.
+//! Snapshots (Raft paper, section 7): checkpoints of the state machine on disk. They are created here, sent to members
+//! that are too far behind, and received from a leader (InstallSnapshot).
 //!
-//! `snap/` holds one current snapshot `<index>-<term>/` with the files in `data/` and a sealed manifest, besides temporary
-//! directories. A snapshot exists once its manifest does: everything in it was synced before.
+//! `snap/` holds the current snapshot `<index>-<term>/`, with its files in `data/` and a checksummed manifest, and
+//! temporary directories. The manifest is written after all files are synced, so a snapshot that has one is complete. A
+//! snapshot covers only applied entries, which are committed, so it can replace that prefix of any member's log.
 //!
-//! Always holds: opening removes nothing; what is of no use is removed by [`Snapshots::sweep`], once the start-up checks have
-//! passed (I14). Later a directory is given up when its last user drops it, so that a transfer is never cut off by the next
-//! snapshot; a thread of its own removes it ([`Sweeper`]), and no lock that Raft's core may want is held over disk work.
+//! Always holds: opening removes nothing; [`Snapshots::sweep`] removes leftovers once the start-up checks have passed
+//! (I14). Later, a directory is released when its last user drops it, so the next snapshot never interrupts a transfer.
+//! A separate thread removes it ([`Sweeper`]), and no lock that Raft's core may need is held during disk I/O.
 
 use std::fs::{self, File};
 use std::io;
@@ -106,14 +108,14 @@ impl Drop for SnapshotDir {
 /// All snapshots of this member.
 pub(crate) struct Snapshots {
     dir: PathBuf,
-    /// Held for a moment only: openraft's tasks ask for it.
+    /// Held only briefly, because openraft's tasks take it.
     current: Mutex<Option<Arc<SnapshotDir>>>,
     /// Held while one is being made current: one at a time.
     promoting: Mutex<()>,
     temporaries: AtomicU64,
     /// Useless directories found at the start.
     leftovers: Mutex<Vec<PathBuf>>,
-    /// Why the last snapshot that cannot be read cannot.
+    /// The error of the last snapshot that could not be read at start.
     unreadable: Option<String>,
     sweeper: Sweeper,
     meters: OnceLock<SnapshotMeters>,
@@ -164,18 +166,18 @@ impl Snapshots {
         })
     }
 
-    /// Has it measured how long it takes to make one.
+    /// Records the duration of snapshot creation in these metrics.
     pub fn measured_by(&self, meters: &SnapshotMeters) {
         let _ = self.meters.set(meters.clone()); // once
     }
 
-    /// Why a snapshot found at start is none.
+    /// The error of a snapshot that could not be read at start, if any.
     pub fn unreadable(&self) -> Option<&str> {
         self.unreadable.as_deref()
     }
 
-    /// Removes what is of no use. Only once everything else in the data directory was found to be in order: until then
-    /// somebody may want to look at it.
+    /// Removes leftover directories. Call it only after the rest of the data directory has passed its checks: otherwise
+    /// an operator may want to inspect them.
     pub fn sweep(&self) {
         for path in self.leftovers.lock().drain(..) {
             tracing::info!(path = %path.display(), "removing what is left of a snapshot");
@@ -212,7 +214,8 @@ impl Snapshots {
         Ok(snapshot)
     }
 
-    /// Makes a complete, synced snapshot the current one, unless it is or there is a newer one. Blocks on syncs.
+    /// Makes a complete, synced snapshot the current one, unless the current one is at least as new. So the snapshot
+    /// never moves backwards, and always covers the purged part of the log. Blocks on syncs.
     pub fn promote(&self, snapshot: Arc<SnapshotDir>) -> io::Result<Arc<SnapshotDir>> {
         let _only = self.promoting.lock();
         if let Some(held) = self.current()
@@ -428,7 +431,7 @@ fn temporary_number(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_prefix(TEMPORARY)?.parse().ok()
 }
 
-/// A snapshot of a member that does not run: where it ends, and where its files are.
+/// A snapshot found by offline inspection: its last log id and the directory of its files.
 pub(crate) type Found = (Option<RaftLogId>, PathBuf);
 
 /// The snapshots in `data_dir`, oldest first, and why the others cannot be read. Changes nothing.
@@ -575,8 +578,8 @@ mod tests {
             .collect()
     }
 
-    /// A member of etcd to which a second snapshot was sent while it was still taking in the first panicked. Here each is received into a
-    /// place of its own; they are made current one at a time, and the one that reaches further stays, in whatever order they end.
+    /// An etcd member panicked when it was sent a second snapshot while still receiving the first. Here each is
+    /// received into its own directory. They become current one at a time, and the newer one wins in either order.
     #[test]
     fn etcd_18055_two_snapshots_that_are_received_at_once_do_not_disturb_each_other() {
         let there = tempfile::tempdir().expect("temporary directory");

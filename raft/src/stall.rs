@@ -1,8 +1,9 @@
-//! A leader whose disk does not answer hands over, and so does one whose entries do not arrive at a majority: a router may lose large packets only.
-//! Such a leader goes on sending heartbeats, so that nobody else would take the lead, while nothing that anybody writes is acknowledged.
+//! Transfers leadership away from a leader that cannot make progress: its disk hangs, or its entries do not reach a
+//! majority (a router may drop only large packets). Such a leader still sends heartbeats, so no election would start,
+//! although no write is acknowledged.
 //!
-//! Always holds: this only asks another member to stand for election. What is slow now and then is left alone: a write must have taken as long as a
-//! silence after which followers look for another leader, and an entry must have waited for a majority twice as long.
+//! Always holds: this only asks another member to campaign. Occasional slowness is tolerated: a write must have taken
+//! as long as the election timeout, or an entry must have waited for a majority twice as long.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::node::Node;
 pub(crate) async fn run(node: Arc<Node>) {
     let watching = async {
         let (mut ticker, mut told) = (clock::ticker(node.lease / 8), false);
-        // The entry that waits for a majority, and since when. What it waited under another leader is not held against this one.
+        // The entry that waits for a majority, and since when. Time under another leader does not count.
         let mut waits: Option<(u64, clock::Instant)> = None;
         loop {
             ticker.tick().await;
@@ -33,12 +34,12 @@ pub(crate) async fn run(node: Arc<Node>) {
             if !node.leads() {
                 continue;
             }
-            // Once a trouble: there may be nobody to take over.
+            // Log once per stall: there may be no member to take over.
             if !std::mem::replace(&mut told, true) {
                 tracing::warn!(limit = ?node.lease, "{trouble}, another member is to lead");
             }
             if let Err(refused) = node.transfer(None).await {
-                tracing::debug!(?refused, "nobody took over from a leader: {trouble}");
+                tracing::debug!(?refused, "leadership transfer failed: {trouble}");
             }
         }
     };

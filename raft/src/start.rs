@@ -1,8 +1,8 @@
-//! Starts a member: has the data directory proven ([`crate::storage`]), starts the threads, and wires them together.
-//! Stopping it takes bounded time, whatever hangs.
+//! Starts a member: verifies the data directory ([`crate::storage`]), starts the threads and wires them together.
+//! Stopping takes bounded time, even if something hangs.
 //!
-//! Raft has a runtime and threads of its own, so that neither requests nor RocksDB's background work delay it: the
-//! runtime (core, transport), the log writer and the apply thread.
+//! Raft has its own runtime (core, transport), log writer and apply thread, so that neither requests nor RocksDB's
+//! background work delay it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -119,7 +119,7 @@ struct Threads {
 }
 
 impl Threads {
-    /// Ends them, or abandons them: whoever stops a member is not kept waiting by a disk or a state machine that hangs.
+    /// Stops the threads, or abandons them after a timeout, so that a hung disk or state machine cannot block shutdown.
     fn stop(self) {
         if let Some(apply) = self.apply {
             apply.join(limits::THREAD_STOP);
@@ -190,7 +190,7 @@ async fn assemble(
     Ok(Member { handle: Handle { node, proposals, reads, runtime, halt, closed }, threads })
 }
 
-/// Starts Raft on what was opened, and the tasks around it. The log's writer and the state machine's worker must be at work.
+/// Starts openraft on the opened storage, and the tasks around it. The log writer and the apply worker must be running.
 pub(crate) async fn compose(
     options: &Options,
     opened: Opened,
@@ -276,7 +276,7 @@ fn config(options: &Options, joining: bool) -> Result<openraft::Config, StartErr
         max_payload_entries: limits::APPEND_ENTRIES,
         // We trigger snapshots ourselves, by size and number of what was applied.
         snapshot_policy: openraft::SnapshotPolicy::Never,
-        // Nor does it cut the log by itself: we know of sizes and of who catches up.
+        // We also purge the log ourselves, because we know the entry sizes and which members are catching up.
         max_in_snapshot_log_to_keep: u64::MAX,
         state_machine_channel_size: Some(limits::APPLY_COMMANDS),
         enable_pre_vote: Some(true),
@@ -288,8 +288,8 @@ fn config(options: &Options, joining: bool) -> Result<openraft::Config, StartErr
         enable_leader_restore: Some(false),
         // Followers get an entry while the leader syncs it, not after the next message to the core.
         broadcast_submitted_on_append: Some(true),
-        // A member whose disk was wiped starts over. That it does not vote meanwhile is our business (`identity`); one that
-        // lost only a part of its log does not start at all.
+        // A member whose disk was wiped starts over. `identity` keeps it from voting meanwhile. A member that lost only
+        // a part of its log does not start at all.
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     };

@@ -64,8 +64,9 @@ impl Status {
     }
 }
 
-/// Derives the status from openraft's metrics, and from how far is applied: openraft's word is ahead of that. `lease` is how long a leader
-/// may go without hearing from a quorum before it must not call itself one.
+/// Derives the status from openraft's metrics and from `applied`, because openraft's applied index runs ahead of the
+/// real one. `lease` is how long a leader may go without hearing from a quorum before it stops reporting itself as the
+/// leader.
 pub(crate) fn status(
     metrics: &RaftMetrics<TypeConfig>,
     applied: u64,

@@ -1,5 +1,5 @@
-//! Opens what a member has on disk and proves that it fits together (I14), before anything is changed: whose directory it is,
-//! that the log is whole, and that log, snapshot and state are pieces of one history.
+//! Crash recovery: opens a member's data and verifies that it is consistent (I14) before anything is changed. It checks
+//! the owner of the directory, the integrity of the log, and that log, snapshot and state belong to one history.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::machine::{LogId, StateMachine};
 use crate::options::{Options, StartError};
 use crate::snapshot::Snapshots;
 
-/// The data on disk, opened and proven; and the two workers, which are not at work yet.
+/// The opened and verified data, and the two workers, which are not running yet.
 pub(crate) struct Storage {
     pub writer: log::Worker,
     pub applier: apply::Worker,
@@ -102,7 +102,7 @@ impl From<StartError> for CheckError {
     }
 }
 
-/// Whether both can be in one history: a later index never has an earlier term, and the same index has the same term.
+/// Whether both ids can be in one log: terms never decrease as the index grows, and an index has one term.
 fn agree(a: LogId, b: LogId) -> bool {
     match a.index.cmp(&b.index) {
         std::cmp::Ordering::Less => a.term <= b.term,
@@ -111,8 +111,10 @@ fn agree(a: LogId, b: LogId) -> bool {
     }
 }
 
-/// purged <= snapshot; what the log lacks is in the state or the snapshot; the state is not ahead of the log; and where two
-/// of them meet they hold the same entry. `at` reads the log's entry at an index.
+/// Checks that the snapshot covers all purged entries, that the state or the snapshot holds whatever the log lacks,
+/// that the state is not ahead of the log, and that they agree where they overlap. Comparing ids is enough: by Log
+/// Matching (Raft paper, section 5.3), the same index and term imply the same entries up to there. `at` returns the
+/// log's id at an index.
 pub(crate) fn check(
     History { purged, snapshot, applied, last }: History,
     at: impl Fn(u64) -> io::Result<Option<LogId>>,
@@ -140,7 +142,7 @@ pub(crate) fn check(
         && let Some(found) = at(snapshot.index).map_err(CheckError::Read)?
         && found.term > snapshot.term
     {
-        // An older one is a tail that the snapshot overruled, see `drop_overruled`.
+        // An entry of an older term is a tail that the snapshot supersedes, see `drop_overruled`.
         return Err(StartError::SnapshotReplaced { snapshot, found }.into());
     }
     match applied {
@@ -159,8 +161,9 @@ pub(crate) fn check(
     }
 }
 
-/// Ends the log before the snapshot if it holds another entry where the snapshot ends: a crash came after the snapshot was
-/// received and before the log, which it overrules from there on, was truncated.
+/// Truncates the log if it conflicts with the snapshot's last entry. This happens after a crash between receiving a
+/// snapshot and truncating the log. The snapshot's entry is committed, so the conflicting entry and all later ones
+/// never were, and can be dropped (Raft paper, figure 13).
 pub(crate) async fn drop_overruled(store: &mut LogStore, snapshots: &Snapshots) -> Result<(), StartError> {
     let io = |source| StartError::Io { what: "the raft log".to_owned(), source };
     let Some(snapshot) = newest(snapshots) else { return Ok(()) };

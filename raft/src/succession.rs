@@ -1,22 +1,24 @@
-//! Follows a leader whose process has ended at once, instead of after the election timeout.
+//! Fast failover: replaces a leader whose process has ended at once, without waiting for the election timeout.
 //!
-//! A process that ends takes its connections with it, and nothing listens at its port any more. A follower that loses a peer's stream asks
-//! the leader whether it still leads. The leader has ended if its port refuses connections, or if a new process there says that it does not
-//! lead; twice, with a quarter of the shortest election timeout between in which no leader spoke. Silence alone is no sign of an end: machines
-//! without power, networks that are cut and leaders that are slow are left to the election timeout.
+//! When a process ends, its connections close and its port refuses new ones. A follower that loses a peer's stream
+//! probes the leader. The leader counts as ended if its port refuses connections, or if a new process there reports
+//! that it does not lead. This must happen twice, a quarter of the shortest election timeout apart, with no leader
+//! message in between. Silence alone is no evidence: power loss, partitions and slow leaders are left to the election
+//! timeout.
 //!
 //! ```text
 //! leader ✕      follower 1                         follower 2
 //!        stream ends                               stream ends
 //!        port refuses, and again after a silence   port refuses, and again after a silence
-//!                    ── may I follow it? ────────►  found the same, has no newer entries
+//!                    ── may I succeed it? ───────►  found the same, has no newer entries
 //!                    ◄──────────────────── yes ──   ends the leader's lease, agrees to nobody else for now
-//!        stands for election: openraft's votes, as always
+//!        campaigns: openraft's normal election
 //! ```
 //!
-//! Always holds: no entry and no vote rests on this. Who stands for election needs the votes of a majority, given by their logs and terms as
-//! ever; a wrong conclusion costs an election. It takes a majority of the voters to come to one: a connection that breaks, or one member whose
-//! way to the leader is cut, disturbs nobody.
+//! Always holds: this affects only the timing of elections, on which Raft's safety does not depend. The candidate still
+//! needs a majority of votes under the usual term and log rules, so a wrong conclusion costs only an election. A
+//! majority of the voters must reach the conclusion, so a broken connection or one partitioned follower disrupts
+//! nothing.
 
 use std::sync::Arc;
 
@@ -34,7 +36,7 @@ use crate::node::Node;
 use crate::transport::Leadership;
 use crate::wire;
 
-/// Looks after the leader until the node stops.
+/// Monitors the leader until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let watching = async {
         loop {
@@ -54,7 +56,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 impl Node {
-    /// The leadership of another member that this one follows, if it may vote.
+    /// The vote of the leader that this member follows, if this member may vote.
     fn followed(&self) -> Option<Vote> {
         let vote = self.raft.server_metrics().borrow_watched().vote;
         let me = self.me().id;
@@ -66,7 +68,7 @@ impl Node {
         self.raft.data_metrics().borrow_watched().last_log
     }
 
-    /// Asks the leader until it is clear that its process has ended, or that it leads; or until the election timeout takes over.
+    /// Probes the leader until it has clearly ended or clearly leads, or until the election timeout takes over.
     async fn finds_ended(&self, leader: Vote) -> bool {
         let deadline = clock::now() + self.lease;
         let mut found = None;
@@ -83,7 +85,7 @@ impl Node {
                     found = Some(spoken);
                     self.signs.silence
                 }
-                // A process that is just ending accepts connections that nobody answers.
+                // A process that is exiting may still accept connections without responding.
                 Leadership::Unknown => {
                     found = None;
                     limits::LEADER_RETRY
@@ -137,8 +139,9 @@ impl Node {
         true
     }
 
-    /// Whether this member agrees that `candidate` follows a leader at once: it has found out by itself that the leader has ended, and has no
-    /// entries that the candidate lacks. From then on it does not keep its vote back for that leader.
+    /// Whether this member agrees that `candidate` succeeds the leader at once. It must have found by itself that the
+    /// leader has ended, and have no entries that the candidate lacks. From then on the old leader's lease no longer
+    /// withholds its vote.
     pub async fn agrees_to(&self, candidate: u64, succession: pb::Succession) -> bool {
         let Ok(leader) = wire::from_vote(succession.leader) else { return false };
         if self.followed() != Some(leader) {
@@ -152,7 +155,7 @@ impl Node {
         if is_behind || self.followed() != Some(leader) || !self.signs.agree(leader, candidate) {
             return false;
         }
-        // To openraft a leader that has ended is one that hands its leadership over.
+        // Present it to openraft as a leadership transfer, which ends the lease.
         let handed_over = TransferLeaderRequest::new(leader, candidate, None);
         matches!(self.raft.handle_transfer_leader(handed_over).await, Ok(Ok(())))
     }

@@ -24,7 +24,8 @@ impl Running {
         Ok(Self { name, thread, ended: Mutex::new(ended) })
     }
 
-    /// Waits until the thread has ended, at most for `limit`; tells whether it has. Blocks. One that has not is left to itself.
+    /// Waits at most `limit` for the thread to end, and returns whether it has. Blocks. A thread that has not ended is
+    /// abandoned.
     pub fn wait(self, limit: Duration) -> bool {
         if self.ended.lock().recv_timeout(limit) == Err(mpsc::RecvTimeoutError::Timeout) {
             tracing::error!(thread = self.name, ?limit, "a thread of raft does not end, it is abandoned");

@@ -22,7 +22,7 @@ use crate::refusal::ProposeError;
 pub enum Lane {
     /// Lease renewals and commands of the members themselves. Leaves before all flows, with at most half of a batch while flows wait.
     Urgent,
-    /// Commands of one client, by a number of its own. Each flow has the same share.
+    /// Commands of one client, identified by a number. Each flow has the same share.
     Flow(u64),
 }
 
@@ -110,7 +110,7 @@ impl Waiting {
         for proposal in self.fresh.drain(..) {
             match proposal.lane {
                 Lane::Urgent => self.urgent.push_back(proposal),
-                // One flow does not take all the room from the others.
+                // One flow must not use up the capacity of the others.
                 Lane::Flow(flow) if self.flows.waiting(flow) >= limits::PROPOSALS_OF_FLOW => {
                     let _ = proposal.reply.send(Err(ProposeError::Overloaded)); // the caller may have given up
                 }

@@ -1,5 +1,5 @@
-//! Between openraft's types and the messages of `pintle.raft.v1`. What comes from a peer is checked here: a message that
-//! lacks a part, or has an impossible one, is a value, never a panic.
+//! Conversions between openraft's types and the messages of `pintle.raft.v1`. Input from peers is validated here: a
+//! missing or invalid field yields an error, never a panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use prost::Message;
 use crate::core::{Batch, Entry, Membership, RaftLogId, Record, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use crate::machine::Peer;
 
-/// A message of a peer that cannot be.
+/// An invalid message from a peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("{0} is missing")]

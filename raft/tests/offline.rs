@@ -1,4 +1,4 @@
-//! What is done to data directories while nobody runs on them, and members that start on the result.
+//! Offline changes to data directories, and members that start on the result.
 
 mod support;
 

@@ -1,7 +1,8 @@
-//! The histograms in which openraft counts how large its batches are and how long they take.
+//! Histograms of openraft's batch sizes and latencies.
 //!
-//! The crate that openraft names for this makes tables for sixteen precisions when the first histogram is made: 30 MB in every server, which is
-//! more than all else that an idle one keeps. This one has the same interface, as far as openraft uses it, and one precision, without tables.
+//! This crate replaces the one that openraft depends on, which builds tables for sixteen precisions with its first
+//! histogram: 30 MB in every server, more than all else that an idle one holds. It has the same interface, as far as
+//! openraft uses it, with one precision and no tables.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -10,7 +11,7 @@ use std::marker::PhantomData;
 const STEPS: usize = 4;
 const BUCKETS: usize = 64 * STEPS;
 
-/// Counts of values by their size: a value is told from others that differ by a quarter or more.
+/// Counts values in logarithmic buckets. Values that differ by a quarter or more fall into different buckets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: Box<[u64; BUCKETS]>,

@@ -37,7 +37,7 @@ impl Node {
         } else if own.accepts(sender, || self.raft.data_metrics().borrow_watched().last_log.is_none()) {
             return Ok(());
         }
-        // A founder that is a moment late has not adopted the leader's id yet; that is no news.
+        // A founder that is slightly late has not adopted the leader's id yet, which is not worth a warning.
         if !sender.may_join(own) && self.refused.lock().replace(sender.id) != Some(sender.id) {
             tracing::warn!(
                 member = format!("{from:x}"),

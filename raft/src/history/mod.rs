@@ -58,7 +58,7 @@ impl History {
         self.replace(&mut state, settled)
     }
 
-    /// Keeps the directory from starting again.
+    /// Marks the directory so that it refuses to start again.
     fn disown(&self) -> io::Result<()> {
         let state = self.state.lock();
         file::write(&self.dir, Stored::Disowned(state.tag))

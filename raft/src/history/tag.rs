@@ -1,4 +1,4 @@
-//! What a member says about its history with each call, and whose calls it accepts. Pure.
+//! The history tag that a member sends with each call, and the rules for accepting a peer's tag. Pure.
 
 use std::fmt;
 

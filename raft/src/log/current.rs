@@ -1,8 +1,9 @@
-//! The file of the log that is written to, from front to back.
+//! The log file that is being appended to.
 //!
-//! Always holds: a write goes only where zeros were written and synced before. Its sync then changes nothing but content. A block that was
-//! only set aside would become part of the file with the file system's journal, after its content; if that fails while a sync waits for it,
-//! as when the file system stops, ext4 answers that all is synced, and shows zeros from then on.
+//! Always holds: a write goes only where zeros were written and synced before, so its sync changes no metadata. A block
+//! that was only allocated would become part of the file through the file system's journal, after its content. If that
+//! journal commit fails while a sync waits for it, as when the file system shuts down, ext4 reports success and returns
+//! zeros from then on.
 
 use std::fs::File;
 use std::io;
@@ -27,9 +28,11 @@ pub(super) struct Current {
 }
 
 impl Current {
-    /// Goes on where a file ends. What a crash left of a write is wiped out: the next one may be shorter. [`Self::sync`] must follow.
+    /// Resumes writing at the end of a file. A torn write is zeroed, because the next write may be shorter.
+    /// [`Self::sync`] must follow.
     pub fn resume(file: Arc<File>, head: Head, end: End) -> io::Result<Self> {
-        // If its sync failed once, the kernel takes it for written although it is in memory only.
+        // Rewrite the last write: after a failed fsync the kernel marks its pages clean, although they are only in
+        // memory.
         if let Some((at, until)) = end.last {
             let mut last = vec![0; usize::try_from(until - at).map_err(io::Error::other)?];
             file.read_exact_at(&mut last, at)?;
@@ -40,7 +43,7 @@ impl Current {
         Ok(current)
     }
 
-    /// Begins a file that has its head. It must be synced as a whole then.
+    /// Starts a new file whose header is written. The caller must then sync the whole file.
     pub fn begin(file: Arc<File>, head: Head) -> io::Result<Self> {
         let at = SECTOR as u64;
         let mut current = Self { file, head, at, sequence: head.first, prepared: at };
@@ -56,19 +59,19 @@ impl Current {
         self.at.saturating_add(bytes as u64) <= self.head.size
     }
 
-    /// Writes and syncs; there must be room. Answers how long it took.
+    /// Writes and syncs `bytes`, which must fit the file. Returns how long that took.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<Took> {
         let began = clock::now();
         let length = bytes.len() as u64;
         let end = self.at + length;
         if self.prepared < end {
-            // Longer than those before it let expect.
+            // The write is longer than the zeroed space.
             self.prepare(end)?;
             self.sync()?;
         }
         self.file.write_all_at(bytes, self.at)?;
         if self.prepared < end + length + limits::PREPARED_BYTES / 2 {
-            // The next ones may be as long. Synced together with this one.
+            // The next writes may be as long. The zeros are synced together with this write.
             self.prepare(end + length + limits::PREPARED_BYTES)?;
         }
         let writing = began.elapsed();

@@ -1,5 +1,5 @@
-//! What the fuzzer gives its bytes to: a file of the log, as it may be found on a disk. Beside that nothing panics, what is read ends within
-//! the file, and what was read is a log without gaps.
+//! Fuzz target for log files. It checks that nothing panics, that reading ends within the file, and that the recovered
+//! log has no gaps.
 
 use openraft::EntryPayload;
 
@@ -24,7 +24,8 @@ impl From<String> for Ended {
     }
 }
 
-/// By the first byte: bytes behind a sound head, or records, each `[kind][length][bytes]` and with a right checksum, as none is found by chance.
+/// The first byte selects the input: raw bytes after a valid header, or records as `[kind][length][bytes]`, which get
+/// valid checksums.
 pub(crate) fn file(data: &[u8]) {
     let Some((which, body)) = data.split_first() else { return };
     let mut head = Head { number: 1, size: 0, first: 1, salt: 7, checkpoint: Default::default() };

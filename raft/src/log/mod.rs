@@ -1,11 +1,13 @@
-//! The replicated log on this member's disk: files of its own (docs/internals/adr/0014), written by one thread.
+//! The write-ahead log (WAL) of this member, in its own file format (docs/internals/adr/0014), written by one thread.
 //!
-//! [`segment`] says how a file lies on disk and tells damage from what a crash leaves; [`segments`] are the files and the index of the entries
-//! in them; [`current`] is the one that is written to. Reads of recent entries come from memory ([`tail`]); everything older is on disk.
-//! [`writer`] turns all waiting operations into one synced write, [`open`] reads everything back.
+//! [`segment`] defines the file format and distinguishes corruption from torn writes. [`segments`] manages the files
+//! and the index of their entries, and [`current`] the file being written. Recent entries are read from memory
+//! ([`tail`]), older ones from disk. [`writer`] turns all waiting operations into one synced write, and [`open`]
+//! recovers the log at start.
 //!
-//! Always holds: votes, appends, truncations and purges reach the disk in the order openraft gave them; no gaps; an entry
-//! can be read as soon as `append` returned; a callback runs only after the sync. [`open`] refuses a log that contradicts
+//! Always holds: votes, appends, truncations and purges reach the disk in the order in which openraft issued them,
+//! without gaps. An entry can be read as soon as `append` returns, but its callback runs only after the sync, so it
+//! counts towards a quorum only once it is durable (Raft paper, figure 2). [`open`] refuses a log that contradicts
 //! itself or the low-water mark (I14).
 
 mod current;
@@ -103,7 +105,7 @@ pub(crate) enum OpenError {
 }
 
 impl OpenError {
-    /// Whether something that was there is damaged or gone; not that the disk is full or refuses.
+    /// Whether existing data is damaged or missing, as opposed to an I/O error such as a full disk.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Mark { source } => source.kind() == io::ErrorKind::InvalidData,
@@ -124,11 +126,11 @@ pub(crate) struct Shared {
     pub queue: Queue,
     /// Index after the last entry on stable storage.
     flushed: watch::Sender<u64>,
-    /// When the write began that is under way.
+    /// Start time of the write in progress.
     writing: Mutex<Option<Instant>>,
 }
 
-/// The log as openraft sees it: what was asked for, whether or not it has reached the disk.
+/// The log as openraft sees it, including operations that have not reached the disk yet.
 #[derive(Default)]
 pub(crate) struct State {
     vote: Option<Vote>,
@@ -148,7 +150,7 @@ impl Shared {
         self.flushed.subscribe()
     }
 
-    /// A write begins, unless one is under way.
+    /// Marks the start of a write, unless one is in progress.
     pub fn begins_write(&self) {
         self.writing.lock().get_or_insert_with(clock::now);
     }
@@ -157,7 +159,7 @@ impl Shared {
         *self.writing.lock() = None;
     }
 
-    /// How long the write has taken that is under way.
+    /// How long the write in progress has taken so far.
     pub fn write_takes(&self) -> Duration {
         self.writing.lock().map_or(Duration::ZERO, |began| began.elapsed())
     }
@@ -170,7 +172,7 @@ impl Shared {
         self.state.lock().purged.map(log_id)
     }
 
-    /// The newest vote on stable storage. A vote is here before anybody hears of it.
+    /// The newest vote on stable storage. A vote is visible here before any peer learns of it.
     pub fn vote(&self) -> Option<Vote> {
         self.state.lock().vote
     }

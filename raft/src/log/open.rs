@@ -1,5 +1,9 @@
-//! Opens the log and proves that it is whole: every write's and every record's checksum, no gaps, terms that only grow, a vote, and nothing
-//! missing of what the low-water mark says was synced (I14).
+//! Log recovery: opens the log and verifies it. It checks the checksums of all writes and records, that indexes have no
+//! gaps and terms never decrease, that there is a vote, and that the log holds everything that the low-water mark
+//! records as synced (I14).
+//!
+//! Only a torn last write is dropped. Its sync never completed, so this member has not acknowledged its entries or
+//! granted its vote. Any other loss could break Election Safety or Leader Completeness, so the member refuses to start.
 
 use std::fs;
 use std::io;
@@ -22,7 +26,8 @@ use crate::fatal::FatalCell;
 use crate::machine::LogId;
 use crate::mark::{Mark, MarkFile};
 
-/// Opens or creates the log in `data_dir`; new files of it have `file_bytes`. No entry reaches the disk until somebody lets the worker work.
+/// Opens or creates the log in `data_dir`. New files have `file_bytes`. No entry reaches the disk until the caller runs
+/// the worker.
 pub(crate) fn open_stepwise(
     data_dir: &Path,
     file_bytes: u64,
@@ -31,18 +36,18 @@ pub(crate) fn open_stepwise(
     let dir = data_dir.join(DIR);
     let failed = |source| OpenError::Io { file: dir.clone(), source };
     let (numbers, unfinished) = if dir.exists() { segments::list(&dir)? } else { Default::default() };
-    // It is made before anything is written to the log, and not in the place of one that is gone.
+    // The mark is created before the first log file, so it has been lost and must not be recreated.
     if !numbers.is_empty() && !MarkFile::exists(data_dir) {
         return Err(OpenError::MarkMissing);
     }
     let mut mark = MarkFile::open(data_dir).map_err(|source| OpenError::Mark { source })?;
-    // A log that has promised something is never made anew in the place of one that is gone.
+    // Never replace a lost log that held votes or entries by an empty one.
     if numbers.is_empty() && mark.mark() != Mark::default() {
         return Err(OpenError::Gone { dir });
     }
     fs::create_dir_all(&dir).and_then(|()| sync_dir(data_dir)).map_err(failed)?;
     let (Loaded { segments, newest, .. }, state) = load(&dir, &numbers, true, mark.mark())?;
-    // Only now: until then somebody may want to look at what was there.
+    // Only after the checks have passed: otherwise an operator may want to inspect these files.
     for file in unfinished {
         fs::remove_file(&file).map_err(|source| OpenError::Io { file, source })?;
     }
@@ -52,7 +57,8 @@ pub(crate) fn open_stepwise(
     let segments = Arc::new(segments);
     let appender = Appender::new(Arc::clone(&segments), newest, checkpoint(&state), file_bytes).map_err(failed)?;
     let flushed = watch::Sender::new(next_index(state.last));
-    // What was read, of the mark too, may be in memory only, if the process ended before it was synced.
+    // The log and the mark may have been read from the page cache, if the process died before it synced them. They must
+    // be durable before Raft acts on them.
     appender.sync().map_err(failed)?;
     mark.renew(Mark { vote: state.vote, last: state.last, segment: appender.number() })
         .map_err(|source| OpenError::Mark { source })?;
@@ -67,13 +73,13 @@ pub(crate) fn open_stepwise(
     Ok((shared, worker))
 }
 
-/// Rest of a write that a crash cut off, at the end of the newest file.
+/// The torn write at the end of the newest file, if any.
 fn unfinished_write(newest: &Newest) -> Option<Unfinished> {
     let Newest { end, path, .. } = newest;
     (end.unfinished > 0).then(|| Unfinished { file: path.clone(), at: end.at, bytes: end.unfinished })
 }
 
-/// The log of a member that does not run, to be read only.
+/// The log of a stopped member, opened read-only.
 pub(crate) struct Inspected {
     loaded: Loaded,
     state: State,
@@ -113,7 +119,7 @@ impl Inspected {
         self.loaded.bytes
     }
 
-    /// Rest of a write that a crash cut off.
+    /// The torn last write, if any.
     pub fn unfinished(&self) -> Option<Unfinished> {
         self.loaded.newest.as_ref().and_then(unfinished_write)
     }
@@ -139,7 +145,7 @@ pub(super) fn checkpoint(state: &State) -> Checkpoint {
     Checkpoint { vote, purged, committed, last }
 }
 
-/// Reads everything, and compares it with itself and with the mark.
+/// Replays all files, and checks the log against itself and the mark.
 fn load(dir: &Path, numbers: &[u64], write: bool, mark: Mark) -> Result<(Loaded, State), OpenError> {
     let mut state = State::default();
     let loaded = Segments::load(dir, numbers, write, &mut state)?;
@@ -205,7 +211,7 @@ impl Replay for State {
 impl State {
     fn append(&mut self, entry: Entry, want: u64) -> Result<(), OpenError> {
         let id = log_id(entry.log_id);
-        // Nobody ever gets to the largest number.
+        // No real log reaches the largest index.
         if id.index != want || want == u64::MAX {
             return Err(OpenError::Gap { want, found: id.index });
         }

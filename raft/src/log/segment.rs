@@ -1,36 +1,39 @@
-//! Format of a log file, and the test that tells an unfinished last write from damage. Pure: bytes in, writes out.
+//! Format of a log file, and the test that distinguishes a torn last write from corruption. Pure: bytes in, writes out.
 //!
-//! A file is made whole, with all its bytes zero behind the head, and written from front to back: a write that changes neither the size of
-//! its file nor where it lies is synced without the file system's journal. Only a start writes again: the last write, in case that its sync
-//! had failed, and zeros over an unfinished one.
+//! A file is created at its full size, zeroed after the header, and written sequentially. A write that changes neither
+//! the size nor the extents of its file is synced without the file system's journal. Only recovery overwrites data: it
+//! rewrites the last write, in case its sync had failed, and zeroes a torn one.
 //!
 //! ```text
 //! head, one sector    magic (8) number (8) size (8) first (8) salt (8) length (4) sum (4) checkpoint (length)
 //! write               sum of the rest of this head (4) sum of the body (4) length (4) empty (4) sequence (8) body (length)
 //! body                kind (1) length (4) record (length), and so on
 //! ```
-//! The head of a write lies in one sector: where it would not, the write begins with the next one. Numbers are little endian, sums crc32c. `first` is the sequence of the file's first write; sequences have no gaps, from file to file.
-//! `salt` is random and part of the sum of each write's head: no value that somebody stores can look like a write. `empty` counts the sectors
-//! of a write, also one it shares with the next, whose part of it is all zeros; the one of its head is none.
+//! The header of a write never crosses a sector boundary: the write starts in the next sector instead. Numbers are
+//! little endian, and sums are crc32c. `first` is the sequence number of the file's first write; sequence numbers have
+//! no gaps, even across files. `salt` is random and part of each write header's checksum, so that no stored value can
+//! look like a write. `empty` counts the sectors in which the write has only zeros, including one that it shares with
+//! the next write, but not that of its header.
 //!
-//! Always holds: a write is synced before the next one begins. So an unfinished write is the last of all files, and some sector of it holds
-//! nothing of it: that of its head is empty, or more others are than it says. Whatever else cannot be read is damage.
+//! Always holds: a write is synced before the next one begins. So a torn write is the last one of all files, and one of
+//! its sectors is unwritten: either the header's sector is empty, or more others are than `empty` says. Anything else
+//! that cannot be read is corruption.
 
 use crc32c::{crc32c, crc32c_append};
 
 use crate::codec;
 use crate::core::{RaftLogId, Vote};
 
-/// The head's size, and what a disk writes as a whole.
+/// Size of the file header, and the unit that a disk writes atomically.
 pub(super) const SECTOR: usize = 512;
-/// Before the body of a write.
+/// Size of a write's header.
 pub(super) const WRITE_HEAD: usize = 24;
 /// The last byte is the format.
 const MAGIC: [u8; 8] = *b"pntlog\0\x01";
 const CHECKPOINT: &[u8] = b"checkpoint";
-/// Before the checkpoint.
+/// Size of the file header's fixed part, before the checkpoint.
 const FIXED: usize = 48;
-/// Before a record.
+/// Size of a record's header.
 const RECORD_HEAD: usize = 5;
 
 /// State of the log at the beginning of a file, so that earlier files need not be read for it.
@@ -71,7 +74,7 @@ impl Head {
         Ok(head)
     }
 
-    /// The head of a file that is called `number` and has `bytes`.
+    /// Decodes the header of file `number`, whose whole content is `bytes`.
     pub fn decode(bytes: &[u8], number: u64) -> Result<Self, String> {
         let head = bytes.get(..SECTOR).ok_or_else(|| format!("it ends after {} bytes", bytes.len()))?;
         if head[..7] != MAGIC[..7] {
@@ -119,11 +122,11 @@ impl Kind {
     }
 }
 
-/// A write in the making: its head is filled in when it is known where it goes.
+/// A write under construction. Its header is filled in once its offset is known.
 pub(super) struct Draft(Vec<u8>);
 
 impl Draft {
-    /// Takes over the memory of an earlier one.
+    /// Creates a draft that reuses the buffer of an earlier one.
     pub fn new(mut memory: Vec<u8>) -> Self {
         memory.clear();
         memory.resize(WRITE_HEAD, 0);
@@ -140,7 +143,7 @@ impl Draft {
         let begin = self.0.len();
         self.0.extend_from_slice(&[kind as u8, 0, 0, 0, 0]);
         write(&mut self.0)?;
-        // Bounded by what is written at once, far below.
+        // The size limit of a write is far below this.
         let length = u32::try_from(self.0.len() - begin - RECORD_HEAD).unwrap_or(u32::MAX);
         self.0[begin + 1..begin + RECORD_HEAD].copy_from_slice(&length.to_le_bytes());
         Ok(())
@@ -239,13 +242,13 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-/// End of the whole writes of a file.
+/// Where the complete writes of a file end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct End {
     pub at: u64,
     /// Sequence of the next write.
     pub sequence: u64,
-    /// Bytes of an unfinished write there, as far as it was written.
+    /// Bytes of a torn write at that offset, up to its last non-zero byte.
     pub unfinished: u64,
     /// Begin and end of the last write, if there is one.
     pub last: Option<(u64, u64)>,
@@ -279,10 +282,10 @@ fn head_at(bytes: &[u8], salt: u64) -> Option<WriteHead> {
     Some(WriteHead { body, length, empty, sequence: u64_at(head, 16) })
 }
 
-/// Hands all whole writes of a file to `each`, and says where they end.
+/// Passes each complete write of a file to `each`, and returns where they end.
 ///
 /// # Errors
-/// Damage, which is anything unreadable that a crash does not leave; and errors of `each`.
+/// Corruption, which is anything unreadable that a crash cannot explain; and errors of `each`.
 pub(super) fn scan<E: From<String>>(
     bytes: &[u8],
     head: &Head,
@@ -309,9 +312,10 @@ pub(super) fn scan<E: From<String>>(
     Ok(End { at, sequence, unfinished: written as u64, last })
 }
 
-/// Accepts what an unfinished write leaves in `rest`, of which so much is not zero. It lies at `at`.
+/// Checks that `rest`, at file offset `at`, is a torn write and not corruption. Its last non-zero byte ends at
+/// `written`.
 fn judge(rest: &[u8], written: usize, at: u64, sequence: u64, salt: u64) -> Result<(), String> {
-    // Any bytes match a checksum now and then; few of them make sense besides.
+    // Random bytes match a checksum now and then, so require a plausible sequence number and length too.
     let most = sequence.saturating_add((rest.len() / WRITE_HEAD) as u64);
     let is_later = |from: &[u8]| {
         head_at(from, salt).is_some_and(|head| {

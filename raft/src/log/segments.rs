@@ -1,7 +1,9 @@
-//! The files of the log, and where in them entries are. Written by one thread through [`Appender`], read by any.
+//! The log's segment files, and the index of the entries in them. One thread writes through [`Appender`]; any thread
+//! may read.
 //!
-//! Always holds: a file appears whole, with its head; the numbers of files have no gaps, and each goes on where the one before ends. What is in
-//! the index was synced. A file goes once all its entries are purged, the oldest first.
+//! Always holds: a file appears atomically, with its header. File numbers have no gaps, and each file continues where
+//! the previous one ends. Everything in the index is synced. A file is removed once all its entries are purged, oldest
+//! first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
@@ -31,7 +33,7 @@ const UNFINISHED: &str = "log.new";
 /// Position of the entries of one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Place {
-    /// Index of the first; they go on until the next place begins, or the log ends.
+    /// Index of the first entry. The entries continue until the next location begins, or the log ends.
     first: u64,
     file: u64,
     at: u64,
@@ -66,14 +68,14 @@ pub(super) struct Segments {
 /// Change of the index by a write: entries removed, and entries added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Span {
-    /// Entries of earlier writes end before it.
+    /// Index from which the entries of earlier writes are removed.
     pub truncated: Option<u64>,
-    /// Its own begin there.
+    /// Index of this write's first entry.
     pub first: Option<u64>,
 }
 
 impl Span {
-    /// Entries from `from` on are no more.
+    /// Records a truncation of the entries from `from` on.
     pub fn truncate(&mut self, from: u64) {
         self.truncated = Some(self.truncated.map_or(from, |before| before.min(from)));
         self.first = self.first.filter(|first| *first < from);
@@ -137,7 +139,7 @@ pub(super) struct Newest {
     pub path: PathBuf,
 }
 
-/// Why reading ended; what `replay` said passes through.
+/// Why reading stopped: corruption, or an error from `replay`.
 enum Stop {
     Damage(String),
     Replay(OpenError),
@@ -251,7 +253,8 @@ impl Index {
         }
     }
 
-    /// Forgets places of purged entries only; answers the files that are needed for nothing else, oldest first. The newest one stays.
+    /// Drops the locations that hold only purged entries. Returns the files that are no longer needed, oldest first,
+    /// but never the newest.
     fn purge(&mut self, purged: u64, log_is_empty: bool, newest: u64) -> BTreeMap<u64, Open> {
         while self.places.get(1).is_some_and(|next| next.first <= purged.saturating_add(1))
             || (log_is_empty && !self.places.is_empty())
@@ -341,7 +344,7 @@ pub(super) fn truncation(record: &[u8]) -> Result<(u64, Option<RaftLogId>), code
 /// The end of the log, where one thread writes.
 pub(super) struct Appender {
     segments: Arc<Segments>,
-    /// Nothing is there yet before the first write.
+    /// `None` before the first write.
     open: Option<Current>,
     /// State of the log after all writes.
     pub checkpoint: Checkpoint,
@@ -351,7 +354,7 @@ pub(super) struct Appender {
     file_bytes: u64,
 }
 
-/// Files of which nothing is needed any more, oldest first.
+/// Files that hold only purged entries and are still to be removed, oldest first.
 #[derive(Default)]
 struct Gone {
     paths: VecDeque<PathBuf>,
@@ -360,7 +363,7 @@ struct Gone {
 }
 
 impl Appender {
-    /// Goes on where the files end. [`Self::sync`] must follow.
+    /// Resumes writing at the end of the newest file. [`Self::sync`] must follow.
     pub fn new(
         segments: Arc<Segments>,
         newest: Option<Newest>,
@@ -396,7 +399,7 @@ impl Appender {
         Draft::new(std::mem::take(&mut self.memory))
     }
 
-    /// Makes room for a write of so many bytes; true if a file was made for it.
+    /// Starts a new file if a write of `bytes` does not fit the current one. Returns true if it did.
     pub fn make_room(&mut self, bytes: usize) -> io::Result<bool> {
         if self.open.as_ref().is_some_and(|open| open.has_room(bytes)) {
             return Ok(false);
@@ -411,7 +414,8 @@ impl Appender {
         Ok(true)
     }
 
-    /// Writes and syncs; there must be room. `after` is what the log says then. Answers how long it took.
+    /// Writes and syncs `draft`, which must fit the file. `after` is the log's state after it. Returns how long that
+    /// took.
     pub fn write(&mut self, draft: Draft, span: Span, after: Checkpoint) -> io::Result<Took> {
         let open = self.open.as_mut().ok_or_else(|| io::Error::other("no file of the log is open"))?;
         let (file, at, sequence) = (open.head.number, open.at, open.sequence);
@@ -469,7 +473,7 @@ fn remove(dir: &Path, path: &Path) -> io::Result<()> {
 fn make(dir: &Path, head: Head) -> io::Result<(Current, PathBuf)> {
     let draft = dir.join(format!("{:016}.{UNFINISHED}", head.number));
     make_by(&draft, dir, head).inspect_err(|_| {
-        // It may have all the room that was left.
+        // The partial file may hold the last free space.
         let _ = fs::remove_file(&draft);
     })
 }
@@ -482,7 +486,7 @@ fn make_by(draft: &Path, dir: &Path, head: Head) -> io::Result<(Current, PathBuf
         match fallocate(&file, FallocateFlags::empty(), 0, size) {
             Ok(()) => break,
             Err(Errno::EINTR) => (),
-            // Not every file system can; a full disk is another matter.
+            // Not every file system supports `fallocate`. A full disk is still an error.
             Err(Errno::EOPNOTSUPP | Errno::ENOSYS | Errno::EINVAL) => break file.set_len(head.size)?,
             Err(error) => return Err(error.into()),
         }

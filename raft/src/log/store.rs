@@ -207,7 +207,7 @@ impl LogReader {
     }
 }
 
-/// Checks that nothing is missing: openraft takes what it gets for the whole.
+/// Checks that no entry is missing: openraft assumes that the result is complete.
 fn complete(entries: Vec<Entry>, from: u64) -> io::Result<Vec<Entry>> {
     let whole = !entries.is_empty() && entries.iter().zip(from..).all(|(entry, index)| entry.log_id.index == index);
     if whole {

@@ -52,8 +52,8 @@ impl Tail {
         }
     }
 
-    /// Forgets those of the entries before `flushed` that were there at the call before: whoever still needs them reads the disk, and memory is
-    /// free again after a busy time.
+    /// Evicts the entries before `flushed` that were already held at the previous call, which frees memory after a busy
+    /// period. Later readers get them from disk.
     pub fn age(&mut self, flushed: u64) {
         let next = self.entries.back().map_or(0, |last| last.log_id.index + 1);
         let old = std::mem::replace(&mut self.aged, next).min(flushed);

@@ -1,11 +1,12 @@
-//! The one thread that writes the log. It takes everything waiting, makes one write of it, syncs it, then runs the callbacks. So votes, appends, truncations and purges are one queue, first in, first out.
+//! The log writer thread (group commit). It takes all waiting operations, makes one write of them, syncs it, and then
+//! runs the callbacks. Votes, appends, truncations and purges share one FIFO queue.
 //!
-//! Always holds: after the first error nothing is written any more (I6); every later operation fails with the same error. Every
-//! write is synced before the next one: so whatever is followed by another in the file was acknowledged, and the next start
-//! can tell a write that a crash cut off from damage.
+//! Always holds: nothing is written after the first error (I6), and every later operation fails with the same error.
+//! Every write is synced before the next one. So a write that is followed by another was acknowledged, and recovery can
+//! distinguish a torn write from corruption.
 //!
-//! [`Worker`] does one step at a time and knows nothing of threads: [`Writer`] is the thread, a simulation takes the steps
-//! itself, when it pleases.
+//! [`Worker`] does one step at a time and knows nothing of threads. [`Writer`] is the thread; a simulation drives the
+//! steps itself.
 
 use std::collections::VecDeque;
 use std::io;
@@ -44,7 +45,7 @@ pub(crate) struct Queue {
     waiting: Mutex<Waiting>,
     arrived: Condvar,
     room: Semaphore,
-    /// For a writer that is no thread.
+    /// Wakes a writer that runs as an async task, in simulations.
     pub told: Notify,
 }
 
@@ -64,7 +65,7 @@ impl Queue {
         }
     }
 
-    /// Adds an operation, waiting for room if there is none. openraft pushes from one task, so the order is its order.
+    /// Adds an operation, and waits if the queue is full. openraft pushes from one task, so its order is preserved.
     pub async fn push(&self, operation: Operation) -> io::Result<()> {
         let permit = self.room.acquire().await.map_err(|_| closed())?;
         permit.forget();
@@ -89,8 +90,8 @@ impl Queue {
         self.arrived.notify_one();
     }
 
-    /// Waits so long for operations and takes them up to [`limits::WRITE_BYTES`]. `Some(empty)` when none came in time, `None`
-    /// at the end.
+    /// Waits up to `timeout` for operations, and takes up to [`limits::WRITE_BYTES`] of them. Returns an empty list on
+    /// timeout, and `None` once the queue is closed.
     fn take(&self, patience: Duration) -> Option<Vec<Operation>> {
         let mut waiting = self.waiting.lock();
         if waiting.operations.is_empty() && !waiting.closed && !patience.is_zero() {
@@ -161,7 +162,7 @@ impl Drop for Writer {
     }
 }
 
-/// Work of the thread: one write after the other.
+/// Performs the writes of the writer thread, one at a time.
 pub(crate) struct Worker {
     shared: Arc<Shared>,
     appender: Appender,
@@ -169,16 +170,16 @@ pub(crate) struct Worker {
     /// Commit index that is not written yet: it goes with the next write.
     committed: Option<Option<RaftLogId>>,
     marked: clock::Instant,
-    /// When the entries in memory were last looked through for old ones.
+    /// When old entries were last evicted from memory.
     aged: clock::Instant,
-    /// Writes since then.
+    /// Writes since the mark was last raised.
     unmarked: u32,
     /// Truncations written so far.
     truncations: u64,
     failed: Option<String>,
     fatal: FatalCell,
     meters: Option<Meters>,
-    /// Runtime that answers the callers: one wake of Raft's thread for all of them.
+    /// Runtime on which the callbacks run, so that Raft's thread is woken once for all of them.
     runtime: Option<tokio::runtime::Handle>,
 }
 
@@ -211,13 +212,13 @@ impl Worker {
         }
     }
 
-    /// Has every write measured.
+    /// Records every write in these metrics.
     pub fn measured_by(mut self, meters: Meters) -> Self {
         self.meters = Some(meters);
         self
     }
 
-    /// Has those who asked told in `runtime`, not by the thread that writes.
+    /// Runs the callbacks on `runtime` instead of the writer thread.
     pub fn answering_in(mut self, runtime: tokio::runtime::Handle) -> Self {
         self.runtime = Some(runtime);
         self
@@ -245,7 +246,8 @@ impl Worker {
         if self.unmarked < limits::MARK_WRITES { limits::MARK_AGE_IDLE } else { limits::MARK_AGE }
     }
 
-    /// The last step: the log says how far is committed, and the mark all that was synced. Files that were purged go, if they can.
+    /// Shuts down cleanly: writes the commit index, raises the mark to all that was synced, and removes purged files if
+    /// it can.
     pub fn finish(&mut self) {
         if self.failed.is_none()
             && let Err(error) = self.write_committed().and_then(|()| self.raise_mark())
@@ -264,8 +266,8 @@ impl Worker {
         self.append(plan)
     }
 
-    /// Writes what was asked for, tells those who asked, and then does a step of what nobody waits for: raises the mark if that is due,
-    /// removes a file.
+    /// Writes the operations and runs their callbacks. Then does one step of background work: raises the mark if that
+    /// is due, and removes a file.
     pub fn perform(&mut self, operations: Vec<Operation>) {
         self.shared.begins_write();
         if !operations.is_empty() {
@@ -325,7 +327,7 @@ impl Worker {
         let before = self.appender.checkpoint;
         let bytes = draft.size();
         if self.appender.make_room(bytes)? {
-            // From the first write on the file is missed.
+            // Record the file in the mark before its first write, so that its loss is detected.
             let segment = self.appender.number();
             self.mark.set(Mark { segment, ..self.mark.mark() })?;
         }
@@ -347,7 +349,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Tells how far the log is on stable storage; not while a truncation is waiting that takes some of it back.
+    /// Publishes how far the log is durable, unless a queued truncation takes some of that back.
     fn publish(&mut self, flushed: u64) {
         let mut state = self.shared.state.lock();
         if state.truncations == self.truncations {
@@ -360,7 +362,7 @@ impl Worker {
         }
     }
 
-    /// Before entries after `kept` go, the file must not promise them any more.
+    /// Lowers the mark before the entries after `kept` are truncated, so that it never claims more than the log holds.
     fn lower_mark(&mut self, kept: Option<RaftLogId>) -> io::Result<()> {
         let mark = self.mark.mark();
         if next_index(mark.last) > next_index(kept) {
@@ -369,7 +371,7 @@ impl Worker {
         Ok(())
     }
 
-    /// To all that is on stable storage.
+    /// Raises the mark to all that is on stable storage.
     fn raise_mark(&mut self) -> io::Result<()> {
         (self.marked, self.unmarked) = (clock::now(), 0);
         let Checkpoint { vote, last, .. } = self.appender.checkpoint;
@@ -441,7 +443,7 @@ fn answer(operations: Vec<Operation>, result: Result<(), String>) {
     for operation in operations {
         match operation {
             Operation::Vote(_, done) => {
-                // The asker may be gone; the write stands.
+                // The caller may be gone. The write remains.
                 let _ = done.send(outcome());
             }
             Operation::Append(_, callback) => callback.io_completed(outcome()),

@@ -1,10 +1,10 @@
-//! What the clients did and saw, and whether a single copy of the data could have answered so.
+//! Linearizability checker for the simulated clients' history.
 //!
-//! The data is a list to which every client appends values of its own. That makes two checks possible. The strict one knows
-//! the final list: every acknowledged append is in it once, where its reply said, never before one that was acknowledged
-//! before it began; every read is a beginning of it, as long as what was acknowledged before needs, and no longer than what
-//! began before it ended. The other one knows only calls and answers: it takes the last value of the list for a register and
-//! looks whether its reads and writes can be put in an order (zones after Gibbons and Korach, 1997).
+//! The data is a list to which every client appends unique values, which allows two checks. The strict one uses the
+//! final list. Every acknowledged append is in it once, at the position in its reply, and never before one that was
+//! acknowledged before it began. Every read is a prefix that includes all appends acknowledged before it, and none that
+//! began after it ended. The other check uses only calls and responses: it treats the last value of the list as a
+//! register, and checks that its reads and writes can be ordered (zones after Gibbons and Korach, 1997).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) struct Call {
     pub seen: Seen,
 }
 
-/// What is wrong, if anything is.
+/// Returns the violations, if any.
 pub(super) fn check(calls: &[Call], list: &[String]) -> Vec<String> {
     let mut wrong = against_list(calls, list);
     wrong.extend(as_register(calls));

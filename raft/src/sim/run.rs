@@ -1,4 +1,4 @@
-//! One run: members, four clients, faults; then everything is mended and what happened is checked.
+//! One simulation run: members, four clients and faults. Then all faults are healed and the history is checked.
 
 use std::future::Future;
 use std::path::Path;
@@ -24,13 +24,13 @@ use crate::waiting::Lane;
 
 const CLIENTS: u64 = 4;
 
-/// Once everything is mended, the members must work together again by then; simulated.
+/// Simulated time within which the members must recover after all faults are healed.
 const RECOVERY: Duration = Duration::from_secs(60);
 
-/// Longest time a client waits for an answer; simulated.
+/// Client timeout, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a run was like.
+/// Statistics and violations of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Report {
     pub messages: u64,
@@ -112,7 +112,7 @@ impl Cluster {
         self.members.iter().map(Member::id).filter(move |other| *other != id)
     }
 
-    /// Who calls itself the leader now; of several the one of the newest term.
+    /// The member that reports itself as the leader; if several do, the one with the highest term.
     pub fn leader(&self) -> Option<u64> {
         let statuses = self.members.iter().filter_map(Member::running).map(|running| running.node.fresh());
         statuses.filter(crate::Status::is_leader).max_by_key(|status| status.term).map(|status| status.id)
@@ -223,7 +223,7 @@ impl Cluster {
         member.start().await;
     }
 
-    /// Mends everything, waits until all members have the same, and checks.
+    /// Heals all faults, waits until all members have the same state, and runs the checks.
     pub async fn settle(self) -> Report {
         self.net.heal();
         for member in &self.members {

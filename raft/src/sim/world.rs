@@ -1,4 +1,4 @@
-//! What a simulation sees from outside: who led, what was applied, and what went wrong.
+//! The simulation's global observer: leaders by term, applied entries, and violations.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl World {
         inner.numbers
     }
 
-    /// Something that must never be. Not a panic: tasks swallow those.
+    /// Records a violation. It does not panic, because tasks swallow panics.
     pub fn violated(&self, what: String) {
         self.0.lock().violations.push(what);
     }
@@ -48,7 +48,7 @@ impl World {
         self.0.lock().leaders.len()
     }
 
-    /// A member calls itself the leader of a term: nobody else ever does.
+    /// Records a leader, and checks Election Safety: at most one leader per term.
     pub fn leads(&self, id: u64, term: u64) {
         let other = *self.0.lock().leaders.entry(term).or_insert(id);
         if other != id {
@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    /// A member applies an entry: all apply the same one at that index.
+    /// Records an applied entry, and checks State Machine Safety: all members apply the same entry at an index.
     pub fn applied(&self, id: u64, entry: &Committed) {
         let mut inner = self.0.lock();
         let index = entry.log_id.index;

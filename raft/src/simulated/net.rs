@@ -37,13 +37,13 @@ const ENTRIES: &str = "/Append";
 /// Frames of one body that are on their way at once.
 const FRAMES_UNDER_WAY: usize = 64;
 
-/// How badly it behaves.
+/// Network conditions: loss, duplication and delay.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// Of a thousand messages.
+    /// Per thousand messages.
     pub lost: u64,
     pub doubled: u64,
-    /// The longest way, in microseconds.
+    /// The longest delay, in microseconds.
     pub slowest: u64,
 }
 
@@ -69,7 +69,7 @@ struct Inner {
     weather: Weather,
     /// By address.
     members: BTreeMap<String, Attached>,
-    /// Ways that nothing takes, from and to.
+    /// Blocked directions, as (from, to).
     blocked: BTreeSet<(u64, u64)>,
     /// Members whose port refuses what others begin.
     refusing: BTreeSet<u64>,
@@ -121,7 +121,7 @@ impl Net {
         self.0.lock().refusing.insert(member);
     }
 
-    /// What a member sends is too large for the way, but for its heartbeats.
+    /// Drops a member's entries but not its heartbeats, as a path that loses large packets does.
     pub fn withhold_entries(&self, member: u64) {
         self.0.lock().withheld.insert(member);
     }
@@ -294,8 +294,8 @@ impl Way {
         Ok(http::Response::from_parts(parts, Body::new(StreamBody::new(back.carry(body)))))
     }
 
-    /// What the other end sees of a body: frame after frame in their order, each after its way, until one is lost. Frames are under way
-    /// at the same time: a slow way delays, it does not narrow.
+    /// Delivers the frames of a body in order, each after its delay, until one is lost. Frames are in flight
+    /// concurrently, so a slow link adds latency without limiting throughput.
     fn carry(self, body: Body) -> impl Stream<Item = Result<Frame<Bytes>, Status>> + Send + 'static {
         let way = self.clone();
         let frames = BodyStream::new(body).map(move |frame| {

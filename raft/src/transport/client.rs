@@ -46,12 +46,12 @@ pub(crate) struct Link {
     control: Client,
     bulk: Client,
     snapshot: Client,
-    /// Over `control` and over `bulk`.
+    /// Request streams over `control` and over `bulk`.
     small: Exchange,
     large: Exchange,
-    /// The peer's last word on whether somebody there waits to hear of what is applied.
+    /// Whether the peer last reported that it has watchers.
     watched: AtomicBool,
-    /// Microseconds of the last round trip; more than any if it was late.
+    /// The last round-trip time in microseconds; `u64::MAX` if the peer was late.
     distance: AtomicU64,
     measured: PeerMeter,
 }
@@ -64,7 +64,7 @@ pub(crate) struct Links {
     links: Mutex<HashMap<u64, Arc<Link>>>,
     /// Last entry of the snapshot that each member is being sent, or was sent last.
     snapshots: Mutex<HashMap<u64, u64>>,
-    /// The last entry that any member was told to be committed.
+    /// The highest commit index that was sent to any member.
     told: AtomicU64,
     /// Notified when a reader at a follower waits for the commit index.
     hurry: Arc<Notify>,
@@ -129,7 +129,7 @@ impl Links {
 }
 
 impl Links {
-    /// Follows members to other addresses; makes no connections to others than are there.
+    /// Reconnects to a member whose address changed. Does not connect to a member that has no link yet.
     pub fn refresh(&self, id: u64, peer: &Record) {
         if self.newest(id).is_some() {
             self.link(id, peer);
@@ -141,22 +141,22 @@ impl Links {
         self.snapshots.lock().get(&id).copied()
     }
 
-    /// The last entry that another member may know from this one to be committed.
+    /// The highest commit index that another member may have learned from this one.
     pub fn told(&self) -> u64 {
         self.told.load(Ordering::SeqCst)
     }
 
-    /// Tells followers at once how far is committed, if that waits for the next entry.
+    /// Sends a delayed commit index update to the followers at once.
     pub fn hurry(&self) {
         self.hurry.notify_waiters();
     }
 
-    /// Whether commands wait for the next entry, which will say by itself what is committed.
+    /// Records whether commands wait for the next entry, which will carry the commit index anyway.
     pub fn set_filling(&self, filling: bool) {
         self.filling.store(filling, Ordering::Relaxed);
     }
 
-    /// An append as a message. What it says to be committed counts as told.
+    /// Encodes an append. Its commit index is recorded before it is sent, because a read index must cover it.
     fn append(&self, header: Option<pb::Header>, request: AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
         self.told.fetch_max(request.leader_commit.map_or(0, |id| id.index), Ordering::SeqCst);
         wire::to_append(header, request)
@@ -170,11 +170,11 @@ impl Links {
 /// Whether a peer still leads, as far as can be found out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leadership {
-    /// The peer answers and leads, or is of a version that does not say.
+    /// The peer responds and leads, or runs a version that does not report it.
     Held,
-    /// Nothing listens at its port, or what answers there does not lead.
+    /// Nothing listens on its port, or the process there does not lead.
     Ended,
-    /// No answer: it may lead all the same.
+    /// No response. It may still lead.
     Unknown,
 }
 
@@ -183,7 +183,7 @@ impl Link {
         self.me.header(self.id)
     }
 
-    /// Forwards commands to the leader; its answer comes in one or several messages. The caller limits the time.
+    /// Forwards commands to the leader, whose response comes in one or more messages. The caller sets the timeout.
     pub async fn propose(&self, commands: Vec<bytes::Bytes>) -> Result<Vec<Outcome>, Status> {
         self.large.ask(|| self.header(), Question::Propose(pb::Commands { commands })).await
     }
@@ -192,12 +192,12 @@ impl Link {
         self.ask(limits::FORWARD_TIMEOUT, Question::ReadIndex(pb::Blank {})).await
     }
 
-    /// The newest term in which the peer may have voted, of the moment it answers.
+    /// Asks the peer for the highest term in which it may have voted, as of its response.
     pub async fn newest_term(&self, limit: Duration) -> Result<u64, Status> {
         match self.ask(limit, Question::NewestTerm(pb::Blank {})).await? {
             Some(Outcome::Term(term)) => Ok(term),
             Some(Outcome::Failed(reason)) => Err(Status::unavailable(reason)),
-            _ => Err(Status::internal("the answer about a term makes no sense")),
+            _ => Err(Status::internal("invalid response to a term request")),
         }
     }
 
@@ -206,22 +206,22 @@ impl Link {
         match answer.inspect_err(|_| self.measured.heartbeat_failed())? {
             Some(Outcome::Appended(answer)) => Ok(self.heard(answer)),
             Some(Outcome::Failed(reason)) => Err(Status::unavailable(reason)),
-            _ => Err(Status::internal("the answer to a heartbeat makes no sense")),
+            _ => Err(Status::internal("invalid response to a heartbeat")),
         }
     }
 
-    /// Notes what an answer says beside its outcome.
+    /// Records the `watched` flag of a response.
     fn heard(&self, answer: pb::AppendResponse) -> pb::AppendResponse {
         self.watched.store(answer.watched, Ordering::Relaxed);
         answer
     }
 
-    /// Whether somebody at the peer waits to hear of what is applied.
+    /// Whether the peer has watchers.
     pub fn is_watched(&self) -> bool {
         self.watched.load(Ordering::Relaxed)
     }
 
-    /// Asks for what the peer knows at once, and notes how long that takes; the first time that is with making a connection.
+    /// Measures the round trip with a request that the peer serves immediately. The first sample includes connecting.
     pub async fn measure(&self) {
         let began = clock::now();
         match self.ask(limits::ROUND_TRIP_EVERY, Question::NewestTerm(pb::Blank {})).await {
@@ -240,17 +240,17 @@ impl Link {
         }
     }
 
-    /// Distance of the peer, to be compared with the others'.
+    /// The peer's last round-trip time in microseconds, for choosing the nearest voters.
     pub fn distance(&self) -> u64 {
         self.distance.load(Ordering::Relaxed)
     }
 
-    /// Notes a late answer: the other peers count as nearer until the next measurement.
+    /// Records a late response: the other peers count as nearer until the next measurement.
     pub fn is_late(&self) {
         self.distance.store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// A question with one message for an answer.
+    /// Sends a request whose response is a single message.
     async fn ask(&self, limit: Duration, question: Question) -> Result<Option<Outcome>, Status> {
         let answer = async { self.small.ask(|| self.header(), question).await.map(tonic::Response::new) };
         within(limit, answer).await.map(|mut outcomes| outcomes.pop())
@@ -271,7 +271,7 @@ impl Link {
         within(limits::PROBE_TIMEOUT, self.control.clone().probe(request)).await
     }
 
-    /// Whether the peer still leads, by its own word or by that of the system it ran on.
+    /// Probes whether the peer still leads. A refused connection means that it does not.
     pub async fn leadership(&self) -> Leadership {
         match self.probe().await {
             Ok(answer) if answer.leads == Some(false) => Leadership::Ended,
@@ -281,7 +281,7 @@ impl Link {
         }
     }
 
-    /// Whether the peer agrees that this member follows a leader at once, see [`crate::succession`].
+    /// Whether the peer agrees that this member succeeds the leader at once, see [`crate::succession`].
     pub async fn agrees(&self, succession: pb::Succession) -> bool {
         self.ask_probe(Some(succession)).await.is_ok_and(|answer| answer.agrees)
     }
@@ -351,7 +351,7 @@ impl Drop for Sending {
     }
 }
 
-/// openraft's way to one peer.
+/// openraft's client for one peer.
 pub(crate) struct Network {
     links: Arc<Links>,
     id: u64,
@@ -547,7 +547,8 @@ impl Network {
     }
 }
 
-/// Sends manifest and files. Ends early, without error, when the receiver has ended the call: its answer says why.
+/// Sends the manifest and the files. Ends early, without an error, if the receiver has ended the call: its response has
+/// the reason.
 async fn send_snapshot(
     parts: mpsc::Sender<pb::SnapshotChunk>,
     start: pb::SnapshotStart,

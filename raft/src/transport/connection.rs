@@ -21,7 +21,7 @@ use crate::options::Peering;
 /// A connection to a peer: opened when first used, reopened when lost.
 pub(crate) type Connection = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Broken>;
 
-/// A connection, or what was to become one, did not do what it was asked to. The source says why.
+/// A connection, or the attempt to open it, failed. The source has the cause.
 #[derive(Debug, thiserror::Error)]
 #[error("connection to a peer")]
 pub(crate) struct Broken(#[source] pub StdError);

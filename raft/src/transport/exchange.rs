@@ -1,8 +1,8 @@
-//! The asking side of `Exchange`: short questions to one peer over one stream, many under way at once. [`super::client`] says what is asked,
-//! [`super::server`] answers.
+//! The client side of the `Exchange` RPC, which multiplexes short requests to one peer over one stream.
+//! [`super::client`] builds the requests, and [`super::server`] serves them.
 //!
-//! Always holds: a question is answered at most once, and fails once the stream that carried it has ended. What was never handed to a
-//! stream fails with the error of its connection, which says whether nothing was sent.
+//! Always holds: a request gets at most one response, and fails once its stream has ended. A request that never reached
+//! a stream fails with the connection's error, which shows whether nothing was sent.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use super::connection::Client;
 use crate::history::{History, Tag};
 use crate::limits;
 
-/// All messages with one question's id.
+/// All response messages for one request id.
 type Answer = Vec<Outcome>;
 
-/// Questions to one peer over one connection.
+/// Requests to one peer over one connection.
 pub(super) struct Exchange(Arc<Streams>);
 
 struct Streams {
@@ -38,14 +38,14 @@ impl Exchange {
         Self(Arc::new(Streams { client, history, open: tokio::sync::Mutex::new(None) }))
     }
 
-    /// Asks; the caller limits the time. `hello` is sent where a stream has to be opened.
+    /// Sends a request. The caller sets the timeout. `hello` is sent first if a stream has to be opened.
     pub async fn ask(&self, hello: impl FnOnce() -> pb::Header, question: Question) -> Result<Answer, Status> {
         let open = match self.0.current().await {
             Some(open) => open,
             None => {
                 let (streams, hello) = (Arc::clone(&self.0), hello());
-                // A task opens the stream, whatever becomes of the question: heartbeats are given up early, and a peer that is slower than
-                // that would never have a stream to hear one on.
+                // Open the stream in a separate task, which outlives the request. Heartbeats time out early, so a
+                // slower peer would otherwise never get a stream.
                 let opening = tokio::spawn(async move { streams.open(hello).await });
                 opening.await.map_err(|_| Status::unavailable("raft is stopping"))??
             }
@@ -64,7 +64,7 @@ impl Streams {
         self.open.lock().await.clone().filter(|open| self.is_usable(open))
     }
 
-    /// A stream speaks for the history that it was opened with.
+    /// A stream is valid only for the history tag that it was opened with.
     fn is_usable(&self, open: &Open) -> bool {
         !open.is_over() && open.tag == self.history.tag()
     }
@@ -77,7 +77,7 @@ impl Streams {
         let tag = self.history.tag();
         let (asks, receiver) = mpsc::channel(limits::ASKS_UNDER_WAY);
         let first = pb::Ask { id: 0, question: Some(Question::Hello(hello)) };
-        asks.try_send(first).map_err(|_| Status::internal("a new stream has no room"))?;
+        asks.try_send(first).map_err(|_| Status::internal("a new stream is full"))?;
         let answers = self.client.clone().exchange(ReceiverStream::new(receiver)).await?.into_inner();
         let expected = Arc::new(Mutex::new(Waiting::default()));
         // The task must not hold the sending half: the stream ends once its last user is gone.
@@ -96,7 +96,7 @@ struct Open {
     expected: Arc<Mutex<Waiting>>,
 }
 
-/// Answers that are waited for, with the messages that have come.
+/// Pending requests, with the response messages received so far.
 #[derive(Default)]
 struct Waiting {
     answers: HashMap<u64, (oneshot::Sender<Answer>, Answer)>,
@@ -125,7 +125,7 @@ impl Open {
     }
 }
 
-/// Hands answers out until the stream ends.
+/// Dispatches responses until the stream ends.
 async fn listen(mut answers: Streaming<pb::Answer>, expected: Arc<Mutex<Waiting>>) {
     let why = loop {
         match answers.message().await {
@@ -146,13 +146,13 @@ impl Waiting {
         if !answer.more
             && let Some((asker, outcomes)) = self.answers.remove(&answer.id)
         {
-            // The asker gave up this moment.
+            // The caller may have just given up.
             let _ = asker.send(outcomes);
         }
     }
 }
 
-/// Forgets a question when its asker is gone.
+/// Removes a pending request when its caller is dropped.
 struct Expected<'a> {
     open: &'a Open,
     id: u64,

@@ -1,13 +1,13 @@
-//! Transport between members: gRPC over mutually authenticated TLS, or in plain text if the options say so.
+//! Transport between members: gRPC over mutual TLS, or in plain text if the options say so.
 //!
-//! To every peer there are up to three connections, each opened when first used: `control` (votes, heartbeats, read index),
-//! `bulk` (append streams, forwarded proposals) and `snapshot`; so bulk data cannot delay a heartbeat. Frequent questions (heartbeats,
-//! read index, proposals) share a stream per connection (`exchange`). HTTP/2 pings find a dead connection within two seconds; the next request
-//! opens a new one at once.
+//! Each peer has up to three connections, each opened on first use: `control` (votes, heartbeats, read index), `bulk`
+//! (append streams, forwarded proposals) and `snapshot`. So bulk data cannot delay a heartbeat. Frequent requests
+//! (heartbeats, read index, proposals) share one stream per connection (`exchange`). HTTP/2 pings detect a dead
+//! connection within two seconds, and the next request opens a new one at once.
 //!
-//! Always holds: a message is acted upon only if it names this cluster, group, member and history. With named certificates also: its
-//! sender's name is the one in the certificate of its connection, and a connection is used only if the server's certificate
-//! names the expected member.
+//! Always holds: a message is processed only if it names this cluster, group, member and history. With named
+//! certificates, its sender must also match the certificate of its connection, and a connection is used only if the
+//! server's certificate names the expected member.
 
 pub(crate) mod client;
 mod connection;

@@ -1,9 +1,10 @@
-//! Append stream of a leader to one follower: openraft's requests in their order. A request without entries only carries a newer commit index; it
-//! may wait a moment for the next request, and is left out if that comes.
+//! The leader's AppendEntries stream to one follower, with openraft's requests in order. A request without entries only
+//! carries a newer commit index. It may wait a moment for the next request, and is skipped if one comes.
 //!
-//! Always holds: a request that is left out is followed by one of the same leader with at least the same commit index, whose answer openraft takes for
-//! both; none is left out at the end. The stream ends after some messages, or after some seconds when there is nothing to be said, and
-//! openraft opens the next: while one is open, everything after its first entry counts as in use and the log is not purged.
+//! Always holds: a skipped request is followed by one from the same leader with at least the same commit index, whose
+//! response openraft counts for both. The last request is never skipped. The stream ends after a number of messages, or
+//! after some seconds once it is idle, and openraft opens the next one. While a stream is open, all entries after its
+//! first count as in use and the log is not purged.
 
 use std::sync::Arc;
 
@@ -17,14 +18,15 @@ use crate::limits;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// The requests of `input` for one stream. `hurry` sends what waits; `may_wait` is asked before anything does.
+/// Yields the requests of `input` for one stream. `may_wait` decides whether a request may be delayed, and `hurry`
+/// sends a delayed one.
 pub(super) fn outgoing<S, W>(input: S, hurry: Arc<Notify>, may_wait: W) -> impl Stream<Item = Request> + Send + 'static
 where
     S: Stream<Item = Request> + Send + Unpin + 'static,
     W: Fn() -> bool + Send + 'static,
 {
     let end = clock::now() + limits::STREAM_AGE;
-    // openraft's stream must not be asked again once it has ended, which may be while a request is held.
+    // openraft's stream must not be polled after its end, which may come while a request is held.
     let outgoing = Outgoing { input: input.fuse(), hurry, may_wait, end, left: limits::STREAM_REQUESTS, next: None };
     stream::unfold(outgoing, |mut outgoing| async move {
         let request = outgoing.request().await?;
@@ -76,7 +78,7 @@ impl<S: Stream<Item = Request> + Unpin, W: Fn() -> bool> Outgoing<S, W> {
     }
 }
 
-/// Whether who gets `next` need not get `held`, which has no entries.
+/// Whether `next` makes `held`, which has no entries, redundant.
 fn covers(next: &Request, held: &Request) -> bool {
     next.vote == held.vote && next.prev_log_id == held.prev_log_id && next.leader_commit >= held.leader_commit
 }

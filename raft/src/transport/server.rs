@@ -57,7 +57,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// The service that answers peers. Each request must carry the [`Caller`] of its sender.
+/// The peer service. Each request must carry the [`Caller`] of its sender.
 pub(crate) fn service(node: Arc<Node>) -> ConsensusServer<Service> {
     ConsensusServer::new(Service { node, forwarded: Arc::new(Semaphore::new(limits::FORWARDED_IN_FLIGHT)) })
         .max_decoding_message_size(limits::MESSAGE_BYTES)
@@ -125,7 +125,7 @@ fn history<T>(request: &Request<T>) -> Result<Tag, Status> {
 }
 
 impl Service {
-    /// Takes a message apart if it is for this member, of its history, and from the one whose certificate was shown.
+    /// Unwraps a message if it is for this member and its history, and its sender matches the certificate.
     fn check<T>(&self, request: Request<T>, header: impl Fn(&T) -> Option<&pb::Header>) -> Result<T, Status> {
         let (peer, tag) = (sender(&request)?, history(&request)?);
         let message = request.into_inner();
@@ -144,13 +144,13 @@ impl Consensus for Service {
         let (peer, tag) = (sender(&request)?, history(&request)?);
         self.node.check_may_receive()?;
         let node = Arc::clone(&self.node);
-        // A request that is refused ends the input; the reason follows the answers to those before it.
+        // A rejected request ends the input. Its error follows the responses to the earlier requests.
         let refused: Arc<Mutex<Option<Status>>> = Arc::default();
         let refusal = Arc::clone(&refused);
         let mut is_known = false;
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |request| {
             let checked = request.and_then(|request| {
-                // The first message speaks for those after it, unless they say something else.
+                // The first message's header applies to later messages that have none.
                 if !is_known || request.header.is_some() {
                     let from = node.check_header(request.header.as_ref(), &peer)?;
                     node.check_history(from, tag)?;
@@ -286,7 +286,7 @@ impl Consensus for Service {
     }
 }
 
-/// A stream of questions that a peer has open. When it ends, the peer's process may have ended with it.
+/// Guard for a peer's request stream. When the stream ends, the peer's process may have ended too.
 struct StreamOfPeer(Arc<Node>);
 
 impl Drop for StreamOfPeer {
@@ -295,7 +295,7 @@ impl Drop for StreamOfPeer {
     }
 }
 
-/// All messages that answer `ask`; an error ends the stream.
+/// Serves one request and returns its response messages. An error ends the stream.
 async fn answer(
     node: Arc<Node>,
     forwarded: Arc<Semaphore>,
@@ -323,7 +323,7 @@ async fn answer(
         },
         Question::ReadIndex(pb::Blank {}) => match node.read_index_as_leader().await {
             Ok(index) => {
-                node.links.hurry(); // the asker waits until it has applied that much
+                node.links.hurry(); // the follower waits until it has applied this index
                 vec![Outcome::Index(index)]
             }
             Err(refused) => vec![Outcome::Refusal(refusal(&refused))],

@@ -75,7 +75,7 @@ impl Answering {
     }
 }
 
-/// Connects to whichever of `addresses`, written as in [`crate::Peer::peer_addr`], answers first as it should.
+/// Connects to the first of `addresses`, in the format of [`crate::Peer::peer_addr`], that completes the handshake.
 pub(super) async fn connect(
     addresses: String,
     name: String,
@@ -119,7 +119,7 @@ pub(super) async fn connect(
     Err(ConnectError { addr: addresses, reason: reasons.join("; "), refused })
 }
 
-/// Connects to the first address of a name that answers. The error says "refused" only if all of them did.
+/// Connects to the first address of a host name that accepts. The error is "refused" only if all addresses refused.
 async fn dial(name: &str) -> io::Result<TcpStream> {
     let mut failed: Option<io::Error> = None;
     for address in tokio::net::lookup_host(name).await? {
@@ -136,7 +136,7 @@ async fn dial(name: &str) -> io::Result<TcpStream> {
 
 type Encrypted = tokio_rustls::client::TlsStream<TcpStream>;
 
-/// Makes sure that the member called `name` answers, if members are named by their certificates.
+/// Connects to one address. If certificates name members, verifies that the peer is `name`.
 async fn connect_to(addr: &str, name: &str, calling: &Calling) -> io::Result<Either<Encrypted, TcpStream>> {
     let tcp = dial(addr).await?;
     tcp.set_nodelay(true)?;
@@ -204,7 +204,7 @@ impl Caller {
     }
 }
 
-/// A connection with its `S` where it is encrypted. What goes over it is counted.
+/// A peer connection, which uses `S` if it is encrypted. Its traffic is counted.
 pub(super) struct PeerStream<S> {
     peer: Caller,
     stream: Either<S, TcpStream>,
