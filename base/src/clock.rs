@@ -40,8 +40,8 @@ pub fn simulate_wall(epoch: SystemTime) {
     SIMULATED_EPOCH.get_or_init(|| (now(), epoch));
 }
 
-/// Time until the wall clock has passed a whole multiple of `period`. Those who do something at these moments do it together,
-/// on machines with right clocks: so what each of them writes needs one sync, not many.
+/// Time until the wall clock passes the next whole multiple of `period`. Machines with synchronised clocks that act at
+/// these moments act together, so their writes share one sync.
 pub fn until_multiple(period: Duration) -> Duration {
     let since_epoch = wall().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let over = since_epoch.as_nanos() % period.as_nanos().max(1);

@@ -1,9 +1,9 @@
-//! A value that may be replaced while it is in use: each time it is needed, the current one is asked for.
+//! A reloadable value: every use fetches the current version.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// Where the current value comes from. Cheap to clone; all clones give the same values.
+/// The source of the current value. Cheap to clone; all clones return the same values.
 pub struct Current<T>(Arc<dyn Fn() -> Arc<T> + Send + Sync>);
 
 impl<T> Current<T> {
@@ -17,7 +17,7 @@ impl<T> Current<T> {
     }
 }
 
-/// A value that stays.
+/// A constant value.
 impl<T: Send + Sync + 'static> From<Arc<T>> for Current<T> {
     fn from(value: Arc<T>) -> Self {
         Self::new(move || Arc::clone(&value))

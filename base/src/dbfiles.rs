@@ -1,44 +1,45 @@
-//! The files a RocksDB directory cannot do without, looked at before RocksDB opens it: `CURRENT`, the manifest it names, and
-//! the write-ahead logs. Nothing is changed.
+//! Read-only check of a RocksDB directory's essential files, run before RocksDB opens it: `CURRENT`, the manifest that
+//! it names, and the write-ahead logs (WAL).
 //!
-//! RocksDB takes a record that seems to reach beyond the end of its file for the rest of an unfinished write and drops it with
-//! all that follows. A power cut leaves such a rest; so does one flipped bit in a length, and then acknowledged writes are
-//! dropped. Here the two are told apart.
+//! RocksDB treats a record that seems to reach past the end of its file as a torn write, and drops it with everything
+//! after it. A power cut leaves such a record. So does one flipped bit in a length, and then acknowledged writes are
+//! dropped. This module distinguishes the two cases.
 //!
-//! Always holds, where every write to a file is synced before the next one: whatever is followed by the beginning of a later
-//! write was synced. So an unfinished write is the last of its file, and not all of it is there: the file ends within it, or
-//! sectors of it are zeros.
+//! Always holds, if every write to a file is synced before the next one: anything followed by the start of a later
+//! write was synced. So a torn write is the last one of its file, and a part of it is missing: the file ends within it,
+//! or some of its sectors are zeros.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// Records never cross these.
+/// Block size of the log format. A record fragment never crosses a block boundary.
 const BLOCK: usize = 32 << 10;
 /// Checksum (4), length (2), kind (1), all little-endian.
 const HEADER: usize = 7;
-/// What a disk writes as a whole.
+/// The unit that a disk writes atomically.
 const SECTOR: u64 = 512;
-/// Before a batch of a write-ahead log: its first sequence number (8) and how many it takes (4).
+/// Header of a batch in a write-ahead log: its first sequence number (8) and the count of sequence numbers that it uses
+/// (4).
 const BATCH_HEADER: usize = 12;
 
 const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
-/// Kinds that stand alone and hold no data: compression, timestamp sizes, the log before.
+/// Record kinds that stand alone and hold no data: compression, timestamp sizes, the previous log.
 const NOTES: [u8; 3] = [9, 10, 130];
 
-/// What is there.
+/// The result of a successful check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The unfinished writes, of the newest logs: never acknowledged, and dropped when the database is opened.
+    /// Torn writes in the newest logs. They were never acknowledged, and are dropped when the database is opened.
     pub unfinished: Vec<Unfinished>,
-    /// Bytes looked at.
+    /// Bytes checked.
     pub bytes: u64,
 }
 
-/// The rest of a write that a crash cut off.
+/// A torn write: the part of a write that reached the disk before a crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unfinished {
     pub file: PathBuf,
@@ -61,10 +62,11 @@ pub enum FilesError {
     },
 }
 
-/// Looks at the database in `dir`; `None` if there is none yet, or one whose making was cut off before anything was written.
+/// Checks the database in `dir`. Returns `None` if there is none yet, or if its creation was interrupted before
+/// anything was written.
 ///
 /// # Errors
-/// Something that was synced cannot be read any more.
+/// Data that was synced can no longer be read.
 pub fn check(dir: &Path) -> Result<Option<Files>, FilesError> {
     let mut logs = Vec::new();
     let mut tables = 0;
@@ -102,9 +104,10 @@ pub fn check(dir: &Path) -> Result<Option<Files>, FilesError> {
     Ok(Some(files))
 }
 
-/// After a crash RocksDB goes on in a new log, at the number where the old one ended before the unfinished write.
+/// Checks that the logs follow each other. After a crash RocksDB continues in a new log, at the sequence number where
+/// the old one ended before its torn write.
 fn check_logs(logs: Vec<(PathBuf, Walked)>, files: &mut Files) -> Result<(), FilesError> {
-    // What the logs after the one looked at begin with.
+    // First sequence number of the logs after the current one.
     let mut next: Option<u64> = None;
     for (file, log) in logs.into_iter().rev() {
         files.bytes += log.size;
@@ -149,13 +152,13 @@ enum Kind {
     Manifest,
 }
 
-/// A file of records.
+/// The result of scanning a file of records.
 struct Walked {
     size: u64,
     /// Sequence number of the first batch, and the one after the last whole batch.
     first: Option<u64>,
     next: Option<u64>,
-    /// What begins where the whole records end, unless the file does.
+    /// The data after the last complete record, if any.
     rest: Option<Rest>,
 }
 
@@ -163,18 +166,18 @@ struct Walked {
 struct Rest {
     /// Where the last whole record ends.
     end: u64,
-    /// Where the first piece is that cannot be read; the file's end if pieces are missing.
+    /// Offset of the first unreadable fragment, or the end of the file if fragments are missing.
     bad: u64,
 }
 
-/// One piece of a record: a record lies in one block, or is cut into pieces at their ends.
+/// One fragment of a record. A record lies within one block, or is split into fragments at block boundaries.
 struct Piece<'a> {
     kind: u8,
     body: &'a [u8],
     end: usize,
 }
 
-/// The piece at `at` of a block, if there is a whole one that matches its checksum.
+/// Returns the fragment at offset `at` of a block, if it is complete and matches its checksum.
 fn piece(block: &[u8], at: usize) -> Option<Piece<'_>> {
     let header = block.get(at..at + HEADER)?;
     let (sum, kind) = (u32::from_le_bytes(header[..4].try_into().ok()?), header[6]);
@@ -189,7 +192,7 @@ fn mask(sum: u32) -> u32 {
     sum.rotate_right(15).wrapping_add(0xa282_ead8)
 }
 
-/// Reads whole records until the end or the first that is none.
+/// Scans complete records, up to the end of the file or the first invalid one.
 fn walk(path: &Path, kind: Kind) -> Result<Walked, FilesError> {
     let failed = |source| FilesError::Io { file: path.to_owned(), source };
     let mut file = File::open(path).map_err(failed)?;
@@ -222,7 +225,7 @@ fn walk(path: &Path, kind: Kind) -> Result<Walked, FilesError> {
             }
         }
         let whole = block.len() == BLOCK;
-        // The last bytes of a block that no header fits into are unused.
+        // The trailer of a block, too short for a header, is unused.
         let unused = whole && block.len() - at < HEADER;
         if !unused && at < block.len() {
             walked.rest = Some(Rest { end, bad: begins + at as u64 });
@@ -240,7 +243,7 @@ fn walk(path: &Path, kind: Kind) -> Result<Walked, FilesError> {
 }
 
 impl Walked {
-    /// A whole batch that begins with `head`.
+    /// Records the sequence numbers of a complete batch that begins with `head`.
     fn count(&mut self, head: &[u8]) {
         if let Some((sequence, count)) = numbers(head) {
             self.first.get_or_insert(sequence);
@@ -256,7 +259,7 @@ fn numbers(head: &[u8]) -> Option<(u64, u64)> {
 }
 
 impl Rest {
-    /// Accepts what an unfinished write leaves.
+    /// Checks that the unreadable data is a torn write and not corruption.
     fn judge(self, path: &Path, kind: Kind, next: u64) -> Result<(), FilesError> {
         let failed = |source| FilesError::Io { file: path.to_owned(), source };
         let damaged = |what| Err(FilesError::Damaged { file: path.to_owned(), what });
@@ -282,10 +285,10 @@ impl Rest {
     }
 }
 
-/// Where, from `from` on, the beginning of another write can be read. `bytes` begin with a block.
+/// Finds the start of a later write, from offset `from` on. `bytes` start at a block boundary.
 fn later_write(bytes: &[u8], from: usize, kind: Kind, next: u64) -> Option<usize> {
     (from..bytes.len()).find(|at| {
-        // Most places are no beginning: asked first, as checksums take time.
+        // Most offsets start no record. Test the kind first, because checksums are slow.
         if !matches!(bytes.get(at + 6), Some(&(FULL | FIRST))) {
             return false;
         }
@@ -293,13 +296,13 @@ fn later_write(bytes: &[u8], from: usize, kind: Kind, next: u64) -> Option<usize
         let Some(found) = piece(&bytes[block..bytes.len().min(block + BLOCK)], at - block) else { return false };
         match kind {
             Kind::Manifest => !found.body.is_empty(),
-            // A value may hold anything, a piece of such a file too.
+            // A stored value may itself contain a fragment of such a file.
             Kind::Log => numbers(found.body).is_some_and(|(sequence, _)| sequence >= next),
         }
     })
 }
 
-/// Whether the piece at `at` is whole and only its length is wrong: then it is no rest of a write.
+/// Whether the fragment at `at` is complete and only its length is wrong. That is corruption, not a torn write.
 fn has_other_length(bytes: &[u8], at: usize) -> bool {
     let block = at - at % BLOCK;
     let Some(head) = bytes.get(at..at + HEADER) else { return false };
@@ -311,14 +314,14 @@ fn has_other_length(bytes: &[u8], at: usize) -> bool {
     })
 }
 
-/// Whether the file ends before the piece at `at` does.
+/// Whether the file ends before the fragment at `at` does.
 fn ends_within(bytes: &[u8], at: usize) -> bool {
     let Some(head) = bytes.get(at..at + HEADER) else { return true };
     let end = at + HEADER + usize::from(u16::from_le_bytes([head[4], head[5]]));
     end > bytes.len() && end - (at - at % BLOCK) <= BLOCK
 }
 
-/// Whether some sector was not written, or what of it lies after `from`. `bytes` begin at a multiple of sectors.
+/// Whether a sector, or its part after `from`, was not written. `bytes` start at a sector boundary.
 fn has_empty_sector(bytes: &[u8], from: usize, begins: u64) -> bool {
     debug_assert!(begins.is_multiple_of(SECTOR));
     let sector = SECTOR as usize;

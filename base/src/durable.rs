@@ -1,25 +1,26 @@
-//! Small files that are needed after a crash. Always holds: a reader sees the old or the new content, also after a power cut.
+//! Atomic, durable replacement of small files. Always holds: a reader sees the old or the new content, even after a
+//! power cut.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-/// Only for the owner.
+/// File mode that gives access only to the owner.
 const PRIVATE: u32 = 0o600;
 
-/// Creates or replaces a file. Its directory has to be there.
+/// Creates or replaces a file. Its directory must exist.
 ///
 /// # Errors
-/// That of the file system. The old content stays then.
+/// A file system error. The old content then remains.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_by(path, content, None)
 }
 
-/// Creates or replaces a file that only its owner can read. Its directory has to be there.
+/// Creates or replaces a file that only its owner can read. Its directory must exist.
 ///
 /// # Errors
-/// That of the file system. The old content stays then.
+/// A file system error. The old content then remains.
 pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
     replace_by(path, content, Some(PRIVATE))
 }
@@ -34,7 +35,7 @@ fn replace_by(path: &Path, content: &[u8], mode: Option<u32>) -> io::Result<()> 
     }
     let mut file = options.open(&new)?;
     if let Some(mode) = mode {
-        // It may be left of a process that was killed, made by another umask.
+        // The file may be left over from a killed process, with other permissions.
         file.set_permissions(Permissions::from_mode(mode))?;
     }
     file.write_all(content)?;
@@ -46,7 +47,7 @@ fn replace_by(path: &Path, content: &[u8], mode: Option<u32>) -> io::Result<()> 
 /// Makes creations, renames and removals in `dir` survive a crash.
 ///
 /// # Errors
-/// That of the file system.
+/// A file system error.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

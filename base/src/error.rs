@@ -1,4 +1,4 @@
-//! Errors as people read them: a message and its causes in one line.
+//! Formats an error and its causes on one line.
 
 use std::fmt;
 

@@ -1,15 +1,15 @@
-//! Start-time fair queueing: whose turn it is among flows that want more than there is.
+//! Start-time fair queueing (SFQ): decides which flow is served next when demand exceeds capacity.
 //!
-//! Each flow has a tag, the virtual time at which its next piece of work begins. The flow with the smallest tag is served next, and what
-//! it gets moves its tag on by the cost, which may be known before or charged as the work is done. A flow that was away begins at the
-//! present: it is served at once, and nothing is saved up.
+//! Each flow has a tag: the virtual time at which its next item starts. The flow with the smallest tag is served next,
+//! and its tag advances by the cost, which may be known in advance or charged as the work is done. A flow that was idle
+//! starts at the current virtual time, so it is served at once but has saved up no credit.
 //!
-//! Pure: no clock, no threads, no locks. Always holds: as long as several flows wait, none of them is ahead of another by more than the
-//! cost of one piece of work of each; flows that do not wait are forgotten once time has passed them.
+//! Pure: no clock, no threads, no locks. Always holds: while several flows wait, none is ahead of another by more than
+//! the cost of one item of each. An idle flow is forgotten once virtual time has passed its tag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What waits, by the flow it belongs to.
+/// Waiting items, grouped by flow.
 #[derive(Debug)]
 pub struct Queue<T> {
     flows: BTreeMap<u64, Flow<T>>,
@@ -19,7 +19,7 @@ pub struct Queue<T> {
     resting: BTreeSet<(u64, u64)>,
     /// The tag of the flow that was served last.
     clock: u64,
-    /// Counts what came in.
+    /// Number of items pushed so far.
     arrivals: u64,
     len: usize,
 }
@@ -27,7 +27,7 @@ pub struct Queue<T> {
 #[derive(Debug)]
 struct Flow<T> {
     tag: u64,
-    /// By rank, then in the order they came.
+    /// Ordered by rank, then by arrival.
     waiting: BTreeMap<(u64, u64), T>,
 }
 
@@ -39,7 +39,7 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Adds `item` to a flow. Within a flow those of the smallest rank come first.
+    /// Adds `item` to a flow. Within a flow, items with the smallest rank come first.
     pub fn push(&mut self, flow: u64, rank: u64, item: T) {
         let known = self.flows.entry(flow).or_insert_with(|| Flow { tag: self.clock, waiting: BTreeMap::new() });
         if known.waiting.is_empty() {
@@ -52,12 +52,12 @@ impl<T> Queue<T> {
         self.len += 1;
     }
 
-    /// Takes what is next, with its flow. What it costs is charged by [`Queue::charge`].
+    /// Takes the next item, with its flow. Charge its cost with [`Queue::charge`].
     pub fn pop(&mut self) -> Option<(u64, T)> {
         self.pop_of(|_| true)
     }
 
-    /// The same among the flows that `may` be served now.
+    /// Like [`Queue::pop`], among the flows for which `may` returns true.
     pub fn pop_of(&mut self, may: impl Fn(u64) -> bool) -> Option<(u64, T)> {
         let (tag, flow) = *self.order.iter().find(|(_, flow)| may(*flow))?;
         let waiting = &mut self.flows.get_mut(&flow)?.waiting;
@@ -73,18 +73,18 @@ impl<T> Queue<T> {
         Some((flow, item))
     }
 
-    /// Moves a flow on by what it was given.
+    /// Advances a flow's tag by `cost`.
     pub fn charge(&mut self, flow: u64, cost: u64) {
         let clock = self.clock;
         let known = self.flows.entry(flow).or_insert_with(|| Flow { tag: clock, waiting: BTreeMap::new() });
         let lists = if known.waiting.is_empty() { &mut self.resting } else { &mut self.order };
         lists.remove(&(known.tag, flow));
-        // Who was away meanwhile owes nothing for that time, and is owed nothing.
+        // A flow that was idle has neither debt nor credit for that time.
         known.tag = known.tag.max(clock).saturating_add(cost);
         lists.insert((known.tag, flow));
     }
 
-    /// How many of a flow wait.
+    /// Number of waiting items of a flow.
     pub fn waiting(&self, flow: u64) -> usize {
         self.flows.get(&flow).map_or(0, |flow| flow.waiting.len())
     }
@@ -97,7 +97,7 @@ impl<T> Queue<T> {
         self.len == 0
     }
 
-    /// Drops flows that would begin at the present anyway.
+    /// Drops idle flows that would start at the current virtual time anyway.
     fn forget(&mut self) {
         while let Some((tag, flow)) = self.resting.first().copied().filter(|(tag, _)| *tag < self.clock) {
             self.resting.remove(&(tag, flow));

@@ -1,17 +1,17 @@
-//! How many files and connections this process has open, and may have.
+//! The number of file descriptors that this process has open, and its limit.
 
 use std::fs;
 
 use nix::sys::resource::{Resource, getrlimit};
 
-/// 0 where the system does not tell.
+/// Number of open file descriptors, or 0 if the system does not report it.
 #[must_use]
 pub fn open() -> u64 {
     // Reading the directory opens it.
     fs::read_dir("/proc/self/fd").map_or(0, |files| files.count().saturating_sub(1) as u64)
 }
 
-/// 0 where the system does not tell.
+/// The soft `RLIMIT_NOFILE`, or 0 if the system does not report it.
 #[must_use]
 pub fn limit() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft)

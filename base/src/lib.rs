@@ -1,8 +1,9 @@
-//! What the standard library lacks and no domain needs to know: clock, randomness, named task groups, backoff, fair
-//! queueing, error chains, values that are replaced, samples, telemetry, priorities of threads, free ports, open files, those of
-//! a database, those that people write and those that survive a crash, bugs planted for tests. Lowest layer (L0): imports nothing of ours.
+//! Domain-independent utilities: clock, randomness, named task groups, backoff, fair queueing, error chains, reloadable
+//! values, percentiles, logging, thread priorities, free ports, file descriptor counts, RocksDB file checks, text
+//! files, crash-safe files, and planted bugs for tests. Lowest layer (L0): imports no other pintle crate.
 //!
-//! I12: time, randomness and spawning come through here, so that the same code runs under tokio's paused clock from a seed.
+//! I12: time, randomness and spawning go through this crate, so that the same code runs from a seed under tokio's
+//! paused clock.
 
 pub mod backoff;
 pub mod clock;

@@ -1,6 +1,7 @@
-//! Bugs that test builds plant into themselves, so that a test shows that it would find such a bug.
+//! Bugs that test builds can switch on, to prove that a test would detect them.
 //!
-//! Always holds: a build without debug assertions, as every release is, has none of them; there [`is`] is `false` at compile time.
+//! Always holds: a build without debug assertions, such as every release, contains none of them. There [`is`] is
+//! `false` at compile time.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -14,17 +15,17 @@ static PLANTED: AtomicU8 = AtomicU8::new(0);
 pub enum Bug {
     /// Entries count as written before they are synced.
     AcknowledgedBeforeSync = 1,
-    /// A vote is given and not written down.
+    /// A vote is granted without being persisted.
     LostVote,
-    /// A leader serves reads without asking whether another has followed it.
+    /// A leader serves reads without confirming that it still leads.
     StaleRead,
-    /// A watch that goes on shows its last revision again.
+    /// A resumed watch repeats its last revision.
     WatchReplayed,
     /// After a compaction, a watch that catches up lacks an event.
     EventDropped,
-    /// Renewing a lease that has ended brings it back.
+    /// Renewing an expired lease revives it.
     LeaseRevived,
-    /// What a leader does is done after another has followed it, too.
+    /// A deposed leader's actions still take effect.
     TwoLeaders,
     /// A received snapshot lacks its last write.
     ShortSnapshot,
@@ -43,7 +44,7 @@ impl Bug {
     ];
 }
 
-/// From now on this process has the bug, or none. Does nothing in a release.
+/// Switches on one bug, or none, in this process. Does nothing in a release build.
 pub fn plant(bug: Option<Bug>) {
     PLANTED.store(bug.map_or(0, |bug| bug as u8), Ordering::SeqCst);
 }

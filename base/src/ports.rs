@@ -1,7 +1,8 @@
-//! Ports of the loopback interface for a program that is started later, or again: it must find its own port free each time.
+//! Allocates loopback ports for a process that is started later or restarted, and must find its port free each time.
 //!
-//! Always holds: they lie below those that the kernel gives to outgoing connections (`net.ipv4.ip_local_port_range`, from 32768), so that
-//! none of these sits on one while its program is down; and below the node ports of Kubernetes (from 30000).
+//! Always holds: the ports lie below the kernel's ephemeral range (`net.ipv4.ip_local_port_range`, from 32768), so no
+//! outgoing connection takes one while its process is down. They also lie below the NodePort range of Kubernetes (from
+//! 30000).
 
 use std::fs::File;
 use std::io;
@@ -13,9 +14,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 const FIRST: u32 = 15_000;
 const COUNT: u32 = 15_000;
 
-/// A port that nobody listens on. `None` if all are taken.
+/// Returns a port that nothing listens on, or `None` if all are taken.
 ///
-/// The processes of one user take the ports in turn, so the port of a program that is down is given again only after all the others.
+/// The processes of one user allocate ports round-robin, so the port of a stopped process is reused only after all the
+/// others.
 pub fn free() -> Option<u16> {
     let counter = format!("/tmp/pintle-ports-{}", nix::unistd::geteuid());
     let next = || FIRST + shared_turn(Path::new(&counter)).unwrap_or_else(|_| own_turn()) % COUNT;
@@ -25,7 +27,7 @@ pub fn free() -> Option<u16> {
 
 /// The next number of the counter in the file at `path`.
 fn shared_turn(path: &Path) -> io::Result<u32> {
-    // Anybody may have put something there.
+    // Any user may have put a file or a link there.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = File::options().read(true).write(true).create(true).mode(0o600).custom_flags(flags).open(path)?;
     let found = file.metadata()?;
@@ -40,13 +42,13 @@ fn shared_turn(path: &Path) -> io::Result<u32> {
     Ok(turn)
 }
 
-/// Without the file, processes that run beside each other at least begin in different places.
+/// Fallback without the counter file: concurrent processes at least start at different offsets.
 fn own_turn() -> u32 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     std::process::id().wrapping_mul(97).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// As many of them.
+/// Returns `count` free ports.
 pub fn several(count: usize) -> Option<Vec<u16>> {
     std::iter::repeat_with(free).take(count).collect()
 }

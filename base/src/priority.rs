@@ -1,4 +1,4 @@
-//! Which threads go first where all cores are busy.
+//! Thread priorities (niceness) and CPU time accounting.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-/// Gives the calling thread this niceness: below 0 before others, which only root or a process with CAP_SYS_NICE may, above 0 after
-/// them, which everybody may. A refusal changes nothing.
+/// Sets the niceness of the calling thread. A negative value raises its priority and needs root or CAP_SYS_NICE; a
+/// positive value lowers it. A failure is ignored.
 #[allow(unsafe_code)]
 pub fn set_niceness(niceness: i32) {
     // SAFETY: plain system calls on the calling thread, no memory is passed. On Linux PRIO_PROCESS with a thread id changes
@@ -27,21 +27,22 @@ pub fn niceness(thread: &Path) -> Option<i32> {
     rest.split_whitespace().nth(16)?.parse().ok()
 }
 
-/// That of the calling thread.
+/// The niceness of the calling thread.
 pub fn own_niceness() -> Option<i32> {
     niceness(Path::new("/proc/thread-self"))
 }
 
-/// What a thread had of the cores since it began.
+/// CPU time of a thread since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CoreTime {
     pub ran: Duration,
-    /// It could have run, but others did.
+    /// Time that it was runnable but waited for a CPU.
     pub waited: Duration,
 }
 
 impl CoreTime {
-    /// That of the calling thread. Takes about a microsecond. Nobody waits where the system does not count it.
+    /// Reads the times of the calling thread, in about a microsecond. `waited` is zero if the system does not account
+    /// for it.
     pub fn own() -> Self {
         thread_local! {
             static COUNTED: RefCell<Option<File>> = RefCell::new(File::open("/proc/thread-self/schedstat").ok());
@@ -51,18 +52,19 @@ impl CoreTime {
             let len = file.as_ref()?.read_at(&mut text, 0).ok()?;
             waited(std::str::from_utf8(text.get(..len)?).ok()?)
         });
-        // What stands in that file of running is some milliseconds old.
+        // The run time in that file is some milliseconds old.
         let ran = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map_or(Duration::ZERO, Duration::from);
         Self { ran, waited: waited.unwrap_or_default() }
     }
 
-    /// What it had since `before`.
+    /// The times accumulated since `before`.
     pub fn since(self, before: Self) -> Self {
         Self { ran: self.ran.saturating_sub(before.ran), waited: self.waited.saturating_sub(before.waited) }
     }
 }
 
-/// The second of three numbers: nanoseconds that a thread ran and waited, and how often.
+/// Parses the wait time from `schedstat`, which holds nanoseconds run, nanoseconds waited, and the number of time
+/// slices.
 fn waited(schedstat: &str) -> Option<Duration> {
     schedstat.split_ascii_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
 }

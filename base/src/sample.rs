@@ -1,6 +1,6 @@
-//! Figures of a sample of durations: nearest-rank percentiles, in one line for people.
+//! Nearest-rank percentiles of a sample of durations, and a one-line summary.
 //!
-//! Used by everything that measures; a percentile is always a value that was seen, never an interpolation.
+//! Used by all benchmarks. A percentile is always an observed value, never an interpolation.
 
 use std::time::Duration;
 

@@ -26,7 +26,7 @@ struct Inner {
     panicked: Mutex<Option<String>>,
 }
 
-/// Tasks that had not ended when the time for stopping was over.
+/// Some tasks were still running when the stop timeout expired.
 #[derive(Debug, thiserror::Error)]
 #[error("{count} tasks of group {group} did not stop within {limit:?}")]
 pub struct StopTimeout {
@@ -94,7 +94,7 @@ impl Group {
         });
     }
 
-    /// Resolves when the group was told to stop, also by a panic inside it.
+    /// Resolves when the group is cancelled, which a panic in one of its tasks does too.
     pub async fn stopping(&self) {
         self.inner.stop.cancelled().await;
     }

@@ -1,5 +1,5 @@
-//! Log output of a process: human one-liners on a terminal, JSON lines elsewhere, on standard error
-//! unless somewhere else is named.
+//! Logging setup: readable lines on a terminal and JSON lines elsewhere, written to standard error unless other outputs
+//! are configured.
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -11,7 +11,7 @@ use tracing_subscriber::fmt;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
 use tracing_subscriber::prelude::*;
 
-/// How log lines look.
+/// Format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     /// Text on a terminal, JSON otherwise.
@@ -21,12 +21,12 @@ pub enum Format {
     Json,
 }
 
-/// Where log lines go.
+/// Destination of log lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     Stderr,
     Stdout,
-    /// Appended to, made if missing.
+    /// Appended to, and created if missing.
     File(PathBuf),
 }
 
@@ -59,8 +59,8 @@ pub enum TelemetryError {
 /// # Errors
 /// [`TelemetryError`] if `filter` cannot be parsed, or a file not be opened.
 pub fn init(filter: &str, format: Format, outputs: &[Output]) -> Result<(), TelemetryError> {
-    // A plain level is about us: what the consensus library finds worth a warning, such as a peer that is down, comes
-    // several times a second and is told once by our own lines. `raft_inner` reports every call that a clean stop cuts off.
+    // A plain level applies to pintle's own logs. openraft warns several times a second about things like a peer that
+    // is down, which pintle logs once. `raft_inner` reports every call that a clean shutdown interrupts.
     const QUIET: &str = "openraft=error,openraft::raft::raft_inner=off";
     let filter = if filter.contains(['=', ',']) { filter.to_owned() } else { format!("{filter},{QUIET}") };
     let directives = EnvFilter::try_new(&filter)

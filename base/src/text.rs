@@ -1,16 +1,17 @@
-//! Text files that people write and save: configuration, tokens, certificates. Editors and shells save them in several encodings.
+//! Reads hand-edited text files, such as configuration, tokens and certificates, which editors and shells save in
+//! several encodings.
 //!
-//! Always holds: a file with a byte order mark is read as the mark says. A file without one is UTF-8, or is refused with the cause and what
-//! to do; its encoding is never guessed.
+//! Always holds: a file with a byte order mark (BOM) is decoded accordingly. A file without one must be UTF-8, or is
+//! rejected with the cause and a remedy. The encoding is never guessed.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Nobody writes larger ones by hand. The limit keeps a device or a database, named by mistake, out of memory.
+/// Size limit of a text file. It keeps a device or a database, named by mistake, out of memory.
 pub const MOST_BYTES: u64 = 16 << 20;
 
-/// Why a file is not read. The texts hold nothing of the file: it may be a secret.
+/// Why a file cannot be read. The messages never quote the file, which may be a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum TextError {
     #[error(transparent)]
@@ -47,7 +48,7 @@ pub fn read(path: &Path) -> Result<String, TextError> {
 /// The text of a file's bytes, without its byte order mark.
 pub fn decode(bytes: Vec<u8>) -> Result<String, TextError> {
     match bytes[..] {
-        // Begins like UTF-16 that has a NUL first, which no text has.
+        // This could also be UTF-16 that starts with a NUL, but no text does.
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(TextError::Encoding { found: "UTF-32" }),
         [0xff, 0xfe, ref rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, ref rest @ ..] => utf16(rest, u16::from_be_bytes),
