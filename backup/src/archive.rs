@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read, Write};
 use crate::Secret;
 use crate::seal::{self, Opener, Sealer};
 
-/// Keys and configuration files; far more than these ever take.
+/// Size limit of the manifest, which holds keys and configuration files. Far more than they ever need.
 const MANIFEST_BYTES: u32 = 16 << 20;
 /// The fastest level: a backup shares its machine with a running server.
 const COMPRESSION: i32 = 1;
@@ -16,7 +16,7 @@ pub fn is_backup(beginning: &[u8]) -> bool {
     beginning.starts_with(seal::FAMILY)
 }
 
-/// Takes the payload. The file is valid only after [`Writer::finish`].
+/// Writes a backup's payload. The file is valid only after [`Writer::finish`].
 pub struct Writer<W: Write>(zstd::Encoder<'static, Sealer<W>>);
 
 impl<W: Write> Writer<W> {
@@ -44,14 +44,14 @@ impl<W: Write> Write for Writer<W> {
     }
 }
 
-/// Yields the payload. The file is known to be complete only once it is read to its end.
+/// Reads a backup's payload. The file is known to be complete only once it is read to its end.
 pub struct Reader<R: Read>(zstd::Decoder<'static, BufReader<Opener<R>>>);
 
 impl<R: Read> Reader<R> {
-    /// Also returns the manifest.
+    /// Opens a backup, and returns its manifest and the reader.
     ///
     /// # Errors
-    /// `PermissionDenied` if the secret does not fit; `InvalidData` for a damaged file, or one that is no backup.
+    /// `PermissionDenied` if the secret is wrong; `InvalidData` if the file is damaged or not a backup.
     pub fn new(source: R, secret: &Secret) -> io::Result<(Vec<u8>, Self)> {
         let mut decoder = zstd::Decoder::new(Opener::new(source, secret)?)?;
         let mut length = [0; 4];

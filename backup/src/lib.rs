@@ -1,8 +1,8 @@
-//! Backup files and the places where they are kept. Knows nothing of the store or of Kubernetes.
+//! Backup files and their storage targets. Knows nothing of the store or of Kubernetes.
 //!
-//! [`archive`] is the file format: a manifest and a payload, compressed, and encrypted with a [`Secret`]. [`name`] says
-//! what a file holds, [`retention`] which files expire, and [`changes`] how to get from a backup to a later moment; these
-//! are pure. A [`Target`] is a directory or an S3 bucket.
+//! [`archive`] is the file format: a manifest and a payload, compressed, and encrypted with a [`Secret`]. [`name`]
+//! defines the file names, [`retention`] decides which files expire, and [`changes`] supports point-in-time restores;
+//! these three are pure. A [`Target`] is a directory or an S3 bucket.
 
 pub mod archive;
 pub mod changes;

@@ -1,4 +1,4 @@
-//! Names of backups and change segments. A listing alone tells what is there, and sorts by time.
+//! File names of backups and change segments. The names alone describe the files, and sort by time.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ pub const CHANGES_DIR: &str = "changes/";
 pub enum Kind {
     Scheduled,
     Manual,
-    /// Before a new version of pintle first wrote.
+    /// Taken before the first write of a new pintle version.
     Upgrade,
     /// After a phase of a key rotation.
     Rotation,
@@ -33,7 +33,8 @@ impl Kind {
     }
 }
 
-/// Who wrote a file. Servers and clusters may share a target, and each prunes only its own files.
+/// The cluster and server that wrote a file. Servers and clusters may share a target, and each prunes only its own
+/// files.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Origin {
@@ -117,7 +118,7 @@ impl fmt::Display for SegmentName {
     }
 }
 
-/// Rounds up.
+/// Rounds up to a whole second.
 fn whole_seconds(time: Timestamp) -> Timestamp {
     Timestamp::from_second(time.as_second() + i64::from(time.subsec_nanosecond() > 0)).unwrap_or(time)
 }

@@ -1,4 +1,4 @@
-//! Which files have expired. Pure.
+//! Retention policy: selects the backups and change segments that have expired. Pure.
 //!
 //! Always holds: only files of the given origin expire, and never the one that was just written.
 
@@ -16,7 +16,8 @@ pub fn expired_backups<'a>(all: &'a [BackupName], latest: &BackupName, keep: usi
     siblings
 }
 
-/// The segments to delete, of `all` with their sizes: those closed before `since`, and the oldest beyond `max_bytes`.
+/// Selects the segments to delete from `all`, which has their sizes: those closed before `since`, and the oldest ones
+/// beyond `max_bytes`.
 pub fn expired_segments<'a>(
     all: &'a [(SegmentName, u64)],
     origin: &Origin,

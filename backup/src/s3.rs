@@ -27,7 +27,7 @@ use tokio_util::either::Either;
 use crate::Entry;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a response, and between two pieces of its body.
+/// Timeout for a response, and between two frames of its body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The slowest upload that does not time out, in bytes per second.
 const SLOWEST_UPLOAD: usize = 32 << 10;
@@ -52,7 +52,8 @@ impl Credentials {
         }))
     }
 
-    /// Reads the same as `NAME=value` lines: a file of environment variables, or the default profile of `~/.aws/credentials`.
+    /// Reads the same variables from `NAME=value` lines: an environment file, or the default profile of
+    /// `~/.aws/credentials`.
     pub fn from_file(text: &str) -> Option<Self> {
         Self::from_variables(&|wanted| {
             let mut is_default = true;
@@ -146,7 +147,7 @@ impl Bucket {
         let upload = CreateMultipartUpload::parse_response(&text).map_err(io::Error::other)?;
         let uploaded = self.upload_parts(key, upload.upload_id(), file, sent).await;
         if uploaded.is_err() {
-            // The parts of an open upload take space for ever.
+            // The parts of an unfinished upload would take up space forever.
             let url =
                 self.bucket.abort_multipart_upload(self.signer(), key, upload.upload_id()).sign(SIGNATURE_LIFETIME);
             if let Err(error) = self.send(Method::DELETE, url.as_str(), Bytes::new()).await {
@@ -308,7 +309,7 @@ async fn text(body: Incoming) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&collect(body).await?).into_owned())
 }
 
-/// Only the error's code and message: the rest of the document may repeat the signed request.
+/// Converts an S3 error response. It takes only the code and message, because the rest may repeat the signed request.
 fn refusal(status: StatusCode, document: &str) -> io::Error {
     let kind = if status == StatusCode::NOT_FOUND { ErrorKind::NotFound } else { ErrorKind::Other };
     let details = ["Code", "Message"].into_iter().filter_map(|name| element(document, name));

@@ -16,7 +16,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::Secret;
 
-/// What a file of any format version begins with.
+/// The prefix that files of every format version start with.
 pub(crate) const FAMILY: &[u8] = b"pintle-backup/";
 const MAGIC: &[u8; 16] = b"pintle-backup/1\n";
 const SALT: usize = 32;

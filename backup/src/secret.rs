@@ -17,12 +17,12 @@ pub struct Secret([u8; 32]);
 pub struct InvalidSecret;
 
 impl Secret {
-    /// The secret that follows from a private key. The key cannot be computed from it.
+    /// Derives the secret from a private key. The key cannot be computed from it.
     pub fn derive(private_key: &[u8]) -> Self {
         Self(mac(private_key, &[b"pintle backup secret"]))
     }
 
-    /// The text that an operator keeps.
+    /// Returns the secret as text, for an operator to store.
     pub fn expose(&self) -> String {
         format!("{PREFIX}{}", hex::encode(self.0))
     }

@@ -1,4 +1,4 @@
-//! A place that holds backup files by name: a directory or an S3 bucket.
+//! Backup targets, which store files by name: a directory or an S3 bucket.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -44,7 +44,8 @@ impl Target {
         }
     }
 
-    /// The path of the file on this machine. One in a bucket is downloaded to `spare`; `progress` gets the bytes so far.
+    /// Returns a local path of the file. A file in a bucket is first downloaded to `spare`, and `progress` gets the
+    /// bytes so far.
     pub async fn fetch(&self, name: &str, spare: &Path, progress: &(dyn Fn(u64) + Sync)) -> io::Result<PathBuf> {
         match self {
             Self::Directory(root) => Ok(root.join(name)),
@@ -52,7 +53,7 @@ impl Target {
         }
     }
 
-    /// Succeeds also if the file is gone already.
+    /// Deletes a file. Succeeds if it is already gone.
     pub async fn delete(&self, name: &str) -> io::Result<()> {
         match self {
             Self::Directory(root) => match tokio::fs::remove_file(root.join(name)).await {
