@@ -32,7 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The part of the descriptors that the store's JSON gateway needs.
+/// The packages whose descriptors the store's JSON gateway needs.
 fn etcd(all: &FileDescriptorSet) -> FileDescriptorSet {
     const PACKAGES: [&str; 5] = ["authpb", "etcdserverpb", "mvccpb", "v3electionpb", "v3lockpb"];
     let of_etcd = |file: &&FileDescriptorProto| PACKAGES.contains(&file.package());

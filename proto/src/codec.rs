@@ -1,4 +1,4 @@
-//! How messages are turned into bytes and back, with buffers for messages as small as most are. The generated code names it.
+//! The gRPC codec of the generated code, with buffers sized for small messages.
 
 use std::marker::PhantomData;
 
@@ -6,10 +6,10 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-/// What is set aside for the first message of each call, in each direction; larger ones get more when they come. tonic's own is eight times
-/// that, and what a message holds keeps its buffer.
+/// Initial buffer size of each call, in each direction. It grows for larger messages. tonic's default is eight times as
+/// large, and a decoded message keeps its buffer alive.
 const BUFFER: usize = 1 << 10;
-/// From so many bytes on what is encoded is sent.
+/// Encoded data is sent once it reaches this many bytes.
 const SEND_AT: usize = 32 << 10;
 
 /// Protocol Buffers.
