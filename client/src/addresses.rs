@@ -1,11 +1,11 @@
-//! What Services and Nodes say of each family of addresses, as controllers and agents read it. Pure.
+//! Dual-stack helpers for controllers and agents: the IP families and addresses of Services and Nodes. Pure.
 
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use pintle_api::family::Family;
 
-/// The families of a Service, that of its `clusterIP` first. Never empty.
+/// The IP families of a Service, the primary one (that of `clusterIP`) first. Never empty.
 pub fn families(service: &Service) -> Vec<Family> {
     let spec = service.spec.as_ref();
     let told = spec.and_then(|spec| spec.ip_families.as_ref()).into_iter().flatten();
@@ -14,13 +14,13 @@ pub fn families(service: &Service) -> Vec<Family> {
     if told.is_empty() { vec![Family::of_text(address)] } else { told }
 }
 
-/// The first address of a node that is of a `kind`, such as `InternalIP`, and of a family.
+/// The first address of a node with the given type, such as `InternalIP`, and family.
 pub fn of_node(node: &Node, kind: &str, family: Family) -> Option<IpAddr> {
     let all = node.status.as_ref()?.addresses.iter().flatten().filter(|address| address.type_ == kind);
     all.filter_map(|address| address.address.parse().ok()).find(|address| Family::of(*address) == family)
 }
 
-/// The block from which the pods of a node have their addresses of a family.
+/// The pod CIDR of a node for a family.
 pub fn block(node: &Node, family: Family) -> Option<&str> {
     let spec = node.spec.as_ref()?;
     let mut all = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()).map(String::as_str);

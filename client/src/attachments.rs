@@ -1,21 +1,21 @@
-//! Names by which nodes, controllers and storage drivers speak of volumes that are attached to a node. Upstream's, so that drivers made for any
-//! Kubernetes find them. Pure.
+//! Names of attached CSI volumes, shared by nodes, controllers and drivers. They match upstream's, so that any CSI
+//! driver finds them. Pure.
 
 use ring::digest::{SHA256, digest as hash};
 
-/// The object that says whether a volume is attached to a node.
+/// The name of the VolumeAttachment of a volume and a node.
 pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
     format!("csi-{}", digest(&format!("{handle}{driver}{node}")))
 }
 
 const PLUGIN: &str = "kubernetes.io/csi/";
 
-/// What a node's status calls a volume of a driver.
+/// The unique name of a CSI volume in a Node's status.
 pub fn unique_name(driver: &str, handle: &str) -> String {
     format!("{PLUGIN}{driver}^{handle}")
 }
 
-/// The driver and the handle in such a name.
+/// Splits such a name into the driver and the volume handle.
 pub fn parse_unique_name(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix(PLUGIN)?.split_once('^')
 }

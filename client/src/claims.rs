@@ -1,6 +1,7 @@
-//! Which claims a pod has, which volume a claim gets and where a volume can be used, as controllers, scheduler and agents judge it. Pure.
+//! PersistentVolumeClaim (PVC) helpers for the controllers, the scheduler and agents: the PVCs of a pod, matching a PVC
+//! to a PersistentVolume (PV), and volume node affinity. Pure.
 //!
-//! The rules and the annotations are upstream's, so that provisioners made for any Kubernetes work with them.
+//! The rules and the annotations are upstream's, so that any external provisioner works with them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,20 +14,20 @@ use pintle_api::quantity::Quantity;
 use crate::placement::NodeQuery;
 use crate::{Key, LabelQuery};
 
-/// On a claim that was bound once: if its volume is missing later, data is lost.
+/// Annotation of a PVC that was bound once. If its PV is missing later, the data is lost.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On a volume or a claim whose other half was chosen by a controller, not by a person.
+/// Annotation of a PV or PVC that a controller bound, as opposed to one that a user pre-bound.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// On a claim: the node where the scheduler wants its volume.
+/// Annotation of a PVC: the node that the scheduler selected for its volume.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// On a claim: who is to make its volume. Older provisioners look for the second.
+/// Annotations of a PVC that name its provisioner. Older provisioners read the second.
 pub const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
-/// On a volume: who made it, and has to remove it.
+/// Annotation of a PV: the provisioner that created it and must delete it.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// The provisioner of classes whose volumes are made by people.
+/// The provisioner of StorageClasses whose PVs are created manually.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
-/// Names the class of claims and volumes that were written for old versions.
+/// The legacy annotation that names the StorageClass of a PVC or PV.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const FILESYSTEM: &str = "Filesystem";
 
@@ -34,7 +35,7 @@ pub fn annotation<'m>(meta: &'m ObjectMeta, name: &str) -> Option<&'m str> {
     meta.annotations.as_ref()?.get(name).map(String::as_str)
 }
 
-/// The name of the claim that a volume of `pod` stands for.
+/// The name of the PVC behind a volume of `pod`.
 pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(claim), _) => Some(claim.claim_name.clone()),
@@ -43,7 +44,7 @@ pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     }
 }
 
-/// The claims that a pod names, and those that are made for it (true).
+/// The PVCs of a pod. The value is true for those of generic ephemeral volumes.
 pub fn claims_of(pod: &Pod) -> BTreeMap<Key, bool> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
@@ -51,18 +52,18 @@ pub fn claims_of(pod: &Pod) -> BTreeMap<Key, bool> {
     volumes.filter_map(|volume| Some((Key::new(namespace, claim_of(pod, volume)?), own(volume)))).collect()
 }
 
-/// Whether a claim with the name of one that is made for `pod` really was.
+/// Whether `pod` controls the PVC, as it must for a generic ephemeral volume.
 pub fn is_made_for(claim: &PersistentVolumeClaim, pod: &Pod) -> bool {
     crate::object::controller_of(&claim.metadata).is_some_and(|owner| Some(&owner.uid) == pod.metadata.uid.as_ref())
 }
 
-/// The name of the claim's class; empty if it wants a volume without one.
+/// The name of the PVC's StorageClass; empty if it requests a PV without a class.
 pub fn class_of_claim(claim: &PersistentVolumeClaim) -> &str {
     let named = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     annotation(&claim.metadata, CLASS).or(named).unwrap_or_default()
 }
 
-/// True if the claim leaves its class to the cluster.
+/// True if the PVC names no class, so that the default StorageClass applies.
 pub fn has_no_class(claim: &PersistentVolumeClaim) -> bool {
     let named = claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some());
     !named && annotation(&claim.metadata, CLASS).is_none()
@@ -73,7 +74,7 @@ pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     annotation(&volume.metadata, CLASS).or(named).unwrap_or_default()
 }
 
-/// True if claims of the class get their volume only once a pod uses them.
+/// True if the class binds a PVC only once a pod uses it (`WaitForFirstConsumer`).
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
@@ -89,12 +90,12 @@ pub fn data_source(claim: &PersistentVolumeClaim) -> Option<(&str, &str)> {
     reference.or_else(|| spec.data_source.as_ref().map(|source| (source.kind.as_str(), source.name.as_str())))
 }
 
-/// True if both halves are written down.
+/// True if the PVC names its PV and the binding is marked as completed.
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_some() && annotation(&claim.metadata, BIND_COMPLETED).is_some()
 }
 
-/// True if the volume is kept for this claim, by a person or a controller.
+/// True if the PV's `claimRef` reserves it for this PVC.
 pub fn is_promised(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let Some(reference) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return false };
     (&reference.namespace, &reference.name) == (&claim.metadata.namespace, &claim.metadata.name)
@@ -133,7 +134,7 @@ fn same_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
     has.unwrap_or_default() == wants.unwrap_or_default()
 }
 
-/// Why a claim cannot have the volume that it names.
+/// The reason why a PVC cannot bind to the PV that it names, if any.
 pub fn misfit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let checks = [
@@ -147,31 +148,31 @@ pub fn misfit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Optio
     checks.into_iter().find_map(|(holds, why)| (!holds).then_some(why))
 }
 
-/// A node, as far as volumes look at it.
+/// The name and labels of a node, for matching volume node affinity.
 #[derive(Clone, Copy, Debug)]
 pub struct Place<'n> {
     pub name: &'n str,
     pub labels: &'n BTreeMap<String, String>,
 }
 
-/// Whether the volume can be used at `place`.
+/// Whether the PV's node affinity allows this node.
 pub fn reaches(volume: &PersistentVolume, place: Place<'_>) -> bool {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
     let required = affinity.and_then(|affinity| affinity.required.as_ref());
     required.is_none_or(|required| NodeQuery::compile(&required.node_selector_terms).matches(place.name, place.labels))
 }
 
-/// Where a volume for a claim is looked for.
+/// Restricts the search for a PVC's volume.
 #[derive(Clone, Copy, Debug)]
 pub enum Search<'n> {
     Anywhere,
-    /// Only volumes that are kept for the claim: the scheduler chooses among the others.
+    /// Only PVs that are reserved for the PVC. The scheduler chooses among the others.
     Promised,
     At(Place<'n>),
 }
 
-/// The volume for a claim that names none: the one that is kept for it, or else the smallest that does. None of `taken` is chosen.
-/// A PVC with a [`data_source`] gets only a volume that is reserved for it: any other would lack the data.
+/// Finds the PV for a PVC that names none: the one reserved for it, or else the smallest match. PVs in `taken` are
+/// skipped. A PVC with a [`data_source`] gets only a PV that is reserved for it, because any other would lack the data.
 pub fn best<'v>(
     claim: &PersistentVolumeClaim,
     volumes: impl IntoIterator<Item = &'v Arc<PersistentVolume>>,
@@ -186,7 +187,7 @@ pub fn best<'v>(
     let mut smallest: Option<(Quantity, &Arc<PersistentVolume>)> = None;
     for volume in volumes {
         let promised = is_promised(volume, claim);
-        // First, for most volumes have a claim.
+        // Checked first, because most PVs are bound.
         if volume.spec.as_ref().is_none_or(|spec| spec.claim_ref.is_some() && !promised) {
             continue;
         }

@@ -1,7 +1,7 @@
-//! `kube::Client`s over a service of the same process: the API server's router, no socket in between.
+//! In-process `kube::Client`s, which call the API server's router without a socket.
 //!
-//! Sits between reconcilers and the API server. Always holds: with a fence, every write carries `Pintle-Fence: <term>`,
-//! and the store refuses it once another term has begun (I9).
+//! Always holds: with a fence (a fencing token), every write carries `Pintle-Fence: <term>`, and the store rejects it
+//! once another term has begun (I9).
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -18,8 +18,8 @@ use crate::limits;
 /// Request header with the Raft term a write was decided in.
 pub static FENCE_HEADER: HeaderName = HeaderName::from_static("pintle-fence");
 
-/// Request header that keeps `metadata.managedFields` out of answers: who set which field is often half of an object, and
-/// of no use to a part of the cluster. What it writes back without them keeps them.
+/// Request header that omits `metadata.managedFields` from responses. They are often half of an object, and internal
+/// components do not need them. An object that is written back without them keeps them.
 static WITHOUT_MANAGERS: HeaderName = HeaderName::from_static("pintle-without-managers");
 
 /// A client over `service`; with `fence`, its writes are refused outside that term.
@@ -61,12 +61,12 @@ impl Clients {
         Self { reader: make(None), make: Arc::new(make) }
     }
 
-    /// For reads, and for writes that are harmless from anybody (events).
+    /// A client for reads, and for writes that are harmless from any server, such as Events.
     pub fn unfenced(&self) -> kube::Client {
         self.reader.clone()
     }
 
-    /// For writes decided while leading in `term`.
+    /// A client for writes that were decided while leading in `term`.
     pub fn fenced(&self, term: u64) -> kube::Client {
         (self.make)(Some(term))
     }
@@ -85,7 +85,7 @@ impl<S> Fenced<S> {
     }
 }
 
-/// The response head did not come in time; what happened to a write is unknown.
+/// The response headers did not arrive in time. The outcome of a write is unknown.
 #[derive(Debug, thiserror::Error)]
 #[error("no response to {method} {path} within {limit:?}")]
 pub struct DeadlineExceeded {

@@ -1,8 +1,8 @@
-//! Records core/v1 Events: what people read in `kubectl describe`.
+//! Event recorder: writes the core/v1 Events that `kubectl describe` shows.
 //!
-//! Flow: [`Recorder::record`] → bounded channel → one task that counts repeats, limits noisy objects and writes.
-//! Always holds: recording never waits and never fails its caller; events are advice, so the newest are dropped when the
-//! writer cannot keep up.
+//! Flow: [`Recorder::record`] → bounded channel → one task that counts repeats, rate-limits noisy objects and writes.
+//! Always holds: recording never blocks or fails. Events are best effort, so the newest are dropped when the writer
+//! cannot keep up.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use crate::limits;
 use crate::object::time_now;
 
-/// Whether an event tells of progress or of trouble.
+/// The `type` of an Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum EventType {
     Normal,
@@ -97,7 +97,7 @@ fn shorten(mut message: String) -> String {
     message
 }
 
-/// What makes two events the same series.
+/// The key by which repeated events are deduplicated.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Series {
     uid: String,
@@ -138,8 +138,8 @@ impl Budgets {
         true
     }
 
-    /// Full budgets are as good as none. If there are too few, the oldest objects are forgotten: a new one must be heard. Many at once, or each
-    /// pod of a large rollout would cost a look at all.
+    /// Evicts buckets. Full ones go first, because they are equivalent to none; then the oldest, so that a new object
+    /// can record events. Many are evicted at once, or each pod of a large rollout would cost a full scan.
     fn make_room(&mut self, now: Instant) {
         self.0.retain(|_, budget| refill(budget, now) < limits::EVENT_BURST);
         let mut by_age: Vec<(String, Budget)> = self.0.drain().collect();

@@ -1,4 +1,4 @@
-//! Which Ingresses pintle serves itself, and how controller and agents tell each other of them.
+//! Selects the Ingresses that pintle serves itself, and defines the names that its controller and agents share.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,14 @@ use pintle_api::ingress::{CONTROLLER, OLD_CLASS, Restrictions, class_of};
 
 use crate::{Key, SharedReflector};
 
-/// The Service that leads clients to the agents, in the namespace `kube-system`.
+/// The Service in `kube-system` that routes clients to the agents.
 pub const SERVICE: &str = "pintle-ingress";
-/// On a Node: the port at which its agent serves Ingresses.
+/// Annotation of a Node: the port on which its agent serves Ingresses.
 pub const PORT: &str = "pintle.io/ingress-port";
-/// On that Service: another value after each change of a certificate.
+/// Annotation of that Service, whose value changes whenever a certificate changes.
 pub const CERTIFICATES: &str = "pintle.io/certificates";
 
-/// The key of the Service that leads clients to the agents.
+/// The key of the Service that routes clients to the agents.
 pub fn service() -> Key {
     Key::new("kube-system", SERVICE)
 }

@@ -1,8 +1,8 @@
-//! Runs work only while this server leads, and tells it in which term (I9).
+//! Runs work only while this server is the leader, and passes it the term (I9).
 //!
-//! Leadership is Raft's; `cmd` feeds it in from the store. There is no second election that could disagree.
-//! Always holds: at most one future of a gate lives at a time, and it is dropped as soon as its term is over. What it
-//! still has in flight then is refused by the fence.
+//! Leadership is Raft's, which `cmd` feeds in from the store. There is no separate leader election that could disagree.
+//! Always holds: a [`LeaderGate`] runs at most one future at a time, and drops it as soon as its term is over. Fencing
+//! rejects the writes that it still has in flight.
 
 use std::future::Future;
 
@@ -16,7 +16,7 @@ pub struct Leadership {
     pub term: u64,
 }
 
-/// Opens while this server leads. Cheap to clone.
+/// Gates work on this server's leadership. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LeaderGate {
     state: watch::Receiver<Leadership>,

@@ -1,7 +1,7 @@
-//! The Lease by which people and tools see who leads: shown, never asked (I9).
+//! Publishes the leader in a Lease, for users and tools. The Lease is informational only (I9).
 //!
-//! Whoever acts under a Raft term holds the Lease of its component for as long as the term lasts. Always holds: nothing is
-//! decided by what the Lease says; its writes carry the fence of the term like all others, so a deposed leader cannot renew.
+//! A component that acts under a Raft term holds its Lease for as long as the term lasts. Always holds: no decision
+//! depends on the Lease. Its writes are fenced like all others, so a deposed leader cannot renew it.
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -16,7 +16,7 @@ use crate::object::micro_time_now;
 
 const NAMESPACE: &str = "kube-system";
 
-/// The Lease of one component, and who this process is in it. Cheap to clone.
+/// The Lease of one component, and this process's holder identity. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LeaderLease {
     name: &'static str,
@@ -24,7 +24,7 @@ pub struct LeaderLease {
 }
 
 impl LeaderLease {
-    /// `host` is the machine or server as people know it; an identity of this process is added to it, as upstream.
+    /// The holder identity is `host`, the name of the machine or server, plus a UUID of this process, as upstream.
     pub fn new(name: &'static str, host: &str) -> Self {
         Self { name, holder: format!("{host}_{}", rng::uuid()) }
     }
@@ -59,7 +59,7 @@ impl LeaderLease {
         }
     }
 
-    /// `stored` as it is to be written now: taken over if another held it, else renewed.
+    /// Returns `stored` renewed, or taken over if it had another holder.
     fn renewed(&self, stored: Option<Lease>, now: MicroTime) -> Lease {
         let is_new = stored.is_none();
         let mut lease = stored.unwrap_or_default();

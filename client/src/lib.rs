@@ -1,11 +1,11 @@
-//! The one way to reach the Kubernetes API, for everything that is not the API server itself (I3).
+//! The Kubernetes API client for every component other than the API server (I3); the counterpart of client-go.
 //!
-//! - [`in_process`] and [`Clients`]: a `kube::Client` over a tower service of the same process, with the fence of I9.
+//! - [`in_process`] and [`Clients`]: a `kube::Client` over a tower service in the same process, with the fencing of I9.
 //! - [`remote`]: one mutually authenticated HTTP/2 connection to one of several servers, for `kube` and for gRPC.
-//! - [`reflector`]: one list and watch per kind and process, decoded once, shared by all readers.
-//! - [`work_queue`], [`leader`], [`lease`], [`events`]: what reconcilers and the scheduler stand on.
+//! - [`reflector`]: shared informers. One list and watch per kind and process, decoded once for all readers.
+//! - [`work_queue`], [`leader`], [`lease`], [`events`]: building blocks of the controllers and the scheduler.
 //!
-//! Always holds: a write made through a fenced client carries the Raft term it was decided in; nothing in here retries a
+//! Always holds: a write through a fenced client carries the Raft term in which it was decided. Nothing here retries a
 //! write whose outcome is unknown.
 
 pub mod addresses;

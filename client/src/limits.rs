@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
-/// Silence after which a connection is pinged, and how long the answer may take: a dead server is known within 2 s.
+/// Idle time before a connection is pinged, and the timeout of the ping: a dead server is detected within 2 s.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A timer that fires so late says that this process did not run: other clocks are not judged by it.
+/// A timer that fires this late means that this process was paused, so the server's silence proves nothing.
 pub const OVERSLEPT: Duration = Duration::from_millis(500);
 
-/// TCP's part of connecting, and that of TLS and HTTP/2. One lost SYN is resent after 1 s and still fits.
+/// Timeout of the TCP connect, and again of the TLS and HTTP/2 handshakes. One lost SYN is resent after 1 s and still
+/// fits.
 pub const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// By what the times for answers are multiplied at most while servers are slow (16 s for a ping), and the life of a
-/// connection that halves it.
+/// Largest multiplier of the timeouts while servers are slow (16 s for a ping), and how long a connection must last to
+/// halve the multiplier.
 pub const PATIENCE_MAX: u32 = 16;
 pub const PATIENCE_PROVEN: Duration = Duration::from_secs(30);
 
@@ -23,7 +24,7 @@ pub const DIAL_STAGGER: Duration = Duration::from_millis(200);
 /// Pause before a server that refused is tried again while others are still waited for.
 pub const DIAL_AGAIN: Duration = Duration::from_millis(500);
 
-/// Pause after no server answered, doubling: quick enough to meet a server that restarts within the 3 s of a failover.
+/// Backoff after no server responded: short enough to reach a server that restarts within the 3 s of a failover.
 pub const REDIAL_FIRST: Duration = Duration::from_millis(100);
 pub const REDIAL_MAX: Duration = Duration::from_secs(2);
 
@@ -57,14 +58,15 @@ pub(crate) const WATCH_SHORTEST: Duration = Duration::from_secs(1);
 pub const RELIST_FIRST: Duration = Duration::from_millis(50);
 pub const RELIST_MAX: Duration = Duration::from_secs(2);
 
-/// How long objects that are missing after a restore are kept: a backup may still be on its way into the new store.
+/// How long a cache retains objects that are missing after a restore: the backup may still be loading into the new
+/// store.
 pub const REFILL: Duration = Duration::from_secs(120);
 
-/// Backoff per key of a work queue, client-go's figures.
+/// Per-key backoff of a work queue, with client-go's values.
 pub const RETRY_FIRST: Duration = Duration::from_millis(5);
 pub const RETRY_MAX: Duration = Duration::from_secs(1000);
 
-/// Events waiting to be written; beyond that the newest are dropped: events are advice, never state.
+/// Events waiting to be written. Beyond that the newest are dropped: events are best effort, never state.
 pub const EVENTS_WAITING: usize = 1000;
 
 /// Event series remembered for counting. Each is some 500 bytes.
@@ -83,7 +85,7 @@ pub const EVENT_NAME_PREFIX: usize = 236;
 /// Certificate and key files are some kilobytes; a larger file is a mistake.
 pub const PEM_FILE_MAX: u64 = 1 << 20;
 
-/// How often a leader's Lease is renewed, and how long it says it lasts, for tools that judge by it. Nothing here does, and each
-/// renewal is a write on every server's disk: so it is seldom.
+/// Renewal period of a leader's Lease, and the duration that it declares for external tools. pintle does not read it,
+/// and each renewal is a write on every server's disk, so renewals are infrequent.
 pub const LEADER_LEASE_PERIOD: Duration = Duration::from_secs(20);
 pub const LEADER_LEASE_SECONDS: i32 = 60;

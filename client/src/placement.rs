@@ -1,11 +1,12 @@
-//! Which nodes a pod asks for and puts up with, and which of their ports it takes, as scheduler, controllers and agents judge
-//! it: node selectors, tolerations, host ports.
+//! Node selectors, node affinity, tolerations and host ports of a pod, evaluated the same way by the scheduler,
+//! controllers and agents.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration};
 
-/// The annotation of a pod that says why it got its node. It is written with the binding, so no decision goes untold.
+/// The pod annotation that explains why the scheduler chose its node. It is written with the binding, so every decision
+/// is explained.
 pub const PLACEMENT: &str = "pintle.io/placement";
 
 /// One requirement on a value.
@@ -78,7 +79,7 @@ impl NodeQuery {
         self.terms.iter().any(|term| term.matches(name, labels))
     }
 
-    /// The nodes named by field in every term, if the query is of that form: nothing else needs to be looked at.
+    /// The node names, if every term selects by `metadata.name`. No other node needs to be checked then.
     pub fn names(&self) -> Option<Vec<&str>> {
         let mut names = Vec::new();
         for term in &self.terms {

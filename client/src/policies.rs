@@ -1,8 +1,8 @@
-//! What a NetworkPolicy allows, as controllers and agents read it. Pure.
+//! Interprets NetworkPolicies for the controller and the agents. Pure.
 //!
-//! Agents see no pods of other nodes. A controller tells them the addresses of the pods that a policy names: in EndpointSlices that
-//! carry the digest of these pods' selectors as the label [`PEER`]. Always holds: a policy that was changed has other digests, so it
-//! never uses addresses that were found for what it said before.
+//! Agents do not see the pods of other nodes. A controller publishes the addresses of a policy's peer pods in
+//! EndpointSlices, whose label [`PEER`] holds the digest of the peer's selectors. Always holds: a changed policy has
+//! other digests, so it never uses addresses that were resolved for its earlier version.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use ring::digest;
 use serde_json::json;
 
-/// On EndpointSlices: the digest of the peer whose addresses these are.
+/// Label of an EndpointSlice: the digest of the peer whose addresses it holds.
 pub const PEER: &str = "pintle.io/policy-peer";
 
-/// Which way packets go, from the pods that a policy selects.
+/// Direction of traffic, relative to the pods that a policy selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
     Ingress,
@@ -28,7 +28,7 @@ pub struct Peer {
     /// The labels of their namespaces; `None` for the namespace of the policy.
     pub namespaces: Option<LabelSelector>,
     pub pods: LabelSelector,
-    /// Ports that the policy calls by the names that these pods give them.
+    /// Named ports that must be resolved against these pods.
     pub ports: Vec<NamedPort>,
 }
 
@@ -57,14 +57,14 @@ pub enum Party {
 pub enum Ports {
     Every,
     Numbers(Vec<PortRange>),
-    /// For packets to pods of the policy by their own names; for packets from them by those of each [`Peer`].
+    /// For ingress, resolved against the policy's own pods; for egress, against the pods of each [`Peer`].
     Named(Vec<NamedPort>),
 }
 
 /// Connections that are allowed: with any of the parties, at any of the ports.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rule {
-    /// `None` for everybody.
+    /// `None` allows all peers.
     pub parties: Option<Vec<Party>>,
     pub ports: Ports,
 }
@@ -83,7 +83,7 @@ impl Peer {
     }
 }
 
-/// True if the policy forbids what it does not allow in this direction.
+/// True if the policy isolates its pods in this direction, denying all traffic that it does not allow.
 pub fn isolates(policy: &NetworkPolicy, direction: Direction) -> bool {
     let Some(spec) = &policy.spec else { return false };
     match (&spec.policy_types, direction) {
@@ -94,7 +94,7 @@ pub fn isolates(policy: &NetworkPolicy, direction: Direction) -> bool {
     }
 }
 
-/// What the policy allows in this direction.
+/// The policy's allow rules for this direction.
 pub fn rules(policy: &NetworkPolicy, direction: Direction) -> Vec<Rule> {
     let Some(spec) = policy.spec.as_ref().filter(|_| isolates(policy, direction)) else { return Vec::new() };
     let ingress = spec.ingress.iter().flatten().map(|rule| (&rule.from, &rule.ports));
@@ -141,7 +141,7 @@ fn read(
     rules
 }
 
-/// The pods among `parties`, with the ports whose numbers they are to tell. Addresses outside have no names for ports.
+/// The pod peers among `parties`, with the named ports to resolve for them. IP blocks have no named ports.
 fn serving(parties: Option<Vec<Party>>, names: &[NamedPort]) -> Vec<Party> {
     let parties = parties.unwrap_or_else(|| vec![Party::Pods(Peer::everybody())]);
     let pods = parties.into_iter().filter_map(|party| match party {
@@ -219,9 +219,9 @@ mod tests {
         let numbers = vec![range("TCP", 80, 80), range("UDP", 100, 200), range("SCTP", 0, u16::MAX)];
         let want = [Ports::Numbers(numbers), Ports::Named(vec![web.clone()])];
         assert_eq!(found, want.map(|ports| Rule { parties: None, ports }));
-        // Of a port that does not exist nothing follows, least of all that every port is open.
+        // An invalid port allows nothing, least of all every port.
         assert_eq!(rules(&policy(json!({ "ingress": [{ "ports": [{ "port": 300_000 }] }] })), Direction::Ingress), []);
-        // Who is asked must say which port has the name.
+        // The destination pod resolves a named port.
         let found = rules(&policy(json!({ "egress": [{ "ports": [{ "port": "web" }] }] })), Direction::Egress);
         let everybody = Peer { ports: vec![web], ..Peer::everybody() };
         assert_eq!(found[0].parties, Some(vec![Party::Pods(everybody)]));

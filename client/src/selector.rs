@@ -87,7 +87,7 @@ impl LabelQuery {
         !self.nothing && self.requirements.is_empty()
     }
 
-    /// The keys that must have one of certain values: who has objects by label need not look at the others.
+    /// The keys that must have one of certain values. A caller with a label index can skip all other objects.
     pub fn demands(&self) -> impl Iterator<Item = (&str, &[String])> {
         self.requirements.iter().filter_map(|requirement| match requirement {
             Requirement::In(key, values) => Some((key.as_str(), values.as_slice())),

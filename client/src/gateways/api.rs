@@ -1,7 +1,7 @@
-//! The objects of the Gateway API, as far as pintle goes by them. Their definitions are installed by people.
+//! The subset of the Gateway API types that pintle uses. Users install the CRDs.
 //!
-//! Always holds: what is missing or unknown in an object is read as its default, and never refuses the object. Whoever needs a known value
-//! looks whether it is one.
+//! Always holds: a missing or unknown field is read as its default and never rejects the object. Callers that need a
+//! known value must check for it.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, ObjectMeta};
 use serde::{Deserialize, Serialize};
@@ -90,7 +90,7 @@ pub struct Infrastructure {
     pub parameters_ref: Option<Value>,
 }
 
-/// Of the specification and of the status. Without a type it is one by IP.
+/// An address in the spec or the status. The default type is an IP address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Address {
@@ -139,7 +139,7 @@ pub struct RouteKind {
     pub kind: String,
 }
 
-/// Names a Secret or a Service. What is missing has the default of the place where it stands.
+/// A reference to a Secret or a Service. The defaults of missing fields depend on where it is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ObjectRef {
@@ -245,7 +245,7 @@ pub struct PathMatch {
     pub value: Option<String>,
 }
 
-/// Of a header or a parameter of the query.
+/// Matches a header or a query parameter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ValueMatch {
@@ -336,7 +336,7 @@ pub struct BackendRef {
     pub filters: Vec<Filter>,
 }
 
-/// As texts like `10s`; `0s` is none.
+/// Durations such as `10s`; `0s` disables the timeout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Timeouts {

@@ -1,7 +1,9 @@
-//! How the controller of Gateways tells agents what to serve: a [`Gate`] in an annotation of the Service that leads clients to them.
+//! The configuration that the Gateway controller passes to agents: a [`Gate`], stored in an annotation of the Service
+//! that routes clients to them.
 //!
-//! So agents need no rights for the Gateway API, know gates without servers as they know Services, and a gate changes as a whole. Always
-//! holds: a gate names only what its Gateway may use; whoever reads one bounds its size.
+//! So agents need no permissions for the Gateway API, know the configuration while no server is reachable, as they know
+//! Services, and see each change atomically. Always holds: a configuration names only what its Gateway may use, and
+//! readers bound its size.
 
 pub mod api;
 
@@ -15,19 +17,19 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
-/// What a GatewayClass names as its controller if agents are to serve its Gateways.
+/// The `controllerName` of a GatewayClass whose Gateways the agents serve.
 pub const CONTROLLER: &str = "pintle.io/gateway";
-/// On a Service of the namespace `kube-system`: the gate, as compressed JSON.
+/// Annotation of a Service in `kube-system`: the [`Gate`], as compressed JSON.
 pub const GATE: &str = "pintle.io/gate";
-/// On that Service: the Gateway, as `namespace/name`.
+/// Annotation of that Service: its Gateway, as `namespace/name`.
 pub const OF: &str = "pintle.io/gateway";
 
-/// Bytes of a gate as an annotation. An object may have 256 KiB of all its annotations.
+/// Size limit of the encoded annotation. All annotations of an object may have 256 KiB together.
 pub const GATE_TEXT: usize = 200 << 10;
-/// Bytes of its JSON: what anybody repeats in thousands of rules shrinks to a hundredth.
+/// Size limit of the decompressed JSON. Text that is repeated in thousands of rules compresses to a hundredth.
 const GATE_JSON: u64 = 32 << 20;
 
-/// What a Gateway serves.
+/// The resolved configuration of a Gateway: its listeners and routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Gate {
@@ -40,23 +42,24 @@ pub struct Gate {
 #[serde(default)]
 pub struct Listener {
     pub port: u16,
-    /// In small letters; empty for all, `*.example.com` for all below.
+    /// Lowercase. Empty matches all hosts, and `*.example.com` all subdomains.
     pub host: String,
     /// With TLS: the Secrets of its certificates, as `namespace/name`.
     pub certificates: Option<Vec<String>>,
     pub attached: Vec<Attached>,
 }
 
-/// A route at a listener.
+/// A route attached to a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attached {
     pub route: usize,
-    /// Those that route and listener have in common, as [`Listener::host`].
+    /// The host names that route and listener have in common, in the form of [`Listener::host`].
     pub hosts: Vec<String>,
 }
 
-/// Rules whose Services have a namespace. A reference without a name leads nowhere: it may not be followed, or is broken.
+/// The rules of a route, with the namespaces of their Services filled in. A reference without a name has no backend: it
+/// is not permitted, or invalid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Route {
@@ -64,7 +67,7 @@ pub struct Route {
 }
 
 impl Gate {
-    /// The text of [`GATE`]; `None` if that is too long.
+    /// Encodes the value of [`GATE`]. Returns `None` if it is too long.
     pub fn encode(&self) -> Option<String> {
         let json = serde_json::to_vec(self).ok()?;
         let mut zip = GzEncoder::new(Vec::new(), Compression::default());
@@ -73,8 +76,10 @@ impl Gate {
         (text.len() <= GATE_TEXT && json.len() as u64 <= GATE_JSON).then_some(text)
     }
 
+    /// Decodes the value of [`GATE`].
+    ///
     /// # Errors
-    /// A text if it cannot be read.
+    /// A message, if the value is invalid.
     pub fn decode(text: &str) -> Result<Self, String> {
         let zipped = STANDARD.decode(text).map_err(|error| error.to_string())?;
         let mut json = Vec::new();
@@ -86,7 +91,7 @@ impl Gate {
     }
 }
 
-/// Whether a host, in small letters, is one of those that `pattern` stands for: itself, `*.` and what they end with, or empty for all.
+/// Whether a lowercase host matches `pattern`: an exact name, a `*.` wildcard, or empty for all hosts.
 pub fn covers(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix('*') {
         Some(end) => host.len() > end.len() && host.ends_with(end),
@@ -94,9 +99,9 @@ pub fn covers(pattern: &str, host: &str) -> bool {
     }
 }
 
-/// The hosts that two patterns have in common, as the more precise of both.
+/// The intersection of two host patterns, which is the more specific one.
 pub fn common<'a>(one: &'a str, other: &'a str) -> Option<&'a str> {
-    // A pattern below another one ends as that does: `*.a.example.com` and `*.example.com`.
+    // A narrower wildcard has the suffix of the wider one: `*.a.example.com` and `*.example.com`.
     if one == other || covers(one, other) { Some(other) } else { covers(other, one).then_some(one) }
 }
 

@@ -9,14 +9,16 @@ use super::{ObjectEvent, Reflected, SharedReflector};
 use crate::Key;
 use crate::object::controller_of;
 
-/// Which keys have a value, and which values a key was put under. Each text is there once: a server has several indexes of all pods.
+/// Maps index values to keys, and keys to their values. Each string is stored once, because a server has several
+/// indexes of all pods.
 #[derive(Default)]
 pub(super) struct Places {
     keys: HashMap<Arc<str>, HashSet<Arc<Key>>>,
     values: HashMap<Arc<Key>, Box<[Arc<str>]>>,
 }
 
-/// Cheap to clone. Register an index before the handlers that read it: handlers run in that order.
+/// A secondary index of a reflector. Cheap to clone. Create it before registering the handlers that read it: handlers
+/// run in that order.
 pub struct Index<K> {
     reflector: SharedReflector<K>,
     places: Arc<RwLock<Places>>,
@@ -45,8 +47,8 @@ impl<K: Reflected> Index<K> {
         Self { reflector: reflector.clone(), places }
     }
 
-    /// Objects by the uid of the owner that controls them; those without one under `orphan/<namespace>`. Made once for a reflector:
-    /// every controller of pods asks for it.
+    /// Indexes objects by the UID of their controller, and those without one under `orphan/<namespace>`. Built once per
+    /// reflector, because every controller of pods needs it.
     pub fn by_controller(reflector: &SharedReflector<K>) -> Self {
         let value = |object: &K| {
             let meta = object.meta();
@@ -71,20 +73,21 @@ impl<K: Reflected> Index<K> {
         self.places.read().keys.get(value).map_or(0, HashSet::len)
     }
 
-    /// Of an index made by [`by_controller`](Self::by_controller): what `uid` controls, and what nobody controls.
+    /// For a [`by_controller`](Self::by_controller) index: the objects that `uid` controls, and the orphans in
+    /// `namespace`.
     pub fn owned_and_orphaned(&self, uid: &str, namespace: &str) -> Vec<Arc<K>> {
         let mut objects = self.get(uid);
         objects.extend(self.get(&orphans(namespace)));
         objects
     }
 
-    /// Of an index made by [`by_controller`](Self::by_controller): what nobody controls in `namespace`.
+    /// For a [`by_controller`](Self::by_controller) index: the orphans in `namespace`.
     pub fn orphaned(&self, namespace: &str) -> Vec<Arc<K>> {
         self.get(&orphans(namespace))
     }
 }
 
-/// A slash cannot be part of a uid the server made, so this never meets one.
+/// The index value of orphans. A UID from the server never contains a slash, so the two cannot collide.
 fn orphans(namespace: &str) -> String {
     format!("orphan/{namespace}")
 }

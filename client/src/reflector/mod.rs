@@ -1,10 +1,12 @@
-//! Shared reflectors: one list and watch per kind and process, each object decoded once and handed out as `Arc`.
+//! Shared reflectors (client-go's shared informers): one list and watch per kind and process. Each object is decoded
+//! once and handed out as an `Arc`.
 //!
 //! Flow: API server → `source` → `feed` → `sink` → [`SharedReflector`] → event handlers → work queues.
-//! Always holds: handlers see each object's changes in the order the server sent them, and an object's `Added` before
-//! anything else about it; what a handler is told is already in the cache. A broken watch resumes at its last resource
-//! version; only after a compacted one, or one from before the store was restored from a backup, is the kind listed anew. What a cache
-//! was seeded with is shown, but does not make it ready: the first complete list replaces it.
+//!
+//! Always holds: handlers see each object's changes in the order in which the server sent them, starting with `Added`,
+//! and a change is in the cache before a handler sees it. A broken watch resumes at its last resource version. The kind
+//! is relisted only if that version is compacted or predates a restore from a backup. Seeded objects are visible but do
+//! not make the cache ready, and the first complete list replaces them.
 
 mod feed;
 mod index;
@@ -60,7 +62,7 @@ impl<K> ObjectEvent<K> {
 
 type Handler<K> = Box<dyn Fn(&ObjectEvent<K>) + Send + Sync>;
 
-/// The objects of one kind, kept up to date. Cheap to clone; clones are the same cache.
+/// An informer: a cache of the objects of one kind, kept up to date by a watch. Cheap to clone; clones share the cache.
 pub struct SharedReflector<K> {
     inner: Arc<Inner<K>>,
 }
@@ -76,19 +78,20 @@ struct Inner<K> {
     /// Held while handlers run, so that a new handler's replay and the feed do not interleave.
     handlers: Mutex<Vec<Handler<K>>>,
     progress: watch::Sender<Progress>,
-    /// What [`Index::by_controller`] found out, for all who ask.
+    /// The index of [`Index::by_controller`], shared by all its users.
     by_controller: OnceLock<Arc<RwLock<Places>>>,
 }
 
-/// How far the cache is.
+/// Sync state of the cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
     synced: bool,
-    /// It was filled from what an earlier process knew.
+    /// The cache was seeded with objects from an earlier process.
     seeded: bool,
     /// The highest resource version seen on an object since the last complete list, and in it.
     version: u64,
-    /// The store was restored from a backup: versions from before say nothing about those of the next complete list.
+    /// The store was restored from a backup, so earlier resource versions cannot be compared with those of the next
+    /// list.
     renumbered: bool,
     /// Counts changes of the cache.
     changes: u64,
@@ -163,14 +166,14 @@ impl<K: Reflected> SharedReflector<K> {
         self.changes().wait_for(&|progress| progress.synced).await;
     }
 
-    /// Resolves once the cache knows what a consistent list through `client`, begun now, shows.
+    /// Resolves once the cache is at least as new as a consistent list through `client` that starts now.
     ///
-    /// For a reflector of all objects of its kind.
+    /// Only for a reflector of all objects of its kind.
     pub async fn catch_up(&self, client: kube::Client) {
         feed::catch_up(Source::of::<K>(client, Selection::all()), self).await;
     }
 
-    /// True once there is something to go by: a complete list, or what the cache was seeded with.
+    /// True once the cache has usable content: a complete list, or seeded objects.
     pub fn is_known(&self) -> bool {
         let progress = self.inner.progress.borrow();
         progress.synced || progress.seeded
@@ -197,7 +200,7 @@ impl<K: Reflected> SharedReflector<K> {
         handlers.push(Box::new(handler));
     }
 
-    /// Makes `objects` the whole content, and tells handlers what changed by that.
+    /// Replaces the content with `objects`, and notifies the handlers of the differences.
     pub fn replace(&self, objects: Vec<K>) {
         let handlers = self.inner.handlers.lock();
         // Not `collect`, whose sort would be compiled for every kind. Lists arrive in this order anyway.
@@ -227,12 +230,12 @@ impl<K: Reflected> SharedReflector<K> {
         });
     }
 
-    /// Notes that the next complete list is of a store whose versions begin anew.
+    /// Records that the next complete list comes from a store whose resource versions have restarted.
     fn renumber(&self) {
         self.inner.progress.send_modify(|progress| progress.renumbered = true);
     }
 
-    /// Fills the cache with what was known earlier, unconfirmed; does nothing once a complete list is there.
+    /// Fills the cache with unconfirmed objects from an earlier run. Does nothing once a complete list has arrived.
     pub fn seed(&self, objects: Vec<K>) {
         let handlers = self.inner.handlers.lock();
         if self.is_ready() {
@@ -308,7 +311,7 @@ impl<K> Inner<K> {
     }
 }
 
-/// Tells that a cache has changed; several changes may be told as one.
+/// Signals changes of a cache. Several changes may be coalesced into one.
 pub struct Changes(watch::Receiver<Progress>);
 
 impl Changes {

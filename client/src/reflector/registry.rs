@@ -1,4 +1,5 @@
-//! The reflectors of a process: one per kind and selection, started when it is first asked for.
+//! The reflectors of a process, like client-go's shared informer factory: one per kind and selection, started on first
+//! use.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -25,7 +26,8 @@ impl Reflectors {
         Self { client, group: group.child("reflectors"), kinds: Arc::default(), for_controllers: false }
     }
 
-    /// As [`new`](Self::new), for controllers and schedulers: pods lack what only their nodes need. Whoever writes a pod reads it first.
+    /// Like [`new`](Self::new), for controllers and the scheduler: cached pods lack the fields that only nodes need.
+    /// Read a pod from the API before writing it.
     pub fn for_controllers(client: kube::Client, group: &task::Group) -> Self {
         Self { for_controllers: true, ..Self::new(client, group) }
     }
@@ -50,12 +52,12 @@ impl Reflectors {
         selected.expect("invariant: an entry is stored under the type it was made for").reflector.clone()
     }
 
-    /// Resolves once every reflector asked for so far has its first complete list.
+    /// Resolves once every reflector started so far has its first complete list.
     pub async fn ready(&self) {
         join_all(self.entries().iter().map(|entry| entry.ready())).await;
     }
 
-    /// Resolves once every reflector asked for so far knows what a consistent list, begun now, shows.
+    /// Resolves once every reflector started so far is at least as new as a consistent list that starts now.
     ///
     /// A new leader waits for this, so that it never acts on a state older than its predecessor's last write.
     pub async fn catch_up(&self) {

@@ -1,11 +1,11 @@
-//! A reflector as its feed sees it: without the type of its objects.
+//! A type-erased view of a reflector, for its feed.
 
 use std::collections::BTreeMap;
 
 use super::{Changes, Reflected, SharedReflector};
 use crate::Key;
 
-/// What a cache knows.
+/// Type-erased access to a cache.
 pub(super) trait Cache: Send + Sync {
     fn len(&self) -> usize;
     fn keys(&self) -> Vec<Key>;
@@ -38,7 +38,7 @@ impl<K: Reflected> Cache for SharedReflector<K> {
     }
 }
 
-/// What happened to an object.
+/// The kind of change to an object.
 #[derive(Clone, Copy)]
 pub(super) enum Change {
     /// It is part of the list that is being read.

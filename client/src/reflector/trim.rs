@@ -1,4 +1,4 @@
-//! What is taken from objects before a reflector keeps them. Pure.
+//! Strips unneeded fields from objects before a reflector caches them. Pure.
 
 use std::any::Any;
 
@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, Volume};
 use super::Reflected;
 use crate::placement::PLACEMENT;
 
-/// Who set which field is of no use to a reader, and often half of the object.
+/// Drops `managedFields`, which readers do not need and which are often half of the object, and frees spare capacity.
 pub(super) fn managers<K: Reflected>(object: &mut K) {
     object.meta_mut().managed_fields = None;
     shrink(&mut object.meta_mut().owner_references);
@@ -26,16 +26,17 @@ pub(super) fn managers<K: Reflected>(object: &mut K) {
     }
 }
 
-/// A decoded list has room for four elements at least, and those of pods are large.
+/// A decoded `Vec` has a capacity of at least four elements, and the elements in pods are large.
 fn shrink<T>(list: &mut Option<Vec<T>>) {
     list.iter_mut().for_each(Vec::shrink_to_fit);
 }
 
-/// Leaves of a pod what decides where it runs and how it is: with all that only its node needs, a decoded pod takes three times the memory.
+/// Keeps only the pod fields that describe its placement and state. With the fields that only its node needs, a decoded
+/// pod takes three times the memory.
 pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
     managers(object);
     let Some(pod) = (object as &mut dyn Any).downcast_mut::<Pod>() else { return };
-    // It is for people, and often the only one: the map takes a kilobyte with it.
+    // This annotation is for users, and often the only one. Its map alone takes a kilobyte.
     pod.metadata.annotations.take_if(|notes| notes.remove(PLACEMENT).is_some() && notes.is_empty());
     let Some(spec) = pod.spec.as_mut() else { return };
     spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()).for_each(of_container);
@@ -54,7 +55,8 @@ pub(super) fn for_controllers<K: Reflected>(object: &mut K) {
     }
 }
 
-/// True outside of a resize. Readers take a status without resources to mean the same, and each of these maps has room for eleven.
+/// True unless the container is being resized. Readers assume the same for a status without resources, and each of
+/// these maps allocates eleven slots.
 fn has_what_it_asks(container: &Container, status: &ContainerStatus) -> bool {
     let asked = container.resources.as_ref();
     container.name == status.name
@@ -75,7 +77,8 @@ fn of_container(container: &mut Container) {
     };
 }
 
-/// False for what a node makes out of nothing, or of other objects. Images stay: a node that has them is the better place.
+/// False for volumes that a node creates from nothing or from API objects. Image volumes stay, because the scheduler
+/// prefers a node that has the image.
 fn is_storage(volume: &Volume) -> bool {
     volume.config_map.is_none()
         && volume.downward_api.is_none()

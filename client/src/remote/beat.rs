@@ -1,7 +1,8 @@
-//! How often a quiet connection is pinged.
+//! The adjustable interval at which an idle connection is pinged.
 //!
-//! The HTTP/2 library takes that time once, before a server has said how many clients it has. So it gets a timer that runs late by the difference.
-//! Always holds: a beat is at least [`limits::KEEP_ALIVE_INTERVAL`], and at most [`limits::PATIENCE_MAX`] times that.
+//! The HTTP/2 library fixes its keep-alive interval at the start, before the server has reported how many clients it
+//! has. So it gets a timer that runs late by the difference. Always holds: the interval is at least
+//! [`limits::KEEP_ALIVE_INTERVAL`], and at most [`limits::TIMEOUT_FACTOR_MAX`] times that.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use hyper_util::rt::TokioTimer;
 
 use crate::limits;
 
-/// Cheap to clone; clones are the same.
+/// The timer that implements the ping interval. Cheap to clone; clones share their state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Beat {
-    /// Usual intervals that are left out.
+    /// Number of default intervals to skip.
     skipped: Arc<AtomicU32>,
 }
 
@@ -26,7 +27,7 @@ impl Beat {
         self.skipped.store(times.clamp(1, limits::PATIENCE_MAX) - 1, Ordering::Relaxed);
     }
 
-    /// How many times the usual interval it is.
+    /// The interval as a multiple of the default.
     pub fn times(&self) -> u32 {
         self.skipped.load(Ordering::Relaxed) + 1
     }

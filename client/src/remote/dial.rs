@@ -44,18 +44,18 @@ pub(super) enum DialError {
     Handshake(Endpoint, #[source] hyper::Error),
     #[error("{0} was not reached within {1:?}")]
     Unreached(Endpoint, Duration),
-    #[error("{0} did not answer within {1:?}")]
+    #[error("{0} did not respond within {1:?}")]
     Timeout(Endpoint, Duration),
     #[error("{0} is not a valid server name")]
     Name(Endpoint),
 }
 
-/// Nobody could be connected to.
+/// The result when no server could be reached.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    /// Those of all servers, as people read them.
+    /// One error message for each server.
     pub texts: Vec<String>,
-    /// Somebody let the time pass, instead of refusing.
+    /// A server timed out in the handshake, as opposed to refusing the connection.
     pub silence: bool,
 }
 
@@ -66,11 +66,11 @@ impl Failures {
     }
 }
 
-/// Connects to the first of `endpoints` that answers, preferring earlier ones. One that refuses is tried again while another
-/// is silent: a server that restarts is met although a slow one is waited for.
+/// Connects to the first of `endpoints` that responds, preferring earlier ones. A server that refuses is retried while
+/// another is silent, so that a restarting server is found while a slow one is still pending.
 ///
 /// # Errors
-/// The failures of all of them, once each has had its time.
+/// The errors of all servers, once each has failed.
 pub(super) async fn dial_any(
     endpoints: &[Endpoint],
     tls: &Arc<rustls::ClientConfig>,
@@ -105,7 +105,7 @@ pub(super) async fn dial_any(
     Err(failures)
 }
 
-/// One try, after a pause; says which it was.
+/// Makes one attempt after `pause`, and returns the endpoint and `is_first` with the result.
 async fn attempt<'a>(
     endpoint: &'a Endpoint,
     tls: &Arc<rustls::ClientConfig>,
@@ -128,7 +128,7 @@ async fn connect(
 ) -> Result<Dialed, DialError> {
     let name = server_name.unwrap_or(endpoint.host()).to_owned();
     let name = ServerName::try_from(name).map_err(|_| DialError::Name(endpoint.clone()))?;
-    // Patience is for servers that are slow; one that TCP does not reach is not there.
+    // The adaptive timeout is for slow servers. One that TCP does not reach is down.
     let stream = clock::timeout(limits::DIAL_TIMEOUT, TcpStream::connect((endpoint.host(), endpoint.port()))).await;
     let stream = stream.map_err(|_| DialError::Unreached(endpoint.clone(), limits::DIAL_TIMEOUT))?;
     let stream = stream.map_err(|source| DialError::Tcp(endpoint.clone(), source))?;
@@ -154,7 +154,7 @@ async fn shake_hands(
     let (sender, protocol) = http2::Builder::new(TokioExecutor::new())
         .timer(beat.clone())
         .keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)
-        // How long is waited for the answer is the driver's business; this is for a driver that is stuck.
+        // The driver applies the real ping timeout. This one is a backstop for a stuck driver.
         .keep_alive_timeout(Patience::LONGEST.ping())
         .keep_alive_while_idle(true)
         .initial_stream_window_size(limits::STREAM_WINDOW)

@@ -27,7 +27,7 @@ pub(super) struct Driver {
     group: task::Group,
     next_id: u64,
     patience: Patience,
-    /// That of the live connection, or of the last one.
+    /// Ping timer of the live connection, or of the last one.
     beat: Beat,
 }
 
@@ -36,11 +36,11 @@ const RENEWED: &str = "the certificate was renewed";
 /// How a connection ended.
 struct End {
     why: String,
-    /// The server answered no ping in time.
+    /// The server did not respond to a ping in time.
     silence: bool,
 }
 
-/// From when on silence counts.
+/// The instant from which the server counts as silent.
 fn judged(heard: &Heard, since: clock::Instant) -> clock::Instant {
     heard.last().max(since)
 }
@@ -105,7 +105,8 @@ impl Driver {
         self.patience.at_least(self.beat.times())
     }
 
-    /// Offers the connection to requests until it ends or is not wanted any more. True if its other clients have probably lost the server, too.
+    /// Offers the connection to requests until it ends or is abandoned. Returns true if the server's other clients have
+    /// probably lost it too.
     async fn hold(&mut self, dialed: Dialed) -> bool {
         let Dialed { endpoint, sender, protocol, heard, beat } = dialed;
         beat.set(self.beat.interval());
@@ -127,7 +128,7 @@ impl Driver {
                 () = clock::sleep_until(judged(&heard, since) + patience) => {
                     let due = judged(&heard, since) + patience;
                     if due.elapsed() > limits::OVERSLEPT {
-                        // It was this process that did not run; what came meanwhile has still to be read.
+                        // This process was paused. Data that arrived meanwhile has not been read yet.
                         since = clock::now();
                     } else if due <= clock::now() {
                         break End { why: format!("silent for {patience:?}"), silence: true };
@@ -145,7 +146,7 @@ impl Driver {
         };
         if silence {
             self.patience.silence();
-            heard.cut(); // nothing will come any more: whoever waits for an answer is told now
+            heard.cut(); // nothing more will arrive: fail the pending requests now
         }
         drop(abandon); // tells the protocol task to drain
         self.state.send_modify(|state| {
@@ -158,7 +159,7 @@ impl Driver {
         why != RENEWED
     }
 
-    /// Runs the connection's protocol in a task of its own; the receiver tells why it ended.
+    /// Drives the connection's protocol in a separate task. The receiver gets the reason why it ended.
     fn spawn_protocol(
         &self,
         protocol: Protocol,
@@ -172,7 +173,7 @@ impl Driver {
                 result = &mut protocol => result,
                 _ = abandoned => match clock::timeout(limits::DRAIN, protocol).await {
                     Ok(result) => result,
-                    Err(_) => return heard.cut(), // streams that are open still would keep it for ever
+                    Err(_) => return heard.cut(), // open streams would keep the connection alive forever
                 },
             };
             let _ = end.send(match result {
@@ -183,7 +184,7 @@ impl Driver {
         ended
     }
 
-    /// Does what is wished; tells why the connection `id` must be left, if it must.
+    /// Executes a command. Returns the reason if connection `id` must be abandoned.
     fn grant(&mut self, wish: Wish, id: u64, endpoint: &Endpoint) -> Option<&'static str> {
         match wish {
             Wish::Abandon(abandoned) => (abandoned == id).then_some("it takes no more requests"),

@@ -1,4 +1,4 @@
-//! The address of a server as people write it: `host:port`, `https://host:port`, `[::1]:6443`, or a host alone.
+//! Parses a server address: `host:port`, `https://host:port`, `[::1]:6443`, or a host alone.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,8 +1,9 @@
-//! A stream that notes when something was last read from it: any byte is a sign of life. It can be cut off, which ends whatever
-//! is waiting for more: the HTTP/2 library drives the stream from a task of its own that ends for nothing else.
+//! A stream wrapper that records the time of the last read, since any byte shows that the server is alive. The stream
+//! can be cut, which fails everything that waits on it. Nothing else would end the task in which the HTTP/2 library
+//! drives it.
 //!
-//! HTTP/2 pings see to it that a living server sends something; how long to wait for it is decided while the connection lasts
-//! (see [`super::patience`]), which the protocol's own timeout, fixed at its start, could not.
+//! HTTP/2 pings make sure that a live server sends something. The timeout adapts while the connection lasts (see
+//! [`super::timeouts`]), unlike the library's own, which is fixed at the start.
 
 use std::io;
 use std::pin::Pin;
@@ -15,7 +16,7 @@ use futures::task::AtomicWaker;
 use pintle_base::clock::{self, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// When something was last heard. Cheap to clone; clones are the same.
+/// The time of the last read from a stream. Cheap to clone; clones share their state.
 #[derive(Clone)]
 pub(super) struct Heard {
     began: Instant,
@@ -24,7 +25,7 @@ pub(super) struct Heard {
 
 #[derive(Default)]
 struct Inner {
-    /// Since the beginning.
+    /// Milliseconds since `began`.
     millis: AtomicU64,
     cut: AtomicBool,
     reader: AtomicWaker,
@@ -39,7 +40,7 @@ impl Heard {
         self.began + Duration::from_millis(self.inner.millis.load(Ordering::Relaxed))
     }
 
-    /// Nothing is read from the stream or written to it any more; who waits for it hears of a timeout.
+    /// Cuts the stream: pending and later reads and writes fail with a timeout.
     pub fn cut(&self) {
         self.inner.cut.store(true, Ordering::Release);
         self.inner.reader.wake();

@@ -1,10 +1,11 @@
-//! One HTTP/2 connection to one of several servers, which moves to another when it is lost.
+//! One HTTP/2 connection to one of several servers, with failover to another when it is lost.
 //!
-//! Flow: request → [`Connection`] (a tower service) → the live connection that [`drive`] keeps → server. The same
-//! connection carries REST requests of `kube` and gRPC calls of tonic.
-//! Always holds: a request is sent again only if it provably was not sent; one that may have been is reported as lost, with
-//! its outcome unknown. A dead server is noticed within 2 s and the next one is in use within 3 s, unless servers were slow
-//! just before ([`patience`]) or have thousands of clients ([`beat`]).
+//! Flow: request → [`Connection`] (a tower service) → the live connection that [`drive`] maintains → server. The same
+//! connection carries `kube`'s REST requests and tonic's gRPC calls.
+//!
+//! Always holds: a request is retried only if it provably was not sent. One that may have been sent is reported as
+//! lost, with an unknown outcome. A dead server is detected within 2 s and the next one is in use within 3 s, unless
+//! servers were slow just before ([`timeouts`]) or have thousands of clients ([`ping`]).
 
 mod beat;
 mod dial;
@@ -39,7 +40,7 @@ use crate::limits;
 
 type SendBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// What a connection is made of.
+/// Options of a connection.
 #[derive(Clone)]
 pub struct Options {
     /// The servers; they are tried in random order.
@@ -102,14 +103,14 @@ struct Live {
     sender: SendRequest<SendBody>,
 }
 
-/// What the driver tells about itself.
+/// State that the driver publishes.
 #[derive(Clone, Default)]
 struct State {
     live: Option<Live>,
     last_failure: Arc<str>,
 }
 
-/// Wishes of requests and owners to the driver.
+/// A command to the driver, from a request or from the connection's owner.
 enum Wish {
     /// Connection `id` does not take requests any more.
     Abandon(u64),
@@ -177,8 +178,9 @@ impl Connection {
         let _ = self.wishes.send(Wish::Tls(tls)).await;
     }
 
-    /// Pings after `beat` of silence instead of a second, and is as many times more patient: for one of thousands of clients. When such a client
-    /// loses its server it lets the others elect a leader first, and comes at a random time: after a second, and up to one and a half beats.
+    /// Pings after `beat` of silence instead of one second, and scales the timeouts by the same factor. Meant for
+    /// servers with thousands of clients. When such a client loses its server, it lets the others elect a leader first:
+    /// it reconnects after one second plus a random delay of up to 1.5 times `beat`.
     pub async fn set_beat(&self, beat: Duration) {
         let _ = self.wishes.send(Wish::Beat(beat)).await;
     }

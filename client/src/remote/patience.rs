@@ -1,9 +1,9 @@
-//! How long a server may be silent before it counts as lost. Pure.
+//! Adaptive timeouts: how long a server may be silent before it counts as lost. Pure.
 //!
-//! Short at first, so that a dead server is left within two seconds. But a server that only is slow looks dead, too, and
-//! leaving it makes it slower: hundreds of clients that reconnect cost it more than what it was slow with, and together they
-//! would keep it that way for ever. So each suspicion doubles the time for the next one, and a connection that lasts halves it again.
-//! Rule: a failure detector that is wrong only finitely often (Chandra and Toueg, 1996, §3).
+//! They start short, so that a dead server is abandoned within two seconds. But a slow server looks dead too, and
+//! abandoning it makes it slower: hundreds of reconnecting clients cost more than the original load, and would keep it
+//! overloaded forever. So each timeout doubles the next one, and a connection that lasts halves it again. This gives a
+//! failure detector that is wrong only finitely often (Chandra and Toueg, 1996, §3).
 
 use std::time::Duration;
 
@@ -16,28 +16,28 @@ impl Patience {
     pub const FIRST: Self = Self(1);
     pub const LONGEST: Self = Self(limits::PATIENCE_MAX);
 
-    /// No less than `times` the first.
+    /// Raises the multiplier to at least `times`.
     pub fn at_least(self, times: u32) -> Self {
         Self(self.0.max(times))
     }
 
-    /// For the handshakes of TLS and HTTP/2 together.
+    /// Timeout for the TLS and HTTP/2 handshakes together.
     pub fn dial(self) -> Duration {
         limits::DIAL_TIMEOUT * self.0
     }
 
-    /// For the answer to a ping, or any other sign of life.
+    /// Timeout for the response to a ping, or any other data.
     pub fn ping(self) -> Duration {
         limits::KEEP_ALIVE_TIMEOUT * self.0
     }
 
-    /// Somebody was silent for as long as this.
+    /// Doubles the timeouts, after one has expired.
     pub fn silence(&mut self) {
         self.0 = (self.0 * 2).min(limits::PATIENCE_MAX);
     }
 
-    /// A connection has lasted for [`limits::PATIENCE_PROVEN`]. It shrinks by steps, not at once: under a load that goes on,
-    /// first times would make everybody leave once more.
+    /// Halves the timeouts, after a connection has lasted for [`limits::STABLE_CONNECTION`]. They shrink in steps:
+    /// under sustained load, a reset would make all clients reconnect again.
     pub fn proven(&mut self) {
         self.0 = (self.0 / 2).max(Self::FIRST.0);
     }

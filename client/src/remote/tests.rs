@@ -47,7 +47,7 @@ impl Authority {
     }
 }
 
-/// A server that answers with its name; its connections die with it.
+/// A server that responds with its name. Its connections die with it.
 struct Server {
     address: SocketAddr,
     group: task::Group,
@@ -88,7 +88,8 @@ async fn ask(connection: &Connection) -> Result<String, RequestError> {
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// Asks until it is answered: a request under way when a server dies is reported as lost, never repeated by itself.
+/// Retries until there is a response. A request in flight when a server dies is reported as lost, never retried
+/// automatically.
 async fn ask_again(connection: &Connection) -> String {
     for _ in 0..100 {
         if let Ok(answer) = ask(connection).await {

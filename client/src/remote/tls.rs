@@ -1,7 +1,7 @@
 //! TLS settings of outgoing connections: rustls with ring, TLS 1.2 and 1.3, certificates from PEM.
 //!
-//! Always holds: a server is always authenticated, by a CA that was given, or, while joining, by one whose SHA-256 was. Who
-//! wants none of that says so with [`super::unverified`].
+//! Always holds: the server is authenticated, by a given CA or, while joining, by a CA whose SHA-256 is pinned. To skip
+//! verification, use [`super::unverified`].
 
 use std::fs;
 use std::io::Read;
@@ -84,9 +84,9 @@ pub fn client_config(ca_pem: &[u8], identity_pem: Option<(&[u8], &[u8])>) -> Res
     Ok(finished(config))
 }
 
-/// Settings for joining: no client certificate, and servers are trusted if their chain holds the CA of `pin`.
+/// Settings for joining: no client certificate, and a server is trusted if its chain holds the CA of `pin`.
 ///
-/// The server must send its CA along. [`CaPin::found`] tells it afterwards.
+/// The server must send its CA certificate. [`CaPin::found`] returns it afterwards.
 pub fn pinned(pin: &CaPin) -> Result<Arc<ClientConfig>, TlsError> {
     let verifier =
         PinVerifier { pin: pin.clone(), algorithms: provider::default_provider().signature_verification_algorithms };

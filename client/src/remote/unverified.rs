@@ -1,5 +1,5 @@
-//! Takes every server's certificate: what probes, `--insecure-skip-tls-verify` and `--peer-auto-tls` ask for. Whoever uses it
-//! knows that nobody was authenticated; everything else goes through [`super::tls`].
+//! A verifier that accepts any server certificate, for probes, `--insecure-skip-tls-verify` and `--peer-auto-tls`. It
+//! authenticates nothing; all other code uses [`super::tls`].
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a named queue measures, as client-go does: series `workqueue_*` in Prometheus' registry of the process.
+//! client-go's `workqueue_*` metrics for named queues, in the process's Prometheus registry.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -10,7 +10,7 @@ use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, exponential_buckets,
 };
 
-/// Of all queues, by name.
+/// The metrics of all queues, labelled by queue name.
 struct Series {
     adds: IntCounterVec,
     retries: IntCounterVec,
@@ -28,14 +28,14 @@ static SERIES: LazyLock<Series> = LazyLock::new(|| {
     };
     Series {
         adds: counter("adds_total", "Keys added."),
-        retries: counter("retries_total", "Keys put off to be looked at again."),
+        retries: counter("retries_total", "Keys requeued with a delay."),
         depth: registered(IntGaugeVec::new(options("depth", "Keys that wait."), &["name"])),
         waited: seconds("queue_duration_seconds", "How long keys wait."),
         worked: seconds("work_duration_seconds", "How long the work on a key takes."),
     }
 });
 
-/// Adds a collector whose name and labels are written here, and so are good.
+/// Registers a collector. Its name and labels are constants of this file, so this cannot fail.
 fn registered<T: Collector + Clone + 'static>(made: prometheus::Result<T>) -> T {
     let collector = made.expect("names and labels are valid");
     prometheus::register(Box::new(collector.clone())).expect("every name is there once");
@@ -48,7 +48,7 @@ pub(super) struct Meters<K> {
     depth: IntGauge,
     waited: Histogram,
     worked: Histogram,
-    /// Since when keys wait, and are worked on.
+    /// The time at which each key was queued, and at which its processing began.
     waiting: HashMap<K, Instant>,
     working: HashMap<K, Instant>,
 }
@@ -96,7 +96,7 @@ impl<K: Clone + Eq + Hash> Meters<K> {
 
 impl<K> Drop for Meters<K> {
     fn drop(&mut self) {
-        // What still waits when a term ends waits no longer.
+        // A queue is dropped when its term ends. Its remaining keys no longer count.
         self.depth.sub(i64::try_from(self.waiting.len()).unwrap_or_default());
     }
 }

@@ -1,7 +1,7 @@
-//! A queue of keys with client-go's semantics: what reconcilers take their work from.
+//! A rate-limited work queue of keys for controllers, with the semantics of client-go's `workqueue`.
 //!
-//! Always holds: a key is waiting at most once; a key being worked on is never handed out a second time, but is waiting
-//! again after [`WorkQueue::done`] if it was added meanwhile. Bounded by the number of distinct keys.
+//! Always holds: a key is queued at most once. A key in progress is never handed out a second time; if it is added
+//! meanwhile, it is queued again after [`WorkQueue::done`]. The size is bounded by the number of distinct keys.
 
 mod meters;
 
@@ -79,7 +79,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         Self::metered(None)
     }
 
-    /// A queue whose work is measured under `name`.
+    /// A queue that exports metrics under `name`.
     pub fn named(name: &str) -> Self {
         Self::metered(Some(Meters::new(name)))
     }
@@ -99,7 +99,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         Self { inner: Arc::new(Inner { state: Mutex::new(state), changed: Notify::new() }) }
     }
 
-    /// Asks for work on `key`, now or as soon as the work under way on it is done.
+    /// Queues `key`, now or as soon as the work in progress on it is done.
     pub fn add(&self, key: K) {
         let mut state = self.inner.state.lock();
         if state.add(key) {
@@ -108,7 +108,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         }
     }
 
-    /// Asks for work on `key` after `delay`. An earlier request for the same key stays.
+    /// Queues `key` after `delay`. If the key is already due earlier, that time stays.
     pub fn add_after(&self, key: K, delay: Duration) {
         if delay.is_zero() {
             return self.add(key);
@@ -132,7 +132,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self.inner.changed.notify_one();
     }
 
-    /// Asks for work on `key` after a delay that doubles with each failure: 5 ms up to 1000 s.
+    /// Queues `key` after a backoff that doubles with each failure, from 5 ms to 1000 s.
     pub fn add_after_failure(&self, key: K) {
         let failures = {
             let mut state = self.inner.state.lock();
@@ -148,7 +148,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self.inner.state.lock().failures.get(key).copied().unwrap_or(0)
     }
 
-    /// The next failure of `key` counts as its first again.
+    /// Resets the backoff of `key`.
     pub fn forget(&self, key: &K) {
         self.inner.state.lock().failures.remove(key);
     }
@@ -218,9 +218,9 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         self.inner.changed.notify_one();
     }
 
-    /// Works on keys with `workers` at once until the queue is closed. `work` is called for one key at a time per key.
+    /// Runs `work` on `workers` keys at once until the queue is closed. The same key is never processed concurrently.
     ///
-    /// Dropping the future drops the work under way.
+    /// Dropping the future cancels the work in progress.
     pub async fn drain<F, W>(&self, workers: usize, work: F)
     where
         F: Fn(K) -> W,

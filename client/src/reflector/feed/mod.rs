@@ -13,7 +13,7 @@ use super::sink::{Cache, Change, Sink};
 use super::source::{Error, Event, Page, Partial, Selection, Source, Watch};
 use crate::{Key, limits};
 
-/// What to do about an error.
+/// How to recover from an error.
 #[derive(Debug, PartialEq, Eq)]
 enum Remedy {
     /// Try again from the same version.
@@ -21,8 +21,8 @@ enum Remedy {
     Relist,
     /// The server does not stream lists.
     UsePages,
-    /// The server has not reached this version: it is behind, or the store was restored from a backup and has gone back. A watch that
-    /// went on from there would miss all that is written until the store gets there again.
+    /// The server has not reached this version: it is behind, or the store was restored from a backup. A watch that
+    /// resumed there would miss all writes until the store reached that version again.
     Compare(u64),
 }
 
@@ -85,7 +85,7 @@ impl Feed {
                     self.end_list(version);
                     return Ok(watch);
                 }
-                // A list has no deletions, and nobody can resume in the middle of it.
+                // A list has no deletions, and cannot be resumed in the middle.
                 Event::Deleted(_) | Event::Bookmark { .. } => (),
             }
         }
@@ -159,8 +159,8 @@ impl Feed {
     }
 }
 
-/// Waits until the restored store holds all that was known, or long enough. Servers begin empty when a backup is copied into them: an
-/// agent that believed them then would stop every pod.
+/// Waits until the restored store holds all cached objects, or until a timeout. Servers are empty while a backup is
+/// loaded into them, and an agent that trusted them then would stop every pod.
 async fn wait_for_restore(source: &Source, cache: &dyn Cache) {
     let deadline = clock::now() + limits::REFILL;
     while clock::now() < deadline {
@@ -180,15 +180,16 @@ fn remedy(error: &Error) -> Remedy {
     }
 }
 
-/// The version that was asked for, if a server says that it has not reached it. Only the text has it.
+/// Parses the requested version from a "Too large resource version" error. Only the message contains it.
 fn not_reached(message: &str) -> Option<u64> {
     message.split_once("Too large resource version: ")?.1.split(',').next()?.parse().ok()
 }
 
-/// Resolves once `cache` knows at least what a consistent list, begun now, shows.
+/// Resolves once `cache` is at least as new as a consistent list that starts now.
 ///
-/// A new leader calls this before it decides anything: its cache may be behind the last writes of its predecessor. Listing a large kind takes
-/// seconds, so having seen its last change is enough. A cache that was listed after that change may never see it, and goes by the list.
+/// A new leader calls this before it decides anything, because its cache may lag behind its predecessor's last writes.
+/// Listing a large kind takes seconds, so it is enough to have seen the kind's last change. A cache that was listed
+/// after that change may never see it, and is compared with the list instead.
 pub(super) fn catch_up(source: Source, cache: &dyn Cache) -> BoxFuture<'_, ()> {
     Box::pin(async move {
         let is_large = source.selection == Selection::all() && cache.len() > limits::LIST_PAGE as usize;

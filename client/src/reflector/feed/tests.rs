@@ -54,12 +54,12 @@ fn status(code: u16) -> String {
     format!(r#"{{"kind":"Status","apiVersion":"v1","status":"Failure","message":"m","reason":"R","code":{code}}}"#)
 }
 
-/// What a server says that has not reached the version of a watch.
+/// The error of a server that has not reached the version of a watch.
 fn not_reached(asked: u64, current: u64) -> String {
     status(504).replace("\"m\"", &format!("\"Timeout: Too large resource version: {asked}, current: {current}\""))
 }
 
-/// What the request must contain, the code and the body of the answer.
+/// A substring of the expected request, and the status code and body of the response.
 type Step = (&'static str, u16, String);
 
 /// Runs a reflector through `steps`; later requests are not answered. Returns the reflector and the requests that did not
