@@ -1,10 +1,10 @@
-//! Wall clocks of their own for members: a small library (`clock.c`) stands between a program and the C library, and reads from a file how many
-//! seconds its clock is ahead.
+//! Clock skew injection: a small preloaded library (`clock.c`) shifts a member's wall clock by the number of seconds in
+//! a file.
 //!
-//! Only the wall clock: what a program measures by the monotonic clock goes on. Programs that ask the kernel themselves, as those in Go do, cannot
-//! be deceived so. (libfaketime does the same for more programs, but hangs in those with an allocator of their own.)
+//! The monotonic clock is not affected. Neither are programs that call the kernel directly, such as those in Go.
+//! (libfaketime covers more programs, but hangs in those with their own allocator.)
 //!
-//! Always holds: a jump counts only if the member was heard to tell the other time.
+//! Always holds: a jump counts only if the member was seen to report the shifted time.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 const SOURCE: &str = include_str!("clock.c");
 /// How far a clock jumps, in seconds.
 pub const HOUR: i64 = 3600;
-/// A member answers its next request within this.
+/// Time within which a member must report the new time.
 const SEEN: Duration = Duration::from_secs(5);
 const ASK: Duration = Duration::from_secs(1);
 
@@ -38,7 +38,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that is right. Its files begin with `path`.
+    /// Creates a clock without an offset. Its files start with `path`.
     ///
     /// # Errors
     /// If there is no C compiler, or a file cannot be written.
@@ -54,27 +54,27 @@ impl Clock {
         clock.set(0).map(|()| clock)
     }
 
-    /// What a program needs in its environment.
+    /// The environment variables that a process needs to use this clock.
     pub fn environment(&self) -> [(&'static str, &Path); 2] {
         [("LD_PRELOAD", &self.library), ("PINTLE_JEPSEN_CLOCK", &self.file)]
     }
 
-    /// Has the clock go so many seconds ahead of the right one, or behind it.
+    /// Sets the clock's offset in seconds, which may be negative.
     ///
     /// # Errors
     /// If the file cannot be written.
     pub fn set(&self, seconds: i64) -> Result<()> {
-        // In place: the member looks at this very file.
+        // Write in place: the member reads this very file.
         let file = File::options().create(true).truncate(false).write(true).open(&self.file);
         let written = file.and_then(|file| file.write_all_at(&seconds.to_ne_bytes(), 0));
         written.with_context(|| format!("write {}", self.file.display()))
     }
 }
 
-/// Waits until the member at `address` tells a time that is about so many seconds off. Returns what it tells.
+/// Waits until the member at `address` reports a time with about this offset, and returns that as evidence.
 ///
 /// # Errors
-/// If it does not.
+/// On timeout.
 pub async fn tells(address: &str, seconds: i64) -> Result<String> {
     let deadline = clock::now() + SEEN;
     loop {
@@ -85,13 +85,13 @@ pub async fn tells(address: &str, seconds: i64) -> Result<String> {
             return Ok(format!("its clock says {told}"));
         }
         if clock::now() > deadline {
-            bail!("{address} does not tell another time: {told:?}");
+            bail!("{address} does not report the shifted time: {told:?}");
         }
         clock::sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// The time that an answer by HTTP carries.
+/// The time in the `Date` header of an HTTP response.
 async fn date(address: &str) -> Result<Timestamp> {
     let mut stream = TcpStream::connect(address).await?;
     stream
@@ -101,6 +101,6 @@ async fn date(address: &str) -> Result<Timestamp> {
     stream.take(64 << 10).read_to_string(&mut answer).await?;
     let date =
         answer.lines().find_map(|line| line.split_once(": ").filter(|(name, _)| name.eq_ignore_ascii_case("date")));
-    let (_, date) = date.context("an answer without a date")?;
+    let (_, date) = date.context("the response has no date")?;
     Ok(jiff::fmt::rfc2822::parse(date)?.timestamp())
 }

@@ -1,4 +1,4 @@
-//! A local cluster as its user sees it: the `pintle` program and the kubeconfig it prints.
+//! A local cluster as its user sees it: through the `pintle` binary and the kubeconfig that it prints.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Cluster {
             .output()
             .await
             .with_context(|| format!("run {}", self.pintle.display()))?;
-        // `status` tells an unhealthy cluster by code 5 and still prints it.
+        // `status` exits with code 5 for an unhealthy cluster, and still prints it.
         if !output.status.success() && output.status.code() != Some(5) {
             bail!("pintle {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
         }
@@ -39,7 +39,7 @@ impl Cluster {
         serde_json::from_str(&self.pintle(&["cluster", "status", "-o", "json"]).await?).context("parse the status")
     }
 
-    /// What etcdctl and kubectl need, as lines for a shell.
+    /// The environment for etcdctl and kubectl, as shell commands.
     pub async fn env(&self) -> Result<String> {
         self.pintle(&["cluster", "env"]).await
     }
@@ -72,7 +72,7 @@ impl Cluster {
         }
     }
 
-    /// A client of its own to the cluster's one address.
+    /// A new client, with its own connection to the cluster's address.
     pub async fn client(&self, group: &Group) -> Result<kube::Client> {
         let config: Value =
             serde_saphyr::from_str(&self.pintle(&["kubeconfig"]).await?).context("parse the kubeconfig")?;

@@ -1,9 +1,10 @@
-//! Disks of their own for members: file systems in files, whose power can be cut, which can be filled, and which can hang and fail.
+//! Disk fault injection: each member gets a loop-mounted file system that can lose power, fill up, hang or fail.
 //!
-//! A killed process loses nothing that it wrote, because the kernel still writes for it. A cut loses what was not synced, as in a machine room.
-//! Needs root, loop devices, `mkfs.ext4` and perl (for one ioctl).
+//! A killed process loses nothing that it wrote, because the kernel still writes it back. A power cut loses what was
+//! not synced. Needs root, loop devices, `mkfs.ext4` and perl (for one ioctl).
 //!
-//! Always holds: a cut that lost nothing is an error, because then it was none. A disk is unmounted when it is dropped.
+//! Always holds: a power cut that lost nothing is an error, because it did not happen. A disk is unmounted when it is
+//! dropped.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -13,10 +14,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pintle_base::clock;
 
-/// FS_IOC_SHUTDOWN, with its flag and the disks as arguments: from now on nothing reaches the disk, and everything fails.
+/// Perl script for FS_IOC_SHUTDOWN, with the flag and the mount points as arguments. Afterwards nothing reaches the
+/// disk, and all I/O fails.
 const SHUTDOWN: &str = r#"use Fcntl; my $flag = shift; for my $at (@ARGV) { sysopen(my $dir, $at, O_RDONLY) or die "$at: $!\n";
 my $now = pack("L", $flag); defined(ioctl($dir, 0x8004587d, $now)) or die "shut down $at: $!\n"; }"#;
-/// Its flags: everything is written first, or nothing.
+/// Flags of the ioctl: flush everything first, or nothing.
 const FLUSHED: &str = "0";
 const AT_ONCE: &str = "2";
 
@@ -24,7 +26,7 @@ const BYTES: u64 = 512 << 20;
 /// Written before a cut and not synced.
 const UNSYNCED: usize = 8192;
 const FILLER: &str = "filler";
-/// A write that takes so long waits.
+/// A write that takes this long counts as hung.
 const HANGS: Duration = Duration::from_millis(200);
 
 pub struct Disk {
@@ -48,7 +50,7 @@ impl Disk {
     }
 
     fn mount(&self) -> Result<()> {
-        // A long time between two writes of the journal, and no flush of files that are written anew: what is not asked for is not written.
+        // A long journal commit interval, and no implicit flush of rewritten files: only synced data is written.
         must(Command::new("mount").args(["-o", "loop,commit=300,noauto_da_alloc"]).arg(&self.image).arg(&self.at))
     }
 
@@ -56,10 +58,10 @@ impl Disk {
         self.at.join("unsynced")
     }
 
-    /// Cuts the power of disks at the same time. Whoever uses them has errors only from now on.
+    /// Cuts the power of several disks at once. All I/O on them fails from then on.
     ///
     /// # Errors
-    /// If it cannot be cut.
+    /// If the power cannot be cut.
     pub fn cut(disks: &[&Self]) -> Result<()> {
         for disk in disks {
             fs::write(disk.unsynced(), [b'x'; UNSYNCED]).context("write without syncing")?;
@@ -82,17 +84,18 @@ impl Disk {
         error.filter(|error| error.raw_os_error() == Some(nix::errno::Errno::EIO as i32))
     }
 
-    /// Gives the power back to a disk that nobody uses.
+    /// Remounts a disk after a power cut. It must not be in use.
     ///
     /// # Errors
     /// If it cannot be mounted, or the cut lost nothing.
     pub fn power_up(&self) -> Result<()> {
         must(Command::new("umount").arg(&self.at))?;
-        // Each mount namespace that was made meanwhile, as for a worker or a container, has a copy of the mount. That keeps the file system which
-        // was shut down, with its cache, and `mount` would take it again. Removing the directory ends the copies.
+        // Every mount namespace created meanwhile, such as that of a node or a container, has a copy of the mount. That
+        // keeps the shut-down file system and its cache alive, and `mount` would reuse it. Removing the directory
+        // detaches the copies.
         fs::remove_dir(&self.at)
             .and_then(|()| fs::create_dir(&self.at))
-            .with_context(|| format!("make {} anew", self.at.display()))?;
+            .with_context(|| format!("recreate {}", self.at.display()))?;
         self.mount()?;
         let left = fs::metadata(self.unsynced()).map_or(0, |file| file.len());
         if left > 0 {
@@ -101,17 +104,17 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes all free space, and says how much that was.
+    /// Fills the disk, and returns how many bytes were free.
     ///
     /// # Errors
-    /// If some is left.
+    /// If space is left.
     pub fn fill(&self) -> Result<u64> {
         let free = || -> Result<u64> {
             let found = nix::sys::statvfs::statvfs(&self.at).context("look at the disk")?;
             Ok(found.blocks_available() * found.fragment_size())
         };
         let taken = free()?;
-        // The last blocks go to what describes the file: it is made smaller until it fits.
+        // The file's metadata needs the last blocks, so shrink the file until it fits.
         let mut size = taken;
         while size > 0
             && must(Command::new("fallocate").args(["-l", &size.to_string()]).arg(self.at.join(FILLER))).is_err()
@@ -125,14 +128,14 @@ impl Disk {
         Ok(taken)
     }
 
-    /// From now on whatever is to be written there waits.
+    /// Freezes the file system, so that all writes block.
     ///
     /// # Errors
-    /// If a write does not wait.
+    /// If a write does not block.
     pub async fn hang(&self) -> Result<()> {
         must(Command::new("fsfreeze").arg("-f").arg(&self.at))?;
         let trial = self.at.join("trial");
-        // The thread goes on once the disk does.
+        // The thread continues once the disk is thawed.
         let written =
             tokio::task::spawn_blocking(move || fs::write(&trial, "x").and_then(|()| fs::remove_file(&trial)));
         match clock::timeout(HANGS, written).await {
@@ -141,7 +144,7 @@ impl Disk {
         }
     }
 
-    /// Gives the space back that [`Self::fill`] took, and lets a disk that hangs go on.
+    /// Frees the space that [`Self::fill`] took, and thaws a frozen disk.
     pub fn free(&self) {
         thaw(&self.at);
         // There is none if it was not filled.
@@ -157,16 +160,16 @@ impl Drop for Disk {
     }
 }
 
-/// Lets a disk go on that [`Disk::hang`] stopped; nobody can end a process that waits for it.
+/// Thaws a disk that [`Disk::hang`] froze. A process that waits for it cannot be killed.
 pub fn thaw(at: &Path) {
     // Mostly it does not hang.
     let _ = must(Command::new("fsfreeze").arg("-u").arg(at));
 }
 
-/// Whether members can have such disks here; if not, why.
+/// Checks that this machine supports such disks.
 ///
 /// # Errors
-/// As it says.
+/// The reason why it does not.
 pub fn check(dir: &Path) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("only root can mount disks whose power is cut");

@@ -1,6 +1,6 @@
-//! A history in the notation of Jepsen's own tools (EDN): a map for each begin and end of a request.
+//! Exports a history in Jepsen's EDN format: one map for each invocation and completion.
 //!
-//! Always holds: a process of that history has one request at a time, and none after one whose outcome it did not learn.
+//! Always holds: a process in the export has one request at a time, and none after a request with an unknown outcome.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write as _;

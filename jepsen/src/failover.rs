@@ -1,8 +1,8 @@
-//! Kills the leader under load, as often as asked, and measures what clients and controllers notice.
+//! Failover benchmark: repeatedly kills the leader under load, and measures the effect on clients and controllers.
 //!
-//! Write gap: the longest time around a kill in which no write of any client was acknowledged. Controllers away: from the
-//! kill until the Deployment controller has acted on a change made after it. A write counts as lost if it was acknowledged
-//! and a consistent list at the end does not show it.
+//! The write gap is the longest time around a kill in which no write of any client was acknowledged. The controller
+//! downtime lasts from the kill until the Deployment controller has acted on a change made after it. A write counts as
+//! lost if it was acknowledged and is missing from a consistent list at the end.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use pintle_base::sample;
 
 const NAMESPACE: &str = "pintle-failover";
 const PROBE: &str = "probe";
-/// Nothing needs longer than this; what does is a failure.
+/// Timeout of every step. Exceeding it is a failure.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
@@ -35,10 +35,10 @@ pub struct Args {
     /// Writes per second, all clients together
     #[arg(long, default_value_t = 50)]
     rate: u32,
-    /// Seconds of quiet between the cluster being whole again and the next kill
+    /// Seconds to wait between the cluster's recovery and the next kill
     #[arg(long, default_value_t = 2)]
     settle: u64,
-    /// Write the figures to this file as JSON
+    /// Write the results to this file as JSON
     #[arg(long)]
     json: Option<std::path::PathBuf>,
 }
@@ -86,7 +86,7 @@ pub async fn run(cluster: &Cluster, args: &Args) -> Result<()> {
         let ms = |list: &[Duration]| -> Vec<u128> { list.iter().map(Duration::as_millis).collect() };
         let figures =
             json!({"write_gap_ms": ms(&gaps), "controllers_ms": ms(&away), "acknowledged": writes, "lost": lost});
-        std::fs::write(path, serde_json::to_string_pretty(&figures)?).context("write the figures")?;
+        std::fs::write(path, serde_json::to_string_pretty(&figures)?).context("write the results")?;
     }
     let namespaces: Api<Namespace> = Api::all(client);
     namespaces.delete(NAMESPACE, &DeleteParams::default()).await.context("remove the namespace")?;
@@ -97,7 +97,7 @@ pub async fn run(cluster: &Cluster, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// A namespace of our own, and a Deployment that needs no worker: its ReplicaSet is what the controller acts on.
+/// Creates a namespace and a Deployment with no replicas, which needs no node: the controller acts on its ReplicaSet.
 async fn prepare(client: &kube::Client) -> Result<()> {
     let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": NAMESPACE}}))?;
     let namespaces: Api<Namespace> = Api::all(client.clone());

@@ -1,9 +1,10 @@
-//! What a run leaves on the machine, written down before it is made, and taken away again: by the run, by its guard, or by `clean`.
+//! Cleanup of a run. Everything that a run leaves on the machine is recorded before it is created, and removed by the
+//! run, its guard, or `clean`.
 //!
-//! The guard is a small process that waits for the end of this one. If that comes without a farewell, it ends what was started and removes what
-//! was made. `clean` does the same for runs whose guard was killed, too.
+//! The guard is a small process that waits for this one to exit. If the run has not cleaned up by then, the guard kills
+//! its processes and removes its files. `clean` does the same for runs whose guard was killed too.
 //!
-//! Always holds: a process is ended only if it is the one that was written down: same id, same start.
+//! Always holds: a process is killed only if its id and start time both match the record.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -25,22 +26,22 @@ use crate::disks;
 /// Directories of runs begin with this.
 const DIRECTORY: &str = "pintle-jepsen-";
 const NOTES: &str = "left";
-/// Before the place of a mount in the notes; the other lines are processes.
+/// Prefix of a mount point in the notes file. Lines without a prefix are processes.
 const MOUNT: &str = "mount ";
-/// Before a [`Cure`], and before the number of a member that needs none any more.
+/// Prefixes of a [`Cure`], and of the number of a member that no longer needs one.
 const CURE: &str = "cure ";
 const CURED: &str = "cured ";
 /// A killed process is gone within this.
 const GONE: Duration = Duration::from_secs(10);
 
-/// Cheap to clone.
+/// Records what a run creates. Cheap to clone.
 #[derive(Clone)]
 pub struct Guard {
     inner: Arc<Mutex<Inner>>,
     dir: PathBuf,
 }
 
-/// The command of a user that makes a member work again.
+/// A user's command that restores an external member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Cure {
     pub member: usize,
@@ -51,7 +52,7 @@ pub struct Cure {
 }
 
 impl Cure {
-    /// The command, with what it finds in its environment.
+    /// Builds the shell command, with its environment variables.
     pub fn shell(&self) -> Command {
         let mut shell = Command::new("sh");
         shell.args(["-c", &self.command]).env("MEMBER", self.member.to_string()).env("ENDPOINT", &self.endpoint);
@@ -66,14 +67,15 @@ struct Inner {
 }
 
 impl Guard {
-    /// A directory for a run below `parent`, and a process that looks after it: this program with the command `guard`.
+    /// Creates a directory for a run below `parent`, and starts its guard process: this binary with the subcommand
+    /// `guard`.
     ///
     /// # Errors
-    /// If either cannot be made.
+    /// If either fails.
     pub fn begin(parent: &Path) -> Result<Self> {
         let number = pintle_base::rng::below(u64::from(u32::MAX));
         let dir = parent.join(format!("{DIRECTORY}{}-{number:08x}", std::process::id()));
-        // It must not be there: others may write in the directory for temporary files, too.
+        // The directory must be new, because other users can write to the temporary directory too.
         fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| format!("create {}", dir.display()))?;
         let notes = File::create(dir.join(NOTES)).with_context(|| format!("write in {}", dir.display()))?;
         let guard = Self { inner: Arc::new(Mutex::new(Inner { notes, process: None })), dir };
@@ -81,7 +83,7 @@ impl Guard {
         let program = std::env::current_exe().context("find this program")?;
         let mut command = Command::new(program);
         command.arg("guard").arg(&guard.dir).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        // Whoever ends the whole group of this process leaves the guard.
+        // A separate process group, so that the guard survives when this one is killed.
         command.process_group(0);
         guard.inner.lock().process = Some(command.spawn().context("start the guard")?);
         Ok(guard)
@@ -91,45 +93,45 @@ impl Guard {
         &self.dir
     }
 
-    /// Writes down a process of this run.
+    /// Records a process of this run.
     ///
     /// # Errors
-    /// If the disk does not take it.
+    /// If the notes file cannot be written.
     pub fn process(&self, id: u32) -> Result<()> {
         let began = start_of(id).unwrap_or_default();
         self.note(&format!("{id} {began}"))
     }
 
-    /// Writes down that something will be mounted at a place.
+    /// Records a mount point before it is mounted.
     ///
     /// # Errors
-    /// If the disk does not take it.
+    /// If the notes file cannot be written.
     pub fn mount(&self, at: &Path) -> Result<()> {
         self.note(&format!("{MOUNT}{}", at.display()))
     }
 
-    /// Writes down that a member elsewhere is about to be harmed, and what undoes that.
+    /// Records how to restore an external member, before a fault is injected into it.
     ///
     /// # Errors
-    /// If the disk does not take it.
+    /// If the notes file cannot be written.
     pub fn harm(&self, cure: &Cure) -> Result<()> {
         self.note(&format!("{CURE}{}", serde_json::to_string(cure)?))
     }
 
-    /// Writes down that a member elsewhere works again.
+    /// Records that an external member works again.
     ///
     /// # Errors
-    /// If the disk does not take it.
+    /// If the notes file cannot be written.
     pub fn healed(&self, member: usize) -> Result<()> {
         self.note(&format!("{CURED}{member}"))
     }
 
     fn note(&self, line: &str) -> Result<()> {
         let mut inner = self.inner.lock();
-        writeln!(inner.notes, "{line}").and_then(|()| inner.notes.flush()).context("write down what to undo")
+        writeln!(inner.notes, "{line}").and_then(|()| inner.notes.flush()).context("record what to clean up")
     }
 
-    /// Everything is ended; the directory goes, and the guard with it.
+    /// Ends a run that has stopped its processes: removes the directory and lets the guard exit.
     pub fn end(&self) {
         let mut inner = self.inner.lock();
         if let Err(error) = fs::remove_dir_all(&self.dir) {
@@ -142,13 +144,13 @@ impl Guard {
     }
 }
 
-/// What the guard does: waits until its standard input ends, then takes away what is left.
+/// The guard process: waits until its standard input closes, then removes what the run left behind.
 pub fn watch(dir: &Path) {
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     take_away(dir);
 }
 
-/// The processes that a run wrote down, the run itself first.
+/// The processes that a run recorded, starting with the run itself.
 fn noted(dir: &Path) -> Vec<(u32, String)> {
     let notes = fs::read_to_string(dir.join(NOTES)).unwrap_or_default();
     let line = |line: &str| line.split_once(' ').and_then(|(id, began)| Some((id.parse().ok()?, began.to_owned())));
@@ -159,14 +161,14 @@ fn lives((id, began): &(u32, String)) -> bool {
     start_of(*id).is_some_and(|start| start == *began)
 }
 
-/// Whether a directory is that of a run of this user. What others write is not followed.
+/// Whether a directory belongs to a run of this user. Notes written by other users are never acted on.
 fn is_run(dir: &Path) -> bool {
     let own = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.uid() == geteuid().as_raw());
     let named = dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIRECTORY));
     named && own(dir) && own(&dir.join(NOTES)) && dir.join(NOTES).is_file()
 }
 
-/// What members elsewhere need yet.
+/// The cures that external members still need.
 fn cures(notes: &str) -> Vec<Cure> {
     let mut cures: Vec<Cure> = Vec::new();
     for line in notes.lines() {
@@ -179,18 +181,19 @@ fn cures(notes: &str) -> Vec<Cure> {
     cures
 }
 
-/// Ends the processes of a run that has ended, heals members elsewhere, and removes its directory. Returns how many processes there were.
+/// Cleans up after a finished run: kills its processes, restores external members, and removes its directory. Returns
+/// the number of processes.
 fn take_away(dir: &Path) -> usize {
     if !is_run(dir) {
         return 0;
     }
     let notes = fs::read_to_string(dir.join(NOTES)).unwrap_or_default();
     for cure in cures(&notes) {
-        // Whether it worked is seen at the member.
+        // A failure shows at the member itself.
         let _ = cure.shell().stdout(Stdio::null()).stderr(Stdio::null()).status();
     }
     let mounts: Vec<&str> = notes.lines().filter_map(|line| line.strip_prefix(MOUNT)).collect();
-    // Nobody can end a process that waits for its disk.
+    // A process that waits for a frozen disk cannot be killed.
     mounts.iter().for_each(|at| disks::thaw(Path::new(at)));
     let noted = noted(dir);
     let left: Vec<_> = noted.iter().skip(1).filter(|process| lives(process)).collect();
@@ -210,7 +213,7 @@ fn take_away(dir: &Path) -> usize {
     left.len()
 }
 
-/// Takes away what ended runs have left below `parent`; a line for each.
+/// Cleans up after all finished runs below `parent`, and returns one line for each.
 ///
 /// # Errors
 /// If the directory cannot be read.
@@ -221,7 +224,7 @@ pub fn clean(parent: &Path) -> Result<Vec<String>> {
     Ok(ended.map(|dir| format!("{}: {} processes ended, removed", dir.display(), take_away(&dir))).collect())
 }
 
-/// When a process began, in the kernel's ticks: with the id it names a process for ever.
+/// The start time of a process in kernel ticks. Together with the id it identifies the process uniquely.
 fn start_of(id: u32) -> Option<String> {
     let text = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
     let after_name = text.rsplit(')').next()?;

@@ -1,10 +1,11 @@
-//! The history of a run: what clients asked and were told, what watches showed, which faults there were. One JSON object a line.
+//! The history of a run: client requests and responses, watch events, and faults, as one JSON object per line.
 //!
-//! Sits between the harness, which appends while it runs, and everything that reads it: the checker, the report, people. A history can be read
-//! again at any time and on any machine.
+//! The harness appends to it during the run. The checker, the report and users can read it at any later time, on any
+//! machine.
 //!
-//! Always holds: lines are in the order in which things happened to the harness; a request is written before it is sent. Format 1; a reader
-//! refuses formats that it does not know. The last line of a harness that was killed may be cut off, which is no error.
+//! Always holds: lines are in the order in which the harness observed them, and a request is written before it is sent.
+//! This is format 1; a reader refuses formats that it does not know. A truncated last line, left by a killed harness,
+//! is not an error.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write};
@@ -15,9 +16,9 @@ use serde::{Deserialize, Serialize};
 
 pub const FORMAT: u32 = 1;
 
-/// Far above what a request of any store may have.
+/// Longest line; far above the request size limit of any store.
 const LINE_BYTES: u64 = 64 << 20;
-/// Microseconds; no run is longer. What reads a history keeps something for each of its seconds.
+/// Longest run, in microseconds. Readers allocate memory for each second of a history.
 const LONGEST: u64 = 30 * 24 * 3_600 * 1_000_000;
 
 /// The first line.
@@ -27,20 +28,20 @@ pub struct Opening {
     pub format: u32,
     /// Wall-clock time, RFC 3339.
     pub begun: String,
-    /// What was tested, by its own name and version.
+    /// Name and version of the system under test.
     pub system: String,
     pub members: Vec<String>,
-    /// Draws operations and faults again.
+    /// Seed of the requests and faults.
     pub seed: u64,
     /// All keys of the run begin with it.
     pub prefix: String,
-    /// The command that makes such a run again.
+    /// The command that repeats the run.
     #[serde(default)]
     pub command: String,
-    /// Faults that the run has to make.
+    /// Faults that were requested by name, and that the run must inject.
     #[serde(default)]
     pub promised: Vec<String>,
-    /// Keys are objects of the Kubernetes API, which tell of their revisions only the last.
+    /// Keys are objects of the Kubernetes API, which expose only their last revision.
     #[serde(default)]
     pub objects: bool,
 }
@@ -59,21 +60,21 @@ pub struct Record {
 pub enum Event {
     /// A client is about to send a request to a member.
     Begin { op: u64, member: usize, request: Request },
-    /// What became of it.
+    /// The outcome of that request.
     End { op: u64, outcome: Outcome },
-    /// A watch of all keys is about to be asked for, from a revision on. A watch that was broken off goes on under the same number.
+    /// A watch of all keys is about to start from a revision. A resumed watch keeps its number.
     Watch { watch: u32, member: usize, from: i64 },
     /// All changes that a watch shows of one revision.
     Shown { watch: u32, revision: i64, changes: Vec<Change> },
-    /// A watch says that it has shown everything up to a revision.
+    /// A progress notification: the watch has delivered everything up to a revision.
     Progress { watch: u32, revision: i64 },
     /// The hash of everything that a member stores at a revision.
     Hash { member: usize, revision: i64, hash: u32 },
-    /// A ReplicaSet asks for pods.
+    /// The desired replica count of a ReplicaSet.
     Set { set: String, revision: i64, replicas: usize },
     /// A pod of a ReplicaSet has begun, or is about to end.
     Pod { pod: String, set: String, revision: i64, lives: bool },
-    /// What a member said of itself.
+    /// The status that a member reported.
     Status { member: usize, status: Status },
     Fault {
         fault: u32,
@@ -81,13 +82,14 @@ pub enum Event {
         kind: String,
         members: Vec<usize>,
         evidence: String,
-        /// When the harness began to make it; it took effect before there was evidence. 0: at the time of the record.
+        /// When the harness began to inject the fault, which may take effect before there is evidence. 0 means the time
+        /// of the record.
         #[serde(default, skip_serializing_if = "is_never")]
         began: u64,
     },
-    /// The user's own command ended; what it said if it failed.
+    /// The user's own command ended, with its error if it failed.
     Command { began: u64, failed: Option<String> },
-    /// All faults are over, and the last requests of all clients were answered.
+    /// All faults are over, and the last requests of all clients have completed.
     Healed {},
 }
 
@@ -102,11 +104,11 @@ pub struct Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultState {
-    /// It took effect; the evidence says by what that was seen.
+    /// The fault took effect, as the evidence shows.
     Confirmed,
     /// It is over.
     Healed,
-    /// It could not be made, or was not seen to take effect.
+    /// The fault could not be injected, or was not seen to take effect.
     Failed,
     /// It is not possible here.
     Skipped,
@@ -125,10 +127,10 @@ pub enum Request {
     Get {
         #[serde(flatten)]
         keys: Keys,
-        /// The newest revision with 0.
+        /// 0 reads the newest revision.
         #[serde(default, skip_serializing_if = "is_zero")]
         revision: i64,
-        /// Answered by the member alone, which may be behind.
+        /// Served by the member alone, whose state may be stale.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         serializable: bool,
     },
@@ -171,7 +173,7 @@ pub struct Keys {
     pub end: Option<String>,
 }
 
-/// What must be true of a key, for a transaction to take its first branch.
+/// A comparison that must hold for a transaction to take its first branch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
@@ -191,7 +193,7 @@ pub enum Condition {
     },
 }
 
-/// A key with all that the store knows of it.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
     pub key: String,
@@ -226,9 +228,9 @@ pub enum Outcome {
         revision: i64,
         answer: Answer,
     },
-    /// It was certainly not done.
+    /// The request certainly had no effect.
     Refused(String),
-    /// It may have been done, or may yet be.
+    /// The request may have taken effect, or may do so later.
     Unknown(String),
 }
 
@@ -279,7 +281,7 @@ impl Writer {
     }
 
     /// # Errors
-    /// If the disk does not take it.
+    /// If the write fails.
     pub fn append(&mut self, record: &Record) -> Result<()> {
         self.line(record)
     }
@@ -292,7 +294,7 @@ impl Writer {
     }
 
     /// # Errors
-    /// If the disk does not take it.
+    /// If the write fails.
     pub fn flush(&mut self) -> Result<()> {
         self.file.flush().with_context(|| format!("write the history {}", self.path.display()))
     }

@@ -1,14 +1,15 @@
-//! Hosts of their own for members: network namespaces with one interface each, whose packets come to this program, the switch between them.
+//! Packet-level network faults: each member gets a network namespace with one TUN interface, and this process is the
+//! switch between them.
 //!
 //! ```text
-//! m0 ──► its interface ──► this program: from m0 to m1? ──► interface of m1 ──► m1
+//! m0 ──► its interface ──► this process: from m0 to m1? ──► interface of m1 ──► m1
 //! clients ──► a port here ──► a host of their own ──────────────^
 //! ```
 //!
-//! Other than between processes of one machine, packets can be lost, late, doubled or too large here, and a host without power closes no
+//! Unlike on loopback, packets can be lost, delayed, duplicated or too large here, and a host without power closes no
 //! connection. Needs root, `/dev/net/tun` and `ip`.
 //!
-//! Always holds: the namespaces have no names, so they end with the last process that uses them.
+//! Always holds: the namespaces are unnamed, so they end with the last process that uses them.
 
 use std::fs::File;
 use std::io;
@@ -34,9 +35,9 @@ use crate::links::Links;
 const NETWORK: [u8; 3] = [10, 213, 0];
 const PREFIX: u8 = 24;
 const MTU: u16 = 1500;
-/// Room for what an interface may hand over.
+/// Buffer size for one packet from an interface.
 const PACKET_BYTES: usize = 64 << 10;
-/// Where the receiver stands in the head of an IPv4 packet.
+/// Offset of the destination address in an IPv4 header.
 const RECEIVER: std::ops::Range<usize> = 16..20;
 /// Ports of each member.
 const PEERS: u16 = 2380;
@@ -50,7 +51,7 @@ pub struct Host {
     address: Ipv4Addr,
 }
 
-/// What a host sends and receives passes through here.
+/// The TUN device that carries all packets of a host.
 type Interface = AsyncFd<SyncDevice>;
 
 /// All hosts of a cluster.
@@ -63,7 +64,7 @@ pub struct Hosts {
 #[derive(Clone)]
 struct Clients(mpsc::UnboundedSender<(SocketAddr, oneshot::Sender<io::Result<std::net::TcpStream>>)>);
 
-/// Does something in a thread that has gone to another network first.
+/// Runs `work` on a new thread, after `go` has moved that thread to another network namespace.
 fn apart<T: Send>(go: impl FnOnce() -> nix::Result<()> + Send, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
@@ -74,7 +75,8 @@ fn apart<T: Send>(go: impl FnOnce() -> nix::Result<()> + Send, work: impl FnOnce
     })
 }
 
-/// Starts a process, which is as urgent as any: this program goes before others, and children are what the thread is that starts them.
+/// Starts a process with normal priority. This process has a raised one, which a child would inherit from the thread
+/// that starts it.
 ///
 /// # Errors
 /// If it cannot be started.
@@ -127,10 +129,10 @@ impl Host {
 }
 
 impl Hosts {
-    /// Hosts for the members that `links` knows, and one for clients. `seed` draws which packets are lost.
+    /// Creates a host for each member of `links`, and one for clients. `seed` decides which packets are lost.
     ///
     /// # Errors
-    /// If this machine has no such networks.
+    /// If this machine does not support such networks.
     pub fn make(links: &Links, seed: u64, group: &Group) -> Result<Self> {
         let count = links.members();
         let made = (0..=count).map(Host::make).collect::<Result<Vec<_>>>()?;
@@ -151,10 +153,10 @@ impl Hosts {
         &self.members[member]
     }
 
-    /// Passes on what comes to the port `at` of this machine to the member's port for clients, while it runs.
+    /// Forwards connections from the local address `at` to the member's client port, while the member runs.
     ///
     /// # Errors
-    /// If nobody can listen there.
+    /// If `at` cannot be bound.
     pub async fn serve(&self, member: usize, at: SocketAddr, links: &Links, group: &Group) -> Result<()> {
         let (clients, to) = (self.clients.clone(), self.members[member].clients());
         let pass = move |mut stream: TcpStream, _| {
@@ -201,7 +203,7 @@ impl Clients {
     }
 }
 
-/// Has the runtime say when an interface has packets.
+/// Registers an interface with the runtime for readiness notifications.
 #[allow(unsafe_code)]
 fn wait_for(device: SyncDevice) -> Result<Interface> {
     // SAFETY: the device keeps its descriptor open, and the same, for as long as it lives, and the runtime holds the device.
@@ -209,7 +211,7 @@ fn wait_for(device: SyncDevice) -> Result<Interface> {
     registered.map_err(io::Error::from).context("read from a network interface")
 }
 
-/// Takes each packet of a host to its receiver, as the links have it.
+/// Forwards each packet of a host to its destination, subject to the faults of `links`.
 async fn switch(from: usize, devices: Arc<[Interface]>, links: Links, mut random: SmallRng, group: Group) {
     let mut packet = vec![0; PACKET_BYTES];
     loop {
@@ -241,10 +243,10 @@ fn receiver(packet: &[u8]) -> Option<usize> {
     usize::from(host).checked_sub(1).filter(|_| is_ours)
 }
 
-/// Whether members can have such hosts here; if not, why.
+/// Checks that this machine supports such hosts.
 ///
 /// # Errors
-/// As it says.
+/// The reason why it does not.
 pub fn check() -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("only root can make networks");

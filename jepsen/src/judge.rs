@@ -1,6 +1,6 @@
-//! The verdict of a run: what was expected, what was seen, one sentence, one exit code.
+//! The verdict of a run: compares the results with the expectations, and gives one sentence and one exit code.
 //!
-//! Always holds: a run that did not do what it promised is "unknown", never "passed".
+//! Always holds: a run that did not inject the requested faults is "unknown", never "passed".
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use crate::check::Rule;
 use crate::history::FaultState;
 use crate::run::Ran;
 
-/// Fewer acknowledged requests show nothing.
+/// A run with fewer acknowledged requests is inconclusive.
 const REQUESTS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -25,7 +25,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// 2 is a wrong command line, 4 a harness that failed.
+    /// The process exit code. 2 is reserved for usage errors, and 4 for a failure of the harness.
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Passed => 0,
@@ -35,7 +35,7 @@ impl Outcome {
     }
 }
 
-/// What a run may show at most: `gap=1s,lost=0`. Violations that are not named may not happen at all.
+/// Limits that a run must meet, such as `gap=1s,lost=0`. Violations that are not named must not occur at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Expectations {
     gap: Option<Duration>,
@@ -86,13 +86,13 @@ pub fn duration(text: &str) -> Result<Duration> {
 #[derive(Clone, Debug, Serialize)]
 pub struct Judgement {
     pub outcome: Outcome,
-    /// For people.
+    /// The verdict as one readable sentence.
     pub sentence: String,
-    /// What speaks against the run, each in a sentence.
+    /// The reasons why the run did not pass, one sentence each.
     pub reasons: Vec<String>,
 }
 
-/// Judges a run.
+/// Computes the verdict of a run.
 pub fn judge(ran: &Ran, expected: &Expectations) -> Judgement {
     let Ran { opening, verdict, summary, unhealed } = ran;
     let mut broken = unhealed.clone();

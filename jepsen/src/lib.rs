@@ -1,15 +1,17 @@
-//! Fault injection: breaks a store or a cluster through its public interfaces, and checks every answer that clients got.
+//! Jepsen-style fault injection: breaks a store or a cluster through its public interfaces, and checks every response
+//! that clients got.
 //!
 //! ```text
 //! faults ─► nodes, links ─► members ◄─ session (load, mix, port) ─► recorder ─► history on disk
-//! sim: the same in one thread ──┘                                      ├─► check (model) ─► judge ─► results: page, JSON, JUnit
+//! sim: the same in one thread ──┘                                      ├─► check (model) ─► judge ─► results: HTML, JSON, JUnit
 //!                                                                      └─► summary
 //! ```
 //!
-//! `check`, `model`, `mix`, `summary` and `judge` are pure, so that a history is judged again by its file alone. `objects` asks the Kubernetes API
-//! of a cluster as `wire` asks its store. `cluster`, `failover` and `writers` measure how long a cluster is away; tests use these parts, too.
+//! `check`, `model`, `mix`, `summary` and `judge` are pure, so a history can be checked again from its file alone.
+//! `objects` is the client for a cluster's Kubernetes API, as `wire` is for its store. `cluster`, `failover` and
+//! `writers` measure how long a cluster is unavailable; tests use them too.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
-// Curves and rates are drawn, not counted.
+// Floats are used only for charts and rates.
 #![allow(clippy::cast_precision_loss)]
 
 pub mod check;

@@ -1,15 +1,17 @@
-//! Links between members, and what happens to what they take. Members on hosts of their own ([`crate::hosts`]) have links of packets. Without root,
-//! each member tells the others an address of this program, which passes everything on, late or not at all.
+//! Network links between members, and their faults. Members on separate hosts ([`crate::hosts`]) have packet-level
+//! links. Without root, each member advertises the address of a TCP proxy in this process, which can delay or block its
+//! traffic.
 //!
 //! ```text
-//! m1 ──► address that m0 tells ──► this program: from m1 to m0? ──► port that m0 listens on
+//! m1 ──► address that m0 advertises ──► this process: from m1 to m0? ──► port that m0 listens on
 //! ```
 //!
-//! Who connects is found by the socket's number, which Linux shows for processes of the same user. One look serves all that connect meanwhile:
-//! members that nobody answers in time connect again and again.
+//! The proxy identifies the connecting member by its socket's inode, which Linux shows for processes of the same user.
+//! One lookup serves all connections that arrive meanwhile, because members that time out reconnect constantly.
 //!
-//! Always holds: what is held back is kept in order and goes on when the link is mended, as a network would send it again. A connection that
-//! begins while its link is cut comes about, and is silent. Where no process runs, a connection is refused, as by the system it ran on.
+//! Always holds: blocked data stays in order and is delivered when the link heals, as after retransmission. A
+//! connection that starts while its link is cut is accepted, and stays silent. A connection to a member that does not
+//! run is refused.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -28,21 +30,22 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
-/// Pieces that are under way in a link; then it is full, as a network's buffers would be.
+/// Chunks in flight on a link before it is full, like a network's buffers.
 const PIECES: usize = 256;
 const PIECE_BYTES: usize = 16 * 1024;
 const AGAIN: Duration = Duration::from_millis(10);
-/// Looks at who connects, [`AGAIN`] apart. Whoever is no member by then is passed on.
+/// Attempts to identify a connecting member, [`AGAIN`] apart. A connection that is still unidentified is forwarded
+/// without faults.
 const KNOWN_WITHIN: usize = 50;
 
-/// What happens to what one member sends to another.
+/// The network conditions from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weather {
     pub cut: bool,
     pub delay: Duration,
-    /// Only for packets: up to so much later, so that they overtake each other.
+    /// Packet links only: random extra delay of up to this much, which reorders packets.
     pub spread: Duration,
-    /// Of a thousand packets.
+    /// Per thousand packets.
     pub lost: u32,
     pub doubled: u32,
     /// Larger packets are lost.
@@ -55,14 +58,15 @@ struct Counters {
     held: AtomicU64,
 }
 
-/// One way between two members.
+/// One direction of a link.
 struct Way {
     weather: watch::Sender<Weather>,
     counters: Counters,
 }
 
 impl Way {
-    /// Whether a piece may go on now. It is counted before the weather can change: once a way is cut, nothing more has passed.
+    /// Whether a chunk may pass now. It is counted before the conditions can change, so nothing counts as passed after
+    /// a cut.
     fn lets_pass(&self) -> bool {
         let weather = self.weather.borrow();
         let counter = if weather.cut { &self.counters.held } else { &self.counters.passed };
@@ -70,7 +74,7 @@ impl Way {
         !weather.cut
     }
 
-    /// When a packet arrives: once, twice or never.
+    /// The delays after which a packet arrives: once, twice or never.
     fn fate(&self, bytes: usize, random: &mut SmallRng) -> [Option<Duration>; 2] {
         let weather = self.weather.borrow();
         let Weather { cut, delay, spread, lost, doubled, largest } = *weather;
@@ -94,7 +98,7 @@ pub struct Links {
     census: Arc<Mutex<Census>>,
 }
 
-/// Whose sockets there are.
+/// Cached owners of the open sockets.
 #[derive(Default)]
 struct Census {
     taken: Option<clock::Instant>,
@@ -117,7 +121,7 @@ impl Links {
         self.processes.borrow().len()
     }
 
-    /// When a packet from one host to another arrives. Those of clients are not harmed.
+    /// The delays after which a packet from one host to another arrives. Client traffic has no faults.
     pub fn fate(&self, from: usize, to: usize, bytes: usize, random: &mut SmallRng) -> [Option<Duration>; 2] {
         self.ways.get(&(from, to)).map_or([Some(Duration::ZERO), None], |way| way.fate(bytes, random))
     }
@@ -139,7 +143,7 @@ impl Links {
         }
     }
 
-    /// How many pieces have passed and were held back on these ways, since the beginning.
+    /// Total number of chunks that passed and that were held back in these directions.
     pub fn counts(&self, ways: &[(usize, usize)]) -> (u64, u64) {
         let ways = ways.iter().filter_map(|pair| self.ways.get(pair));
         ways.fold((0, 0), |(passed, held), way| {
@@ -148,17 +152,17 @@ impl Links {
         })
     }
 
-    /// Passes on what comes for member `to`.
+    /// Proxies the peer traffic for member `to`.
     ///
     /// # Errors
-    /// If nobody can listen there.
+    /// If `at` cannot be bound.
     pub async fn serve(&self, to: usize, at: SocketAddr, real: SocketAddr, group: &Group) -> Result<()> {
         let links = self.clone();
         let pass = move |stream, peer| {
             let links = links.clone();
             async move {
                 let mut from = links.who(peer, at);
-                // A member that has just started may connect before anybody knows its process.
+                // A member that has just started may connect before its process id is recorded.
                 for _ in 0..KNOWN_WITHIN {
                     if from.is_some() {
                         break;
@@ -172,10 +176,10 @@ impl Links {
         self.while_it_runs(to, at, group, pass).await
     }
 
-    /// Listens for member `to` whenever it runs. `pass` takes each connection and who began it.
+    /// Listens for member `to` whenever it runs. `pass` gets each connection and its source address.
     ///
     /// # Errors
-    /// If nobody can listen there.
+    /// If `at` cannot be bound.
     pub async fn while_it_runs<F, T>(&self, to: usize, at: SocketAddr, group: &Group, pass: F) -> Result<()>
     where
         F: Fn(TcpStream, SocketAddr) -> T + Send + Sync + 'static,
@@ -202,7 +206,7 @@ impl Links {
         let mut census = self.census.lock();
         if census.taken.is_none_or(|taken| taken.elapsed() >= AGAIN) {
             census.owners = owners(&self.processes.borrow());
-            // Only now: a long look is not followed by the next one at once.
+            // Set after the scan, so that a slow scan is not followed by another at once.
             census.taken = Some(clock::now());
         }
         census.owners.get(&(peer, at)).copied()
@@ -211,14 +215,14 @@ impl Links {
     async fn pass(&self, from: Option<usize>, to: usize, stream: TcpStream, real: SocketAddr) {
         let there = from.and_then(|from| self.ways.get(&(from, to)));
         let back = from.and_then(|from| self.ways.get(&(to, from)));
-        // Neither side hears of the other before a connection could come about.
+        // Neither side sees the connection until both directions are open.
         for way in [there, back].into_iter().flatten() {
             open(&way.weather).await;
         }
         let Ok(target) = TcpStream::connect(real).await else { return };
         let _ = (stream.set_nodelay(true), target.set_nodelay(true));
         let ((read_here, write_here), (read_there, write_there)) = (stream.into_split(), target.into_split());
-        // A side that ends ends both: members open a connection anew.
+        // When one side closes, close both: members reconnect.
         tokio::select! {
             () = carry(read_here, write_there, there) => (),
             () = carry(read_there, write_here, back) => (),
@@ -226,7 +230,7 @@ impl Links {
     }
 }
 
-/// Has `pass` take each connection that comes.
+/// Passes each accepted connection to `pass`.
 async fn accept<F, T>(listener: &TcpListener, pass: &F, group: &Group)
 where
     F: Fn(TcpStream, SocketAddr) -> T,

@@ -1,7 +1,7 @@
-//! What goes on during a run: clients that ask, watches of everything, and looks at what members say of themselves.
+//! The workload of a run: clients, watches of all keys, and polling of the members' status.
 //!
-//! Always holds: clients begin requests at a steady rate, whatever became of those before, so that a time without answers is seen as one. A
-//! client has a bounded number of requests under way.
+//! Always holds: clients start requests at a steady rate whatever happened to earlier ones (open loop), so an outage
+//! shows as one. Each client has a bounded number of requests in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::port::{Port, Watch};
 use crate::recorder::Recorder;
 use crate::wire::Client;
 
-/// Requests that a client has under way at most.
+/// Maximum number of requests that a client has in flight.
 const UNDER_WAY: usize = 32;
-/// Longer than any election: a request that waited for a leader is answered.
+/// Timeout of a request. It is longer than any election, so a request that waits for a leader gets its response.
 pub const PATIENCE: Duration = Duration::from_secs(8);
 const LOOK: Duration = Duration::from_millis(250);
-/// Between two compactions, each of which leaves so many revisions.
+/// Interval between compactions, and the number of revisions that each one retains.
 const COMPACT: Duration = Duration::from_secs(7);
 const KEPT: i64 = 2_000;
 /// Under a light load a compaction keeps only the requests of this many seconds, so that short runs are compacted, too.
@@ -87,7 +87,8 @@ pub(crate) fn compact_for_rate(
     });
 }
 
-/// Watches all keys through one member, from revision `from` on, and goes on where it was whenever the watch breaks off. Returns where it is.
+/// Watches all keys through one member from revision `from`, and resumes whenever the watch breaks. Returns the shared
+/// position of the watch.
 pub fn watch<P: Port>(
     member: usize,
     port: P,
@@ -126,8 +127,8 @@ pub(crate) fn lagging_watch(watch: Watch, member: usize, port: impl Port, prefix
     });
 }
 
-/// Writes down what a member says of itself when that changes, and at most every second how far it is. `period` is that of the member's client: under a
-/// light load the looks are fewer, so that they are not most of the work.
+/// Polls a member's status, and records it when it changes and otherwise once a second. `period` is that of the
+/// member's client: a light load polls less often, so that polling is not most of the work.
 pub fn look(period: Duration, member: usize, wire: Client, recorder: &Recorder, group: &Group) {
     let recorder = recorder.clone();
     group.spawn_until_stopped("look", async move {
@@ -145,7 +146,7 @@ pub fn look(period: Duration, member: usize, wire: Client, recorder: &Recorder, 
     });
 }
 
-/// Runs the user's own command again and again, with the members' addresses where etcd's programs look for them.
+/// Runs the user's own command repeatedly, with the members' addresses in `ETCDCTL_ENDPOINTS`.
 pub fn command(command: &[String], endpoints: &[String], recorder: &Recorder, group: &Group) {
     let Some((program, arguments)) = command.split_first() else { return };
     let mut own = tokio::process::Command::new(program);

@@ -1,4 +1,5 @@
-//! The servers of a local cluster (`pintle cluster up`) as members that run already: their addresses, certificates, and how they end and start.
+//! Treats the servers of a local cluster (`pintle cluster up`) as external members: their addresses, certificates, and
+//! the commands that kill and start them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::nodes::Elsewhere;
 use crate::objects::Access;
 use crate::wire::Security;
 
-/// The servers of a cluster, by what `pintle` says of it.
+/// Reads the servers of a cluster from the `pintle` binary.
 ///
 /// # Errors
 /// If there is no such cluster, or it does not run.
@@ -60,7 +61,7 @@ fn exported(text: &str) -> HashMap<String, String> {
     text.lines().filter_map(line).collect()
 }
 
-/// As one word of a shell.
+/// Quotes text as one shell word.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }

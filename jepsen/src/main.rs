@@ -1,9 +1,10 @@
-//! The command line of fault injection.
+//! The `pintle-jepsen` command line.
 //!
-//! Without a command it starts members of its own, breaks them under load, and says whether anything was lost, stale or doubled. Exit code: 0
-//! passed, 1 a promise was broken, 2 the command line is wrong, 3 the run shows nothing, 4 the harness itself failed.
+//! Without a subcommand it starts its own members, injects faults under load, and reports whether anything was lost,
+//! stale or duplicated. Exit codes: 0 passed, 1 a guarantee was violated, 2 usage error, 3 inconclusive run, 4 the
+//! harness itself failed.
 #![allow(clippy::print_stderr, clippy::print_stdout)]
-// Hours are shown, not counted.
+// Floats are used only for display.
 #![allow(clippy::cast_precision_loss)]
 
 use std::io::BufWriter;
@@ -26,18 +27,19 @@ use pintle_jepsen::wire::Security;
 use pintle_jepsen::{disks, export, failover, hosts, local, results, shrink, sim, story};
 use tokio_util::sync::CancellationToken;
 
-/// Simulated members allocate as real ones do.
+/// Simulated members use the same allocator as real ones.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Breaks a replicated store as a machine room does, and checks every answer.
+/// Injects data centre faults into a replicated store, and checks every response.
 ///
-/// Without a command: three members on this machine, three minutes of faults, a verdict in one sentence, and a page with all of it.
+/// Without a command: starts three members on this machine, injects faults for three minutes, prints a verdict in one
+/// sentence, and writes an HTML report.
 #[derive(Parser)]
 #[command(name = "pintle-jepsen", version)]
 struct Cli {
-    /// The pintle program; else target/release/pintle, then one beside this program, then that of PATH
+    /// The pintle binary; by default target/release/pintle, then one beside this binary, then one in PATH
     #[arg(long, global = true)]
     pintle: Option<PathBuf>,
     /// Name of the local cluster that `failover` uses
@@ -51,22 +53,22 @@ struct Cli {
 
 #[derive(clap::Args)]
 struct RunArgs {
-    /// How long faults are made: 90s, 2m, 1h
+    /// How long to inject faults: 90s, 2m, 1h
     #[arg(long, default_value = "3m", value_parser = duration)]
     time: Duration,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     members: u8,
-    /// Requests a second, by all clients together
+    /// Requests per second, over all clients
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     rate: u32,
     /// Bytes of a value
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     value_bytes: u32,
-    /// Faults by name, with commas between; all that are possible otherwise (`pintle-jepsen faults` lists them). Two that come together:
+    /// Comma-separated fault names; by default all that are possible (`pintle-jepsen faults` lists them). Two at once:
     /// `storm+kill-leader`; any two: `pairs`
     #[arg(long, value_delimiter = ',')]
     faults: Vec<String>,
-    /// Draws requests and faults of an earlier run again
+    /// Seed of an earlier run, to repeat its requests and faults
     #[arg(long)]
     seed: Option<u64>,
     /// As etcd's flag, in milliseconds
@@ -75,10 +77,10 @@ struct RunArgs {
     /// As etcd's flag, in milliseconds
     #[arg(long, default_value_t = 1000)]
     election_timeout: u64,
-    /// Test the local cluster with this name, its store and its Kubernetes API, instead of members of its own
+    /// Test the store and the Kubernetes API of the local cluster with this name, instead of starting members
     #[arg(long, value_name = "NAME", conflicts_with_all = ["members", "beside", "endpoints"])]
     cluster: Option<String>,
-    /// Test members that run already, at host:port with commas between, instead of starting some
+    /// Test running members at these comma-separated host:port addresses, instead of starting members
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["members", "beside"])]
     endpoints: Vec<String>,
     /// Shell command that kills one of them, or sends it $SIGNAL; $MEMBER is its number from 0 on, $ENDPOINT its address
@@ -87,25 +89,25 @@ struct RunArgs {
     /// Shell command that starts it again
     #[arg(long, requires = "endpoints", requires = "kill")]
     start: Option<String>,
-    /// Authority that signed the certificates of --endpoints
+    /// CA certificate that signed the certificates of --endpoints
     #[arg(long, requires = "endpoints")]
     cacert: Option<PathBuf>,
-    /// Certificate to show them
+    /// Client certificate for --endpoints
     #[arg(long, requires = "key", requires = "cacert")]
     cert: Option<PathBuf>,
     /// Key of the certificate
     #[arg(long, requires = "cert")]
     key: Option<PathBuf>,
-    /// Also run the same on this etcd program, and put both into one report
+    /// Also run the same test on this etcd binary, and put both into one report
     #[arg(long, value_name = "ETCD")]
     beside: Option<PathBuf>,
-    /// What the run may show at most: gap=1s,lost=0
+    /// Limits that the run must meet: gap=1s,lost=0
     #[arg(long, default_value = "")]
     expect: Expectations,
-    /// Directory for history, logs and report; a new one here otherwise
+    /// Directory for history, logs and report; by default a new one in the current directory
     #[arg(long)]
     out: Option<PathBuf>,
-    /// A client of your own that is run again and again; it finds the members in ETCDCTL_ENDPOINTS
+    /// Your own client command, run repeatedly; it finds the members in ETCDCTL_ENDPOINTS
     #[arg(last = true, value_name = "COMMAND")]
     own: Vec<String>,
 }
@@ -120,12 +122,12 @@ enum Command {
         #[arg(long, default_value = "")]
         expect: Expectations,
     },
-    /// Make the report of a history again, beside it
+    /// Regenerate the report of a history, in its directory
     Report { history: PathBuf },
-    /// Leave out of a history what its first violation does not need, and tell the rest
+    /// Shrink a history to the requests that its first violation needs, and print them
     Shrink {
         history: PathBuf,
-        /// Where the short history goes; beside the long one otherwise
+        /// Path of the shrunk history; by default beside the original
         #[arg(long)]
         out: Option<PathBuf>,
     },
@@ -133,7 +135,7 @@ enum Command {
     Export { history: PathBuf },
     /// Run whole members in one thread on simulated time, network and disks, from a seed
     Sim(SimArgs),
-    /// Take away what runs have left that were killed: processes and directories
+    /// Remove the processes and directories that killed runs left behind
     Clean,
     /// Kill the leader of a local cluster with SIGKILL under load and measure what clients notice
     Failover(failover::Args),
@@ -143,36 +145,36 @@ enum Command {
 
 #[derive(clap::Args)]
 struct SimArgs {
-    /// Draws faults and requests; the first of several
+    /// Seed of the faults and requests; with --seeds, the first one
     #[arg(long)]
     seed: Option<u64>,
     /// How many seeds are run, one on each core at a time
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// How long faults are made with each, in simulated time
+    /// How long to inject faults with each seed, in simulated time
     #[arg(long, default_value = "2m", value_parser = duration)]
     time: Duration,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     members: u8,
-    /// Faults by name, with commas between, and a + between those that come together; any otherwise
+    /// Comma-separated fault names, with + between faults that happen together; by default any
     #[arg(long, value_delimiter = ',', value_name = "cut-power-all+slow-disks")]
     faults: Vec<sim::Faults>,
-    /// Requests a simulated second, by all clients together
+    /// Requests per simulated second, over all clients
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     rate: u32,
-    /// Directory for histories and reports of seeds that do not pass; a new one here otherwise
+    /// Directory for the histories and reports of seeds that do not pass; by default a new one in the current directory
     #[arg(long)]
     out: Option<PathBuf>,
-    /// What members tell on standard error: info, debug
+    /// Log level of the members, on standard error: info, debug
     #[arg(long, value_name = "LEVEL")]
     log: Option<String>,
 }
 
-/// As clap's own for a wrong command line.
+/// Exit code for a usage error, the same as clap's.
 const MISUSED: u8 = 2;
-/// As that of Raft's threads.
+/// The same niceness as Raft's threads.
 const NICENESS: i32 = -10;
-/// The harness failed, or its input.
+/// Exit code if the harness failed, or its input is invalid.
 const FAILED: u8 = 4;
 
 fn main() -> ExitCode {
@@ -190,8 +192,9 @@ fn main() -> ExitCode {
 fn dispatch(cli: Cli) -> Result<u8> {
     match cli.command {
         None => {
-            // Links pass through this program: where all cores are busy, they must not be slower than members, whose Raft goes first, too. What
-            // users have started is not to go first.
+            // The members' traffic passes through this process. On a busy machine it must not be slower than the
+            // members, whose Raft threads also have a raised priority. Processes that the user starts must not inherit
+            // that priority.
             let starts_others = cli.run.cluster.is_some() || !cli.run.endpoints.is_empty() || !cli.run.own.is_empty();
             let niceness = if starts_others { 0 } else { NICENESS };
             block_on_with(niceness, run(cli.run, cli.pintle))
@@ -244,7 +247,7 @@ fn block_on_with(niceness: i32, work: impl Future<Output = Result<u8>>) -> Resul
     runtime.worker_threads(2).on_thread_start(begin).enable_all().build()?.block_on(work)
 }
 
-/// The program that was named, or the first that is there.
+/// The pintle binary that was named, or the first default that exists.
 fn find_pintle(named: Option<PathBuf>) -> Result<PathBuf> {
     if let Some(path) = named {
         return Ok(path);
@@ -253,7 +256,7 @@ fn find_pintle(named: Option<PathBuf>) -> Result<PathBuf> {
     let in_path = std::env::var_os("PATH").map(|path| std::env::split_paths(&path).collect::<Vec<_>>());
     let in_path = in_path.unwrap_or_default().into_iter().map(|dir| dir.join("pintle"));
     let mut places = std::iter::once(PathBuf::from("target/release/pintle")).chain(beside).chain(in_path);
-    places.find(|path| path.is_file()).context("there is no pintle program here; --pintle PATH names one")
+    places.find(|path| path.is_file()).context("no pintle binary found; name one with --pintle PATH")
 }
 
 async fn run(args: RunArgs, pintle: Option<PathBuf>) -> Result<u8> {
@@ -293,19 +296,19 @@ fn simulate(args: &SimArgs) -> Result<u8> {
     })
 }
 
-/// The directory that was asked for, or a new one here.
+/// The requested output directory, or a new one in the current directory.
 fn out_dir(named: Option<&PathBuf>) -> PathBuf {
     named.cloned().unwrap_or_else(|| results::new_dir(Path::new("."), &jiff::Timestamp::now().to_string()))
 }
 
-/// What is tested: members elsewhere, or a pintle, and an etcd beside it.
+/// The systems under test: external members, or pintle and optionally an etcd for comparison.
 async fn systems(args: &RunArgs, pintle: Option<PathBuf>, guard: &Guard) -> Result<Vec<System>> {
     if let Some(name) = &args.cluster {
         let cluster = Cluster { pintle: find_pintle(pintle)?, name: name.clone(), home: None };
         return Ok(vec![System::Elsewhere(local::members(&cluster).await?)]);
     }
     if !args.endpoints.is_empty() {
-        // As ETCDCTL_ENDPOINTS has them.
+        // Accept URLs, as in ETCDCTL_ENDPOINTS.
         let plain = |endpoint: &String| endpoint.rsplit("://").next().unwrap_or(endpoint).to_owned();
         let (endpoints, security) = (args.endpoints.iter().map(plain).collect(), security(args)?);
         let (kill, start) = (args.kill.clone(), args.start.clone());
@@ -370,7 +373,7 @@ async fn guarded(args: &RunArgs, pintle: Option<PathBuf>, guard: &Guard) -> Resu
         }
     }
     println!("report: {}", out.join("report.html").display());
-    // An etcd beside is there to be compared with: only pintle's verdict decides.
+    // etcd runs only for comparison: pintle's verdict decides.
     let decisive = if args.beside.is_some() { &judgements[..1] } else { &judgements[..] };
     let outcomes = || decisive.iter().map(|judgement| judgement.outcome);
     let worst = outcomes().find(|outcome| *outcome == Outcome::Violated).or_else(|| outcomes().max());
@@ -412,7 +415,7 @@ fn plan(args: &RunArgs, system: System, members: usize, seed: u64) -> Plan {
     }
 }
 
-/// The first Ctrl-C ends the run in order, the second at once: then the guard takes away what is left.
+/// The first Ctrl-C ends the run cleanly. The second exits at once, and the guard process cleans up.
 async fn end_on_signals(stop: CancellationToken) {
     if tokio::signal::ctrl_c().await.is_ok() {
         eprintln!("the run ends; Ctrl-C again to leave at once");
@@ -451,7 +454,7 @@ fn shorten(history: &Path, out: Option<PathBuf>) -> Result<u8> {
 fn report(history: &Path) -> Result<u8> {
     let dir = history.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let judged = results::write(dir, &[(&results::read(history)?, history)], &Expectations::default())?;
-    let Some(judged) = judged.first() else { bail!("nothing was judged") };
+    let Some(judged) = judged.first() else { bail!("the history has no verdict") };
     println!("{}\nreport: {}", judged.sentence, dir.join("report.html").display());
     Ok(if judged.outcome == Outcome::Violated { 1 } else { 0 })
 }

@@ -1,7 +1,7 @@
-//! What clients ask: a seeded mix of requests on few keys, so that they meet.
+//! Request generator: a seeded mix of requests on few keys, so that they conflict.
 //!
-//! Pure: a client draws the same requests from the same seed, as far as answers are the same. Values begin with the number of their request,
-//! by which the checker knows who wrote them.
+//! Pure: the same seed and the same responses give the same requests. Each value starts with the number of its request,
+//! which tells the checker who wrote it.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ const SHARED: u32 = 24;
 /// How many of a hundred requests are of a kind.
 pub type Shares = &'static [(u32, Kind)];
 
-/// What is asked of keys.
+/// The mix of etcd requests.
 pub const KEYS: [(u32, Kind); 10] = [
     (30, Kind::Put),
     (18, Kind::Get),
@@ -30,7 +30,7 @@ pub const KEYS: [(u32, Kind); 10] = [
     (5, Kind::PutLeased),
 ];
 
-/// What is asked of objects of the Kubernetes API: each request changes one at most.
+/// The mix of Kubernetes API requests. Each changes at most one object.
 pub const OBJECTS: [(u32, Kind); 6] =
     [(25, Kind::Put), (15, Kind::Get), (10, Kind::GetMember), (10, Kind::List), (30, Kind::Update), (10, Kind::Delete)];
 
@@ -38,12 +38,12 @@ pub const OBJECTS: [(u32, Kind); 6] =
 pub enum Kind {
     Put,
     Get,
-    /// From the member alone, without asking the others.
+    /// A serializable read, served by the member alone.
     GetMember,
     List,
-    /// Changes a key if it is as it was seen last, else reads it.
+    /// Compare-and-swap: writes a key if it is unchanged since it was last seen, or else reads it.
     Swap,
-    /// Changes a key if it is as it was seen last.
+    /// Writes a key if it is unchanged since it was last seen.
     Update,
     /// Changes two keys at once, and reads both.
     Transfer,
@@ -63,7 +63,7 @@ pub struct Mix {
     /// Revisions at which keys were changed, as this client saw it.
     seen: HashMap<String, i64>,
     lease: Option<i64>,
-    /// One that was revoked and must stay so.
+    /// A revoked lease, which must stay revoked.
     revoked: Option<i64>,
     lease_seconds: i64,
 }
@@ -140,7 +140,7 @@ impl Mix {
         }
     }
 
-    /// Remembers what an answer told.
+    /// Updates the client's view from a response.
     pub fn learn(&mut self, request: &Request, revision: i64, answer: &Answer) {
         match (request, answer) {
             (Request::Grant { lease, .. } | Request::Renew { lease }, Answer::Lease(left)) => {
@@ -163,7 +163,7 @@ impl Mix {
         self.seen.extend(items.iter().map(|item| (item.key.clone(), item.modified)));
     }
 
-    /// The lease that a request names may be gone, if the store refused it.
+    /// Forgets the lease after a refused request, because it may be gone.
     pub fn refused(&mut self) {
         self.lease = None;
     }

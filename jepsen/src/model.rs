@@ -1,8 +1,10 @@
-//! A small key-value store with revisions, as etcd's API describes it. It says what a request must have done and answered.
+//! Reference model of etcd's MVCC key-value store. It computes the changes and the response that a request must have
+//! had.
 //!
-//! Pure. It follows the revisions that the checker saw, and remembers old ones until it is told to forget them.
+//! Pure. It follows the revisions that the checker has seen, and retains old ones until [`Model::forget`].
 //!
-//! Always holds: versions of a key are in the order of their revisions; at `forgotten` and later every state can be told.
+//! Always holds: the versions of a key are ordered by revision, and the state at every revision from `forgotten` on is
+//! known.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +15,10 @@ pub struct Model {
     keys: BTreeMap<String, Vec<Version>>,
     newest: i64,
     forgotten: i64,
-    /// Versions that nobody can ask for any more were removed from all keys when there were half as many.
+    /// Number of versions, and that number after the last sweep. Obsolete versions are swept once it has doubled.
     versions: usize,
     swept: usize,
-    /// Items tell the revision of their last change alone, as objects of the Kubernetes API do.
+    /// Items carry only the revision of their last change, like objects of the Kubernetes API.
     plain: bool,
 }
 
@@ -27,7 +29,7 @@ struct Version {
     item: Option<Item>,
 }
 
-/// What a request does to a state, by key, and says.
+/// The changes of a request, ordered by key, and its response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Effect {
     pub changes: Vec<Change>,
@@ -40,7 +42,7 @@ impl Model {
         Self { newest: revision, forgotten: revision, ..Self::default() }
     }
 
-    /// The same of objects of the Kubernetes API.
+    /// An empty store of Kubernetes API objects at a revision.
     pub fn of_objects(revision: i64) -> Self {
         Self { plain: true, ..Self::empty(revision) }
     }
@@ -49,7 +51,7 @@ impl Model {
         self.newest
     }
 
-    /// Whether the state at a revision can be told.
+    /// Whether the state at a revision is known.
     pub fn knows(&self, revision: i64) -> bool {
         (self.forgotten..=self.newest).contains(&revision)
     }
@@ -69,12 +71,12 @@ impl Model {
         }
     }
 
-    /// Nothing changed up to a revision.
+    /// Advances to a revision without changes.
     pub fn pass(&mut self, revision: i64) {
         self.newest = self.newest.max(revision);
     }
 
-    /// States before a revision are not asked for any more.
+    /// Allows the states before a revision to be dropped.
     pub fn forget(&mut self, before: i64) {
         self.forgotten = self.forgotten.max(before.min(self.newest));
         if self.versions < 2 * self.swept + 1000 {
@@ -118,7 +120,7 @@ impl Model {
         self.keys.values().filter_map(|versions| item_of(versions, self.newest))
     }
 
-    /// What `request` does to the state of `at`, if that becomes revision `at + 1` or a later one, `revision`.
+    /// The effect of `request` on the state at `at`, if its changes get `revision`, which is `at + 1` or later.
     pub fn effect(&self, request: &Request, at: i64, revision: i64) -> Effect {
         let mut draft = Draft { model: self, at, revision, changes: Vec::new() };
         let answer = draft.run(request);
@@ -200,7 +202,7 @@ impl Draft<'_> {
                 self.changes = self.model.without_lease(*lease, self.at);
                 Answer::Revoked
             }
-            // What leases say depends on the time, which the checker looks at.
+            // Lease responses depend on time, which the checker verifies separately.
             Request::Grant { seconds, .. } => Answer::Lease(*seconds),
             Request::Renew { .. } => Answer::Lease(0),
             Request::Compact { .. } => Answer::Compacted,

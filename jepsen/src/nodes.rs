@@ -1,7 +1,8 @@
-//! The members of a store: processes on this machine with etcd's flags, or members elsewhere that the user's own commands end and start.
+//! The members under test: local processes started with etcd's flags, or external members that the user's own commands
+//! kill and start.
 //!
-//! Always holds: what is started here is written down before ([`crate::guard`]), so that it ends even if this program is killed. Only processes
-//! started here are signalled, by id.
+//! Always holds: every process started here is recorded ([`crate::guard`]), so that it ends even if the harness is
+//! killed. Only processes started here are signalled, by id.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -24,12 +25,12 @@ use crate::links::Links;
 use crate::objects::Access;
 use crate::wire::{Client, Security};
 
-/// A program that takes etcd's flags.
+/// A binary that takes etcd's flags.
 #[derive(Clone, Debug)]
 pub struct Program {
     pub name: &'static str,
     pub path: PathBuf,
-    /// What comes before the flags.
+    /// Arguments before the flags.
     pub arguments: &'static [&'static str],
 }
 
@@ -59,10 +60,10 @@ impl Program {
     }
 }
 
-/// A member that does not answer for so long is silent.
+/// A member that does not respond for this long counts as silent.
 const SILENT: Duration = Duration::from_secs(1);
 
-/// Members elsewhere.
+/// External members, which the harness did not start.
 #[derive(Clone, Debug)]
 pub struct Elsewhere {
     /// `host:port` of each.
@@ -73,11 +74,11 @@ pub struct Elsewhere {
     pub start: Option<String>,
     /// `kill` sends the signal whose name is in `SIGNAL`: KILL, TERM, STOP or CONT. Otherwise it always kills.
     pub signals: bool,
-    /// The Kubernetes API that stands on the store, if that is to be tested, too.
+    /// The Kubernetes API on top of the store, if it is tested too.
     pub api: Option<Access>,
 }
 
-/// What can be done to the members.
+/// The kinds of faults that the members support.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Able {
     pub members: usize,
@@ -85,7 +86,7 @@ pub struct Able {
     pub ends: bool,
     /// They can be sent other signals, too.
     pub signals: bool,
-    /// They are processes of ours, with links of ours.
+    /// The harness owns their processes and links.
     pub own: bool,
     /// They are on hosts of their own, with links of packets.
     pub hosts: bool,
@@ -112,7 +113,7 @@ enum Runs {
     Elsewhere(Box<Foreign>),
 }
 
-/// A member that is somebody's.
+/// An external member.
 struct Foreign {
     member: usize,
     kill: Option<String>,
@@ -140,7 +141,7 @@ pub struct Places<'a> {
     /// Milliseconds, as etcd's flags have them.
     pub timing: (u64, u64),
     pub dir: &'a Path,
-    /// Each on a host of its own; then this draws which packets are lost.
+    /// If set, each member gets its own host, and this seed decides which packets are lost.
     pub hosts: Option<u64>,
     /// Each on a disk of its own.
     pub disks: bool,
@@ -149,10 +150,10 @@ pub struct Places<'a> {
 }
 
 impl Nodes {
-    /// Members on this machine, none of them started.
+    /// Sets up members on this machine, without starting them.
     ///
     /// # Errors
-    /// If there are no free ports, or the disk refuses.
+    /// If there are no free ports, or their directories cannot be created.
     pub async fn place(program: &Program, places: &Places<'_>, guard: &Guard, group: &Group) -> Result<Self> {
         let Places { members, timing, dir, hosts, disks, clocks } = *places;
         let ports = ports::several(3 * members).context("no free ports")?;
@@ -193,10 +194,10 @@ impl Nodes {
                 format!("--initial-cluster={}", peers.join(",")),
                 format!("--heartbeat-interval={}", timing.0),
                 format!("--election-timeout={}", timing.1),
-                // Snapshots happen during a run, not only in theory.
+                // Low, so that snapshots happen during a run.
                 "--snapshot-count=1000".to_owned(),
             ];
-            // Not on the member's disk: the log has to tell of its failures.
+            // Not on the member's disk, because the log must record that disk's failures.
             let log = dir.join(format!("m{member}.log"));
             let clock = clocks.then(|| Clock::new(&dir.join(format!("m{member}-clock")))).transpose()?;
             let (program, guard) = (program.clone(), guard.clone());
@@ -207,7 +208,7 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Members that run already. If this program is killed, `guard` heals them.
+    /// Uses external members that are already running. If the harness is killed, `guard` restores them.
     pub fn elsewhere(members: &Elsewhere, guard: Option<&Guard>) -> Self {
         let node = |(member, client): (usize, &String)| {
             let (kill, start, guard) = (members.kill.clone(), members.start.clone(), guard.cloned());
@@ -225,7 +226,7 @@ impl Nodes {
     }
 
     /// # Errors
-    /// If an address is none.
+    /// If an address is invalid.
     pub fn clients(&self) -> Result<Vec<Client>> {
         self.members.iter().map(|member| Client::new(&member.client, &self.security)).collect()
     }
@@ -252,7 +253,7 @@ impl Nodes {
         }
     }
 
-    /// What a member on this machine logs.
+    /// The log file of a local member.
     pub fn log(&self, member: usize) -> Option<&Path> {
         self.here(member).map(|process| process.log.as_path())
     }
@@ -278,10 +279,10 @@ impl Nodes {
         Ok(())
     }
 
-    /// How a member ended, if it did so by itself.
+    /// The exit status of a member that has exited by itself.
     ///
     /// # Errors
-    /// If that cannot be asked.
+    /// If the process cannot be queried.
     pub fn has_ended(&mut self, member: usize) -> Result<Option<ExitStatus>> {
         match &mut self.members[member].runs {
             Runs::Here(process) => process.has_ended(),
@@ -289,7 +290,7 @@ impl Nodes {
         }
     }
 
-    /// Ends a member with a signal, or the user's command, and waits until it is gone. Returns what shows that.
+    /// Stops a member with a signal or the user's command, and waits until it is gone. Returns the evidence.
     ///
     /// # Errors
     /// If it does not run or does not end within `limit`.
@@ -309,7 +310,7 @@ impl Nodes {
         }
     }
 
-    /// Takes everything from a member that has ended; started again, it joins the cluster of the others. Returns the URL by which they know it.
+    /// Wipes a stopped member, so that it joins the existing cluster at its next start. Returns its peer URL.
     ///
     /// # Errors
     /// If its data cannot be removed.
@@ -326,7 +327,7 @@ impl Nodes {
         Ok(peer)
     }
 
-    /// A member that ended by itself may be started again.
+    /// Forgets the process of a member that exited by itself, so that it can be started again.
     pub fn forget(&mut self, member: usize) {
         if let Ok(process) = self.here_mut(member) {
             (process.child, process.paused) = (None, false);
@@ -334,7 +335,7 @@ impl Nodes {
         self.links.runs_as(member, None);
     }
 
-    /// Stops a member's process and does not wait for it: calls that are under way end, and nobody learns how.
+    /// Sends SIGSTOP without waiting. System calls in progress finish, but the process never sees their results.
     ///
     /// # Errors
     /// If it does not run here.
@@ -344,7 +345,7 @@ impl Nodes {
         process.signal(Signal::SIGSTOP).map(drop)
     }
 
-    /// Stops a member's process, which goes on with [`Nodes::resume`]. Returns what shows that.
+    /// Pauses a member's process until [`Nodes::resume`]. Returns the evidence.
     ///
     /// # Errors
     /// If it does not run or does not stop within `limit`.
@@ -385,29 +386,29 @@ impl Nodes {
             .with_context(|| format!("m{member} has no disk of its own"))
     }
 
-    /// Has the clock of a member go so many seconds before or after the right one. Returns what shows that.
+    /// Shifts a member's clock by `seconds`. Returns the evidence.
     ///
     /// # Errors
-    /// If it has none of its own, or does not tell that time.
+    /// If it has no clock of its own, or does not report the shifted time.
     pub async fn set_clock(&self, member: usize, seconds: i64) -> Result<String> {
         let clock = self.here(member).and_then(|process| process.clock.as_ref());
         clock.with_context(|| format!("m{member} has no clock of its own"))?.set(seconds)?;
         clocks::tells(&self.members[member].client, seconds).await
     }
 
-    /// Has all clocks be right again.
+    /// Resets all clocks.
     ///
     /// # Errors
-    /// If that cannot be written.
+    /// If a clock file cannot be written.
     pub fn set_clocks_right(&self) -> Result<()> {
         let clocks = (0..self.count()).filter_map(|member| self.here(member)?.clock.as_ref());
         clocks.into_iter().try_for_each(|clock| clock.set(0))
     }
 
-    /// Waits until a member answers, and knows a leader.
+    /// Waits until a member responds and knows a leader.
     ///
     /// # Errors
-    /// If it ended, with the last words of its log, or takes longer than `limit`.
+    /// If it exits or takes longer than `limit`. The error has the last line of its log.
     pub async fn serves(&mut self, member: usize, limit: Duration) -> Result<()> {
         let client = Client::new(&self.members[member].client, &self.security)?;
         let deadline = clock::now() + limit;
@@ -445,7 +446,7 @@ impl Process {
         command.envs(self.clock.iter().flat_map(Clock::environment));
         command.args(self.program.arguments).args(&self.flags).stdin(Stdio::null());
         command.stdout(log.try_clone().context("share a log")?).stderr(log);
-        // Ctrl-C is for this program, which ends its members in order.
+        // Ctrl-C must reach only the harness, which stops its members cleanly.
         command.process_group(0);
         let child = match &self.host {
             Some(host) => host.spawn(&mut command),
@@ -511,7 +512,7 @@ impl Drop for Process {
 }
 
 impl Foreign {
-    /// What the user's command needs to know.
+    /// Binds the user's command to this member and a signal.
     fn cure(&self, endpoint: &str, command: Option<&String>, signal: Signal) -> Result<Cure> {
         let command = command.context("--kill and --start are missing")?.clone();
         let signal = signal.as_str().trim_start_matches("SIG").to_owned();
@@ -559,7 +560,7 @@ fn state(process: u32) -> Option<char> {
     text.rsplit(')').next()?.trim_start().chars().next()
 }
 
-/// Waits until a member elsewhere does not answer any more. Returns that as evidence.
+/// Waits until an external member stops responding. Returns the evidence.
 async fn falls_silent(endpoint: &str, security: &Security, limit: Duration) -> Result<String> {
     let (client, deadline) = (Client::new(endpoint, security)?, clock::now() + limit);
     while client.status(SILENT).await.is_ok() {

@@ -1,6 +1,6 @@
-//! The report of a run: one HTML file without anything from elsewhere.
+//! The report of a run, as one self-contained HTML file.
 //!
-//! Always holds: what came from programs or people is text in it, never markup.
+//! Always holds: text from processes or users is escaped, and never becomes markup.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::judge::{Judgement, Outcome, seconds};
 use crate::run::Ran;
 use crate::summary::{SLOT, Summary};
 
-/// Pixels of a curve.
+/// Size of a chart in pixels.
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 130.0;
-/// Left of it, for names.
+/// Left margin of a chart, for labels.
 const LEFT: f64 = 70.0;
 const STRIP: f64 = 16.0;
 
@@ -36,7 +36,7 @@ svg text { font: 11px system-ui, sans-serif; fill: var(--soft); } svg .term { fi
 pre { background: color-mix(in srgb, var(--line) 35%, transparent); padding: .7rem; overflow-x: auto; font-size: .85rem; }
 code { font-size: .9em; }";
 
-/// Text for HTML and XML, which allow few control characters.
+/// Escapes text for HTML and XML, and drops the control characters that they forbid.
 pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars().filter(|c| !c.is_control() || matches!(c, '\n' | '\t')) {
@@ -55,11 +55,11 @@ pub fn escape(text: &str) -> String {
 pub struct Part<'a> {
     pub ran: &'a Ran,
     pub judgement: &'a Judgement,
-    /// What each violation was, in lines of the history and of logs.
+    /// Each violation, with the relevant lines of the history and the logs.
     pub stories: &'a [(Violation, Vec<String>)],
 }
 
-/// The whole page.
+/// Renders the whole report.
 pub fn page(parts: &[Part<'_>]) -> String {
     let title = parts.iter().map(|part| part.ran.opening.system.as_str()).collect::<Vec<_>>().join(" beside ");
     let mut text = format!(
@@ -143,7 +143,7 @@ fn violations(text: &mut String, stories: &[(Violation, Vec<String>)]) {
     }
 }
 
-/// Maps times and values to places.
+/// Maps times to chart coordinates.
 struct Frame {
     seconds: f64,
 }
@@ -241,7 +241,7 @@ fn members(text: &mut String, summary: &Summary, frame: &Frame) {
     for ((member, statuses), row) in summary.statuses.iter().zip(0_u32..) {
         let y = f64::from(row) * (STRIP + 4.0);
         let _ = write!(text, "<text x=\"0\" y=\"{:.0}\">m{member}</text>", y + 12.0);
-        // Members say again and again how far they are; the strip shows what else changes.
+        // Members report their revision repeatedly. The strip shows only the other changes.
         let same = |(_, one): &(u64, Status), (_, other): &(u64, Status)| {
             (one.up, one.leads, one.term) == (other.up, other.leads, other.term)
         };
@@ -321,7 +321,7 @@ fn faults(text: &mut String, summary: &Summary) {
     text.push_str("</table></div>\n");
 }
 
-/// The times without a write of two systems, fault by fault.
+/// Compares the write gaps of two systems, fault by fault.
 fn beside(text: &mut String, first: &Part<'_>, second: &Part<'_>) {
     let _ = writeln!(
         text,

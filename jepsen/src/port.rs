@@ -1,6 +1,6 @@
-//! What clients of a member speak to: its port for etcd's clients ([`crate::wire`]), or that of the Kubernetes API ([`crate::objects`]).
+//! The client interface to a member: either its etcd API ([`crate::wire`]) or its Kubernetes API ([`crate::objects`]).
 //!
-//! Load, watches and the last look are the same for both: a request is one of the history's, whatever carries it.
+//! The workload, the watches and the final check are the same for both, because they use the history's request type.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,20 +15,20 @@ use crate::wire::Client;
 
 /// A client of one member. Clones share the connection.
 pub trait Port: Clone + Send + Sync + 'static {
-    /// What is asked, and how often.
+    /// The mix of requests for this interface.
     const SHARES: Shares;
 
-    /// Sends a request and says what became of it within `limit`.
+    /// Sends a request and returns its outcome, which is unknown after `limit`.
     fn ask(&self, request: &Request, limit: Duration) -> impl Future<Output = Outcome> + Send;
 
-    /// Watches all keys that begin with `prefix`, from where `watch` is, until that breaks off.
+    /// Watches all keys with `prefix` from the position of `watch`, until the watch breaks.
     fn follow(&self, prefix: &str, watch: &Watch) -> impl Future<Output = Result<()>> + Send;
 
-    /// The member's port for etcd's clients, which tells how the member is and what it stores.
+    /// The member's etcd client, for its status and the hash of its data.
     fn store(&self) -> &Client;
 }
 
-/// What a watch has shown. It goes on under the same number after it was broken off.
+/// Records the events of a watch. A resumed watch keeps its number.
 pub struct Watch {
     number: u32,
     next: Arc<Mutex<i64>>,
@@ -40,7 +40,7 @@ impl Watch {
         Self { number, next: Arc::new(Mutex::new(from)), recorder }
     }
 
-    /// The revision that it has to show next, for others to look at.
+    /// A shared handle to the next revision that the watch must deliver.
     pub fn position(&self) -> Arc<Mutex<i64>> {
         Arc::clone(&self.next)
     }
@@ -49,18 +49,18 @@ impl Watch {
         *self.next.lock()
     }
 
-    /// It is about to be asked for.
+    /// Records that the watch is about to start.
     pub fn begin(&self, member: usize) {
         self.recorder.tell(Event::Watch { watch: self.number, member, from: self.next() });
     }
 
-    /// It shows all changes of a revision.
+    /// Records all changes of a revision.
     pub fn show(&self, revision: i64, changes: Vec<Change>) {
         *self.next.lock() = revision + 1;
         self.recorder.tell(Event::Shown { watch: self.number, revision, changes });
     }
 
-    /// It says that it has shown everything up to a revision.
+    /// Records a progress notification: everything up to `revision` was delivered.
     pub fn pass(&self, revision: i64) {
         let mut next = self.next.lock();
         *next = (*next).max(revision + 1);
@@ -68,7 +68,7 @@ impl Watch {
         self.recorder.tell(Event::Progress { watch: self.number, revision });
     }
 
-    /// What happened before a revision cannot be shown any more.
+    /// Skips ahead, because the revisions before `revision` are compacted.
     pub fn skip_to(&self, revision: i64) {
         *self.next.lock() = revision;
     }

@@ -1,4 +1,4 @@
-//! Everything that happens in a run goes through here, in one order: to the history on disk, to the checker, and to the summary.
+//! Puts all events of a run into one order, and passes them to the history on disk, the checker and the summary.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +27,7 @@ struct Inner {
     summary: Summary,
     /// The first error of the disk. A run without its history proves nothing.
     failed: Option<anyhow::Error>,
-    /// Violations that were told.
+    /// Number of violations that were already reported.
     told: usize,
 }
 
@@ -59,7 +59,7 @@ impl Recorder {
         inner.summary.take(&record);
     }
 
-    /// Sends a request under a number that was drawn for it, and writes down both ends.
+    /// Sends request number `op`, and records its invocation and its outcome.
     pub async fn ask(&self, op: u64, client: &impl Port, member: usize, request: &Request, limit: Duration) -> Outcome {
         self.tell(Event::Begin { op, member, request: request.clone() });
         let outcome = client.ask(request, limit).await;
@@ -67,7 +67,7 @@ impl Recorder {
         outcome
     }
 
-    /// Microseconds around a fault in which no write was acknowledged.
+    /// The time around a fault in which no write was acknowledged.
     pub fn gap_of(&self, fault: u32) -> Duration {
         Duration::from_micros(self.inner.lock().summary.gap_of(fault))
     }

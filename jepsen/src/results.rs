@@ -1,4 +1,4 @@
-//! What a run leaves for its user: a directory with the history, the members' logs, a page, and the verdict as JSON and JUnit.
+//! The output directory of a run: the history, the members' logs, an HTML report, and the verdict as JSON and JUnit.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::run::Ran;
 use crate::story;
 use crate::summary::Summary;
 
-/// Where a run puts its files, unless told.
+/// The default output directory of a run.
 pub fn new_dir(parent: &Path, begun: &str) -> PathBuf {
     let name: String = begun.chars().take(19).map(|c| if c == ':' { '-' } else { c }).collect();
     parent.join(format!("pintle-jepsen-{name}"))
@@ -35,10 +35,10 @@ pub fn read(path: &Path) -> Result<Ran> {
     Ok(Ran { opening: reader.opening, verdict: checker.finish(), summary, unhealed: Vec::new() })
 }
 
-/// Writes the page, `verdict.json` and `junit.xml` of runs, with their histories, into `dir`.
+/// Writes `report.html`, `verdict.json` and `junit.xml` for runs and their histories into `dir`.
 ///
 /// # Errors
-/// If the disk refuses.
+/// If a file cannot be written.
 pub fn write(dir: &Path, runs: &[(&Ran, &Path)], expected: &Expectations) -> Result<Vec<Judgement>> {
     let judgements: Vec<Judgement> = runs.iter().map(|(ran, _)| judge(ran, expected)).collect();
     let stories = runs.iter().map(|(ran, history)| story::tell(history, &ran.verdict.violations));

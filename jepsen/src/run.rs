@@ -1,4 +1,4 @@
-//! A whole run: members, clients, faults, and at the end a look at whether everything works again.
+//! A whole run: starts members and clients, injects faults, and finally checks that everything has recovered.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,13 +26,13 @@ use crate::session::{Load, Session, WHOLE};
 use crate::summary::Summary;
 use crate::wire::Client;
 
-/// Without a fault, before the first and after each.
+/// Fault-free time before the first fault and after each.
 const CALM: Duration = Duration::from_secs(2);
-/// A member elsewhere opens its port within this time after its start. If not, it is started again, so often.
+/// Time within which a restarted external member must open its port, and how often it is started again if it does not.
 const OPENS: Duration = Duration::from_secs(8);
 const STARTS: u32 = 4;
 
-/// Whose members are tested.
+/// The system under test.
 #[derive(Clone, Debug)]
 pub enum System {
     /// Started for the run, each on a host and a disk of its own if that is possible.
@@ -45,7 +45,7 @@ pub enum System {
 }
 
 impl System {
-    /// What names its files.
+    /// The name of its output files.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Here { program, .. } => program.name,
@@ -53,7 +53,7 @@ impl System {
         }
     }
 
-    /// What can be done to `members` members of it.
+    /// The kinds of faults that a cluster of `members` members supports.
     pub fn able(&self, members: usize) -> Able {
         match self {
             Self::Here { program, hosts, disks } => {
@@ -65,7 +65,7 @@ impl System {
     }
 }
 
-/// What a run is made of.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub system: System,
@@ -73,17 +73,17 @@ pub struct Plan {
     /// Milliseconds, as etcd's flags have them.
     pub heartbeat: u64,
     pub election: u64,
-    /// How long faults are made.
+    /// How long to inject faults.
     pub time: Duration,
-    /// Requests a second, by all clients together.
+    /// Requests per second, over all clients.
     pub rate: u32,
     pub value_bytes: usize,
     pub seed: u64,
-    /// All that are possible, if empty.
+    /// Names of the faults; empty means all that are possible.
     pub faults: Vec<String>,
-    /// The command that makes such a run again.
+    /// The command that repeats the run.
     pub command: String,
-    /// The user's own client, which is run along.
+    /// The user's own client command, which runs alongside.
     pub own: Vec<String>,
 }
 
@@ -92,7 +92,7 @@ pub struct Ran {
     pub opening: Opening,
     pub verdict: Verdict,
     pub summary: Summary,
-    /// What did not work again after all faults were over.
+    /// Descriptions of what did not recover after the faults.
     pub unhealed: Vec<String>,
 }
 
@@ -101,16 +101,16 @@ struct Run {
     session: Session<Client>,
     /// The Kubernetes API on top, if it is tested, too.
     objects: Option<Objects>,
-    /// What went wrong beyond the faults.
+    /// Failures that the injected faults do not explain.
     troubles: Vec<String>,
     stop: CancellationToken,
 }
 
-/// Makes a run and leaves its history at `history`, and beside it that of the Kubernetes API, if there is one. Ends early, but in order, if
-/// `stop` is cancelled.
+/// Executes a run. It writes the store's history to `history`, and that of the Kubernetes API, if any, beside it. Ends
+/// early but cleanly if `stop` is cancelled.
 ///
 /// # Errors
-/// If the harness itself fails: no ports, no program, a full disk.
+/// If the harness itself fails: no ports, no binary, a full disk.
 pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationToken) -> Result<Vec<(Ran, PathBuf)>> {
     let schedule = Schedule::new(plan.seed, plan.system.able(plan.members), &plan.faults)?;
     let links = Group::new("links");
@@ -151,7 +151,7 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
     let mut run = Run { nodes, session, objects, troubles: Vec::new(), stop };
     let [load, watches] = ["load", "watches"].map(Group::new);
     let worked = run.work(plan, schedule, &load, &watches).await;
-    // Also after an error: nobody may write any more when the keys are removed.
+    // Stop the clients after an error too: nothing may write while the keys are removed.
     let mut stopped = Ok(());
     for group in [&load, &watches] {
         stopped = stopped.and(group.stop(load::PATIENCE * 2).await.context("requests do not end"));
@@ -180,7 +180,7 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
 }
 
 impl Run {
-    /// Everything between the first and the last request. Returns what did not work again after the faults.
+    /// Runs the workload and the faults. Returns what did not recover.
     async fn work(&mut self, plan: &Plan, schedule: Schedule, load: &Group, watches: &Group) -> Result<Vec<String>> {
         self.begin().await?;
         let what =
@@ -230,7 +230,7 @@ impl Run {
             println!("          {:<16} skipped, needs {needs}", fault.name);
         }
         self.pause(CALM).await;
-        // What was asked for by name comes once, however long that takes; then nothing is skipped.
+        // Each fault that was requested by name runs once, however long that takes. No faults are skipped in that case.
         let promised = u32::try_from(plan.faults.len())?;
         while (begin.elapsed() < plan.time || number < promised) && !self.stop.is_cancelled() {
             let Some((fault, lasts)) = schedule.next_fault() else { break };
@@ -285,7 +285,7 @@ impl Run {
         Ok(())
     }
 
-    /// Makes faults, each while those before it last.
+    /// Injects faults in order, each while the earlier ones last.
     async fn make(&mut self, faults: &[&Fault], random: &mut SmallRng) -> Result<Made> {
         let (mut members, mut evidence) = (Vec::new(), Vec::new());
         for fault in faults {
@@ -301,7 +301,7 @@ impl Run {
         Ok(Made { members, evidence: evidence.join(", then ") })
     }
 
-    /// Those of all histories.
+    /// The recorders of all histories.
     fn recorders(&self) -> impl Iterator<Item = &Recorder> {
         std::iter::once(&self.session.recorder).chain(self.objects.as_ref().map(Objects::recorder))
     }
@@ -310,7 +310,7 @@ impl Run {
         self.recorders().for_each(|recorder| recorder.tell(event.clone()));
     }
 
-    /// Leaves no key in a store of others.
+    /// Removes the run's keys from an external store.
     async fn remove_keys(&self) {
         let request = Request::Delete(self.session.all_keys());
         for client in &self.session.clients {
@@ -318,10 +318,10 @@ impl Run {
                 return;
             }
         }
-        println!("no member answers, keys below {} stay", self.session.prefix);
+        println!("no member responds, keys below {} stay", self.session.prefix);
     }
 
-    /// Ends members of ours and keeps their logs. Says which had ended by themselves.
+    /// Stops the local members and saves their logs. Reports those that had exited by themselves.
     async fn end_members(&mut self, name: &str, history: &Path) -> Result<Vec<String>> {
         let mut ended = Vec::new();
         for member in (0..self.nodes.count()).filter(|_| self.nodes.able.own).collect::<Vec<_>>() {
@@ -342,7 +342,7 @@ impl Run {
     }
 }
 
-/// Undoes every fault and waits until all members serve. What went wrong by itself is added to `troubles`.
+/// Heals every fault and waits until all members serve. Unexpected failures are added to `troubles`.
 async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> Result<()> {
     nodes.links.mend();
     nodes.set_clocks_right()?;
@@ -358,7 +358,7 @@ async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> R
             nodes.forget(member);
         }
         if nodes.able.disks && nodes.disk(member)?.failure().is_some() {
-            // A disk is mounted anew only if nobody uses it.
+            // A disk can be remounted only while it is not in use.
             if !nodes.is_down(member) {
                 nodes.end(member, Signal::SIGKILL, WHOLE).await?;
             }
@@ -385,7 +385,8 @@ async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> R
     Ok(())
 }
 
-/// The old process of a member elsewhere cannot be seen from here. It may have been silent but not gone, and have kept the new one from starting.
+/// Repeats the start command until an external member opens its port. Its old process, which is invisible from here,
+/// may have been silent but still alive, and have kept the new one from starting.
 async fn start_until_open(nodes: &mut Nodes, member: usize) -> Result<()> {
     for _ in 0..STARTS {
         if nodes.serves(member, OPENS).await.is_ok() {

@@ -1,5 +1,5 @@
-//! The clients' side of a run: load, watches, and at the end a look at whether everything works again. The same for real members and for
-//! simulated ones, and for the store and the Kubernetes API.
+//! The clients' side of a run: workload, watches, and the final recovery check. It is the same for real and simulated
+//! members, and for the store and the Kubernetes API.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::mix::{Mix, after};
 use crate::port::{Port, Watch};
 use crate::recorder::Recorder;
 
-/// Nothing needs longer than this to work again.
+/// Timeout for recovery after faults.
 pub const WHOLE: Duration = Duration::from_secs(60);
 
-/// What clients ask for.
+/// Parameters of the workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// Requests a second, by all clients together.
+    /// Requests per second, over all clients.
     pub rate: u32,
     pub value_bytes: usize,
     pub seed: u64,
@@ -33,7 +33,7 @@ pub struct Session<P> {
     /// One for each member.
     pub clients: Vec<P>,
     pub recorder: Recorder,
-    /// Of all keys.
+    /// Prefix of all keys.
     pub prefix: String,
     watched: Vec<Arc<Mutex<i64>>>,
 }
@@ -51,17 +51,17 @@ impl<P: Port> Session<P> {
         Request::Get { keys: self.all_keys(), revision: 0, serializable: false }
     }
 
-    /// Starts clients in `load`, and in `watches` what looks on.
+    /// Starts the clients in `load`, and the watches and status polling in `watches`.
     ///
     /// # Errors
-    /// If the store does not answer, or is in use.
+    /// If the store does not respond, or already has keys with the prefix.
     pub async fn begin(&mut self, what: &Load, load: &Group, watches: &Group) -> Result<()> {
-        // The store may only now have its first leader, and says so to the first who ask.
+        // The store may just be electing its first leader, and fail the first requests.
         let deadline = clock::now() + WHOLE;
         let (revision, items) = loop {
             match self.clients[0].ask(&self.all(), WHOLE).await {
                 Outcome::Done { revision, answer: Answer::Items(items) } => break (revision, items),
-                other if clock::now() > deadline => bail!("the store does not answer a first read: {other:?}"),
+                other if clock::now() > deadline => bail!("the store does not respond to the first read: {other:?}"),
                 _ => clock::sleep(Duration::from_millis(100)).await,
             }
         };
@@ -72,7 +72,7 @@ impl<P: Port> Session<P> {
             let from = revision + 1;
             self.watched.push(load::watch(member, client.clone(), &self.prefix, from, &self.recorder, watches));
         }
-        // One client a member: each asks its own, as users' programs do that have no list of members.
+        // One client per member, which talks only to that member, like an application without a member list.
         let members = u32::try_from(self.clients.len())?;
         let period = Duration::from_secs(1) * members / what.rate.max(1);
         for (member, client) in self.clients.iter().enumerate() {
@@ -98,7 +98,8 @@ impl<P: Port> Session<P> {
         Ok(())
     }
 
-    /// After all faults every member must serve, every watch catch up, and all must have the same data. Returns what does not.
+    /// Checks recovery after all faults: every member must serve, and every watch catch up. Also records each member's
+    /// data hash for the checker. Returns the failures.
     pub async fn look_whether_all_works(&self) -> Vec<String> {
         let mut unhealed = Vec::new();
         let limit = load::PATIENCE;
@@ -128,7 +129,7 @@ impl<P: Port> Session<P> {
         for (member, client) in self.clients.iter().enumerate() {
             match client.store().hash(newest, limit).await {
                 Ok(hash) => self.recorder.tell(Event::Hash { member, revision: newest, hash }),
-                Err(error) => unhealed.push(format!("m{member} does not tell the hash of its data: {error:#}")),
+                Err(error) => unhealed.push(format!("m{member} does not report the hash of its data: {error:#}")),
             }
         }
         unhealed

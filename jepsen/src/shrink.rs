@@ -1,7 +1,7 @@
-//! Makes a history that shows a violation short enough to be read: the keys that matter, then request after request left out as long as the
-//! violation stays what it is.
+//! Shrinks a failing history until it is readable: keeps only the relevant keys, then removes requests for as long as
+//! the violation remains (delta debugging).
 //!
-//! Pure but for the files. Always holds: what is left shows the same violation, in the same words, and none that was not there before.
+//! Pure except for the files. Always holds: the result shows the same violation with the same message, and no new ones.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
@@ -14,14 +14,14 @@ use crate::history::{
     Answer, Change, Condition, Event, FaultState, Keys, Opening, Outcome, Reader, Record, Request, Writer,
 };
 
-/// Then what is left is short enough, or will not get shorter soon.
+/// Time limit. By then the history is short enough, or will not get shorter soon.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What became of a history.
+/// The result of shrinking a history.
 pub struct Shrunk {
     pub violation: Violation,
     pub requests: usize,
-    /// There were so many.
+    /// Number of requests before shrinking.
     pub before: usize,
 }
 
@@ -40,7 +40,7 @@ pub fn shrink(from: &Path, to: &Path) -> Result<Option<Shrunk>> {
     let Some(violation) = checker.finish().violations.into_iter().next() else { return Ok(None) };
 
     let keys = keys_of(&violation, Reader::open(from)?)?;
-    // Some violations are those of all keys together, or of what is told of a key's age.
+    // Some violations need all keys, or the create revision and version of a key.
     for (keys, objects) in [(Some(&keys), true), (None, true), (None, opening.objects)] {
         let opening = Opening { objects, ..opening.clone() };
         let mut records = restrict(Reader::open(from)?, keys)?;
@@ -57,7 +57,7 @@ pub fn shrink(from: &Path, to: &Path) -> Result<Option<Shrunk>> {
     bail!("the violation is gone when its history is read again")
 }
 
-/// Writes what shows the violation `wanted`, and none but `known` ones. Returns how many requests that are.
+/// Writes the shortest history found that shows `wanted`, and only `known` violations. Returns its number of requests.
 fn keep(
     opening: &Opening,
     records: Vec<Record>,
@@ -77,7 +77,7 @@ fn keep(
     Ok(records.iter().filter(|record| matches!(record.event, Event::Begin { .. })).count())
 }
 
-/// Takes away what a key tells of its earlier versions, so that these can be left out.
+/// Clears the create revision and version of keys, so that their earlier writes can be removed.
 fn forget_age(record: &mut Record) {
     fn answered(answer: &mut Answer) {
         match answer {
@@ -170,7 +170,7 @@ fn restrict(mut reader: Reader, keys: Option<&BTreeSet<String>>) -> Result<Vec<R
     Ok(records.into_iter().flatten().collect())
 }
 
-/// Takes other keys out of a request and its answer. False if nothing is left.
+/// Removes other keys from a request and its response. Returns false if nothing is left.
 fn narrow(request: &mut Request, mut answer: Option<&mut Answer>, has: &impl Fn(&str) -> bool) -> bool {
     match request {
         Request::Put { key, .. } => has(key),
@@ -186,7 +186,7 @@ fn narrow(request: &mut Request, mut answer: Option<&mut Answer>, has: &impl Fn(
             when.retain(|condition| has(condition.key()));
             if let Some(Answer::Txn { held, answers }) = answer {
                 if other && !*held {
-                    // A condition on another key may be why: what was done then is all that is known.
+                    // A comparison on another key may have failed, so only the executed branch is known.
                     (*held, *then) = (true, std::mem::take(otherwise));
                     when.clear();
                 }
@@ -212,7 +212,7 @@ fn narrow(request: &mut Request, mut answer: Option<&mut Answer>, has: &impl Fn(
     }
 }
 
-/// Leaves out what is not needed: whole watches, then one half of the requests or the other, then ever smaller parts.
+/// Removes unneeded records: whole watches, then half of the requests, then ever smaller parts.
 fn leave_out(mut records: Vec<Record>, shows: impl Fn(&[Record]) -> bool) -> Vec<Record> {
     let deadline = Instant::now() + PATIENCE;
     for watch in records.iter().filter_map(watch_of).collect::<BTreeSet<_>>() {
@@ -251,7 +251,8 @@ fn watch_of(record: &Record) -> Option<u32> {
     }
 }
 
-/// Places of records that go together: a request, its outcome, and the revision that it made. Faults stay.
+/// Groups the indexes of records that are removed together: a request, its outcome, and the revision that it wrote.
+/// Faults are never removed.
 fn groups(records: &[Record]) -> Vec<Vec<usize>> {
     let (mut numbers, mut groups) = (HashMap::new(), Vec::<Vec<usize>>::new());
     let mut revisions: HashMap<i64, u64> = HashMap::new();
@@ -271,7 +272,7 @@ fn groups(records: &[Record]) -> Vec<Vec<usize>> {
             Event::Begin { op, .. } | Event::End { op, .. } => (*op, 0),
             Event::Shown { revision, .. } => revisions.get(revision).map_or((0, *revision), |op| (*op, 0)),
             Event::Progress { .. } | Event::Hash { .. } => (0, -1),
-            // Each on its own: one that was broken off begins again and again.
+            // Each start is its own group, because a broken watch restarts many times.
             Event::Watch { .. } => (0, -2 - i64::try_from(at).unwrap_or(0)),
             Event::Set { revision, .. } | Event::Pod { revision, .. } => (0, *revision),
             _ => continue,

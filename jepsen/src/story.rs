@@ -1,4 +1,4 @@
-//! A violation as a story: the lines of the history that belong to it, and what the members logged at that time.
+//! The context of a violation: its lines of the history, and what the members logged at that time.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,7 +13,7 @@ use crate::check::Violation;
 use crate::history::{Event, Outcome, Reader, Record};
 use crate::judge::seconds;
 
-/// Violations that are told as stories.
+/// Number of violations that get their context.
 const STORIES: usize = 20;
 /// Lines of a story, and of each log.
 const LINES: usize = 40;
@@ -23,7 +23,7 @@ const AROUND: u64 = 1_500_000;
 const LOG_AROUND: u64 = 300_000;
 const LINE_CHARS: usize = 400;
 
-/// The stories of the first violations, from the history at `path` and the logs beside it.
+/// Collects the context of the first violations, from the history at `path` and the logs beside it.
 ///
 /// # Errors
 /// If the history cannot be read.
@@ -100,7 +100,7 @@ fn short(text: &str) -> String {
     }
 }
 
-/// What members logged around a moment of the run.
+/// The members' log lines around a moment of the run.
 fn logs(history: &Path, begun: Timestamp, at: u64) -> Vec<String> {
     let files =
         history.parent().map(std::fs::read_dir).into_iter().flatten().flatten().flatten().map(|file| file.path());

@@ -1,4 +1,4 @@
-//! What a history shows of availability: rates, latencies, times without a write, faults, and what members said of themselves.
+//! Availability statistics of a history: rates, latencies, write gaps, faults, and the members' status.
 //!
 //! Always holds: memory grows with the length of the run in seconds, not with the number of requests.
 
@@ -11,12 +11,12 @@ use crate::history::{Event, FaultState, Outcome, Record, Status};
 
 /// Microseconds in a slot of the curves.
 pub const SLOT: u64 = 1_000_000;
-/// Shorter times without a write are what the rate of the clients makes.
+/// Shortest write gap that counts. Shorter ones result from the clients' request rate.
 const GAP: u64 = 50_000;
-/// A fault may cost writes as it is healed, too.
+/// Time after a fault that still counts towards it, because healing may cost writes too.
 const AFTERMATH: u64 = 3_000_000;
 
-/// The longest latency that is told from longer ones, in microseconds.
+/// Largest latency that the histograms distinguish, in microseconds.
 const LONGEST: u64 = 60_000_000;
 
 #[derive(Clone, Debug, Default)]
@@ -24,7 +24,7 @@ pub struct Slot {
     pub done: u32,
     pub refused: u32,
     pub unknown: u32,
-    /// In microseconds; none without answers.
+    /// In microseconds; `None` without responses.
     latencies: Option<Box<Histogram<u32>>>,
 }
 
@@ -37,7 +37,7 @@ impl Slot {
         self.latencies.iter_mut().for_each(|latencies| latencies.saturating_record(micros));
     }
 
-    /// Microseconds that this part of the answers took at most.
+    /// The latency at a quantile, in microseconds.
     pub fn latency(&self, quantile: f64) -> Option<u64> {
         self.latencies.as_ref().map(|latencies| latencies.value_at_quantile(quantile))
     }
@@ -55,7 +55,7 @@ pub struct FaultSeen {
     pub gap: u64,
 }
 
-/// What became of the user's own command, which is run again and again.
+/// Results of the repeated runs of the user's own command.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Commands {
     pub runs: u64,
@@ -88,7 +88,7 @@ impl Commands {
 pub struct Summary {
     pub slots: Vec<Slot>,
     pub faults: BTreeMap<u32, FaultSeen>,
-    /// Changes of what a member says, by member.
+    /// Status changes, by member.
     pub statuses: BTreeMap<usize, Vec<(u64, Status)>>,
     pub leaders: u64,
     pub commands: Commands,
@@ -181,7 +181,7 @@ impl Summary {
         self.gaps.iter().map(|(begin, end)| (*begin, end - begin)).max_by_key(|(_, length)| *length)
     }
 
-    /// Acknowledged requests a second, but for the first and last one.
+    /// Acknowledged requests per second, without the first and the last second.
     pub fn rate(&self) -> f64 {
         let whole = self.slots.get(1..self.slots.len().saturating_sub(1)).unwrap_or_default();
         let done: u32 = whole.iter().map(|slot| slot.done).sum();

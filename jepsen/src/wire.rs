@@ -1,6 +1,7 @@
-//! Requests of a history as etcd's messages, and its answers as those of a history.
+//! The etcd client: converts between the history's requests and responses and etcd's gRPC messages.
 //!
-//! Always holds: an outcome is "refused" only if the store said by a code of its own that nothing was done, or if no connection came about.
+//! Always holds: an outcome is "refused" only if the store's status code says that nothing was done, or if no
+//! connection was made.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,7 @@ use crate::mix::{KEYS, Shares, after};
 use crate::port::{Port, Watch};
 
 const CONNECT: Duration = Duration::from_secs(1);
-/// A connection that says nothing for so long after a ping is given up: a member that is cut off does not close it.
+/// Keep-alive interval plus timeout. A partitioned member does not close its connections.
 const SILENCE: Duration = Duration::from_secs(2);
 
 /// A client of one member. Cheap to clone; clones share the connection, which comes about with the first request.
@@ -44,7 +45,7 @@ pub struct Client {
     channel: Channel,
 }
 
-/// How members elsewhere are spoken to: in plain text, or by TLS.
+/// TLS settings for external members; `None` means plain text.
 #[derive(Clone, Debug, Default)]
 pub struct Security(pub Option<Arc<rustls::ClientConfig>>);
 
@@ -122,10 +123,10 @@ impl Client {
         })
     }
 
-    /// What the member says of itself, and the id of the member that it follows.
+    /// The member's status, and the id of its leader.
     ///
     /// # Errors
-    /// If it does not answer.
+    /// If it does not respond.
     pub async fn status(&self, limit: Duration) -> Result<Member> {
         let mut client = MaintenanceClient::new(self.channel());
         let answer = pintle_base::clock::timeout(limit, client.status(StatusRequest::default())).await??.into_inner();
@@ -135,30 +136,30 @@ impl Client {
         Ok(Member { id: header.member_id, leader: answer.leader, status })
     }
 
-    /// The hash of all that the member stores at a revision.
+    /// The hash of the member's data at a revision (`HashKV`).
     ///
     /// # Errors
-    /// If it does not answer.
+    /// If it does not respond.
     pub async fn hash(&self, revision: i64, limit: Duration) -> Result<u32> {
         let mut client = MaintenanceClient::new(self.channel());
         let request = client.hash_kv(HashKvRequest { revision });
         Ok(pintle_base::clock::timeout(limit, request).await??.into_inner().hash)
     }
 
-    /// Takes a member out of the cluster.
+    /// Removes a member from the cluster.
     ///
     /// # Errors
-    /// If the others do not.
+    /// If the request fails or times out.
     pub async fn remove_member(&self, id: u64, limit: Duration) -> Result<()> {
         let mut client = ClusterClient::new(self.channel());
         pintle_base::clock::timeout(limit, client.member_remove(MemberRemoveRequest { id })).await??;
         Ok(())
     }
 
-    /// Admits a member, which is to be started then, and returns its id.
+    /// Adds a member, which must then be started, and returns its id.
     ///
     /// # Errors
-    /// If the others do not.
+    /// If the request fails or times out.
     pub async fn add_member(&self, peer: &str, limit: Duration) -> Result<u64> {
         let mut client = ClusterClient::new(self.channel());
         let request = MemberAddRequest { peer_ur_ls: vec![peer.to_owned()], is_learner: false };
@@ -166,10 +167,10 @@ impl Client {
         Ok(answer.member.context("a member that was added has an id")?.id)
     }
 
-    /// Has the member, which leads, hand that over.
+    /// Asks this member, which must lead, to transfer leadership.
     ///
     /// # Errors
-    /// If it does not.
+    /// If the request fails or times out.
     pub async fn move_leader(&self, to: u64, limit: Duration) -> Result<()> {
         let mut client = MaintenanceClient::new(self.channel());
         let request = client.move_leader(MoveLeaderRequest { target_id: to });
@@ -227,7 +228,7 @@ fn show(answer: &WatchResponse, watch: &Watch) {
     for events in answer.events.chunk_by(|one, other| revision_of(one) == revision_of(other)) {
         watch.show(revision_of(&events[0]), events.iter().filter_map(change).collect());
     }
-    // An answer without events, but that it was made, says how far it is.
+    // A response without events is a progress notification, unless it confirms the creation.
     if answer.events.is_empty() && !answer.created {
         watch.pass(answer.header.as_ref().map_or(0, |header| header.revision));
     }
@@ -251,7 +252,7 @@ pub struct Member {
     pub status: history::Status,
 }
 
-/// Codes by which a store says that it looked at the request and did nothing.
+/// Status codes that mean that the store rejected the request without effect.
 const REFUSALS: [Code; 7] = [
     Code::InvalidArgument,
     Code::NotFound,
@@ -309,7 +310,7 @@ fn range(keys: &Keys, revision: i64, serializable: bool) -> RangeRequest {
     RangeRequest { key, range_end, revision, serializable, ..RangeRequest::default() }
 }
 
-/// What may stand in a transaction.
+/// Converts a request into a transaction operation, if it can be one.
 fn op(request: &Request) -> Option<RequestOp> {
     let request = match request {
         Request::Put { key, value, lease } => Op::RequestPut(put(key, value, *lease)),

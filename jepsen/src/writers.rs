@@ -1,4 +1,4 @@
-//! Clients that write at a steady rate and try again until they are told yes. What was acknowledged is remembered.
+//! Clients that write at a steady rate, retry until they succeed, and record the acknowledged writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use parking_lot::Mutex;
 use pintle_base::clock::{self, Instant};
 use pintle_base::task::Group;
 
-/// One attempt takes at most this long; then the writer asks again.
+/// Timeout of one attempt, after which the writer retries.
 const ATTEMPT: Duration = Duration::from_millis(1000);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Every write that was acknowledged, with the times it was first sent and answered.
+/// All acknowledged writes, with the time of each acknowledgement.
 #[derive(Clone, Default)]
 pub struct Log {
     acknowledged: Arc<Mutex<Vec<Write>>>,
@@ -87,7 +87,7 @@ pub fn start(client: kube::Client, namespace: &str, prefix: &str, period: Durati
     });
 }
 
-/// Creates the object, however often that takes; one that exists already was created by an attempt without answer.
+/// Creates the object, retrying until it succeeds. If it already exists, an attempt without a response created it.
 async fn create(maps: &Api<ConfigMap>, name: &str) {
     let mut map = ConfigMap::default();
     map.metadata.name = Some(name.to_owned());

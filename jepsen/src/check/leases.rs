@@ -1,30 +1,31 @@
-//! Leases: their keys stay at least as long as was promised, and go some time after that.
+//! Lease checks: keys live at least for the lease's TTL, and are deleted some time after it.
 
 use std::collections::HashMap;
 
 use crate::history::{Answer, Change, Request};
 use crate::model::Model;
 
-/// What a store may need beyond the time to live to end a lease, without faults. A new leader gives every lease its whole time again.
+/// Microseconds beyond the TTL that a store may need to expire a lease, without faults. A new leader resets every lease
+/// to its full TTL.
 const PATIENCE: u64 = 15_000_000;
 
 #[derive(Default)]
 pub(super) struct Leases {
     known: HashMap<i64, Lease>,
-    /// When it was known to somebody that a lease had ended.
+    /// The time at which each lease was first known to have ended.
     ended: HashMap<i64, u64>,
 }
 
 struct Lease {
     /// Microseconds.
     lives: u64,
-    /// When its last renewal was asked for: it cannot have been given earlier.
+    /// When its last renewal was requested. It cannot have been granted earlier.
     asked: u64,
     answered: u64,
 }
 
 impl Leases {
-    /// Takes an answer, and says what is wrong with it.
+    /// Records a response, and returns a violation if it is one.
     pub fn answered(&mut self, request: &Request, answer: &Answer, asked: u64, answered: u64) -> Option<String> {
         if let (Request::Revoke { lease }, Answer::Revoked) = (request, answer) {
             self.ended(*lease, answered);
@@ -45,7 +46,7 @@ impl Leases {
         Some(format!("lease {lease} was renewed {} ms after it had ended", (asked - ended) / 1000))
     }
 
-    /// Somebody knows that a lease has ended.
+    /// Records that a lease is known to have ended.
     pub fn ended(&mut self, lease: i64, now: u64) {
         self.ended.entry(lease).or_insert(now);
     }
@@ -57,7 +58,7 @@ impl Leases {
         (model.without_lease(lease, model.newest()) == changes).then_some(lease)
     }
 
-    /// What is wrong if a lease has ended by itself at `now`.
+    /// Returns a violation if the lease should not have expired yet at `now`.
     pub fn too_early(&self, lease: i64, now: u64) -> Option<String> {
         let Lease { lives, asked, .. } = self.known.get(&lease)?;
         let left = asked.saturating_add(*lives).checked_sub(now).filter(|left| *left > 0)?;

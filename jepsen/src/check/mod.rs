@@ -1,13 +1,15 @@
-//! The checker: holds every answer and every event of a history against the one order that revisions give.
+//! The linearizability checker: verifies every response and watch event of a history against the total order of
+//! revisions.
 //!
-//! A store numbers its changes. Every answer names the revision that it was made at, so nobody has to search for an order of the requests: a
-//! [`Model`] that follows the watches tells what each request must have done and said. What real time demands is a comparison: a request
-//! that began after somebody had seen revision 9 must not answer from revision 8, and must not write before 10.
+//! Every response names its revision, so there is no need to search for an order of the requests. A [`Model`] that
+//! follows the watches computes what each request must have done and returned. Real-time order is then a comparison: a
+//! request that began after any client had seen revision 9 must not read from revision 8, and must not write before 10.
 //!
-//! Flow: records in their order → [`Checker::take`] → [`Checker::finish`] → violations. Memory grows with requests that are under way and with
-//! the distance between the fastest and the slowest watch, not with the history.
+//! Flow: records in order → [`Checker::take`] → [`Checker::finish`] → violations. Memory grows with the requests in
+//! flight and with the distance between the fastest and the slowest watch, not with the history.
 //!
-//! Always holds: a violation is a promise of the API that was broken, whatever the store. What cannot be decided is counted as such.
+//! Always holds: a violation is a broken guarantee of the API, whatever the store. Cases that cannot be decided are
+//! counted separately.
 
 mod leases;
 mod pods;
@@ -29,25 +31,25 @@ use tail::Tail;
 use terms::Terms;
 use watches::Watches;
 
-/// Violations that are told one by one; the others are counted.
+/// Number of violations that are reported in detail. The rest are only counted.
 const TOLD: usize = 100;
 
-/// Revisions before the newest whose state can still be told, for members that are behind.
+/// Number of past revisions whose state is retained, for members that lag.
 const HISTORY: i64 = 5_000;
 
 /// Revisions whose hashes are remembered.
 const HASHES: usize = 1_000;
 
-/// A broken promise.
+/// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Violation {
     pub rule: Rule,
-    /// What happened, in a sentence.
+    /// A description in one sentence.
     pub text: String,
     /// The requests that show it, by their numbers in the history.
     pub ops: Vec<u64>,
     pub revision: i64,
-    /// A later revision that was known before, 0 if that is not the point.
+    /// The later revision that a client had already seen; 0 if that is irrelevant.
     pub seen: i64,
     /// Microseconds since the run began.
     pub at: u64,
@@ -58,11 +60,11 @@ pub struct Violation {
 pub enum Rule {
     /// An acknowledged write is missing.
     Lost,
-    /// A request did not see what was known before it began.
+    /// A request missed a write that a client had seen before it began.
     Stale,
-    /// A request was done more than once, or though it was refused, or nobody asked for it.
+    /// A request took effect twice or despite being refused, or a change has no request.
     Doubled,
-    /// An answer is not that of the state it names.
+    /// A response does not match the state at its revision.
     Wrong,
     /// A watch left something out, repeated it, or mixed up the order.
     Watch,
@@ -70,7 +72,7 @@ pub enum Rule {
     Lease,
     /// Members store different data.
     Diverged,
-    /// A leader acted after another had followed it.
+    /// A deposed leader acted after its successor.
     Leaders,
 }
 
@@ -102,25 +104,25 @@ pub struct Checked {
     pub revisions: u64,
     pub events: u64,
     pub hashes: u64,
-    /// Answers from a state that was too old to be told.
+    /// Responses whose revision was too old to check.
     pub undecided: u64,
 }
 
 #[derive(Default)]
 pub struct Verdict {
     pub violations: Vec<Violation>,
-    /// With those that are not in the list.
+    /// Counts by rule, including the violations that are not in the list.
     pub by_rule: BTreeMap<&'static str, u64>,
     pub checked: Checked,
 }
 
-/// A request that has begun, and is not judged yet.
+/// A request that has begun and is not checked yet.
 struct Open {
     request: Request,
     began: u64,
     /// The highest revision that any client had seen when it began.
     floor: i64,
-    /// What it may have done, as the watches show it. With a value of its own it is certain.
+    /// Its possible effects, as the watches show them. An effect that contains its own value is certain.
     effects: Vec<(i64, Effect)>,
 }
 
@@ -131,11 +133,11 @@ pub struct Checker {
     /// Follows the fastest watch.
     model: Option<Model>,
     open: HashMap<u64, Open>,
-    /// Writes whose outcome is unknown: they may be done at any time, or never.
+    /// Writes with an unknown outcome. They may take effect at any time, or never.
     adrift: HashMap<u64, Open>,
-    /// Those of them that may delete and leave no value that names them.
+    /// The subset of them that may delete without writing a value that identifies them.
     nameless: BTreeSet<u64>,
-    /// Answers from revisions that no watch has shown yet.
+    /// Responses at revisions that no watch has shown yet.
     early: BTreeMap<i64, Vec<(u64, Answer)>>,
     tail: Tail,
     watches: Watches,
@@ -153,7 +155,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// For a history that begins so.
+    /// Creates a checker for a history with this first line.
     pub fn of(opening: &Opening) -> Self {
         Self { objects: opening.objects, ..Self::default() }
     }
@@ -246,7 +248,7 @@ impl Checker {
         }
     }
 
-    /// A write must come after all that was known before it began.
+    /// Checks real-time order: a write must come after every revision that was seen before it began.
     fn look_at_time(&mut self, op: u64, revision: i64, floor: i64) {
         if revision <= floor {
             let text = format!("request {op} wrote revision {revision} after somebody had seen revision {floor}");
@@ -254,13 +256,13 @@ impl Checker {
         }
     }
 
-    /// Judges an answer from `revision`, which the watches have passed.
+    /// Checks a response at `revision`, which the watches have passed.
     fn settle(&mut self, op: u64, revision: i64, answer: &Answer) {
         let Some(open) = self.open.remove(&op) else { return };
         self.checked.acknowledged_writes += u64::from(open.request.is_write());
         match open.request {
             Request::Grant { .. } | Request::Renew { .. } | Request::Compact { .. } => return,
-            // Its answer names a revision at which it is done already.
+            // Its response names a revision at or after the revocation.
             Request::Revoke { lease } => return self.settle_revocation(op, revision, lease, &open),
             _ => (),
         }
@@ -312,7 +314,8 @@ impl Checker {
         }
     }
 
-    /// A watch shows the changes of a revision. The first to show it tells the model, the others are held against that.
+    /// Handles a watch's changes of a revision. The first watch to show it updates the model, and the others are
+    /// compared with it.
     fn shown(&mut self, watch: u32, revision: i64, changes: &[Change]) {
         self.checked.events += changes.len() as u64;
         if let Some(last) = self.watches.passed(watch).filter(|last| *last >= revision) {
@@ -344,7 +347,7 @@ impl Checker {
         self.advance(revision);
     }
 
-    /// Finds who made a revision that the model does not have yet.
+    /// Finds the request that wrote a revision which the model does not have yet.
     fn find_writer(&mut self, revision: i64, changes: &[Change]) {
         let Some(model) = &self.model else { return };
         let Some(op) = changes.iter().find_map(writer_of) else { return self.find_deleter(revision, changes) };
@@ -372,7 +375,8 @@ impl Checker {
         }
     }
 
-    /// Nothing in a deletion tells who asked for it: each request that would have done just this may have, or the end of a lease.
+    /// Finds the possible causes of a deletion, which carries no request number: every request with exactly this
+    /// effect, or the end of a lease.
     fn find_deleter(&mut self, revision: i64, changes: &[Change]) {
         let Some(model) = &self.model else { return };
         let mut suspects = Vec::new();
@@ -405,7 +409,7 @@ impl Checker {
         }
     }
 
-    /// The model is right up to `revision`, so answers from there can be judged.
+    /// Advances the model to `revision`, and checks the responses that waited for it.
     fn advance(&mut self, revision: i64) {
         let Some(model) = &mut self.model else { return };
         model.pass(revision);
@@ -416,7 +420,7 @@ impl Checker {
         }
     }
 
-    /// A watch goes on at `revision`: it must have shown everything before.
+    /// Checks that a watch which continues at `revision` has skipped nothing.
     fn look_between(&mut self, watch: u32, revision: i64) {
         let Some(last) = self.watches.passed(watch) else { return };
         if let Some(missing) = self.tail.first_between(last, revision) {
@@ -445,12 +449,12 @@ impl Checker {
         self.tail.forget(self.watches.slowest().unwrap_or(newest).min(newest));
     }
 
-    /// What the whole history shows.
+    /// Runs the final checks and returns the verdict.
     pub fn finish(mut self) -> Verdict {
         let newest = self.model.as_ref().map_or(0, Model::newest);
         for (revision, answers) in std::mem::take(&mut self.early) {
             for (op, _) in answers {
-                // A history that was broken off ends before the watches could show everything.
+                // An interrupted history ends before the watches could show everything.
                 let is_whole = self.healed.is_some();
                 if self.open.remove(&op).is_some_and(|open| is_whole && open.request.is_write()) {
                     let text =
@@ -481,7 +485,7 @@ impl Checker {
     }
 }
 
-/// Where a request is certainly done: a value there is its own.
+/// The revision at which a request certainly took effect, because its own value is there.
 fn certain(op: u64, open: &Open) -> Option<i64> {
     let own = |effect: &Effect| effect.changes.iter().find_map(writer_of) == Some(op);
     open.effects.iter().find(|(_, effect)| own(effect)).map(|(at, _)| *at)
@@ -504,7 +508,7 @@ fn may_be_nameless(request: &Request) -> bool {
     }
 }
 
-/// The revision whose state an answer shows.
+/// The revision whose state a response shows.
 fn asked(request: &Request, revision: i64) -> i64 {
     match request {
         Request::Get { revision: old, .. } if *old > 0 => *old,

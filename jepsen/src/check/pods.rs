@@ -1,6 +1,8 @@
-//! Whether ReplicaSets had more pods than they ever asked for: what two controllers make that both believe to lead.
+//! Checks that a ReplicaSet never had more pods than it requested, as happens if two controllers both believe that they
+//! lead.
 //!
-//! Two watches show sets and pods, one may be ahead of the other. So it is judged at the end, in the order of revisions.
+//! ReplicaSets and pods come from two watches, and either may be ahead. So the check runs at the end, in revision
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +13,7 @@ pub(super) struct Pods {
 
 #[derive(Default)]
 struct Set {
-    /// How many pods it asked for, from a revision on.
+    /// The desired replica count, by the revision from which it holds.
     asked: BTreeMap<i64, usize>,
     /// Whether a pod lives from a revision on.
     changes: BTreeMap<(i64, String), bool>,
@@ -26,7 +28,7 @@ impl Pods {
         self.sets.entry(set.to_owned()).or_default().changes.insert((revision, pod.to_owned()), lives);
     }
 
-    /// Revisions at which a pod began that no set had asked for, and what that was.
+    /// The revisions at which a surplus pod was created, each with a description.
     pub fn too_many(&self) -> Vec<(i64, String)> {
         self.sets.iter().flat_map(|(name, set)| set.too_many(name)).collect()
     }
@@ -39,7 +41,7 @@ impl Set {
             if !lives {
                 living.remove(pod);
             } else if living.insert(pod) {
-                // A controller may act on what the set asked for just before.
+                // A controller may still act on the previous replica count.
                 let most = self.asked.range(..revision).rev().take(2).map(|(_, replicas)| *replicas).max().unwrap_or(0);
                 if living.len() > most {
                     let count = living.len();

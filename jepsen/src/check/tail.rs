@@ -1,4 +1,5 @@
-//! The latest revisions, as the fastest watch showed them: what slower watches are held against, and deletions whose author is not known yet.
+//! The latest revisions as the fastest watch showed them, for comparison with slower watches; and the deletions whose
+//! request is not known yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ pub(super) struct Tail {
     forgotten: i64,
     /// Deletions by the requests that may have asked for them.
     suspects: BTreeMap<i64, Vec<u64>>,
-    /// Who made a revision, by its own word.
+    /// The request whose response claimed each revision.
     authors: BTreeMap<i64, u64>,
 }
 
@@ -41,13 +42,13 @@ impl Tail {
         self.suspects.insert(revision, requests);
     }
 
-    /// A request says that it made a revision. Returns another one that said so before.
+    /// Records that a request claims a revision. Returns another request that claimed it before.
     pub fn explain(&mut self, revision: i64, request: u64) -> Option<u64> {
         self.suspects.remove(&revision);
         self.authors.insert(revision, request).filter(|before| *before != request)
     }
 
-    /// Somebody may have made a revision who cannot tell, because the answer names no revision of its own.
+    /// Accepts a deletion that a request may have made whose response names no revision of its own.
     pub fn excuse(&mut self, revision: i64) {
         self.suspects.remove(&revision);
     }
@@ -60,7 +61,8 @@ impl Tail {
         alone.map(|revision| (*revision, self.suspects[revision].clone())).collect()
     }
 
-    /// Gives a deletion to a request; one that has another passes that on if it can.
+    /// Finds a request for a deletion, reassigning other deletions if needed (an augmenting path in bipartite
+    /// matching).
     fn find(
         &self,
         revision: i64,

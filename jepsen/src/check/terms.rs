@@ -1,4 +1,5 @@
-//! Who acts as the leader. A value `REQUEST term N` was written in the name of the leader of a term: no write of an earlier one may follow.
+//! Fencing check. A value `REQUEST term N` was written by the leader of term N, and no write from an earlier term may
+//! follow it.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! The checker before histories of a store that is right, and before the same histories with one thing changed.
+//! Tests the checker on histories of a correct store, and on the same histories with one mutation.
 
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -9,8 +9,8 @@ use crate::history::{Condition, Item, Keys};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// A store that keeps its promises, under clients that run beside each other. Each request takes effect between its begin and its end; of
-/// some nobody learns the outcome, and these may take effect much later.
+/// A correct store under concurrent clients. Each request takes effect between its begin and its end. Some have an
+/// unknown outcome, and may take effect much later.
 struct World {
     random: SmallRng,
     store: Model,

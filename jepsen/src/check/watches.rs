@@ -1,4 +1,4 @@
-//! How far each watch is.
+//! The position of each watch.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    /// It shows what happens from a revision on; also again, after it was broken off.
+    /// Records that a watch starts, or resumes, from a revision.
     pub fn begin(&mut self, watch: u32, from: i64) {
         self.passed.insert(watch, from.saturating_sub(1));
     }

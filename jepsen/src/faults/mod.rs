@@ -1,6 +1,8 @@
-//! The faults, in one table: what each does to whom, and by what it is seen that it took effect.
+//! The table of faults (the nemesis, in Jepsen's terms): what each does, to which members, and the evidence that it
+//! took effect.
 //!
-//! Always holds: a fault is "confirmed" only with evidence from outside the harness: the kernel's word on a process, or what links counted.
+//! Always holds: a fault is "confirmed" only with independent evidence: the kernel's state of a process, or the
+//! counters of the links.
 
 mod schedule;
 
@@ -27,7 +29,7 @@ const ASK: Duration = Duration::from_millis(500);
 const ELECTED: Duration = Duration::from_secs(10);
 /// Members talk to each other several times in this time, so a cut link has held something back.
 const NOTICED: Duration = Duration::from_secs(3);
-/// Of a slow link, each way.
+/// Delay of a slow link, in each direction.
 const DELAY: Duration = Duration::from_millis(40);
 /// Of each thousand packets, some are lost and some arrive twice, all of them up to 30 ms late.
 const STORM: Weather = Weather {
@@ -55,7 +57,7 @@ enum Act {
     Kill,
     Terminate,
     Pause,
-    /// Nothing reaches it, nothing of it arrives, or both.
+    /// Blocks the member's incoming traffic, outgoing traffic, or both.
     Cut {
         inward: bool,
         outward: bool,
@@ -66,7 +68,7 @@ enum Act {
     Split,
     /// Each member reaches a majority, and no two reach the same one.
     Ring,
-    /// Cut and mended again and again.
+    /// Repeatedly partitioned and healed.
     Flap,
     Slow,
     /// Packets are lost, late and doubled.
@@ -77,7 +79,7 @@ enum Act {
     /// What was not synced is lost.
     CutPower,
     FillDisk,
-    /// Whatever is to be written waits.
+    /// All writes block.
     HangDisk,
     /// Writes wait for a moment, again and again.
     SlowDisk,
@@ -93,13 +95,13 @@ enum Act {
 
 #[derive(Debug, PartialEq)]
 pub struct Fault {
-    /// By which it is chosen.
+    /// The name by which `--faults` selects it.
     pub name: &'static str,
-    /// In a sentence, after "with".
+    /// A description that follows "with" in a sentence.
     pub what: &'static str,
     whom: Whom,
     act: Act,
-    /// Members that a cluster must have.
+    /// Minimum cluster size.
     members: usize,
 }
 
@@ -107,7 +109,7 @@ const fn fault(name: &'static str, what: &'static str, whom: Whom, act: Act, mem
     Fault { name, what, whom, act, members }
 }
 
-/// For which members need clocks of their own.
+/// The only fault for which members need their own clocks.
 pub const JUMP: &str = "jump-clock-leader";
 
 pub static FAULTS: [Fault; 26] = [
@@ -139,13 +141,13 @@ pub static FAULTS: [Fault; 26] = [
     fault(JUMP, "the clock of the leader an hour ahead, and back (if named)", Whom::Leader, Act::JumpClock, 1),
 ];
 
-/// What was done.
+/// The members that a fault hit, and its evidence.
 pub struct Made {
     pub members: Vec<usize>,
     pub evidence: String,
 }
 
-/// The members, what they say of themselves, and who leads. Waits if nobody does at this moment.
+/// Returns the leader and the status of all members. Waits if there is no leader.
 async fn leader(clients: &[Client]) -> Result<(usize, Vec<Option<Member>>)> {
     let deadline = clock::now() + ELECTED;
     loop {
@@ -165,7 +167,7 @@ async fn look(clients: &[Client]) -> Result<(usize, Vec<Option<Member>>)> {
 }
 
 impl Fault {
-    /// Whether nobody is left who could answer.
+    /// Whether the fault stops all members.
     fn ends_all(&self) -> bool {
         self.whom == Whom::All && matches!(self.act, Act::Kill | Act::CutPower)
     }
@@ -185,7 +187,7 @@ impl Fault {
             && matches!(self.act, Kill | Terminate | Pause | Cut { .. } | CutPower | HangDisk | FailDisk)
     }
 
-    /// What is missing for it.
+    /// The prerequisite that is missing for this fault, if any.
     fn hindrance(&self, able: Able) -> Option<String> {
         let process = || "members that this program has started".to_owned();
         match self.act {
@@ -208,10 +210,10 @@ impl Fault {
         matches!(self.act, Act::CutPower | Act::FillDisk | Act::HangDisk | Act::FailDisk)
     }
 
-    /// Makes it, and waits until it is seen to have taken effect.
+    /// Injects the fault, and waits for evidence that it took effect.
     ///
     /// # Errors
-    /// If it could not be made, or nothing shows it.
+    /// If it could not be injected, or there is no evidence.
     pub async fn make(&self, nodes: &mut Nodes, clients: &[Client], random: &mut SmallRng) -> Result<Made> {
         let (leader, said) = leader(clients).await?;
         let others: Vec<usize> = (0..nodes.count()).filter(|member| *member != leader).collect();
@@ -286,7 +288,7 @@ fn others_of(nodes: &Nodes, member: usize) -> Vec<usize> {
     (0..nodes.count()).filter(|other| *other != member).collect()
 }
 
-/// The ways between members whose places in `order` are `apart`, which is also told how many there are.
+/// The directions between members whose positions in `order` are `apart`, which also gets the member count.
 fn ways_between(order: &[usize], apart: fn(usize, usize, usize) -> bool) -> Vec<(usize, usize)> {
     let count = order.len();
     let places = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
@@ -323,8 +325,8 @@ async fn end(nodes: &mut Nodes, members: &[usize], signal: Signal) -> Result<Str
 
 /// Cuts the power, ends what ran there, and gives the power back to the disks.
 async fn cut_power(nodes: &mut Nodes, members: &[usize]) -> Result<String> {
-    // Without power nobody runs on: while a disk is cut off, the kernel may still call a write synced that is lost. Nor does anybody close
-    // connections.
+    // A machine without power must stop first: while a disk is shut down, the kernel may still report a lost write as
+    // synced. It does not close its connections either.
     let off = Weather { cut: true, ..Weather::default() };
     for member in members {
         for other in others_of(nodes, *member) {
@@ -347,7 +349,7 @@ async fn cut_power(nodes: &mut Nodes, members: &[usize]) -> Result<String> {
     Ok("what was not synced is lost".to_owned())
 }
 
-/// The leader comes last, as people do it.
+/// Rolling restart, with the leader last, as operators do it.
 async fn roll(nodes: &mut Nodes, others: &[usize], leader: usize) -> Result<String> {
     let mut gone = Vec::new();
     for member in others.iter().copied().chain([leader]) {
@@ -404,7 +406,8 @@ async fn cut(nodes: &Nodes, ways: Vec<(usize, usize)>) -> Result<String> {
     }
 }
 
-/// Has ways hold something back, and waits until they do. Returns how many messages have passed and were held back since.
+/// Applies `weather` to some directions, and waits until they hold something back. Returns how many messages passed and
+/// were held back since.
 async fn set(nodes: &Nodes, ways: &[(usize, usize)], weather: Weather) -> Result<(u64, u64)> {
     ways.iter().for_each(|(from, to)| nodes.links.set(*from, *to, weather));
     let before = nodes.links.counts(ways);
@@ -421,7 +424,7 @@ async fn set(nodes: &Nodes, ways: &[(usize, usize)], weather: Weather) -> Result
     }
 }
 
-/// Gives all ways between members the same weather. Returns how many messages have passed and were lost within a second.
+/// Applies `weather` between all members. Returns how many messages passed and were lost within a second.
 async fn weather(nodes: &Nodes, members: &[usize], weather: Weather) -> (u64, u64) {
     let pairs = members.iter().flat_map(|from| members.iter().map(|to| (*from, *to)));
     let pairs: Vec<_> = pairs.filter(|(from, to)| from != to).collect();
@@ -434,7 +437,7 @@ async fn weather(nodes: &Nodes, members: &[usize], weather: Weather) -> (u64, u6
 
 async fn move_leader(clients: &[Client], leader: usize, said: &[Option<Member>], others: &[usize]) -> Result<String> {
     let to = others.iter().find_map(|other| Some((*other, said[*other].as_ref()?.id)));
-    let (to, id) = to.context("no other member answers")?;
+    let (to, id) = to.context("no other member responds")?;
     clients[leader].move_leader(id, Duration::from_secs(5)).await.context("the leadership was not moved")?;
     let (now, _) = self::leader(clients).await?;
     if now == leader {

@@ -1,7 +1,7 @@
-//! Which faults come in which order, from a seed. Pure.
+//! The seeded order of faults. Pure.
 //!
-//! Always holds: each fault or pair that was chosen comes once before any comes again. Pairs may take the majority away, so they come only if they are
-//! asked for.
+//! Always holds: each selected fault or pair runs once before any repeats. Pairs may take away the majority, so they
+//! run only on request.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub struct Schedule {
     left: Vec<Turn>,
     during: Option<&'static Fault>,
     again: bool,
-    /// What is not possible here, and what it needs.
+    /// Faults that are impossible here, with their missing prerequisites.
     skipped: Vec<(&'static Fault, String)>,
 }
 
@@ -40,8 +40,8 @@ impl Schedule {
     pub fn new(seed: u64, able: Able, names: &[String]) -> Result<Self> {
         let named = names.iter().filter(|name| *name != PAIRS).map(|name| Turn::named(name, able));
         let named = named.collect::<Result<Vec<_>>>()?;
-        // Members elsewhere are somebody's: nobody takes their majority away unless asked to.
-        // The clock that a member is given costs it time, whenever it looks.
+        // External members may be in use, so they are never all stopped unless that is requested. A shifted clock slows
+        // down every clock read of a member.
         let is_usual = |fault: &Fault| fault.act != Act::JumpClock && (able.own || !fault.ends_all());
         let possible = || FAULTS.iter().filter(|fault| fault.hindrance(able).is_none());
         let alone = possible().map(|fault| Turn { during: None, fault });
@@ -79,7 +79,7 @@ impl Schedule {
     /// The next fault, and how long it lasts.
     pub fn next_fault(&mut self) -> Option<(&'static Fault, Duration)> {
         if self.left.is_empty() {
-            // The first round is that of the table: what matters most is seen in the shortest run.
+            // The first round follows the table, so that a short run gets the most important faults.
             self.left = self.turns.iter().rev().copied().collect();
             if std::mem::replace(&mut self.again, true) {
                 self.left.shuffle(&mut self.random);
@@ -88,7 +88,7 @@ impl Schedule {
         let Turn { during, fault } = self.left.pop()?;
         self.during = during;
         let lasts = Duration::from_millis(self.random.random_range(2000..5000));
-        // What is measured then is how soon a whole cluster is back.
+        // For a fault that stops all members, the measurement is how soon the whole cluster is back.
         Some((fault, if fault.ends_all() { Duration::ZERO } else { lasts }))
     }
 

@@ -1,6 +1,7 @@
-//! The Kubernetes API of a cluster under the same faults as its store: objects that many clients change, and a Deployment in rollout.
+//! Tests a cluster's Kubernetes API under the same faults as its store, with objects that many clients change and a
+//! Deployment rollout.
 //!
-//! Objects have a history of their own, with the revisions of the store below them, so that the same checker judges it.
+//! Objects have their own history, with the store's revisions, so the same checker verifies it.
 
 mod rollouts;
 mod wire;
@@ -26,7 +27,7 @@ use wire::{Server, WHOLE};
 
 /// The history beside that of the store.
 const HISTORY: &str = "kubernetes-api.jsonl";
-/// Of the requests that the store gets.
+/// The API gets the store's request rate divided by this.
 const SHARE: u32 = 3;
 
 /// Where the Kubernetes API of each member is.
@@ -52,7 +53,7 @@ pub struct Objects {
     session: Session<Server>,
     opening: Opening,
     history: PathBuf,
-    /// Its namespace is an object, too.
+    /// Whether the namespace was created.
     made: bool,
     rolls: bool,
     unhealed: Vec<String>,
@@ -82,10 +83,10 @@ impl Objects {
         format!("/api/v1/namespaces/{}", self.session.clients[0].namespace)
     }
 
-    /// Makes a namespace, and in it a Deployment that gets new versions, if there is a worker for its pods.
+    /// Creates a namespace, and starts repeated rollouts of a Deployment in it if the cluster has a node.
     ///
     /// # Errors
-    /// If the API does not answer.
+    /// If the API does not respond.
     pub async fn roll(&mut self, load: &Group, watches: &Group) -> Result<()> {
         let servers = &self.session.clients;
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": servers[0].namespace}});
@@ -96,21 +97,21 @@ impl Objects {
         self.rolls = rollouts::is_possible(&servers[0]).await;
         match self.rolls {
             true => rollouts::begin(servers, &self.session.recorder, load, watches).await?,
-            false => println!("          no rollouts: the cluster has no worker"),
+            false => println!("          no rollouts: the cluster has no node"),
         }
         Ok(())
     }
 
-    /// Starts clients in `load`, and in `watches` what looks on.
+    /// Starts the clients in `load`, and the watches and status polling in `watches`.
     ///
     /// # Errors
-    /// If the API does not answer.
+    /// If the API does not respond.
     pub async fn begin(&mut self, what: &Load, load: &Group, watches: &Group) -> Result<()> {
         let what = Load { rate: (what.rate / SHARE).max(1), compacts: false, ..*what };
         self.session.begin(&what, load, watches).await
     }
 
-    /// After all faults: what does not work again.
+    /// Checks recovery after all faults, and records the failures.
     pub async fn look_whether_all_works(&mut self) {
         self.unhealed.extend(self.session.look_whether_all_works().await);
         if self.rolls {
@@ -136,7 +137,7 @@ impl Objects {
         }
     }
 
-    /// Deletes the namespace with all that is in it. Says if it stays.
+    /// Deletes the namespace and its content. Returns a message if it does not go away.
     async fn stays(&self) -> Option<String> {
         let (path, deadline) = (self.namespace(), clock::now() + LIMIT);
         for server in self.session.clients.iter().cycle() {

@@ -19,7 +19,7 @@ const REPLICAS: u64 = 4;
 const PERIOD: Duration = Duration::from_secs(6);
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// Whether a worker could run its pods.
+/// Whether the cluster has a node that could run the pods.
 pub async fn is_possible(server: &Server) -> bool {
     let nodes = server.call(Method::GET, "/api/v1/nodes", WHOLE, &Value::Null).await.unwrap_or_default();
     nodes["items"].as_array().is_some_and(|nodes| !nodes.is_empty())
@@ -29,10 +29,10 @@ fn path(namespace: &str) -> String {
     format!("/apis/apps/v1/namespaces/{namespace}/deployments/{NAME}")
 }
 
-/// Starts the Deployment, its new versions in `load`, and in `watches` what looks at its pods.
+/// Creates the Deployment, and starts its updates in `load` and the watches of its pods in `watches`.
 ///
 /// # Errors
-/// If the servers do not take it.
+/// If the Deployment cannot be created.
 pub async fn begin(servers: &[Server], recorder: &Recorder, load: &Group, watches: &Group) -> Result<()> {
     let namespace = servers[0].namespace.clone();
     for (path, seen) in [("/apis/apps/v1", "replicasets"), ("/api/v1", "pods")] {
@@ -63,7 +63,7 @@ pub async fn begin(servers: &[Server], recorder: &Recorder, load: &Group, watche
     Ok(())
 }
 
-/// Waits until the last version runs everywhere, and nothing else. Says what is there otherwise.
+/// Waits until the last rollout is complete. Returns a message with the status on timeout.
 pub async fn ends(server: &Server, limit: Duration) -> Option<String> {
     let deadline = clock::now() + limit;
     loop {
@@ -91,7 +91,7 @@ fn is_over(deployment: &Value) -> bool {
     status["observedGeneration"] == *generation && counts.iter().all(|count| status[count] == REPLICAS)
 }
 
-/// Follows ReplicaSets or pods through any server and writes down what the checker has to know of them.
+/// Watches ReplicaSets or pods through any server, and records their changes for the checker.
 struct Looking {
     servers: Vec<Server>,
     path: String,
@@ -132,7 +132,7 @@ impl Looking {
             gone.extend((!stays).then(|| object.take()));
             stays
         });
-        // Nobody knows when; not before it was seen last.
+        // The revision of the deletion is unknown, but later than the last one seen.
         gone.iter().for_each(|object| self.tell(object, revision(object) + 1, true));
         items.iter().for_each(|object| self.take(object, false));
         Some(revision(&list))

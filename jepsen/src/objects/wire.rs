@@ -1,6 +1,8 @@
-//! Requests of a history as those of the Kubernetes API. Keys are pod templates in a namespace, and values an annotation of theirs.
+//! Maps the history's requests to the Kubernetes API. Keys are PodTemplates in a namespace, and values are an
+//! annotation on them.
 //!
-//! Pod templates, because nothing acts on them, and because a deletion answers with the object and so with its revision.
+//! PodTemplates are used because no controller acts on them, and because a deletion returns the object, and so its
+//! revision.
 //!
 //! Always holds: an outcome is "refused" only if the server said so, or if nothing was sent.
 
@@ -29,13 +31,13 @@ pub const MERGE: &str = "application/merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
 const VALUE: &str = "value";
-/// Above what an event of a watch can be.
+/// Size limit of a watch event; above any real one.
 const LINE_BYTES: usize = 16 << 20;
 
 /// Carries requests to the API of a member: over a connection, or within this process.
 pub type Api = BoxCloneSyncService<Call<Full<Bytes>>, Response<UnsyncBoxBody<Bytes, BoxError>>, Unanswered>;
 
-/// Why there is no answer.
+/// Why a request has no response.
 #[derive(Debug, thiserror::Error)]
 pub enum Unanswered {
     #[error("{0}")]
@@ -68,7 +70,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// What all keys begin with.
+    /// The prefix of all keys.
     pub fn prefix(namespace: &str) -> String {
         format!("{namespace}/")
     }
@@ -81,10 +83,10 @@ impl Server {
         key.rsplit('/').next().unwrap_or(key)
     }
 
-    /// Sends a request and returns the object that answers it.
+    /// Sends a request and returns the response body.
     ///
     /// # Errors
-    /// What became of the request, if not that.
+    /// The outcome of the request, if it did not succeed.
     pub async fn call(
         &self,
         method: Method,
@@ -101,7 +103,7 @@ impl Server {
         };
         let answer = self.api.clone().call(request).await.map_err(unanswered)?;
         let status = answer.status();
-        let broken = |error: &dyn std::fmt::Display| Outcome::Unknown(format!("the answer broke off: {error}"));
+        let broken = |error: &dyn std::fmt::Display| Outcome::Unknown(format!("the response was interrupted: {error}"));
         let bytes = answer.into_body().collect().await.map_err(|error| broken(&error))?.to_bytes();
         if status.is_success() {
             return serde_json::from_slice(&bytes).map_err(|error| broken(&error));
@@ -111,10 +113,11 @@ impl Server {
         Err(if status.is_client_error() { Outcome::Refused(said) } else { Outcome::Unknown(said) })
     }
 
-    /// Shows events of a collection that come after a revision. Ends with true if what it should begin with is not there any more.
+    /// Watches a collection from after a revision, and passes each event to `show`. Returns true if that revision is
+    /// compacted (410).
     ///
     /// # Errors
-    /// If the watch breaks off.
+    /// If the watch breaks.
     pub async fn events(&self, path: &str, after: i64, mut show: impl FnMut(&str, &Value) + Send) -> Result<bool> {
         let path = format!("{path}?watch=true&allowWatchBookmarks=true&resourceVersion={after}");
         let request = Call::builder().uri(path).body(Full::<Bytes>::default())?;

@@ -1,6 +1,7 @@
-//! The Kubernetes API of a simulated member: storage and watch cache as servers have them, called within the process.
+//! The Kubernetes API of a simulated member: the real storage layer and watch cache, called in process.
 //!
-//! Nothing else of the API server: who may do what, and what is admitted, has tests of its own. A build without the feature `api-server` has none.
+//! Authorization and admission are left out, and have their own tests. A build without the feature `api-server` has no
+//! API.
 
 use pintle_base::task::Group;
 use pintle_store::Store;
@@ -8,13 +9,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::objects::Api;
 
-/// Serves the API until `alive` is cancelled: then nobody gets an answer any more.
+/// Serves nothing: this build has no API server.
 #[cfg(not(feature = "api-server"))]
 pub(super) fn serve(_: &Store, _: &Group, _: &CancellationToken) -> Option<Api> {
     None
 }
 
-/// Serves the API until `alive` is cancelled: then nobody gets an answer any more.
+/// Serves the API until `alive` is cancelled. Requests get no response after that.
 #[cfg(feature = "api-server")]
 pub(super) fn serve(store: &Store, group: &Group, alive: &CancellationToken) -> Option<Api> {
     use futures::{StreamExt, TryStreamExt};

@@ -1,6 +1,7 @@
-//! Whole members of a store in one thread: raft, state, watches, leases and the etcd port, on a simulated network and simulated disks.
+//! Whole members of a store in one thread: Raft, state, watches, leases and the etcd port, on a simulated network and
+//! simulated disks.
 //!
-//! Always holds: a crash leaves what was synced, of the log and of the state; whoever asks a crashed member finds nobody.
+//! Always holds: a crash preserves what was synced of the log and the state, and a crashed member refuses connections.
 
 use std::io;
 use std::path::Path;
@@ -31,9 +32,9 @@ const SNAPSHOT_ENTRIES: u64 = 400;
 const ENTRIES_KEPT: u64 = 100;
 /// A start reads the newest file of the log whole, and there are many starts.
 const LOG_FILE_BYTES: u64 = 1 << 20;
-/// A connection's bytes on their way, each way.
+/// Buffer size of a connection, in each direction.
 const PIPE: usize = 256 << 10;
-/// The state may be closed by another thread.
+/// Attempts to open the state, which another thread may still be closing.
 const OPENING: u32 = 200;
 
 pub(super) struct Cluster {
@@ -42,7 +43,7 @@ pub(super) struct Cluster {
     seed: u64,
     /// Members have the Kubernetes API.
     serves_api: bool,
-    /// What went wrong beyond the faults.
+    /// Failures that the injected faults do not explain.
     pub troubles: Arc<Mutex<Vec<String>>>,
 }
 
@@ -51,7 +52,7 @@ struct Member {
     disk: Arc<Disk>,
     running: Arc<Mutex<Option<Running>>>,
     starts: u64,
-    /// What its leaders do; none before the load begins.
+    /// The simulated controller; `None` before the workload starts.
     acting: Option<Acting>,
 }
 
@@ -102,7 +103,7 @@ impl Cluster {
         self.members[member].running.lock().is_none()
     }
 
-    /// From now on members do what leaders do.
+    /// Starts the simulated controller on every member.
     pub fn act(&mut self, acting: &Acting) {
         for member in &mut self.members {
             member.acting = Some(acting.clone());
@@ -112,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// Clients of a member. Each finds whatever process runs there when it connects.
+    /// A client of a member. It reaches whichever process runs there when it connects.
     pub fn client(&self, member: usize) -> Client {
         let running = Arc::clone(&self.members[member].running);
         let connect = tower::service_fn(move |_| {
@@ -199,7 +200,7 @@ impl Cluster {
         leaders.max_by_key(|(_, status)| status.term).map(|(at, _)| at)
     }
 
-    /// Has the leader hand over.
+    /// Transfers leadership to another member.
     pub async fn move_leader(&self) -> Result<()> {
         let leader = self.leader().context("no member leads")?;
         let handle = self.members[leader].running.lock().as_ref().map(|running| running.raft.handle.clone());

@@ -1,6 +1,7 @@
-//! The faults of a simulation, alone and in pairs, for times that are drawn.
+//! The faults of a simulation, alone and in pairs, with random durations.
 //!
-//! Always holds: no fault takes more than the store can bear for ever; all of them end before the next ones begin.
+//! Always holds: no fault does permanent damage beyond what the store tolerates, and all faults end before the next
+//! ones begin.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,7 +19,7 @@ enum Act {
     CrashLeader,
     CrashFollower,
     CrashAll,
-    /// Nothing reaches it, nothing of it arrives, or both.
+    /// Blocks the leader's incoming traffic, outgoing traffic, or both.
     CutLeader {
         inward: bool,
         outward: bool,
@@ -56,7 +57,7 @@ pub struct Faults(Vec<(&'static str, Act)>);
 
 impl Faults {
     fn new(mut acts: Vec<(&'static str, Act)>) -> Self {
-        // Whoever is down cannot be hurt otherwise.
+        // Crashes come last, because other faults have no effect on a crashed member.
         acts.sort_by_key(|(_, act)| matches!(act, Act::CrashLeader | Act::CrashFollower | Act::CrashAll));
         Self(acts)
     }
@@ -68,7 +69,8 @@ impl Faults {
         if dice.chance(400) || acts[0] == acts[1] || !can_come_together(&acts) {
             acts.truncate(1);
         }
-        // What is acknowledged too early is lost only if it was not synced yet, and healthy disks take no time for that.
+        // A write that is acknowledged too early is lost only if it is still unsynced, and healthy disks sync too fast
+        // for that.
         if matches!(acts[..], [(_, Act::CrashAll)]) && dice.chance(700) {
             acts.extend(ACTS.iter().find(|(_, act)| *act == Act::SlowDisks));
         }
@@ -105,7 +107,7 @@ impl fmt::Display for Faults {
 /// Longest sync of a slow disk.
 const SLOW: Duration = Duration::from_millis(400);
 
-/// What is done, and for how long.
+/// The chosen faults and their duration.
 pub(super) struct Draw {
     pub faults: Faults,
     pub lasts: Duration,
@@ -121,7 +123,7 @@ impl Draw {
         Self { faults, lasts: dice.millis(50, 6_000) }
     }
 
-    /// Does it, and returns to whom.
+    /// Injects the faults, and returns the affected members.
     pub async fn make(&self, cluster: &Cluster, dice: &mut Dice) -> Result<Vec<usize>> {
         let mut hurt = Vec::new();
         for (at, (_, act)) in self.faults.0.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! What controllers do on the member that leads: they look whether it leads, work for a while, and write in the name of its term. By then another
-//! may lead, and the write must not count any more.
+//! A simulated controller, to test fencing: it checks that its member leads, works for a while, and then writes with
+//! that term. If another member leads by then, the write must be rejected.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use pintle_store::{Store, StoreError};
 use crate::history::{Answer, Event, Outcome, Request};
 use crate::recorder::Recorder;
 
-/// Between two looks.
+/// Interval of the leadership checks.
 const LOOK: Duration = Duration::from_millis(200);
 /// The longest work, in milliseconds: longer than it takes to elect another leader.
 const WORK: u64 = 2_500;
@@ -62,7 +62,7 @@ impl Acting {
     }
 }
 
-/// Writes down what became of a request, also if its member crashed meanwhile.
+/// Records the outcome of a request on drop, even if its member crashed.
 struct Ending<'a> {
     recorder: &'a Recorder,
     op: u64,

@@ -1,12 +1,14 @@
-//! Whole members of a store on a simulated clock, network and disks, in one thread: hours of faults in minutes, drawn from a seed.
+//! Simulation testing: whole members of a store in one thread, on a simulated clock, network and disks. Runs hours of
+//! seeded faults in minutes.
 //!
-//! Real: everything of a server below its sockets: raft, the log's files, RocksDB, watches, leases, the etcd port with its HTTP/2, and the storage
-//! and the watch cache of the Kubernetes API. Clients,
-//! watches and the checker are those of a run with real members ([`crate::session`]), and so is the history that a simulation leaves.
-//! Simulated: time, the network between members, how long a sync takes, and what a loss of power leaves.
+//! Everything of a server below its sockets is real: Raft, the log files, RocksDB, watches, leases, the etcd port with
+//! its HTTP/2, and the storage and watch cache of the Kubernetes API. Clients, watches, checker and history are those
+//! of a run with real members ([`crate::session`]). Time, the network between members, sync latency and the effect of a
+//! power loss are simulated.
 //!
-//! Not exact: tokio wakes waiters in an order of its own, and RocksDB and file access have threads, for which the simulated clock waits. A seed
-//! draws the same faults, requests and delays again; two runs of it drift apart all the same, and a rare failure may need several.
+//! Runs are not fully deterministic: tokio wakes waiters in its own order, and RocksDB and file access use threads, for
+//! which the simulated clock waits. A seed repeats the faults, requests and delays, but two runs still drift apart, and
+//! a rare failure may need several.
 
 mod api;
 mod cluster;
@@ -36,19 +38,19 @@ use leaders::Acting;
 
 const PREFIX: &str = "/pintle-jepsen/";
 
-/// What a simulation is made of.
+/// The parameters of a simulation.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
-    /// How long faults are made, in simulated time.
+    /// How long to inject faults, in simulated time.
     pub time: Duration,
     pub members: usize,
-    /// Requests a simulated second, by all clients together.
+    /// Requests per simulated second, over all clients.
     pub rate: u32,
     pub value_bytes: usize,
     /// The Kubernetes API of each member, too.
     pub api: bool,
-    /// Which faults are made; any if there are none.
+    /// The faults to inject; empty means any.
     pub faults: Vec<Faults>,
     /// The command that runs the seed again.
     pub command: String,
@@ -108,7 +110,7 @@ async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, P
     let mut unhealed = Vec::new();
     let recorders = std::iter::once(&session.recorder).chain(objects.as_ref().map(Objects::recorder));
     let recorders: Vec<Recorder> = recorders.cloned().collect();
-    // What does not heal is a finding, and the end of the faults.
+    // A failure to heal is a finding, and ends the faults.
     if let Err(error) = harm(plan, &mut cluster, &recorders).await {
         unhealed.push(format!("{error:#}"));
     }

@@ -20,10 +20,10 @@ const SHOWN_BY: [(Bug, &str); 1] = [(Bug::AcknowledgedBeforeSync, "cut-power-all
 /// Simulated time of a seed.
 const TIME: Duration = Duration::from_secs(60);
 
-/// Plants one bug after the other and looks for it; `name` chooses one. Says for each what showed it.
+/// Plants each bug in turn, or only `name`, and searches for it. Prints the seed that found each.
 ///
 /// # Errors
-/// If a bug is not found, or one where there is none.
+/// If a bug is not found, or a violation appears without one.
 pub fn find_all(name: Option<&str>) -> Result<()> {
     if !planted::POSSIBLE {
         bail!("this is a release: no bug can be planted into it; scripts/fuzz makes a build in which that is possible");
@@ -61,7 +61,7 @@ fn find(name: Option<&str>, dir: &Path) -> Result<()> {
     if missed.is_empty() { Ok(()) } else { bail!("not found: {}", missed.join(", ")) }
 }
 
-/// Runs seeds on all cores until one shows something, and tells which and what.
+/// Runs seeds on all cores until one finds a violation. Returns that seed and its verdict.
 fn look_for(budget: u64, dir: &Path, faults: &[Faults], keeps: bool) -> Result<Option<(u64, String)>> {
     let (next, found) = (AtomicU64::new(1), Mutex::new(None));
     let work = || -> Result<()> {
@@ -79,12 +79,12 @@ fn look_for(budget: u64, dir: &Path, faults: &[Faults], keeps: bool) -> Result<O
     Ok(found.into_inner())
 }
 
-/// Where the history stays of a seed that should have shown nothing.
+/// Path at which the history of a seed that should have passed is saved.
 fn kept(seed: u64) -> PathBuf {
     std::env::temp_dir().join(format!("pintle-seed-{seed}.jsonl"))
 }
 
-/// What a seed shows, if anything.
+/// Runs one seed, and returns its violation, if any.
 fn look(seed: u64, dir: &Path, faults: &[Faults], keeps: bool) -> Result<Option<String>> {
     let dir = dir.join(format!("seed-{seed}"));
     std::fs::create_dir_all(&dir)?;

@@ -1,4 +1,4 @@
-//! Many seeds, one on each core, with a line for each. What a seed leaves is kept only if it shows something.
+//! Runs many seeds, one per core, and prints a line for each. A seed's files are kept only if it does not pass.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use super::{Plan, run};
 use crate::judge::{Expectations, Outcome, judge};
 use crate::results;
 
-/// What a simulation may need for its files.
+/// Disk space that one simulation may need.
 const ROOM: u64 = 1 << 30;
 
 /// A file system in memory, where there is one.
@@ -27,7 +27,8 @@ pub struct Total {
     pub unknown: u64,
 }
 
-/// Where simulated disks are: in memory if there is room, since syncs take simulated time and real ones would only cost real time.
+/// The directory for simulated disks: in memory if there is enough space, because syncs take simulated time and real
+/// ones would only slow the run.
 pub fn place() -> PathBuf {
     let memory = Path::new(MEMORY);
     let free = statvfs(memory).map_or(0, |found| found.blocks_available().saturating_mul(found.fragment_size()));
@@ -65,10 +66,10 @@ pub fn run_all(plan: &Plan, count: u64, dir: &Path, out: &Path) -> Result<Total>
     Ok(total)
 }
 
-/// Has every core do `work`, but no more than `most`.
+/// Runs `work` on every core, with at most `most` threads.
 ///
 /// # Errors
-/// The first of any.
+/// The first error of any thread.
 pub(super) fn on_all_cores(most: u64, work: impl Fn() -> Result<()> + Copy + Send) -> Result<()> {
     std::thread::scope(|scope| {
         let started: Vec<_> = (0..threads().min(most)).map(|_| scope.spawn(work)).collect();
