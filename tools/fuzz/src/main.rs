@@ -1,9 +1,9 @@
-//! The fuzzer: gives ever new bytes, chosen by the code that they reach, to one of the targets that the crates offer (their modules
-//! `fuzzing`). `scripts/fuzz` builds it, with what counts the code that is reached, and runs it.
+//! The fuzzer: feeds coverage-guided input to one of the targets in the crates' `fuzzing` modules. `scripts/fuzz`
+//! builds it with coverage instrumentation and runs it.
 //!
-//! - `PINTLE_FUZZ`: the target; `list` prints the names of all. `planted` is none of them: with it the simulation of whole members shows that it
-//!   finds the bugs that this build can plant into itself; `planted=NAME` looks for one.
-//! - `PINTLE_FUZZ_SEEDS`: a directory into which the target's first inputs are written before it begins.
+//! - `PINTLE_FUZZ`: the target; `list` prints all names. `planted` is not a target: it checks that the simulation of
+//!   whole members finds the bugs that this build can plant into itself. `planted=NAME` checks one bug.
+//! - `PINTLE_FUZZ_SEEDS`: a directory into which the target's seed inputs are written before the run.
 #![no_main]
 
 use std::path::PathBuf;
