@@ -27,7 +27,7 @@ use crate::core::{
 use crate::fatal::{Fatal, FatalCell};
 use crate::limits;
 use crate::machine::{Committed, Flusher, Payload, StateMachine, Watched};
-use crate::recent::{Kept, Recent};
+use crate::recent::{Recent, Retention};
 use crate::snapshot::{Snapshot, SnapshotDir, Snapshots, Temporary};
 use crate::thread::Running;
 use crate::wire;
@@ -100,9 +100,9 @@ impl Applying {
     }
 
     /// Entries to keep in the log after a snapshot that ends with `snapshot`.
-    pub fn kept(&self, snapshot: u64) -> Kept {
+    pub fn kept(&self, snapshot: u64) -> Retention {
         let [recent, held] = self.recent.lock().each_ref().map(Recent::first);
-        Kept { snapshot, recent, held, entries: self.policy.entries_kept }
+        Retention { snapshot, recent, held, entries: self.policy.entries_kept }
     }
 
     /// Whether so much was applied since the last snapshot that the next one is due.
@@ -276,18 +276,18 @@ impl Worker {
     fn perform(&mut self, task: Task) -> bool {
         match task {
             Task::Apply(items) => self.apply_all(items),
-            Task::Barrier(done) => answer(done, self.outcome()),
+            Task::Barrier(done) => respond(done, self.outcome()),
             Task::Checkpoint(dir, done) => {
                 let result = self.outcome().and_then(|()| self.checkpoint(dir));
-                answer(done, result);
+                respond(done, result);
             }
             Task::Install(dir, meta, done) => {
                 let result = self.outcome().and_then(|()| self.install(&dir, &meta));
-                answer(done, self.finally(result));
+                respond(done, self.record_failure(result));
             }
             Task::Flush(done) => {
                 let result = self.outcome().and_then(|()| self.machine.flush());
-                answer(done, self.finally(result));
+                respond(done, self.record_failure(result));
             }
             Task::Stop => return false,
         }
@@ -299,7 +299,7 @@ impl Worker {
     }
 
     /// Records the first error as fatal. Nothing is applied after it.
-    fn finally<T>(&mut self, result: io::Result<T>) -> io::Result<T> {
+    fn record_failure<T>(&mut self, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result
             && self.failed.is_none()
         {
@@ -315,7 +315,7 @@ impl Worker {
                 return;
             }
             let result = self.apply(entry);
-            if let Ok(replies) = self.finally(result)
+            if let Ok(replies) = self.record_failure(result)
                 && let Some(responder) = responder
             {
                 responder.send(Replies(replies));
@@ -398,7 +398,7 @@ impl Worker {
     }
 }
 
-fn answer<T>(done: oneshot::Sender<T>, result: T) {
+fn respond<T>(done: oneshot::Sender<T>, result: T) {
     // The caller may have been cancelled. The task's effect remains.
     let _ = done.send(result);
 }
@@ -408,15 +408,15 @@ impl Machine {
         Arc::clone(&self.applying)
     }
 
-    async fn ask<T>(&self, task: impl FnOnce(oneshot::Sender<io::Result<T>>) -> Task) -> io::Result<T> {
-        let (done, answer) = oneshot::channel();
+    async fn run_task<T>(&self, task: impl FnOnce(oneshot::Sender<io::Result<T>>) -> Task) -> io::Result<T> {
+        let (done, outcome) = oneshot::channel();
         self.tasks.send(task(done)).await.map_err(|_| stopped())?;
-        answer.await.map_err(|_| stopped())?
+        outcome.await.map_err(|_| stopped())?
     }
 
     /// Checkpoints the applied state. This is cheap, because the snapshot builder syncs the files.
     async fn checkpoint(&self) -> io::Result<Made> {
-        self.ask(Task::Barrier).await?;
+        self.run_task(Task::Barrier).await?;
         if let Some(current) = self.snapshots.current()
             && !self.has_applied_since(&current)
         {
@@ -424,7 +424,7 @@ impl Machine {
             return Ok(Made::Existing(current));
         }
         let dir = self.snapshots.temporary()?;
-        let (dir, meta) = self.ask(|done| Task::Checkpoint(dir, done)).await?;
+        let (dir, meta) = self.run_task(|done| Task::Checkpoint(dir, done)).await?;
         Ok(Made::New(dir, meta))
     }
 
@@ -438,7 +438,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<RaftLogId>, StoredMembership)> {
-        self.ask(Task::Barrier).await?;
+        self.run_task(Task::Barrier).await?;
         Ok(self.applying.state.lock().clone())
     }
 
@@ -481,7 +481,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             snapshots.copy(&current)
         });
         let dir = copy.await.map_err(io::Error::other)??;
-        self.ask(|done| Task::Install(dir, meta.clone(), done)).await?;
+        self.run_task(|done| Task::Install(dir, meta.clone(), done)).await?;
         tracing::info!(index = next_index(meta.last_log_id).saturating_sub(1), "applied snapshot");
         Ok(())
     }

@@ -15,7 +15,7 @@ pub(crate) struct Receiver<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     state: Mutex<State<T>>,
-    told: Notify,
+    notify: Notify,
 }
 
 struct State<T> {
@@ -32,7 +32,7 @@ pub(crate) struct Closed;
 /// Creates the channel. It is unbounded: senders limit the commands, bytes or reads themselves.
 pub(crate) fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let state = Mutex::new(State { waiting: Vec::new(), wanted: 1, closed: false });
-    let shared = Arc::new(Shared { state, told: Notify::new() });
+    let shared = Arc::new(Shared { state, notify: Notify::new() });
     (Sender(Arc::clone(&shared)), Receiver(shared))
 }
 
@@ -54,7 +54,7 @@ impl<T> Sender<T> {
             arrived == 1 || arrived == state.wanted
         };
         if wakes {
-            self.0.told.notify_one();
+            self.0.notify.notify_one();
         }
         Ok(())
     }
@@ -76,7 +76,7 @@ impl<T> Receiver<T> {
                 }
                 state.wanted = wanted;
             }
-            self.0.told.notified().await;
+            self.0.notify.notified().await;
         }
     }
 
@@ -112,7 +112,7 @@ mod tests {
         sender.send(1).expect("open");
         assert!((&mut several).now_or_never().is_none());
         sender.send(2).expect("open");
-        let woken = |receiver: &Receiver<i32>| receiver.0.told.notified().now_or_never().is_some();
+        let woken = |receiver: &Receiver<i32>| receiver.0.notify.notified().now_or_never().is_some();
         assert!(!woken(&receiver), "not for the second");
         sender.send(3).expect("open");
         assert!(several.now_or_never().is_some());

@@ -24,7 +24,7 @@ use crate::{fence, limits, read};
 
 /// The outcome of probing the founders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
+enum Decision {
     /// A majority has no cluster.
     Found,
     /// A cluster exists.
@@ -53,7 +53,7 @@ pub(crate) async fn run(node: Arc<Node>, has_log: bool, step: Duration, heartbea
 async fn enter(node: &Node, has_log: bool, step: Duration) {
     let founder = node.founders.contains_key(&node.me().id);
     let joining = node.joining.load(Ordering::Acquire);
-    if founder && !has_log && (!joining || ask_founders(node).await == Answer::Found) {
+    if founder && !has_log && (!joining || probe_founders(node).await == Decision::Found) {
         admit(node);
         return found(node, step).await;
     }
@@ -103,28 +103,28 @@ async fn found(node: &Node, step: Duration) {
     }
 }
 
-async fn ask_founders(node: &Node) -> Answer {
+async fn probe_founders(node: &Node) -> Decision {
     loop {
-        let answer = probe(node).await;
-        if answer != Answer::Unclear {
-            return answer;
+        let decision = probe(node).await;
+        if decision != Decision::Unclear {
+            return decision;
         }
         clock::sleep(limits::PROBE_RETRY).await;
     }
 }
 
-async fn probe(node: &Node) -> Answer {
+async fn probe(node: &Node) -> Decision {
     let others = node.founders.keys().filter(|id| **id != node.me().id);
-    let mut answers: FuturesUnordered<_> =
+    let mut responses: FuturesUnordered<_> =
         others.filter_map(|id| node.link(*id)).map(|link| async move { link.probe().await }).collect();
     let majority = node.founders.len() / 2 + 1;
     let mut fresh = 1;
-    while let Some(answer) = answers.next().await {
-        match answer {
-            Ok(answer) if answer.established => return Answer::Join,
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(response) if response.established => return Decision::Join,
             Ok(_) => fresh += 1,
             Err(error) => tracing::debug!(%error, "a founder does not respond"),
         }
     }
-    if fresh >= majority && !node.is_established() { Answer::Found } else { Answer::Unclear }
+    if fresh >= majority && !node.is_established() { Decision::Found } else { Decision::Unclear }
 }

@@ -39,17 +39,17 @@ use crate::transport::client::Link;
 pub(crate) struct Tally {
     sets: Vec<BTreeSet<u64>>,
     /// Voters that have agreed. For a read, this means that they have not voted in a later term.
-    faithful: BTreeSet<u64>,
+    agreed: BTreeSet<u64>,
 }
 
 impl Tally {
     /// Creates an empty tally for the voters of `membership`.
     pub fn of(membership: &StoredMembership) -> Self {
-        Self { sets: membership.membership().get_joint_config().clone(), faithful: BTreeSet::new() }
+        Self { sets: membership.membership().get_joint_config().clone(), agreed: BTreeSet::new() }
     }
 
     pub fn count(&mut self, voter: u64) {
-        self.faithful.insert(voter);
+        self.agreed.insert(voter);
     }
 
     pub fn voters(&self) -> BTreeSet<u64> {
@@ -62,7 +62,7 @@ impl Tally {
 
     /// Whether there is a majority if `more` agree as well.
     fn would_be_majority(&self, more: &[u64]) -> bool {
-        let counts = |voter: &&u64| self.faithful.contains(voter) || more.contains(voter);
+        let counts = |voter: &&u64| self.agreed.contains(voter) || more.contains(voter);
         self.sets.iter().all(|set| set.iter().filter(counts).count() > set.len() / 2)
     }
 
@@ -89,9 +89,9 @@ impl Node {
         began.map_err(|_| Refused::NotLeader(None))?;
         // Take the index before contacting the quorum. An entry that is acknowledged later is concurrent with the read,
         // which need not see it. The quorum then proves that no later term had committed anything at this point.
-        let index = self.applying.begun().max(self.links.told());
+        let index = self.applying.begun().max(self.links.commit_sent());
         if !planted::is(Bug::StaleRead) {
-            self.ask_voters(term).await?;
+            self.confirm_with_quorum(term).await?;
         }
         Ok(index)
     }
@@ -115,7 +115,7 @@ impl Node {
         }
     }
 
-    async fn ask_voters(&self, term: u64) -> Result<(), Refused> {
+    async fn confirm_with_quorum(&self, term: u64) -> Result<(), Refused> {
         let me = self.me().id;
         let mut tally = Tally::of(&self.membership());
         if self.newest_term().is_ok_and(|newest| newest <= term) {
@@ -123,30 +123,30 @@ impl Node {
         }
         let others = tally.voters().into_iter().filter(|voter| *voter != me);
         let mut links: Vec<Arc<Link>> = others.filter_map(|voter| self.link(voter)).collect();
-        links.sort_by_cached_key(|link| link.distance());
+        links.sort_by_cached_key(|link| link.rtt_micros());
         let ids: Vec<u64> = links.iter().map(|link| link.id).collect();
         let mut later = links.split_off(tally.needed(&ids));
         let ask = async |link: Arc<Link>| (link.newest_term(self.lease).await, link);
-        let mut answers: FuturesUnordered<_> = links.iter().cloned().map(ask).collect();
-        let mut late = pin!(clock::sleep(patience(&links)));
+        let mut responses: FuturesUnordered<_> = links.iter().cloned().map(ask).collect();
+        let mut late = pin!(clock::sleep(hedge_delay(&links)));
         while !tally.is_majority() {
-            let answer = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                answer = answers.next() => answer,
+                response = responses.next() => response,
                 () = &mut late, if !later.is_empty() => {
-                    links.iter().filter(|link| !tally.faithful.contains(&link.id)).for_each(|link| link.is_late());
-                    answers.extend(later.drain(..).map(ask));
+                    links.iter().filter(|link| !tally.agreed.contains(&link.id)).for_each(|link| link.mark_late());
+                    responses.extend(later.drain(..).map(ask));
                     continue;
                 }
             };
-            match answer {
+            match response {
                 Some((Ok(newest), link)) if newest <= term => tally.count(link.id),
                 // A voter has moved on to a later term, whose leader may have committed entries that this one lacks.
                 Some((Ok(_), _)) => return Err(Refused::NotLeader(None)),
                 Some((Err(status), link)) => {
                     tracing::debug!(voter = link.id, %status, "voter did not report its term");
-                    link.is_late();
-                    answers.extend(later.drain(..).map(ask));
+                    link.mark_late();
+                    responses.extend(later.drain(..).map(ask));
                 }
                 None => return Err(Refused::NotLeader(None)),
             }
@@ -157,10 +157,10 @@ impl Node {
 
 /// How long to wait for the voters in `asked` before asking the others too. A peer that was late before does not extend
 /// it.
-fn patience(asked: &[Arc<Link>]) -> Duration {
-    let distances = asked.iter().map(|link| link.distance()).filter(|distance| *distance < u64::MAX);
-    let twice = Duration::from_micros(distances.max().unwrap_or(0).saturating_mul(2));
-    twice.clamp(limits::CONFIRM_PATIENCE, limits::CONFIRM_PATIENCE_MOST)
+fn hedge_delay(asked: &[Arc<Link>]) -> Duration {
+    let rtts = asked.iter().map(|link| link.rtt_micros()).filter(|rtt_micros| *rtt_micros < u64::MAX);
+    let twice = Duration::from_micros(rtts.max().unwrap_or(0).saturating_mul(2));
+    twice.clamp(limits::CONFIRM_HEDGE_MIN, limits::CONFIRM_HEDGE_MAX)
 }
 
 #[cfg(test)]
@@ -169,12 +169,12 @@ mod tests {
 
     #[test]
     fn a_majority_is_one_of_every_set() {
-        let tally = |sets: &[&[u64]], faithful: &[u64]| Tally {
+        let tally = |sets: &[&[u64]], agreed: &[u64]| Tally {
             sets: sets.iter().map(|set| set.iter().copied().collect()).collect(),
-            faithful: faithful.iter().copied().collect(),
+            agreed: agreed.iter().copied().collect(),
         };
-        let check = |sets: &[&[u64]], faithful: &[u64], want: bool| {
-            assert_eq!(tally(sets, faithful).is_majority(), want, "{sets:?} {faithful:?}");
+        let check = |sets: &[&[u64]], agreed: &[u64], want: bool| {
+            assert_eq!(tally(sets, agreed).is_majority(), want, "{sets:?} {agreed:?}");
         };
         check(&[&[1]], &[1], true);
         check(&[&[1, 2]], &[1], false);

@@ -41,26 +41,26 @@ pub(crate) struct Responder<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
 impl<T> Responder<T> {
     /// `callback` must not block.
-    pub fn new(tell: impl FnOnce(Option<T>) + Send + 'static) -> Self {
-        Self(Some(Box::new(tell)))
+    pub fn new(callback: impl FnOnce(Option<T>) + Send + 'static) -> Self {
+        Self(Some(Box::new(callback)))
     }
 
-    fn tell(&mut self, result: Option<T>) {
-        if let Some(tell) = self.0.take() {
-            tell(result);
+    fn complete(&mut self, result: Option<T>) {
+        if let Some(callback) = self.0.take() {
+            callback(result);
         }
     }
 }
 
 impl<T: OptionalSend + 'static> openraft::raft::responder::Responder<TypeConfig, T> for Responder<T> {
     fn on_complete(mut self, result: T) {
-        self.tell(Some(result));
+        self.complete(Some(result));
     }
 }
 
 impl<T> Drop for Responder<T> {
     fn drop(&mut self) {
-        self.tell(None);
+        self.complete(None);
     }
 }
 

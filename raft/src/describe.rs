@@ -11,7 +11,7 @@ use pintle_proto::raft_v1::consensus_client::ConsensusClient;
 use crate::core::{Record, StoredMembership};
 use crate::identity;
 use crate::machine::Peer;
-use crate::meters::Traffic;
+use crate::metrics::Traffic;
 use crate::node::Node;
 use crate::options::{Peering, StartError};
 use crate::transport::over_tcp;
@@ -71,10 +71,10 @@ pub async fn describe(peering: &Peering, address: &str) -> Result<Description, D
 pub async fn describe_member(peering: &Peering, peer: &Peer) -> Result<Description, DescribeError> {
     let failed = |reason: String| DescribeError { address: peer.peer_addr.clone(), reason };
     let mut client = ConsensusClient::new(over_tcp(peering, &[])(&Record::from(peer.clone()), Traffic::default()));
-    let answer = clock::timeout(limits::PROBE_TIMEOUT, client.describe(pb::DescribeRequest {})).await;
-    let answer = answer.map_err(|_| failed(format!("no answer within {:?}", limits::PROBE_TIMEOUT)))?;
+    let response = clock::timeout(limits::PROBE_TIMEOUT, client.describe(pb::DescribeRequest {})).await;
+    let response = response.map_err(|_| failed(format!("no answer within {:?}", limits::PROBE_TIMEOUT)))?;
     let pb::DescribeResponse { cluster_id, members, index } =
-        answer.map_err(|status| failed(status.message().to_owned()))?.into_inner();
+        response.map_err(|status| failed(status.message().to_owned()))?.into_inner();
     Ok(Description { cluster_id, members: members.into_iter().map(wire::from_member).collect(), index })
 }
 

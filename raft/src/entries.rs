@@ -31,7 +31,7 @@ use pintle_base::clock::{self, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::core::{Responder, TypeConfig};
-use crate::leading::{Answer, Batch, Part, ReplyTo};
+use crate::leading::{Batch, BatchResult, Part, ReplyTo};
 use crate::limits;
 use crate::node::Node;
 use crate::refusal::{Refused, not_leader};
@@ -39,8 +39,8 @@ use crate::wire;
 
 /// Builds entries from the waiting parts until the node stops, then rejects the parts that still wait.
 pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
-    let room = Arc::new(Semaphore::new(limits::ENTRIES_UNDER_WAY));
-    let mut under_way = VecDeque::new();
+    let permits = Arc::new(Semaphore::new(limits::ENTRIES_IN_FLIGHT));
+    let mut in_flight = VecDeque::new();
     let mut waiting = VecDeque::new();
     let mut own_first = true;
     loop {
@@ -49,23 +49,23 @@ pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
             tokio::select! {
                 biased;
                 () = node.stop.cancelled() => break,
-                next = expiring(&mut under_way, parts.recv()) => match next {
+                next = expiring(&mut in_flight, parts.recv()) => match next {
                     Some(part) => waiting.push_back(part),
                     None => return,
                 },
             }
         }
         node.links.set_filling(true);
-        let room = expiring(&mut under_way, Arc::clone(&room).acquire_owned());
-        let Ok(permit) = room.await else { return };
-        expiring(&mut under_way, node.wait_until_applied_enough()).await;
+        let permits = expiring(&mut in_flight, Arc::clone(&permits).acquire_owned());
+        let Ok(permit) = permits.await else { return };
+        expiring(&mut in_flight, node.wait_until_applied_enough()).await;
         waiting.extend(std::iter::from_fn(|| parts.try_recv().ok()));
         let batches = gather(&mut waiting, &mut own_first).await;
         if batches.is_empty() {
             continue;
         }
         let entry = propose(&node, batches, permit).await;
-        under_way.push_back((clock::now() + limits::COMMIT_TIMEOUT, entry));
+        in_flight.push_back((clock::now() + limits::COMMIT_TIMEOUT, entry));
     }
     parts.close();
     waiting.extend(std::iter::from_fn(|| parts.try_recv().ok()));
@@ -77,13 +77,13 @@ pub(crate) async fn run(mut parts: mpsc::Receiver<Part>, node: Arc<Node>) {
 }
 
 /// Waits for `done`, and meanwhile times out entries that were not applied by their deadline.
-async fn expiring<T>(under_way: &mut VecDeque<(Instant, Arc<ProposedEntry>)>, done: impl Future<Output = T>) -> T {
+async fn expiring<T>(in_flight: &mut VecDeque<(Instant, Arc<ProposedEntry>)>, done: impl Future<Output = T>) -> T {
     let mut done = std::pin::pin!(done);
     loop {
-        while under_way.front().is_some_and(|(_, entry)| entry.is_settled()) {
-            under_way.pop_front();
+        while in_flight.front().is_some_and(|(_, entry)| entry.is_settled()) {
+            in_flight.pop_front();
         }
-        let Some((until, entry)) = under_way.front() else { return done.await };
+        let Some((until, entry)) = in_flight.front() else { return done.await };
         tokio::select! {
             biased;
             result = &mut done => return result,
@@ -154,18 +154,18 @@ impl ProposedEntry {
     }
 
     /// Takes the responder's result. `None`, a dropped responder, leaves the outcome unknown, but only if the core had taken the entry.
-    fn answered(&self, result: Option<ClientWriteResult<TypeConfig>>) {
-        let answer = match result {
-            Some(result) => answer(result),
+    fn on_result(&self, result: Option<ClientWriteResult<TypeConfig>>) {
+        let outcome = match result {
+            Some(result) => from_openraft(result),
             None => {
                 if let State::HandedOver { lost, .. } = &mut *self.0.lock() {
                     *lost = true;
                     return;
                 }
-                no_answer()
+                no_result()
             }
         };
-        self.settle(answer);
+        self.settle(outcome);
     }
 
     /// Records whether openraft's core accepted the entry.
@@ -177,7 +177,7 @@ impl ProposedEntry {
         match std::mem::replace(&mut *state, State::Settled) {
             State::HandedOver { batches, lost: true } => {
                 drop(state);
-                batches.tell(no_answer());
+                batches.deliver(no_result());
             }
             State::HandedOver { batches, lost: false } | State::Taken(batches) => *state = State::Taken(batches),
             State::Settled => (),
@@ -189,25 +189,25 @@ impl ProposedEntry {
     }
 
     /// Delivers the result to the batches. Only the first result counts.
-    fn settle(&self, answer: Answer) {
+    fn settle(&self, outcome: BatchResult) {
         let before = std::mem::replace(&mut *self.0.lock(), State::Settled);
         if let State::HandedOver { batches, .. } | State::Taken(batches) = before {
-            batches.tell(answer);
+            batches.deliver(outcome);
         }
     }
 }
 
-fn no_answer() -> Answer {
+fn no_result() -> BatchResult {
     Err(Refused::Unknown("raft stopped before it answered".to_owned()))
 }
 
 impl Recipients {
-    fn tell(self, answer: Answer) {
+    fn deliver(self, outcome: BatchResult) {
         let Self { batches, permit } = self;
         drop(permit); // the next entry need not wait until every caller is notified
-        let answers = divide(answer, batches.iter().map(|(count, _)| *count));
-        for ((_, reply_to), answer) in batches.into_iter().zip(answers) {
-            reply_to.send(answer);
+        let outcomes = divide(outcome, batches.iter().map(|(count, _)| *count));
+        for ((_, reply_to), outcome) in batches.into_iter().zip(outcomes) {
+            reply_to.send(outcome);
         }
     }
 }
@@ -222,14 +222,14 @@ async fn propose(node: &Node, batches: Vec<Batch>, permit: OwnedSemaphorePermit)
     }
     let entry = Arc::new(ProposedEntry::new(recipients));
     let settling = Arc::clone(&entry);
-    let responder = Responder::new(move |result| settling.answered(result));
+    let responder = Responder::new(move |result| settling.on_result(result));
     let handed = node.raft.client_write_ff(wire::encode_batch(commands), Some(responder)).await;
     entry.handed_over(handed.is_ok());
     entry
 }
 
 /// Converts the result of an openraft write.
-fn answer(result: ClientWriteResult<TypeConfig>) -> Answer {
+fn from_openraft(result: ClientWriteResult<TypeConfig>) -> BatchResult {
     match result {
         Ok(response) => Ok(response.data.0),
         Err(ClientWriteError::ForwardToLeader(forward)) => Err(not_leader(&forward)),
@@ -239,9 +239,9 @@ fn answer(result: ClientWriteResult<TypeConfig>) -> Answer {
 
 /// Splits the result of an entry into one result for each batch. An entry has one reply per command. With any other
 /// count the replies cannot be attributed, and the outcome is unknown.
-fn divide(answer: Answer, counts: impl Iterator<Item = usize> + Clone) -> Vec<Answer> {
+fn divide(outcome: BatchResult, counts: impl Iterator<Item = usize> + Clone) -> Vec<BatchResult> {
     let expected: usize = counts.clone().sum();
-    let refused = match answer {
+    let refused = match outcome {
         Ok(replies) if replies.len() == expected => {
             let mut replies = replies.into_iter();
             return counts.map(|count| Ok(replies.by_ref().take(count).collect())).collect();
@@ -254,7 +254,7 @@ fn divide(answer: Answer, counts: impl Iterator<Item = usize> + Clone) -> Vec<An
 
 impl Node {
     /// Queues a batch for the next entry. It is proposed only if this member is the leader.
-    pub async fn hand_in(&self, batch: Batch) {
+    pub async fn submit(&self, batch: Batch) {
         if self.is_stopping() {
             return batch.give_back();
         }
@@ -264,10 +264,10 @@ impl Node {
     }
 
     /// Like [`Node::submit`], and waits for the result.
-    pub async fn propose_as_leader(&self, commands: Vec<Bytes>) -> Answer {
-        let (reply, answer) = oneshot::channel();
-        self.hand_in(Batch::new(commands, ReplyTo::Task(reply))).await;
-        answer.await.unwrap_or_else(|_| no_answer())
+    pub async fn propose_as_leader(&self, commands: Vec<Bytes>) -> BatchResult {
+        let (reply, outcome) = oneshot::channel();
+        self.submit(Batch::new(commands, ReplyTo::Task(reply))).await;
+        outcome.await.unwrap_or_else(|_| no_result())
     }
 }
 
@@ -304,7 +304,7 @@ mod tests {
         let (sender, mut first) = oneshot::channel();
         let told = Arc::new(Mutex::new(None));
         let tell = Arc::clone(&told);
-        let second = ReplyTo::Callback(Box::new(move |answer| *tell.lock() = Some(answer)));
+        let second = ReplyTo::Callback(Box::new(move |outcome| *tell.lock() = Some(outcome)));
         let entry = entry_of(vec![(1, ReplyTo::Task(sender)), (1, second)]);
         entry.settle(Ok(vec![reply("a"), reply("b")]));
         entry.settle(Err(Refused::Stopped));
@@ -316,7 +316,7 @@ mod tests {
             let (sender, mut lost) = oneshot::channel();
             let entry = entry_of(vec![(1, ReplyTo::Task(sender))]);
             let settling = Arc::clone(&entry);
-            let responder = Responder::new(move |result| settling.answered(result));
+            let responder = Responder::new(move |result| settling.on_result(result));
             if dropped_first {
                 drop(responder);
                 assert!(!entry.is_settled());
@@ -341,16 +341,16 @@ mod tests {
         let (settled, entry) = (entry_of(vec![(1, ReplyTo::Task(gone))]), entry_of(vec![(1, ReplyTo::Task(sender))]));
         settled.settle(Ok(vec![reply("a")]));
         let began = clock::now();
-        let mut under_way: VecDeque<_> =
+        let mut in_flight: VecDeque<_> =
             [settled, entry].map(|entry| (clock::now() + limits::COMMIT_TIMEOUT, entry)).into();
-        expiring(&mut under_way, clock::sleep(limits::COMMIT_TIMEOUT * 2)).await;
-        assert_eq!((under_way.len(), began.elapsed()), (0, limits::COMMIT_TIMEOUT * 2));
+        expiring(&mut in_flight, clock::sleep(limits::COMMIT_TIMEOUT * 2)).await;
+        assert_eq!((in_flight.len(), began.elapsed()), (0, limits::COMMIT_TIMEOUT * 2));
         assert!(matches!(late.await, Ok(Err(Refused::Unknown(reason))) if reason.starts_with("not committed within")));
     }
 
-    fn batch(commands: usize) -> (Part, oneshot::Receiver<Answer>) {
-        let (answer, listener) = oneshot::channel();
-        (Part::Batch(Batch::new(vec![reply("x"); commands], ReplyTo::Task(answer))), listener)
+    fn batch(commands: usize) -> (Part, oneshot::Receiver<BatchResult>) {
+        let (outcome, listener) = oneshot::channel();
+        (Part::Batch(Batch::new(vec![reply("x"); commands], ReplyTo::Task(outcome))), listener)
     }
 
     fn counts(batches: &[Batch]) -> Vec<usize> {

@@ -24,7 +24,7 @@ use crate::node::Node;
 use crate::wire;
 
 /// Builds this member's response to a probe.
-pub(crate) fn testimony(node: &Node) -> pb::ProbeResponse {
+pub(crate) fn probe_response(node: &Node) -> pb::ProbeResponse {
     let membership = node.membership();
     let known = membership.membership().nodes().next().is_some();
     pb::ProbeResponse {
@@ -47,31 +47,31 @@ struct Round {
 
 /// How many of the other voters responded in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heard {
+enum Coverage {
     TooFew,
     /// A majority of the others.
     Majority,
     /// All others.
-    Everybody,
+    All,
 }
 
 impl Round {
-    fn note(&mut self, from: u64, answer: pb::ProbeResponse) {
-        let Ok(vote) = answer.vote.map(|vote| wire::from_vote(Some(vote))).transpose() else { return };
-        if let Some(Ok((log_id, membership))) = answer.membership.map(wire::from_membership) {
+    fn note(&mut self, from: u64, response: pb::ProbeResponse) {
+        let Ok(vote) = response.vote.map(|vote| wire::from_vote(Some(vote))).transpose() else { return };
+        if let Some(Ok((log_id, membership))) = response.membership.map(wire::from_membership) {
             let stored = StoredMembership::new(log_id, membership);
             if self.newest.as_ref().is_none_or(|newest| newest.log_id() < stored.log_id()) {
                 self.newest = Some(stored);
             }
         }
-        if !answer.joining {
+        if !response.joining {
             self.votes.insert(from, vote);
         }
     }
 
     /// Evaluates the responses against the newest membership that any responder knows, or against `given` if none knows
     /// one. During joint consensus the responses must suffice for both voter sets.
-    fn heard(&self, me: u64, given: &BTreeSet<u64>) -> Heard {
+    fn heard(&self, me: u64, given: &BTreeSet<u64>) -> Coverage {
         let sets = match &self.newest {
             Some(newest) => newest.membership().get_joint_config().clone(),
             None => vec![given.clone()],
@@ -81,17 +81,17 @@ impl Round {
             let (total, answered) = others
                 .fold((0, 0), |(total, answered), id| (total + 1, answered + usize::from(self.votes.contains_key(id))));
             match (total, answered) {
-                (total, answered) if total == answered => Heard::Everybody,
-                (total, answered) if answered > total / 2 => Heard::Majority,
-                _ => Heard::TooFew,
+                (total, answered) if total == answered => Coverage::All,
+                (total, answered) if answered > total / 2 => Coverage::Majority,
+                _ => Coverage::TooFew,
             }
         };
-        let rank = |heard: &Heard| match heard {
-            Heard::TooFew => 0,
-            Heard::Majority => 1,
-            Heard::Everybody => 2,
+        let rank = |heard: &Coverage| match heard {
+            Coverage::TooFew => 0,
+            Coverage::Majority => 1,
+            Coverage::All => 2,
         };
-        sets.iter().map(of).min_by_key(rank).unwrap_or(Heard::TooFew)
+        sets.iter().map(of).min_by_key(rank).unwrap_or(Coverage::TooFew)
     }
 
     fn newest_term(&self) -> Option<u64> {
@@ -106,14 +106,14 @@ pub(crate) async fn learn(node: &Node) {
     let mut known = node.given.clone();
     loop {
         let began = clock::now();
-        let round = ask(node, &known).await;
+        let round = probe_all(node, &known).await;
         match round.heard(node.me().id, &given) {
             // Any candidate that got the lost vote has responded itself, with that term or a later one.
-            Heard::Everybody if take(node, round.newest_term()).await => break,
+            Coverage::All if adopt_term(node, round.newest_term()).await => break,
             // A silent candidate may still be collecting votes in a term that no responder has seen. So a majority
             // counts only once such an election has ended.
-            Heard::Majority if began >= settled && take(node, round.newest_term()).await => break,
-            heard => tracing::debug!(?heard, answers = round.votes.len(), "not yet fenced"),
+            Coverage::Majority if began >= settled && adopt_term(node, round.newest_term()).await => break,
+            heard => tracing::debug!(?heard, responses = round.votes.len(), "not yet fenced"),
         }
         if let Some(newest) = &round.newest {
             known.extend(newest.nodes().map(|(id, record)| (*id, record.clone())));
@@ -123,16 +123,16 @@ pub(crate) async fn learn(node: &Node) {
     node.set_fenced();
 }
 
-async fn ask(node: &Node, known: &BTreeMap<u64, Record>) -> Round {
+async fn probe_all(node: &Node, known: &BTreeMap<u64, Record>) -> Round {
     let others = known.iter().filter(|(id, _)| **id != node.me().id);
-    let mut answers: FuturesUnordered<_> = others
+    let mut responses: FuturesUnordered<_> = others
         .map(|(id, record)| (*id, node.links.link(*id, record)))
         .map(|(id, link)| async move { (id, link.probe().await) })
         .collect();
     let mut round = Round::default();
-    while let Some((id, answer)) = answers.next().await {
-        match answer {
-            Ok(answer) => round.note(id, answer),
+    while let Some((id, response)) = responses.next().await {
+        match response {
+            Ok(response) => round.note(id, response),
             Err(error) => tracing::debug!(id, %error, "a member does not respond"),
         }
     }
@@ -142,7 +142,7 @@ async fn ask(node: &Node, known: &BTreeMap<u64, Record>) -> Round {
 /// Durably votes for nobody (id 0) in `term`. Afterwards this member rejects older leaders, and cannot vote a second
 /// time in `term`, which preserves Election Safety (Raft paper, section 5.2). It still follows the elected leader of
 /// `term`.
-async fn take(node: &Node, term: Option<u64>) -> bool {
+async fn adopt_term(node: &Node, term: Option<u64>) -> bool {
     let Some(term) = term else { return true };
     let mut request = VoteRequest::new(Vote::new(term, 0), Some(RaftLogId::new_term_index(u64::MAX, u64::MAX)));
     // Bypasses the leader lease, in case this member followed a leader before a restart.
@@ -160,7 +160,7 @@ mod tests {
 
     const ME: u64 = 1;
 
-    fn answer(term: u64, joining: bool) -> pb::ProbeResponse {
+    fn response(term: u64, joining: bool) -> pb::ProbeResponse {
         let vote = Some(wire::to_vote(Vote::new(term, 2)));
         pb::ProbeResponse { established: true, joining, vote, ..pb::ProbeResponse::default() }
     }
@@ -176,28 +176,28 @@ mod tests {
 
     /// `voters` includes this member; `from` are the members that respond.
     #[track_caller]
-    fn check(voters: &[u64], from: &[u64], want: Heard) {
+    fn check(voters: &[u64], from: &[u64], want: Coverage) {
         let given: BTreeSet<u64> = voters.iter().copied().collect();
         let mut round = Round::default();
         for id in from {
-            round.note(*id, answer(3, false));
+            round.note(*id, response(3, false));
         }
         assert_eq!(round.heard(ME, &given), want, "{from:?} of {voters:?}");
     }
 
     #[test]
     fn a_majority_of_the_others_must_answer() {
-        check(&[1], &[], Heard::Everybody);
-        check(&[1, 2], &[], Heard::TooFew);
-        check(&[1, 2], &[2], Heard::Everybody);
-        check(&[1, 2, 3], &[2], Heard::TooFew);
-        check(&[1, 2, 3], &[2, 3], Heard::Everybody);
-        check(&[1, 2, 3, 4], &[2], Heard::TooFew);
-        check(&[1, 2, 3, 4], &[2, 4], Heard::Majority);
-        check(&[1, 2, 3, 4, 5], &[2, 3], Heard::TooFew);
-        check(&[1, 2, 3, 4, 5], &[2, 3, 5], Heard::Majority);
+        check(&[1], &[], Coverage::All);
+        check(&[1, 2], &[], Coverage::TooFew);
+        check(&[1, 2], &[2], Coverage::All);
+        check(&[1, 2, 3], &[2], Coverage::TooFew);
+        check(&[1, 2, 3], &[2, 3], Coverage::All);
+        check(&[1, 2, 3, 4], &[2], Coverage::TooFew);
+        check(&[1, 2, 3, 4], &[2, 4], Coverage::Majority);
+        check(&[1, 2, 3, 4, 5], &[2, 3], Coverage::TooFew);
+        check(&[1, 2, 3, 4, 5], &[2, 3, 5], Coverage::Majority);
         // Responses of this member and of non-members do not count.
-        check(&[1, 2, 3], &[1, 2, 9], Heard::TooFew);
+        check(&[1, 2, 3], &[1, 2, 9], Coverage::TooFew);
     }
 
     #[test]
@@ -212,32 +212,32 @@ mod tests {
     #[test]
     fn the_newest_vote_counts_and_that_of_a_joining_member_does_not() {
         let mut round = Round::default();
-        round.note(2, answer(7, false));
-        round.note(3, answer(9, true));
+        round.note(2, response(7, false));
+        round.note(3, response(9, true));
         assert_eq!(round.newest_term(), Some(7));
-        assert_eq!(round.heard(ME, &BTreeSet::from([1, 2, 3])), Heard::TooFew);
-        round.note(3, answer(4, false));
+        assert_eq!(round.heard(ME, &BTreeSet::from([1, 2, 3])), Coverage::TooFew);
+        round.note(3, response(4, false));
         assert_eq!(round.newest_term(), Some(7));
-        assert_eq!(round.heard(ME, &BTreeSet::from([1, 2, 3])), Heard::Everybody);
+        assert_eq!(round.heard(ME, &BTreeSet::from([1, 2, 3])), Coverage::All);
     }
 
     #[test]
     fn the_newest_membership_decides_whose_answers_are_needed_and_both_halves_of_a_change_count() {
         let given = BTreeSet::from([1, 2]);
         let mut round = Round::default();
-        let with = |membership| pb::ProbeResponse { membership: Some(membership), ..answer(1, false) };
+        let with = |membership| pb::ProbeResponse { membership: Some(membership), ..response(1, false) };
         round.note(2, with(membership(5, &[&[1, 2, 3], &[1, 2, 4]])));
         round.note(3, with(membership(2, &[&[1, 2]])));
-        assert_eq!(round.heard(ME, &given), Heard::TooFew, "nobody has heard 4");
-        round.note(4, answer(1, false));
-        assert_eq!(round.heard(ME, &given), Heard::Everybody);
+        assert_eq!(round.heard(ME, &given), Coverage::TooFew, "nobody has heard 4");
+        round.note(4, response(1, false));
+        assert_eq!(round.heard(ME, &given), Coverage::All);
     }
 
     #[test]
     fn answers_that_cannot_be_are_ignored() {
         let mut round = Round::default();
         let odd = pb::Membership { configs: vec![pb::Voters { ids: vec![9] }], ..pb::Membership::default() };
-        round.note(2, pb::ProbeResponse { membership: Some(odd), ..answer(u64::MAX, false) });
+        round.note(2, pb::ProbeResponse { membership: Some(odd), ..response(u64::MAX, false) });
         assert!(round.newest.is_none());
     }
 }

@@ -144,10 +144,10 @@ impl Handle {
         self.change(Change::Remove(id)).await
     }
 
-    async fn change(&self, asked: Change) -> Result<(), ChangeError> {
+    async fn change(&self, requested: Change) -> Result<(), ChangeError> {
         let node = Arc::clone(&self.node);
         // In Raft's runtime, which drives the connections.
-        self.runtime.spawn(async move { change(&node, asked).await }).await.map_err(|_| ChangeError::Stopped)?
+        self.runtime.spawn(async move { change(&node, requested).await }).await.map_err(|_| ChangeError::Stopped)?
     }
 
     /// Makes a snapshot soon, as if one were due.

@@ -68,15 +68,15 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OfflineError> {
         return Err(OfflineError::NoMember { dir: dir.to_owned() });
     }
     let mut findings = Vec::new();
-    let identity = look_at_identity(dir, &mut findings);
+    let identity = check_identity(dir, &mut findings);
     findings.extend(crate::history::file::read(dir).err().map(|error| Finding::damage(Chain(&error).to_string())));
-    let promised = identity.is_none_or(|identity| !identity.joining);
-    let mark = look_at_mark(dir, promised, &mut findings);
-    let (log, bytes) = match has_log || promised {
-        true => look_at_log(dir, mark.unwrap_or_default(), &mut findings),
+    let admitted = identity.is_none_or(|identity| !identity.joining);
+    let mark = check_mark(dir, admitted, &mut findings);
+    let (log, bytes) = match has_log || admitted {
+        true => check_log(dir, mark.unwrap_or_default(), &mut findings),
         false => (None, 0),
     };
-    let snapshots = match snapshot::look(dir) {
+    let snapshots = match snapshot::inspect(dir) {
         Ok((found, unreadable)) => {
             findings.extend(unreadable.into_iter().map(Finding::damage));
             found.into_iter().filter_map(|(id, files)| Some((log_id(id?), files))).collect()
@@ -101,7 +101,7 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OfflineError> {
     })
 }
 
-fn look_at_identity(dir: &Path, findings: &mut Vec<Finding>) -> Option<Identity> {
+fn check_identity(dir: &Path, findings: &mut Vec<Finding>) -> Option<Identity> {
     let file = dir.join(identity::FILE);
     match identity::read(dir) {
         Ok(Some(identity)) => return Some(identity),
@@ -111,16 +111,16 @@ fn look_at_identity(dir: &Path, findings: &mut Vec<Finding>) -> Option<Identity>
     None
 }
 
-fn look_at_mark(dir: &Path, promised: bool, findings: &mut Vec<Finding>) -> Option<Mark> {
+fn check_mark(dir: &Path, admitted: bool, findings: &mut Vec<Finding>) -> Option<Mark> {
     let file = dir.join(mark::FILE);
-    match mark::look(dir) {
+    match mark::inspect(dir) {
         Ok((mark, false)) => Some(mark),
         Ok((mark, true)) => {
             let what = "one of its two slots cannot be read, as after a crash; the other is used";
             findings.push(Finding::harmless(format!("{}: {what}", file.display())));
             Some(mark)
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !promised => None,
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !admitted => None,
         Err(error) => {
             findings.push(Finding::damage(format!("{}: {error}", file.display())));
             None
@@ -128,7 +128,7 @@ fn look_at_mark(dir: &Path, promised: bool, findings: &mut Vec<Finding>) -> Opti
     }
 }
 
-fn look_at_log(dir: &Path, mark: Mark, findings: &mut Vec<Finding>) -> (Option<Inspected>, u64) {
+fn check_log(dir: &Path, mark: Mark, findings: &mut Vec<Finding>) -> (Option<Inspected>, u64) {
     let path = dir.join(log::DIR);
     match log::inspect(dir, mark) {
         Ok(log) => {

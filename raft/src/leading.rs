@@ -8,13 +8,13 @@ use crate::limits;
 use crate::refusal::Refused;
 
 /// One reply for each command of a batch, in order.
-pub(crate) type Answer = Result<Vec<Bytes>, Refused>;
+pub(crate) type BatchResult = Result<Vec<Bytes>, Refused>;
 
 /// Destination of a batch's result.
 pub(crate) enum ReplyTo {
-    Task(oneshot::Sender<Answer>),
+    Task(oneshot::Sender<BatchResult>),
     /// Called on the thread that produces the result. It must not block.
-    Callback(Box<dyn FnOnce(Answer) + Send>),
+    Callback(Box<dyn FnOnce(BatchResult) + Send>),
 }
 
 impl ReplyTo {
@@ -23,11 +23,11 @@ impl ReplyTo {
         matches!(self, Self::Task(sender) if sender.is_closed())
     }
 
-    pub fn send(self, answer: Answer) {
+    pub fn send(self, outcome: BatchResult) {
         match self {
             // A closed channel means that the caller gave up. Its commands still take effect.
-            Self::Task(sender) => drop(sender.send(answer)),
-            Self::Callback(call) => call(answer),
+            Self::Task(sender) => drop(sender.send(outcome)),
+            Self::Callback(call) => call(outcome),
         }
     }
 }
@@ -61,19 +61,19 @@ pub(crate) enum Part {
 }
 
 /// A request for a read index.
-pub(crate) type ReadQuestion = oneshot::Sender<Result<u64, Refused>>;
+pub(crate) type ReadIndexRequest = oneshot::Sender<Result<u64, Refused>>;
 
 /// The sending ends.
 pub(crate) struct Leading {
     pub entries: mpsc::Sender<Part>,
-    pub reads: mpsc::Sender<ReadQuestion>,
+    pub reads: mpsc::Sender<ReadIndexRequest>,
 }
 
 /// The sending ends, and the receiving ones: for [`crate::entries::run`] and [`crate::read::confirm`].
-pub(crate) fn channels() -> (Leading, mpsc::Receiver<Part>, mpsc::Receiver<ReadQuestion>) {
+pub(crate) fn channels() -> (Leading, mpsc::Receiver<Part>, mpsc::Receiver<ReadIndexRequest>) {
     let (entries, parts) = mpsc::channel(limits::BATCHES_WAITING);
-    let (reads, questions) = mpsc::channel(limits::READS_WAITING);
-    (Leading { entries, reads }, parts, questions)
+    let (reads, read_requests) = mpsc::channel(limits::READS_WAITING);
+    (Leading { entries, reads }, parts, read_requests)
 }
 
 impl Leading {

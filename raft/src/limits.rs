@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::limits::*;
+
 /// Bytes of a single command. Above what etcd (1.5 MiB) and Kubernetes (about 3 MiB) accept, so that the store's own
 /// limit is hit first.
 pub const COMMAND_BYTES: usize = 4 << 20;
@@ -22,7 +25,7 @@ pub const PROPOSAL_LINGER: Duration = Duration::from_millis(1);
 
 /// Entries that the leader has proposed and that are not yet applied. Commands that arrive while one is under way become the next. A second one
 /// beside it makes entries smaller, costs a tenth more CPU per command and a quarter more synced writes, and does not raise throughput.
-pub const ENTRIES_UNDER_WAY: usize = 1;
+pub const ENTRIES_IN_FLIGHT: usize = 1;
 
 /// Batches that wait at the leader to become entries. Senders wait when the queue is full; each has few batches.
 pub const BATCHES_WAITING: usize = 64;
@@ -32,7 +35,7 @@ pub const FORWARDED_IN_FLIGHT: usize = 64;
 
 /// Requests of one peer that are served at once: its batches, a read index, heartbeats. Further ones wait in its
 /// stream.
-pub const ASKS_UNDER_WAY: usize = 16;
+pub const REQUESTS_IN_FLIGHT: usize = 16;
 
 /// Timeout for the first message of a peer's request stream.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,7 +75,7 @@ pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(7);
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The same timeout after the leader has changed, so that the old leader can still report what it had committed.
-pub const LAST_ANSWER: Duration = Duration::from_secs(1);
+pub const DEPOSED_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Longest wait of a read index round for more reads, if the round before served many.
 pub const READ_LINGER: Duration = Duration::from_millis(1);
@@ -171,10 +174,10 @@ pub const ENTRIES_KEPT_ALWAYS: u64 = 64;
 pub const BYTES_HELD: u64 = 1 << 30;
 
 /// A member counts as alive for this long after its last response.
-pub const ANSWERED: Duration = Duration::from_secs(3);
+pub const ALIVE_WINDOW: Duration = Duration::from_secs(3);
 
 /// Interval of checks whether the log can be purged: members that it was retained for may have caught up, or be gone.
-pub const CUT_TICK: Duration = Duration::from_secs(1);
+pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for a triggered snapshot. After it, the log is purged up to the previous snapshot.
 pub const SNAPSHOT_MADE: Duration = Duration::from_secs(60);
@@ -229,10 +232,10 @@ pub const PING_TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// Minimum hedging delay of a ReadIndex round: how long the leader waits for the nearest voters before it asks the
 /// others too. The delay is twice the last round trip, clamped to this bound and [`CONFIRM_HEDGE_MAX`].
-pub const CONFIRM_PATIENCE: Duration = Duration::from_millis(20);
+pub const CONFIRM_HEDGE_MIN: Duration = Duration::from_millis(20);
 
 /// Maximum hedging delay.
-pub const CONFIRM_PATIENCE_MOST: Duration = Duration::from_millis(200);
+pub const CONFIRM_HEDGE_MAX: Duration = Duration::from_millis(200);
 
 /// Interval of round-trip measurements to the other members, and their timeout.
 pub const ROUND_TRIP_EVERY: Duration = Duration::from_secs(3);

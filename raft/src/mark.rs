@@ -53,9 +53,9 @@ impl MarkFile {
     pub fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         if !path.exists() {
-            let (place, padded) = encode(&Slot { sequence: 1, mark: Mark::default() })?;
+            let (position, padded) = encode(&Slot { sequence: 1, mark: Mark::default() })?;
             let mut content = vec![0; 2 * SLOT as usize];
-            let start = (place * SLOT) as usize;
+            let start = (position * SLOT) as usize;
             content[start..start + padded.len()].copy_from_slice(&padded);
             pintle_base::durable::replace(&dir.join(FILE), &content)?;
         }
@@ -83,8 +83,8 @@ impl MarkFile {
 
     fn store(&mut self, mark: Mark) -> io::Result<()> {
         let slot = Slot { sequence: self.sequence + 1, mark };
-        let (place, padded) = encode(&slot)?;
-        self.file.write_all_at(&padded, place * SLOT)?;
+        let (position, padded) = encode(&slot)?;
+        self.file.write_all_at(&padded, position * SLOT)?;
         self.file.sync_data()?;
         self.sequence = slot.sequence;
         self.mark = mark;
@@ -94,13 +94,13 @@ impl MarkFile {
 
 /// Reads the mark in `dir`, and whether one of its slots is unreadable, as after a crash while it was written. Changes
 /// nothing.
-pub(crate) fn look(dir: &Path) -> io::Result<(Mark, bool)> {
+pub(crate) fn inspect(dir: &Path) -> io::Result<(Mark, bool)> {
     let file = File::open(dir.join(FILE))?;
-    let slots = [0, 1].map(|place| read_slot(&file, place));
+    let slots = [0, 1].map(|position| read_slot(&file, position));
     let mut broken = file.metadata()?.len() != 2 * SLOT;
-    for (place, slot) in [0, 1].into_iter().zip(&slots) {
+    for (position, slot) in [0, 1].into_iter().zip(&slots) {
         let mut padded = [0; SLOT as usize];
-        let unused = file.read_exact_at(&mut padded, place * SLOT).is_ok() && padded.iter().all(|byte| *byte == 0);
+        let unused = file.read_exact_at(&mut padded, position * SLOT).is_ok() && padded.iter().all(|byte| *byte == 0);
         broken |= slot.is_none() && !unused;
     }
     let newest = slots.into_iter().flatten().max_by_key(|slot| slot.sequence);
@@ -113,19 +113,19 @@ fn damaged() -> io::Error {
 
 /// Encodes a slot, and returns which of the two positions it belongs in.
 fn encode(slot: &Slot) -> io::Result<(u64, Vec<u8>)> {
-    let place = slot.sequence % 2;
-    let record = codec::encode(&[place as u8], slot).map_err(io::Error::other)?;
+    let position = slot.sequence % 2;
+    let record = codec::encode(&[position as u8], slot).map_err(io::Error::other)?;
     let mut padded = vec![0; SLOT as usize];
     padded[0] = u8::try_from(record.len()).map_err(io::Error::other)?;
     padded[1..=record.len()].copy_from_slice(&record);
-    Ok((place, padded))
+    Ok((position, padded))
 }
 
-fn read_slot(file: &File, place: u64) -> Option<Slot> {
+fn read_slot(file: &File, position: u64) -> Option<Slot> {
     let mut padded = [0; SLOT as usize];
-    file.read_exact_at(&mut padded, place * SLOT).ok()?;
+    file.read_exact_at(&mut padded, position * SLOT).ok()?;
     let record = padded.get(1..=usize::from(padded[0]))?;
-    codec::decode(&[place as u8], record).ok()
+    codec::decode(&[position as u8], record).ok()
 }
 
 #[cfg(test)]

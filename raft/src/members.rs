@@ -85,8 +85,10 @@ pub(crate) async fn change(node: &Arc<Node>, change: Change) -> Result<(), Chang
     loop {
         let made = match node.leader() {
             Some(leader) if leader == node.me().id => node.change_as_leader(change.clone()).await,
-            Some(leader) => ask(node, leader, change.clone()).await,
-            None if matches!(&change, Change::Update(peer) if peer.id == node.me().id) => ask_all(node, &change).await,
+            Some(leader) => forward(node, leader, change.clone()).await,
+            None if matches!(&change, Change::Update(peer) if peer.id == node.me().id) => {
+                forward_to_all(node, &change).await
+            }
             None => Err(Refused::NotLeader(None)),
         };
         match made {
@@ -103,7 +105,7 @@ pub(crate) async fn change(node: &Arc<Node>, change: Change) -> Result<(), Chang
     }
 }
 
-async fn ask(node: &Node, leader: u64, change: Change) -> Result<(), Refused> {
+async fn forward(node: &Node, leader: u64, change: Change) -> Result<(), Refused> {
     let link = node.link(leader).ok_or(Refused::NotLeader(None))?;
     let response: pb::ChangeResponse = link.change(change.into()).await.map_err(|status| failed(&status))?;
     response.refusal.map_or(Ok(()), |refusal| Err(refused(refusal)))
@@ -111,10 +113,10 @@ async fn ask(node: &Node, leader: u64, change: Change) -> Result<(), Refused> {
 
 /// Sends the change to every voter. A member that has moved needs this: the leader dials its old address, so it never
 /// learns who leads.
-async fn ask_all(node: &Node, change: &Change) -> Result<(), Refused> {
+async fn forward_to_all(node: &Node, change: &Change) -> Result<(), Refused> {
     let membership = node.membership();
     let others = membership.voter_ids().filter(|id| *id != node.me().id);
-    let mut responses: FuturesUnordered<_> = others.map(|id| ask(node, id, change.clone())).collect();
+    let mut responses: FuturesUnordered<_> = others.map(|id| forward(node, id, change.clone())).collect();
     while let Some(response) = responses.next().await {
         if matches!(response, Ok(()) | Err(Refused::Invalid(_))) {
             return response;
@@ -175,14 +177,14 @@ impl Node {
                 if known(id).ok_or_else(|| unknown(id))?.voter {
                     return Ok(());
                 }
-                self.ready(|view| view.judge_promotion(id)).await?;
+                self.ready(|view| view.check_promotion(id)).await?;
                 let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
                 written(self.raft.change_membership(voters, true).await.map(drop))
             }
             Change::Remove(id) => {
                 let ids = BTreeSet::from([id]);
                 let Some(found) = known(id) else { return Ok(()) };
-                self.ready(|view| view.judge_removal(id)).await?;
+                self.ready(|view| view.check_removal(id)).await?;
                 if found.voter && id == self.me().id {
                     // Transfer leadership first. Otherwise the others would wait for an election, and their forwarded
                     // writes for a response.
@@ -203,15 +205,15 @@ impl Node {
 
     /// Retries `check` until it passes, for at most [`limits::READY_WAIT`]: a follower's response may be in flight, and
     /// a new leader has not heard from anyone yet.
-    async fn ready(&self, judge: impl Fn(&View) -> Result<(), Refused>) -> Result<(), Refused> {
+    async fn ready(&self, check: impl Fn(&View) -> Result<(), Refused>) -> Result<(), Refused> {
         let deadline = clock::now() + limits::READY_WAIT;
         let mut metrics = self.raft.metrics();
         loop {
             let view = View::of(&metrics.borrow_watched(), self.lease);
-            let judged = judge(&view);
+            let checked = check(&view);
             let left = deadline.saturating_duration_since(clock::now());
-            if judged.is_ok() || left.is_zero() {
-                return judged;
+            if checked.is_ok() || left.is_zero() {
+                return checked;
             }
             // Heartbeats age without a change of the metrics, so poll as well.
             let _ = clock::timeout(left.min(limits::READY_TICK), metrics.changed()).await;

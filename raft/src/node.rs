@@ -20,8 +20,8 @@ use crate::fatal::{Fatal, FatalCell};
 use crate::identity::Identity;
 use crate::leading::Leading;
 use crate::limits;
+use crate::liveness::Liveness;
 use crate::log::Shared;
-use crate::signs::Signs;
 use crate::snapshot::Snapshots;
 use crate::status::{Status, status};
 use crate::transport::client::Link;
@@ -73,7 +73,7 @@ pub(crate) struct Node {
     /// Longest time that a leader leads without hearing from a quorum.
     pub lease: Duration,
     /// Detects that the leader's process has ended.
-    pub signs: Signs,
+    pub liveness: Liveness,
     pub leading: Leading,
     /// Runtime of the callers. Replies are delivered there, to keep Raft's thread free.
     pub callers: tokio::runtime::Handle,
@@ -113,7 +113,7 @@ impl Node {
             stop: CancellationToken::new(),
             fatal,
             lease,
-            signs: Signs::new(heartbeat, lease),
+            liveness: Liveness::new(heartbeat, lease),
             leading,
             callers,
             status: watch::Sender::new(first),
@@ -147,7 +147,7 @@ impl Node {
 
     /// The status from openraft's latest metrics, not the last published one.
     pub fn fresh(&self) -> Status {
-        let silent = self.signs.is_silent();
+        let silent = self.liveness.is_silent();
         // Copied first: `publish_status` takes the two locks in the other order.
         let previous = self.status.borrow().clone();
         status(&self.raft.metrics().borrow_watched(), self.applying.last(), &previous, self.lease, silent)
@@ -242,7 +242,7 @@ impl Node {
             return Err(tonic::Status::permission_denied("the certificate is another member's"));
         }
         if recorded.is_some() && !sender.traffic.is_claimed() {
-            self.links.meters.claim(&sender.traffic, header.from);
+            self.links.metrics.claim(&sender.traffic, header.from);
         }
         Ok(header.from)
     }
@@ -298,7 +298,7 @@ impl Node {
     pub async fn run_status(self: Arc<Self>) {
         // These change with role, term, leader and members, not with every entry.
         let mut metrics = self.raft.server_metrics();
-        let mut ticker = clock::ticker(self.lease / Signs::TICKS_IN_LEASE);
+        let mut ticker = clock::ticker(self.lease / Liveness::TICKS_IN_LEASE);
         loop {
             tokio::select! {
                 biased;
@@ -311,7 +311,7 @@ impl Node {
                         return;
                     }
                 }
-                _ = ticker.tick() => self.signs.tick(),
+                _ = ticker.tick() => self.liveness.tick(),
             };
             if !self.publish_status() {
                 return;
@@ -328,7 +328,7 @@ impl Node {
         self.status.send_if_modified(|current| {
             // Read under the status lock: several tasks publish, and an older view must not replace a newer one.
             let metrics = self.raft.metrics().borrow_watched().clone();
-            let mut new = status(&metrics, self.applying.last(), current, self.lease, self.signs.is_silent());
+            let mut new = status(&metrics, self.applying.last(), current, self.lease, self.liveness.is_silent());
             // Callers wait for a leader, so no command enters a log whose history may still change.
             new.leader = new.leader.filter(|_| self.history().settled);
             if (current.role, current.term, current.leader) != (new.role, new.term, new.leader) {
@@ -348,7 +348,7 @@ impl Node {
 
     /// Triggers a snapshot whenever one is due, and purges the log behind it (log compaction).
     pub async fn run_snapshots(self: Arc<Self>) {
-        let mut ticker = clock::ticker(limits::CUT_TICK);
+        let mut ticker = clock::ticker(limits::PURGE_INTERVAL);
         let mut cut = None;
         loop {
             let made = tokio::select! {
@@ -391,8 +391,8 @@ impl Node {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let snapshot = metrics.snapshot?.index;
-        let answers = metrics.heartbeat.iter().flatten();
-        let there = answers.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < limits::ANSWERED));
+        let responses = metrics.heartbeat.iter().flatten();
+        let there = responses.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < limits::ALIVE_WINDOW));
         let matched = metrics.replication.as_ref();
         let missing = there.map(|(id, _)| {
             let has = next_index(matched.and_then(|matched| *matched.get(id)?));

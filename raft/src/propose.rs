@@ -17,7 +17,7 @@ use pintle_proto::raft_v1 as pb;
 use pintle_proto::raft_v1::answer::Outcome;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::leading::{Answer, Batch, ReplyTo};
+use crate::leading::{Batch, BatchResult, ReplyTo};
 use crate::node::Node;
 use crate::refusal::{ProposeError, Refused, failed, refused};
 use crate::waiting::{Lane, Load, Proposal, Waiting, Weight};
@@ -85,11 +85,11 @@ impl Proposals {
             return Err(ProposeError::TooLarge { bytes });
         }
         let weight = Weight::new(&self.load, bytes, lane)?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let proposal = Proposal { command, lane, reply, _weight: weight };
         self.queue.send(proposal).map_err(|arrivals::Closed| ProposeError::Stopped)?;
         let lost = |_| ProposeError::Unknown { reason: "raft stopped before it answered".to_owned() };
-        answer.await.map_err(lost)?
+        response.await.map_err(lost)?
     }
 }
 
@@ -192,11 +192,11 @@ impl InFlight {
     fn for_entry(self, node: &Arc<Node>) -> Batch {
         let (commands, runtime) = (self.commands(), tokio::runtime::Handle::current());
         let node = Arc::clone(node);
-        Batch::new(commands, ReplyTo::Callback(Box::new(move |answer| answered(node, &runtime, self, answer))))
+        Batch::new(commands, ReplyTo::Callback(Box::new(move |response| on_result(node, &runtime, self, response))))
     }
 
     /// Sends the replies to the callers. A caller that gave up has closed its channel; its command still takes effect.
-    fn answer(self, node: &Node, replies: Replies) {
+    fn respond(self, node: &Node, replies: Replies) {
         let Self { proposals, permit, .. } = self;
         drop(permit);
         if replies.len() != proposals.len() {
@@ -224,26 +224,26 @@ async fn dispatch(node: Arc<Node>, mut batch: InFlight) {
         let refused = match node.leader() {
             Some(leader) if leader == node.me().id => {
                 let batch = batch.for_entry(&node);
-                return node.hand_in(batch).await;
+                return node.submit(batch).await;
             }
             Some(leader) => match forward(&node, leader, &mut batch).await {
-                Ok(replies) => return batch.answer(&node, replies),
+                Ok(replies) => return batch.respond(&node, replies),
                 Err(refused) => refused,
             },
             None => Refused::NotLeader(None),
         };
-        if let Err(error) = again(&node, refused, batch.deadline).await {
+        if let Err(error) = wait_to_retry(&node, refused, batch.deadline).await {
             return refuse_all(batch.proposals, &error);
         }
     }
 }
 
 /// Handles the result of a batch that this member proposed as the leader. Normally runs on the apply thread.
-fn answered(node: Arc<Node>, runtime: &tokio::runtime::Handle, batch: InFlight, answer: Answer) {
-    match answer {
-        Ok(replies) => batch.answer(&node, replies.into_iter().map(Ok).collect()),
+fn on_result(node: Arc<Node>, runtime: &tokio::runtime::Handle, batch: InFlight, response: BatchResult) {
+    match response {
+        Ok(replies) => batch.respond(&node, replies.into_iter().map(Ok).collect()),
         Err(refused) => drop(runtime.spawn(async move {
-            match again(&node, refused, batch.deadline).await {
+            match wait_to_retry(&node, refused, batch.deadline).await {
                 Ok(()) => dispatch(node, batch).await,
                 Err(error) => refuse_all(batch.proposals, &error),
             }
@@ -252,7 +252,7 @@ fn answered(node: Arc<Node>, runtime: &tokio::runtime::Handle, batch: InFlight, 
 }
 
 /// Waits until a refused batch may be retried, or returns the error for its callers.
-async fn again(node: &Node, refused: Refused, deadline: Instant) -> Result<(), ProposeError> {
+async fn wait_to_retry(node: &Node, refused: Refused, deadline: Instant) -> Result<(), ProposeError> {
     match refused {
         // The batch is in no log, so a retry cannot apply it twice.
         Refused::NotLeader(_) => wait_for_leader(node, deadline).await,
@@ -279,19 +279,19 @@ async fn forward(node: &Node, leader: u64, batch: &mut InFlight) -> Result<Repli
     let link = node.link(leader).ok_or(Refused::NotLeader(None))?;
     let commands = batch.commands();
     let count = commands.len();
-    let mut answer = pin!(clock::timeout(limits::FORWARD_TIMEOUT, link.propose(commands)));
-    let answered = tokio::select! {
+    let mut response = pin!(clock::timeout(limits::FORWARD_TIMEOUT, link.propose(commands)));
+    let received = tokio::select! {
         biased;
-        answered = &mut answer => answered,
+        received = &mut response => received,
         () = node.loses(leader) => {
             // A leader that transferred leadership still responds, but a partitioned or paused one does not. Release
             // the permit, so that other batches can go to the new leader.
             batch.permit = None;
-            let late = clock::timeout(limits::LAST_ANSWER, answer).await;
+            let late = clock::timeout(limits::DEPOSED_LEADER_TIMEOUT, response).await;
             late.map_err(|_| Refused::Unknown("the leader changed before it answered".to_owned()))?
         }
     };
-    match answered {
+    match received {
         Ok(Ok(outcomes)) => collect(outcomes, count),
         Ok(Err(status)) => Err(failed(&status)),
         Err(_) => Err(Refused::Unknown(format!("no answer within {:?}", limits::FORWARD_TIMEOUT))),

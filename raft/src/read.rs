@@ -18,7 +18,7 @@ use pintle_proto::raft_v1::answer::Outcome;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::leading::ReadQuestion;
+use crate::leading::ReadIndexRequest;
 use crate::node::Node;
 use crate::refusal::{Refused, refused};
 use crate::{arrivals, limits};
@@ -87,22 +87,22 @@ impl Rounds {
 
 /// Runs one leadership confirmation after another until the node stops. A request that arrives during a confirmation is
 /// served by the next one: a quorum that responded before a read arrived proves nothing about that read.
-pub(crate) async fn confirm(mut questions: mpsc::Receiver<ReadQuestion>, node: Arc<Node>) {
+pub(crate) async fn confirm(mut read_requests: mpsc::Receiver<ReadIndexRequest>, node: Arc<Node>) {
     loop {
         let first = tokio::select! {
             biased;
             () = node.stop.cancelled() => None,
-            first = questions.recv() => first,
+            first = read_requests.recv() => first,
         };
         let Some(first) = first else { return };
-        let mut asked = vec![first];
-        while let Ok(next) = questions.try_recv() {
-            asked.push(next);
+        let mut requests = vec![first];
+        while let Ok(next) = read_requests.try_recv() {
+            requests.push(next);
         }
         let result = node.confirm().await;
-        for question in asked {
+        for request in requests {
             // The reader may have given up.
-            let _ = question.send(result.clone());
+            let _ = request.send(result.clone());
         }
     }
 }
@@ -126,17 +126,17 @@ async fn release(node: Arc<Node>, waiters: Vec<Waiter>, result: Result<u64, Read
 async fn round(node: &Node) -> Result<u64, ReadError> {
     let deadline = clock::now() + limits::LEADER_WAIT;
     loop {
-        let asked = match node.leader() {
+        let result = match node.leader() {
             Some(leader) if leader == node.me().id => node.read_index_as_leader().await,
             Some(leader) => tokio::select! {
                 biased;
-                asked = ask(node, leader) => asked,
+                result = request_from_leader(node, leader) => result,
                 // A partitioned or paused leader does not respond, and all later reads would wait behind this round.
                 () = node.loses(leader) => continue,
             },
             None => Err(Refused::NotLeader(None)),
         };
-        match asked {
+        match result {
             Ok(index) => return Ok(index),
             Err(Refused::Stopped) => return Err(ReadError::Stopped),
             Err(_) if node.stop.is_cancelled() => return Err(ReadError::Stopped),
@@ -153,7 +153,7 @@ pub(crate) async fn round_applied(node: &Node) -> Result<u64, ReadError> {
     Ok(index)
 }
 
-async fn ask(node: &Node, leader: u64) -> Result<u64, Refused> {
+async fn request_from_leader(node: &Node, leader: u64) -> Result<u64, Refused> {
     let link = node.link(leader).ok_or(Refused::NotLeader(None))?;
     match link.read_index().await.map_err(|status| Refused::Unknown(status.message().to_owned()))? {
         Some(Outcome::Index(index)) => Ok(index),
@@ -165,9 +165,9 @@ async fn ask(node: &Node, leader: u64) -> Result<u64, Refused> {
 impl Node {
     /// The index a read must wait for, if this member leads.
     pub async fn read_index_as_leader(&self) -> Result<u64, Refused> {
-        let (question, answer) = oneshot::channel();
-        self.leading.reads.send(question).await.map_err(|_| Refused::Stopped)?;
-        answer.await.unwrap_or(Err(Refused::Stopped))
+        let (request, response) = oneshot::channel();
+        self.leading.reads.send(request).await.map_err(|_| Refused::Stopped)?;
+        response.await.unwrap_or(Err(Refused::Stopped))
     }
 }
 
@@ -193,7 +193,7 @@ mod tests {
                 },
                 join_all(asking)
             );
-            assert!(answers.iter().all(|answer| *answer == Ok(7)));
+            assert!(answers.iter().all(|response| *response == Ok(7)));
             (taken, began.elapsed() >= limits::READ_LINGER)
         };
         assert_eq!(take(0, 1).await, (1, false));

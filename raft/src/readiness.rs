@@ -30,9 +30,9 @@ pub(crate) struct View {
 
 impl View {
     /// A member counts as alive if its last heartbeat response is at most `max_age` old.
-    pub fn of(metrics: &RaftMetrics<TypeConfig>, patience: Duration) -> Self {
+    pub fn of(metrics: &RaftMetrics<TypeConfig>, max_age: Duration) -> Self {
         let heard = metrics.heartbeat.iter().flatten();
-        let lately = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() <= patience));
+        let lately = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() <= max_age));
         let replicated = metrics.replication.iter().flatten();
         let serving = metrics.membership_config.nodes().filter(|(_, record)| !record.api_addr.is_empty());
         Self {
@@ -46,7 +46,7 @@ impl View {
 
     /// Allows a removal if a quorum of the current voters is alive, to commit it, and a quorum of the remaining voters
     /// too. A dead member can therefore be removed whenever the cluster can commit at all.
-    pub fn judge_removal(&self, id: u64) -> Result<(), Refused> {
+    pub fn check_removal(&self, id: u64) -> Result<(), Refused> {
         let mut staying = self.voters.clone();
         if !staying.remove(&id) {
             return Ok(()); // a learner is in no quorum
@@ -54,13 +54,13 @@ impl View {
         if staying.is_empty() {
             return Err(Refused::Invalid("re-configuration failed due to not enough started members".to_owned()));
         }
-        self.judge_quorum(&self.voters, "there are")?;
-        self.judge_quorum(&staying, "there would be")
+        self.check_quorum(&self.voters, "there are")?;
+        self.check_quorum(&staying, "there would be")
     }
 
     /// Allows a promotion if the learner is alive and nearly caught up, and the larger quorum is alive too. A lagging
     /// voter could delay every write until it has caught up.
-    pub fn judge_promotion(&self, id: u64) -> Result<(), Refused> {
+    pub fn check_promotion(&self, id: u64) -> Result<(), Refused> {
         let behind = |what: String| Err(Refused::Invalid(format!("member {id} has still to catch up: {what}")));
         let most = limits::PROMOTE_LAG.min(self.next.saturating_sub(1) / 10);
         match self.matched.get(&id).map(|matched| self.next.saturating_sub(*matched)) {
@@ -71,7 +71,7 @@ impl View {
         }
         let mut voting = self.voters.clone();
         voting.insert(id);
-        self.judge_quorum(&voting, "there would be")
+        self.check_quorum(&voting, "there would be")
     }
 
     /// Chooses the successor of leader `id`: preferably a voter that is alive, then one that is not a witness, then the
@@ -81,7 +81,7 @@ impl View {
         others.max_by_key(|voter| (self.alive.contains(voter), self.serving.contains(voter), self.matched.get(voter)))
     }
 
-    fn judge_quorum(&self, voters: &BTreeSet<u64>, when: &str) -> Result<(), Refused> {
+    fn check_quorum(&self, voters: &BTreeSet<u64>, when: &str) -> Result<(), Refused> {
         let (alive, needed) = (voters.intersection(&self.alive).count(), voters.len() / 2 + 1);
         if alive < needed {
             let count = voters.len();
@@ -132,7 +132,7 @@ mod tests {
             (&[1, 2, 3, 4, 5], &[1, 2, 3], 3, "of the 4 voters there would be, 2 are alive, 3 must be"),
             (&[1, 2, 3, 4, 5], &[1, 2, 3], 5, ""),
         ] {
-            check(&view(voters, alive, &[]).judge_removal(id), want);
+            check(&view(voters, alive, &[]).check_removal(id), want);
         }
     }
 
@@ -148,7 +148,7 @@ mod tests {
             (&[1, 4], Some(0), "of the 4 voters there would be, 2 are alive, 3 must be".to_owned()),
         ] {
             let lacks: Vec<(u64, u64)> = lacks.map(|missing| (4, missing)).into_iter().collect();
-            check(&view(&[1, 2, 3], alive, &lacks).judge_promotion(4), &want);
+            check(&view(&[1, 2, 3], alive, &lacks).check_promotion(4), &want);
         }
     }
 
@@ -176,8 +176,8 @@ mod tests {
     fn in_a_short_log_nothing_may_be_missing() {
         let mut short = view(&[1], &[1, 2], &[(2, 1)]);
         (short.next, short.matched) = (9, BTreeMap::from([(2, 8)]));
-        check(&short.judge_promotion(2), "member 2 has still to catch up: it lacks 1 entries");
+        check(&short.check_promotion(2), "member 2 has still to catch up: it lacks 1 entries");
         short.matched.insert(2, 9);
-        check(&short.judge_promotion(2), "");
+        check(&short.check_promotion(2), "");
     }
 }

@@ -41,7 +41,7 @@ impl Recent {
 }
 
 /// Entries of the log that may still be needed.
-pub(crate) struct Kept {
+pub(crate) struct Retention {
     /// The last entry that the snapshot holds.
     pub snapshot: u64,
     /// The first entry to keep by size.
@@ -52,7 +52,7 @@ pub(crate) struct Kept {
     pub entries: u64,
 }
 
-impl Kept {
+impl Retention {
     /// The last entry that may be purged, if any. `missing` has, for each live member, the first entry that it lacks.
     pub fn cut(&self, missing: impl Iterator<Item = u64>) -> Option<u64> {
         let after = self.snapshot.saturating_add(1);
@@ -70,7 +70,7 @@ mod tests {
 
     #[track_caller]
     fn check(snapshot: u64, recent: u64, entries: u64, missing: &[u64], cut: Option<u64>) {
-        let kept = Kept { snapshot, recent, held: 900_000, entries };
+        let kept = Retention { snapshot, recent, held: 900_000, entries };
         assert_eq!(kept.cut(missing.iter().copied()), cut);
     }
 

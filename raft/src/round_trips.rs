@@ -24,7 +24,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let peers = Arc::clone(&node.watch().borrow().peers);
         let others: BTreeSet<u64> =
             peers.iter().map(|status| status.peer.id).filter(|id| *id != node.me().id).collect();
-        asked.difference(&others).for_each(|gone| node.links.meters.forget(*gone));
+        asked.difference(&others).for_each(|gone| node.links.metrics.forget(*gone));
         let links: Vec<_> = others.iter().filter_map(|id| node.link(*id)).collect();
         tokio::select! {
             biased;

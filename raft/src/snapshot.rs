@@ -25,7 +25,7 @@ use prost::Message;
 use crate::codec;
 use crate::core::{RaftLogId, SnapshotMeta, TypeConfig};
 use crate::limits;
-use crate::meters::SnapshotMeters;
+use crate::metrics::SnapshotMetrics;
 use crate::wire;
 
 /// A snapshot as openraft passes it on.
@@ -118,7 +118,7 @@ pub(crate) struct Snapshots {
     /// The error of the last snapshot that could not be read at start.
     unreadable: Option<String>,
     sweeper: Sweeper,
-    meters: OnceLock<SnapshotMeters>,
+    metrics: OnceLock<SnapshotMetrics>,
 }
 
 impl Snapshots {
@@ -162,13 +162,13 @@ impl Snapshots {
             leftovers: Mutex::new(leftovers),
             unreadable,
             sweeper,
-            meters: OnceLock::new(),
+            metrics: OnceLock::new(),
         })
     }
 
     /// Records the duration of snapshot creation in these metrics.
-    pub fn measured_by(&self, meters: &SnapshotMeters) {
-        let _ = self.meters.set(meters.clone()); // once
+    pub fn set_metrics(&self, metrics: &SnapshotMetrics) {
+        let _ = self.metrics.set(metrics.clone()); // once
     }
 
     /// The error of a snapshot that could not be read at start, if any.
@@ -208,8 +208,8 @@ impl Snapshots {
         let manifest = wire::to_manifest(meta, files);
         let snapshot = SnapshotDir::new(temporary.keep(), manifest, true, &self.sweeper)?;
         let snapshot = self.promote(Arc::new(snapshot))?;
-        if let Some(meters) = self.meters.get() {
-            meters.made(began.elapsed());
+        if let Some(metrics) = self.metrics.get() {
+            metrics.made(began.elapsed());
         }
         Ok(snapshot)
     }
@@ -435,7 +435,7 @@ fn temporary_number(path: &Path) -> Option<u64> {
 pub(crate) type Found = (Option<RaftLogId>, PathBuf);
 
 /// The snapshots in `data_dir`, oldest first, and why the others cannot be read. Changes nothing.
-pub(crate) fn look(data_dir: &Path) -> io::Result<(Vec<Found>, Vec<String>)> {
+pub(crate) fn inspect(data_dir: &Path) -> io::Result<(Vec<Found>, Vec<String>)> {
     let (sweeper, _) = Sweeper::detached();
     let (mut found, mut unreadable) = (Vec::new(), Vec::new());
     let listed = match fs::read_dir(data_dir.join(DIR)) {

@@ -14,7 +14,7 @@ use crate::node::Node;
 /// Watches the log's writes until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let watching = async {
-        let (mut ticker, mut told) = (clock::ticker(node.lease / 8), false);
+        let (mut ticker, mut logged) = (clock::ticker(node.lease / 8), false);
         // The entry that waits for a majority, and since when. Time under another leader does not count.
         let mut waits: Option<(u64, clock::Instant)> = None;
         loop {
@@ -28,14 +28,14 @@ pub(crate) async fn run(node: Arc<Node>) {
             } else if waits.is_some_and(|(_, since)| since.elapsed() >= node.lease * 2) {
                 "entries do not arrive at a majority"
             } else {
-                told = false;
+                logged = false;
                 continue;
             };
             if !node.leads() {
                 continue;
             }
             // Log once per stall: there may be no member to take over.
-            if !std::mem::replace(&mut told, true) {
+            if !std::mem::replace(&mut logged, true) {
                 tracing::warn!(limit = ?node.lease, "{trouble}, another member is to lead");
             }
             if let Err(refused) = node.transfer(None).await {

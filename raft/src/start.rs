@@ -24,7 +24,7 @@ use crate::handle::Handle;
 use crate::leading;
 use crate::log::LogStore;
 use crate::machine::{Peer, StateMachine};
-use crate::meters::{Meters, PeerMeters};
+use crate::metrics::{LogMetrics, PeerMetrics};
 use crate::node::{Node, Setup};
 use crate::options::{Options, Peering, StartError};
 use crate::propose::Proposals;
@@ -165,14 +165,14 @@ async fn assemble(
         for &addr in &options.listen {
             listeners.push(TcpListener::bind(addr).await.map_err(|source| StartError::Listen { addr, source })?);
         }
-        let meters = PeerMeters::new(&options.registry, options.id).map_err(unregistered)?;
-        Ok((storage, listeners, Links::new(me, over_tcp(&options.peering, &options.peers), meters)))
+        let metrics = PeerMetrics::new(&options.registry, options.id).map_err(unregistered)?;
+        Ok((storage, listeners, Links::new(me, over_tcp(&options.peering, &options.peers), metrics)))
     };
     let (Storage { writer, applier, tasks, opened }, listeners, links) =
         prepared.await.map_err(|error| (error, None))?;
     let thread = |source| StartError::Io { what: "raft's threads".to_owned(), source };
-    let meters = Meters::new(&options.registry).map_err(|error| (unregistered(error), None))?;
-    let writer = writer.measured_by(meters).answering_in(tokio::runtime::Handle::current());
+    let metrics = LogMetrics::new(&options.registry).map_err(|error| (unregistered(error), None))?;
+    let writer = writer.with_metrics(metrics).with_callbacks_on(tokio::runtime::Handle::current());
     let writer = log::Writer::start(writer).map_err(|source| (thread(source), None))?;
     let apply = match apply::ApplyThread::start(applier, tasks) {
         Ok(apply) => apply,
@@ -200,7 +200,7 @@ pub(crate) async fn compose(
 ) -> Result<(Arc<Node>, Proposals, Reads), StartError> {
     let Opened { identity, tag: _, log, snapshots, machine, has_log } = opened;
     let applying = machine.applying();
-    snapshots.measured_by(&links.meters.snapshots);
+    snapshots.set_metrics(&links.metrics.snapshots);
     let links = Arc::new(links);
     let config = Arc::new(config(options, identity.joining)?);
     let mut store = LogStore(Arc::clone(&log));
@@ -213,7 +213,7 @@ pub(crate) async fn compose(
     let (data_dir, lease, heartbeat) = (options.data_dir.clone(), options.silence(), options.heartbeat);
     let founded_alone = !has_log && founders.len() == 1;
     let setup = Setup { data_dir, identity, founded_alone, founders, given, lease, heartbeat, callers };
-    let (leading, parts, questions) = leading::channels();
+    let (leading, parts, read_requests) = leading::channels();
     let node = Arc::new(Node::new(raft, links, &log, applying, snapshots, setup, leading, fatal));
     let (proposals, batcher) = propose::channel();
     let (reads, rounds) = read::channel();
@@ -221,7 +221,7 @@ pub(crate) async fn compose(
     tokio::spawn(Arc::clone(&node).run_snapshots());
     tokio::spawn(batcher.run(Arc::clone(&node)));
     tokio::spawn(rounds.run(Arc::clone(&node)));
-    tokio::spawn(read::confirm(questions, Arc::clone(&node)));
+    tokio::spawn(read::confirm(read_requests, Arc::clone(&node)));
     tokio::spawn(entries::run(parts, Arc::clone(&node)));
     tokio::spawn(succession::run(Arc::clone(&node)));
     tokio::spawn(stall::run(Arc::clone(&node)));

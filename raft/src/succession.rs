@@ -40,7 +40,7 @@ use crate::wire;
 pub(crate) async fn run(node: Arc<Node>) {
     let watching = async {
         loop {
-            node.signs.stream_ended.notified().await;
+            node.liveness.stream_ended.notified().await;
             let Some(leader) = node.followed() else { continue };
             if node.finds_ended(leader).await {
                 tracing::info!(leader = leader.leader_id.voted_for, "the leader's process has ended");
@@ -74,16 +74,16 @@ impl Node {
         let mut found = None;
         while self.followed() == Some(leader) && clock::now() < deadline {
             let Some(link) = self.link(leader.leader_id.voted_for) else { return false };
-            let spoken = self.signs.spoken();
+            let messages = self.liveness.messages();
             let pause = match link.leadership().await {
                 Leadership::Held => return false,
-                Leadership::Ended if found == Some(spoken) => {
-                    self.signs.found_ended(leader, spoken);
+                Leadership::Ended if found == Some(messages) => {
+                    self.liveness.found_ended(leader, messages);
                     return true;
                 }
                 Leadership::Ended => {
-                    found = Some(spoken);
-                    self.signs.silence
+                    found = Some(messages);
+                    self.liveness.silence
                 }
                 // A process that is exiting may still accept connections without responding.
                 Leadership::Unknown => {
@@ -101,9 +101,9 @@ impl Node {
         let deadline = clock::now() + self.lease;
         let (voters, me) = (Tally::of(&self.membership()).voters(), self.me().id);
         let before = voters.iter().filter(|voter| **voter < me && **voter != leader.leader_id.voted_for).count();
-        let turns = |count: usize| self.signs.turn() * u32::try_from(count).unwrap_or(u32::MAX);
+        let turns = |count: usize| self.liveness.turn() * u32::try_from(count).unwrap_or(u32::MAX);
         clock::sleep(turns(before)).await;
-        let is_open = || self.followed() == Some(leader) && self.signs.has_ended(leader);
+        let is_open = || self.followed() == Some(leader) && self.liveness.has_ended(leader);
         while is_open() && clock::now() < deadline {
             if self.majority_agrees(leader).await && is_open() && self.raft.trigger().elect(false).await.is_err() {
                 return; // the core has ended
@@ -114,7 +114,7 @@ impl Node {
 
     async fn majority_agrees(&self, leader: Vote) -> bool {
         let me = self.me().id;
-        if !self.signs.agree(leader, me) {
+        if !self.liveness.agree(leader, me) {
             return false;
         }
         let mut tally = Tally::of(&self.membership());
@@ -122,16 +122,16 @@ impl Node {
         let last_log = self.last_entry().map(wire::to_log_id);
         let succession = pb::Succession { leader: Some(wire::to_vote(leader)), last_log };
         let others = tally.voters().into_iter().filter(|voter| ![me, leader.leader_id.voted_for].contains(voter));
-        let mut answers: FuturesUnordered<_> = others
+        let mut responses: FuturesUnordered<_> = others
             .filter_map(|voter| self.link(voter))
             .map(|link| async move { (link.id, link.agrees(succession).await) })
             .collect();
         while !tally.is_majority() {
-            match answers.next().await {
+            match responses.next().await {
                 Some((voter, true)) => tally.count(voter),
                 Some((_, false)) => (),
                 None => {
-                    self.signs.disagree();
+                    self.liveness.disagree();
                     return false;
                 }
             }
@@ -147,12 +147,12 @@ impl Node {
         if self.followed() != Some(leader) {
             return false;
         }
-        self.signs.stream_ended.notify_one(); // it may not have noticed yet
-        if !self.signs.ends(leader, self.signs.silence + self.signs.turn()).await {
+        self.liveness.stream_ended.notify_one(); // it may not have noticed yet
+        if !self.liveness.ends(leader, self.liveness.silence + self.liveness.turn()).await {
             return false;
         }
         let is_behind = succession.last_log.map(wire::from_log_id) < self.last_entry();
-        if is_behind || self.followed() != Some(leader) || !self.signs.agree(leader, candidate) {
+        if is_behind || self.followed() != Some(leader) || !self.liveness.agree(leader, candidate) {
             return false;
         }
         // Present it to openraft as a leadership transfer, which ends the lease.

@@ -14,7 +14,7 @@ use pintle_base::clock;
 
 use super::segment::{self, End, Head, SECTOR};
 use crate::limits;
-use crate::meters::Took;
+use crate::metrics::Took;
 
 /// The newest log file. One thread writes it; others read through `file`.
 pub(super) struct Current {
@@ -55,7 +55,7 @@ impl Current {
         self.file.sync_data()
     }
 
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn fits(&self, bytes: usize) -> bool {
         self.at.saturating_add(bytes as u64) <= self.head.size
     }
 
@@ -76,7 +76,7 @@ impl Current {
         }
         let writing = began.elapsed();
         self.sync()?;
-        self.at = segment::next_place(end);
+        self.at = segment::next_offset(end);
         self.sequence += 1;
         Ok(Took { writing, syncing: began.elapsed().saturating_sub(writing) })
     }

@@ -188,7 +188,7 @@ fn is_empty(part: &[u8]) -> bool {
 }
 
 /// Position of the write that follows one which ends at `end`.
-pub(super) fn next_place(end: u64) -> u64 {
+pub(super) fn next_offset(end: u64) -> u64 {
     let left = SECTOR as u64 - end % SECTOR as u64;
     if left < WRITE_HEAD as u64 { end + left } else { end }
 }
@@ -296,7 +296,7 @@ pub(super) fn scan<E: From<String>>(
     while let Some(write) = write_at(bytes, at, head.salt, sequence) {
         each(write)?;
         let end = at + write.size() as u64;
-        let next = next_place(end);
+        let next = next_offset(end);
         let unused = usize::try_from(next - end).unwrap_or(0);
         if !from(end).iter().take(unused).all(|byte| *byte == 0) {
             return Err(format!("something follows the write at byte {at} that belongs to none").into());
@@ -307,14 +307,14 @@ pub(super) fn scan<E: From<String>>(
     let rest = from(at);
     let written = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     if written > 0 {
-        judge(rest, written, at, sequence, head.salt)?;
+        check_torn_write(rest, written, at, sequence, head.salt)?;
     }
     Ok(End { at, sequence, unfinished: written as u64, last })
 }
 
 /// Checks that `rest`, at file offset `at`, is a torn write and not corruption. Its last non-zero byte ends at
 /// `written`.
-fn judge(rest: &[u8], written: usize, at: u64, sequence: u64, salt: u64) -> Result<(), String> {
+fn check_torn_write(rest: &[u8], written: usize, at: u64, sequence: u64, salt: u64) -> Result<(), String> {
     // Random bytes match a checksum now and then, so require a plausible sequence number and length too.
     let most = sequence.saturating_add((rest.len() / WRITE_HEAD) as u64);
     let is_later = |from: &[u8]| {
@@ -378,10 +378,10 @@ mod tests {
             let mut draft = Draft::new(Vec::new());
             let record: Vec<u8> = (0..*size).map(|at| (at * 7) as u8 | 1).collect();
             draft.encoded(Kind::Entry, &record);
-            let at = next_place(bytes.len() as u64);
+            let at = next_offset(bytes.len() as u64);
             bytes.resize(at as usize, 0);
             bytes.extend(draft.seal(at, sequence, head.salt));
-            ends.push(next_place(bytes.len() as u64) as usize);
+            ends.push(next_offset(bytes.len() as u64) as usize);
         }
         bytes.resize(SIZE, 0);
         (bytes, ends)
@@ -408,7 +408,7 @@ mod tests {
         let (sizes, end) = read(&bytes).expect("sound");
         assert_eq!(sizes, SIZES);
         let last = end.last.expect("a write");
-        assert_eq!((last.0, next_place(last.1)), (ends[6] as u64, ends[7] as u64));
+        assert_eq!((last.0, next_offset(last.1)), (ends[6] as u64, ends[7] as u64));
         assert_eq!(end, End { at: ends[7] as u64, sequence: head().first + 7, unfinished: 0, last: end.last });
         let empty = End { at: 512, sequence: head().first, unfinished: 0, last: None };
         assert_eq!(read(&file(&[]).0).expect("sound").1, empty);

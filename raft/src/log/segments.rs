@@ -24,7 +24,7 @@ use super::{ENTRY, OpenError, TRUNCATION};
 use crate::codec;
 use crate::core::{Entry, RaftLogId, next_index};
 use crate::limits;
-use crate::meters::Took;
+use crate::metrics::Took;
 
 const EXTENSION: &str = "log";
 /// Extension of a file that is being made.
@@ -32,7 +32,7 @@ const UNFINISHED: &str = "log.new";
 
 /// Position of the entries of one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct Location {
     /// Index of the first entry. The entries continue until the next location begins, or the log ends.
     first: u64,
     file: u64,
@@ -47,7 +47,7 @@ struct Place {
 struct Index {
     files: BTreeMap<u64, Open>,
     /// In the order of their entries.
-    places: VecDeque<Place>,
+    locations: VecDeque<Location>,
 }
 
 #[derive(Clone)]
@@ -62,7 +62,7 @@ pub(super) struct Segments {
     dir: PathBuf,
     index: Mutex<Index>,
     /// Entries of the write that was read last: readers of old entries take them in small pieces, one after the other.
-    read: Mutex<Option<(Place, Arc<[(Entry, usize)]>)>>,
+    read: Mutex<Option<(Location, Arc<[(Entry, usize)]>)>>,
 }
 
 /// Change of the index by a write: entries removed, and entries added.
@@ -177,7 +177,7 @@ impl Segments {
 
     /// Index of the first entry, purged or not.
     pub fn first(&self) -> Option<u64> {
-        self.index.lock().places.front().map(|place| place.first)
+        self.index.lock().locations.front().map(|location| location.first)
     }
 
     /// Entries of `from..to`, which the log must hold, until they exceed `bytes`; at least one. Blocks on the disk.
@@ -186,8 +186,8 @@ impl Segments {
         let mut total = 0;
         let mut next = from;
         while next < to && (total <= bytes || entries.is_empty()) {
-            let Some((place, end, open)) = self.place_of(next) else { break };
-            for (entry, size) in &self.entries_of(&open, place)?[..] {
+            let Some((location, end, open)) = self.locate(next) else { break };
+            for (entry, size) in &self.entries_of(&open, location)?[..] {
                 if !(next..to.min(end)).contains(&entry.log_id.index) {
                     continue;
                 }
@@ -208,60 +208,60 @@ impl Segments {
     pub fn find_last<T>(&self, from: u64, to: u64, wanted: impl Fn(&Entry) -> Option<T>) -> io::Result<Option<T>> {
         let mut end = to;
         while end > from {
-            let Some((place, _, open)) = self.place_of(end - 1) else { break };
-            let within = |entry: &Entry| (from.max(place.first)..end).contains(&entry.log_id.index);
-            let entries = self.entries_of(&open, place)?;
+            let Some((location, _, open)) = self.locate(end - 1) else { break };
+            let within = |entry: &Entry| (from.max(location.first)..end).contains(&entry.log_id.index);
+            let entries = self.entries_of(&open, location)?;
             let mut newest_first = entries.iter().rev().map(|(entry, _)| entry).filter(|entry| within(entry));
             if let Some(found) = newest_first.find_map(&wanted) {
                 return Ok(Some(found));
             }
-            end = place.first;
+            end = location.first;
         }
         Ok(None)
     }
 
-    fn entries_of(&self, open: &Open, place: Place) -> io::Result<Arc<[(Entry, usize)]>> {
+    fn entries_of(&self, open: &Open, location: Location) -> io::Result<Arc<[(Entry, usize)]>> {
         if let Some((read, entries)) = &*self.read.lock()
-            && *read == place
+            && *read == location
         {
             return Ok(Arc::clone(entries));
         }
-        let entries: Arc<[_]> = read_entries(open, place)?.into();
-        *self.read.lock() = Some((place, Arc::clone(&entries)));
+        let entries: Arc<[_]> = read_entries(open, location)?.into();
+        *self.read.lock() = Some((location, Arc::clone(&entries)));
         Ok(entries)
     }
 
     /// Position of the entry at `index`, with the index at which that position ends, and its file.
-    fn place_of(&self, index: u64) -> Option<(Place, u64, Open)> {
+    fn locate(&self, index: u64) -> Option<(Location, u64, Open)> {
         let all = self.index.lock();
-        let after = all.places.partition_point(|place| place.first <= index);
-        let place = *all.places.get(after.checked_sub(1)?)?;
-        let end = all.places.get(after).map_or(u64::MAX, |next| next.first);
-        Some((place, end, all.files.get(&place.file)?.clone()))
+        let after = all.locations.partition_point(|location| location.first <= index);
+        let location = *all.locations.get(after.checked_sub(1)?)?;
+        let end = all.locations.get(after).map_or(u64::MAX, |next| next.first);
+        Some((location, end, all.files.get(&location.file)?.clone()))
     }
 }
 
 impl Index {
-    fn add(&mut self, span: Span, place: impl FnOnce(u64) -> Place) {
+    fn add(&mut self, span: Span, location: impl FnOnce(u64) -> Location) {
         if let Some(from) = span.truncated {
-            while self.places.back().is_some_and(|place| place.first >= from) {
-                self.places.pop_back();
+            while self.locations.back().is_some_and(|location| location.first >= from) {
+                self.locations.pop_back();
             }
         }
         if let Some(first) = span.first {
-            self.places.push_back(place(first));
+            self.locations.push_back(location(first));
         }
     }
 
     /// Drops the locations that hold only purged entries. Returns the files that are no longer needed, oldest first,
     /// but never the newest.
     fn purge(&mut self, purged: u64, log_is_empty: bool, newest: u64) -> BTreeMap<u64, Open> {
-        while self.places.get(1).is_some_and(|next| next.first <= purged.saturating_add(1))
-            || (log_is_empty && !self.places.is_empty())
+        while self.locations.get(1).is_some_and(|next| next.first <= purged.saturating_add(1))
+            || (log_is_empty && !self.locations.is_empty())
         {
-            self.places.pop_front();
+            self.locations.pop_front();
         }
-        let needed = self.places.front().map_or(newest, |place| place.file).min(newest);
+        let needed = self.locations.front().map_or(newest, |location| location.file).min(newest);
         let kept = self.files.split_off(&needed);
         std::mem::replace(&mut self.files, kept)
     }
@@ -296,7 +296,7 @@ fn load_file(
             let (kind, record) = record?;
             replay.record(kind, record, &mut span).map_err(Stop::Replay)?;
         }
-        index.add(span, |first| place(first, number, &write));
+        index.add(span, |first| location(first, number, &write));
         Ok::<_, Stop>(())
     });
     let end = end.map_err(|stop| match stop {
@@ -306,19 +306,19 @@ fn load_file(
     Ok((head, end))
 }
 
-fn place(first: u64, file: u64, write: &Write<'_>) -> Place {
-    Place { first, file, at: write.at, length: write.size(), sequence: write.sequence }
+fn location(first: u64, file: u64, write: &Write<'_>) -> Location {
+    Location { first, file, at: write.at, length: write.size(), sequence: write.sequence }
 }
 
 /// The entries of one write that it did not itself truncate, with their sizes on disk.
-fn read_entries(open: &Open, place: Place) -> io::Result<Vec<(Entry, usize)>> {
+fn read_entries(open: &Open, location: Location) -> io::Result<Vec<(Entry, usize)>> {
     let damaged = |what: String| {
         io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {what}", open.path.display()))
     };
-    let mut bytes = vec![0; place.length];
-    open.file.read_exact_at(&mut bytes, place.at)?;
-    let write = segment::write_at(&bytes, 0, open.salt, place.sequence)
-        .ok_or_else(|| damaged(format!("the write at byte {} cannot be read", place.at)))?;
+    let mut bytes = vec![0; location.length];
+    open.file.read_exact_at(&mut bytes, location.at)?;
+    let write = segment::write_at(&bytes, 0, open.salt, location.sequence)
+        .ok_or_else(|| damaged(format!("the write at byte {} cannot be read", location.at)))?;
     let mut entries: Vec<(Entry, usize)> = Vec::new();
     for record in write.records() {
         match record.map_err(damaged)? {
@@ -400,8 +400,8 @@ impl Appender {
     }
 
     /// Starts a new file if a write of `bytes` does not fit the current one. Returns true if it did.
-    pub fn make_room(&mut self, bytes: usize) -> io::Result<bool> {
-        if self.open.as_ref().is_some_and(|open| open.has_room(bytes)) {
+    pub fn roll_if_full(&mut self, bytes: usize) -> io::Result<bool> {
+        if self.open.as_ref().is_some_and(|open| open.fits(bytes)) {
             return Ok(false);
         }
         let (number, first) = self.open.as_ref().map_or((1, 1), |open| (open.head.number + 1, open.sequence));
@@ -421,7 +421,7 @@ impl Appender {
         let (file, at, sequence) = (open.head.number, open.at, open.sequence);
         let bytes = draft.seal(at, sequence, open.head.salt);
         let took = open.write(&bytes)?;
-        self.segments.index.lock().add(span, |first| Place { first, file, at, length: bytes.len(), sequence });
+        self.segments.index.lock().add(span, |first| Location { first, file, at, length: bytes.len(), sequence });
         self.checkpoint = after;
         if bytes.capacity() <= limits::WRITE_MEMORY {
             self.memory = bytes;

@@ -145,7 +145,7 @@ fn tamper(dir: &TempDir, change: impl FnOnce(&mut Vec<Records>)) {
         for (kind, record) in records {
             draft.encoded(kind, &record);
         }
-        let at = segment::next_place(bytes.len() as u64);
+        let at = segment::next_offset(bytes.len() as u64);
         bytes.resize(at as usize, 0);
         bytes.extend(draft.seal(at, sequence, head.salt));
     }
@@ -277,15 +277,15 @@ async fn the_mark_trails_the_log_by_its_age_and_no_more() {
     let part = limits::MARK_AGE / 4;
     let mut index = 0;
     for (writes, age) in [(1, limits::MARK_AGE_IDLE), (u64::from(limits::MARK_WRITES), limits::MARK_AGE)] {
-        assert_eq!(log.worker.patience(), limits::MARK_AGE_IDLE);
+        assert_eq!(log.worker.idle_timeout(), limits::MARK_AGE_IDLE);
         tokio::time::advance(part).await;
         for _ in 0..writes {
             log.append([entry(1, index)]).await;
             index += 1;
         }
-        assert_eq!(log.worker.patience(), age - part);
+        assert_eq!(log.worker.idle_timeout(), age - part);
         tokio::time::advance(age - part).await;
-        assert!(log.worker.patience().is_zero());
+        assert!(log.worker.idle_timeout().is_zero());
         log.step();
     }
     drop(log); // as a crash

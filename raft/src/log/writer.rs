@@ -27,7 +27,7 @@ use crate::core::{Entry, RaftLogId, TypeConfig, Vote, next_index};
 use crate::fatal::{Fatal, FatalCell};
 use crate::limits;
 use crate::mark::{Mark, MarkFile};
-use crate::meters::Meters;
+use crate::metrics::LogMetrics;
 use crate::thread::Running;
 
 /// A change of the log.
@@ -44,9 +44,9 @@ pub(crate) enum Operation {
 pub(crate) struct Queue {
     waiting: Mutex<Waiting>,
     arrived: Condvar,
-    room: Semaphore,
+    capacity: Semaphore,
     /// Wakes a writer that runs as an async task, in simulations.
-    pub told: Notify,
+    pub notify: Notify,
 }
 
 #[derive(Default)]
@@ -60,14 +60,14 @@ impl Queue {
         Self {
             waiting: Mutex::default(),
             arrived: Condvar::new(),
-            room: Semaphore::new(limits::WRITER_QUEUE),
-            told: Notify::new(),
+            capacity: Semaphore::new(limits::WRITER_QUEUE),
+            notify: Notify::new(),
         }
     }
 
     /// Adds an operation, and waits if the queue is full. openraft pushes from one task, so its order is preserved.
     pub async fn push(&self, operation: Operation) -> io::Result<()> {
-        let permit = self.room.acquire().await.map_err(|_| closed())?;
+        let permit = self.capacity.acquire().await.map_err(|_| closed())?;
         permit.forget();
         let mut waiting = self.waiting.lock();
         if waiting.closed {
@@ -80,22 +80,22 @@ impl Queue {
         if wakes {
             self.arrived.notify_one();
         }
-        self.told.notify_one();
+        self.notify.notify_one();
         Ok(())
     }
 
     pub fn close(&self) {
         self.waiting.lock().closed = true;
-        self.room.close();
+        self.capacity.close();
         self.arrived.notify_one();
     }
 
     /// Waits up to `timeout` for operations, and takes up to [`limits::WRITE_BYTES`] of them. Returns an empty list on
     /// timeout, and `None` once the queue is closed.
-    fn take(&self, patience: Duration) -> Option<Vec<Operation>> {
+    fn take(&self, timeout: Duration) -> Option<Vec<Operation>> {
         let mut waiting = self.waiting.lock();
-        if waiting.operations.is_empty() && !waiting.closed && !patience.is_zero() {
-            self.arrived.wait_for(&mut waiting, patience);
+        if waiting.operations.is_empty() && !waiting.closed && !timeout.is_zero() {
+            self.arrived.wait_for(&mut waiting, timeout);
         }
         if waiting.operations.is_empty() {
             return if waiting.closed { None } else { Some(Vec::new()) };
@@ -119,7 +119,7 @@ impl Queue {
             taken.push(operation);
         }
         drop(waiting);
-        self.room.add_permits(taken.len());
+        self.capacity.add_permits(taken.len());
         taken
     }
 }
@@ -178,7 +178,7 @@ pub(crate) struct Worker {
     truncations: u64,
     failed: Option<String>,
     fatal: FatalCell,
-    meters: Option<Meters>,
+    metrics: Option<LogMetrics>,
     /// Runtime on which the callbacks run, so that Raft's thread is woken once for all of them.
     runtime: Option<tokio::runtime::Handle>,
 }
@@ -207,33 +207,33 @@ impl Worker {
             failed: None,
             fatal,
             shared,
-            meters: None,
+            metrics: None,
             runtime: None,
         }
     }
 
     /// Records every write in these metrics.
-    pub fn measured_by(mut self, meters: Meters) -> Self {
-        self.meters = Some(meters);
+    pub fn with_metrics(mut self, metrics: LogMetrics) -> Self {
+        self.metrics = Some(metrics);
         self
     }
 
     /// Runs the callbacks on `runtime` instead of the writer thread.
-    pub fn answering_in(mut self, runtime: tokio::runtime::Handle) -> Self {
+    pub fn with_callbacks_on(mut self, runtime: tokio::runtime::Handle) -> Self {
         self.runtime = Some(runtime);
         self
     }
 
     fn run(mut self) {
         set_niceness(limits::NICENESS);
-        while let Some(operations) = self.shared.queue.take(self.patience()) {
+        while let Some(operations) = self.shared.queue.take(self.idle_timeout()) {
             self.perform(operations);
         }
         self.finish();
     }
 
     /// Longest time that the thread can sleep if no operation comes.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn idle_timeout(&self) -> Duration {
         match &self.failed {
             Some(_) => limits::MARK_AGE,
             None if self.appender.has_gone() => Duration::ZERO,
@@ -273,8 +273,8 @@ impl Worker {
         if !operations.is_empty() {
             let result = self.write(&operations);
             match &self.runtime {
-                Some(runtime) => drop(runtime.spawn(async move { answer(operations, result) })),
-                None => answer(operations, result),
+                Some(runtime) => drop(runtime.spawn(async move { run_callbacks(operations, result) })),
+                None => run_callbacks(operations, result),
             }
         }
         if self.failed.is_none()
@@ -304,12 +304,12 @@ impl Worker {
     }
 
     fn try_write(&mut self, operations: &[Operation]) -> io::Result<()> {
-        let told = |operation: &Operation| match operation {
+        let commit_of = |operation: &Operation| match operation {
             Operation::Committed(committed) => Some(*committed),
             _ => None,
         };
-        self.committed = operations.iter().rev().find_map(told).or(self.committed);
-        if operations.iter().all(|operation| told(operation).is_some()) {
+        self.committed = operations.iter().rev().find_map(commit_of).or(self.committed);
+        if operations.iter().all(|operation| commit_of(operation).is_some()) {
             return Ok(());
         }
         let mut plan = Plan::of(operations, &mut self.appender)?;
@@ -326,15 +326,15 @@ impl Worker {
         }
         let before = self.appender.checkpoint;
         let bytes = draft.size();
-        if self.appender.make_room(bytes)? {
+        if self.appender.roll_if_full(bytes)? {
             // Record the file in the mark before its first write, so that its loss is detected.
             let segment = self.appender.number();
             self.mark.set(Mark { segment, ..self.mark.mark() })?;
         }
         let took = self.appender.write(draft, span, after)?;
         self.unmarked = self.unmarked.saturating_add(1);
-        if let Some(meters) = &self.meters {
-            meters.wrote(bytes, took);
+        if let Some(metrics) = &self.metrics {
+            metrics.wrote(bytes, took);
         }
         if after.vote != before.vote {
             self.raise_mark()?;
@@ -438,7 +438,7 @@ impl Plan {
     }
 }
 
-fn answer(operations: Vec<Operation>, result: Result<(), String>) {
+fn run_callbacks(operations: Vec<Operation>, result: Result<(), String>) {
     let outcome = || result.clone().map_err(io::Error::other);
     for operation in operations {
         match operation {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const NEVER: u64 = u64::MAX;
 
 #[derive(Clone, Debug)]
-pub(super) enum Seen {
+pub(super) enum Observed {
     /// The value appended, and the length of the list after it; 0 if that is not known.
     Appended(String, usize),
     /// Refused: it must not be there.
@@ -26,7 +26,7 @@ pub(super) enum Seen {
 pub(super) struct Call {
     pub began: u64,
     pub ended: u64,
-    pub seen: Seen,
+    pub seen: Observed,
 }
 
 /// Returns the violations, if any.
@@ -48,17 +48,17 @@ fn against_list(calls: &[Call], list: &[String]) -> Vec<String> {
     let mut tied: Vec<(&Call, usize)> = Vec::new();
     for call in calls {
         match &call.seen {
-            Seen::Appended(value, length) => match places.get(value.as_str()) {
+            Observed::Appended(value, length) => match places.get(value.as_str()) {
                 Some(place) if *length == 0 || place == length => tied.push((call, *place)),
                 Some(place) => wrong.push(format!("{value} is at {place}, the reply said {length}")),
                 None if call.ended != NEVER => wrong.push(format!("{value} was acknowledged and is lost")),
                 None => (),
             },
-            Seen::Refused(value) if places.contains_key(value.as_str()) => {
+            Observed::Refused(value) if places.contains_key(value.as_str()) => {
                 wrong.push(format!("{value} was refused and is there"));
             }
-            Seen::Refused(_) => (),
-            Seen::Read(found) => {
+            Observed::Refused(_) => (),
+            Observed::Read(found) => {
                 if list.get(..found.len()) != Some(found) {
                     wrong.push(format!("a read saw {} values that are not the beginning of the list", found.len()));
                 }
@@ -69,7 +69,7 @@ fn against_list(calls: &[Call], list: &[String]) -> Vec<String> {
     for (one, place) in &tied {
         for (later, later_place) in tied.iter().filter(|(later, _)| later.began > one.ended) {
             let fits = match later.seen {
-                Seen::Read(_) => place <= later_place,
+                Observed::Read(_) => place <= later_place,
                 _ => place < later_place,
             };
             if !fits {
@@ -82,8 +82,8 @@ fn against_list(calls: &[Call], list: &[String]) -> Vec<String> {
 
 fn shown(call: &Call) -> String {
     match &call.seen {
-        Seen::Appended(value, _) | Seen::Refused(value) => format!("append {value}"),
-        Seen::Read(found) => format!("read of {}", found.len()),
+        Observed::Appended(value, _) | Observed::Refused(value) => format!("append {value}"),
+        Observed::Read(found) => format!("read of {}", found.len()),
     }
 }
 
@@ -102,7 +102,7 @@ fn as_register(calls: &[Call]) -> Vec<String> {
     let read: BTreeSet<&str> =
         calls.iter().filter_map(|call| last_read(call).filter(|value| !value.is_empty())).collect();
     for call in calls {
-        if let Seen::Appended(value, _) = &call.seen
+        if let Observed::Appended(value, _) = &call.seen
             && (call.ended != NEVER || read.contains(value.as_str()))
         {
             let zone = Zone { value: value.clone(), first_end: call.ended, last_began: call.began };
@@ -142,7 +142,7 @@ fn as_register(calls: &[Call]) -> Vec<String> {
 /// The register's value that a read saw; empty before the first write.
 fn last_read(call: &Call) -> Option<&str> {
     match &call.seen {
-        Seen::Read(found) => Some(found.last().map_or("", String::as_str)),
+        Observed::Read(found) => Some(found.last().map_or("", String::as_str)),
         _ => None,
     }
 }
@@ -166,11 +166,13 @@ mod tests {
                 let (began, ended) = when.split_once('-').expect("a span");
                 let words: Vec<&str> = what.split_whitespace().collect();
                 let seen = match words.as_slice() {
-                    ["append", value, length] => Seen::Appended((*value).to_owned(), length.parse().expect("length")),
-                    ["append", value] => Seen::Appended((*value).to_owned(), 0),
-                    ["refused", value] => Seen::Refused((*value).to_owned()),
-                    ["read"] => Seen::Read(Vec::new()),
-                    ["read", found] => Seen::Read(values(found)),
+                    ["append", value, length] => {
+                        Observed::Appended((*value).to_owned(), length.parse().expect("length"))
+                    }
+                    ["append", value] => Observed::Appended((*value).to_owned(), 0),
+                    ["refused", value] => Observed::Refused((*value).to_owned()),
+                    ["read"] => Observed::Read(Vec::new()),
+                    ["read", found] => Observed::Read(values(found)),
                     _ => panic!("{line}"),
                 };
                 Call { began: began.parse().expect("began"), ended: ended.parse().unwrap_or(NEVER), seen }

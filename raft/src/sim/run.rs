@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use pintle_base::{clock, rng};
 use tempfile::TempDir;
 
-use super::history::{self, Call, NEVER, Seen};
+use super::history::{self, Call, NEVER, Observed};
 use super::member::{Member, Running};
 use super::world::World;
 use crate::core::Entry;
@@ -28,7 +28,7 @@ const CLIENTS: u64 = 4;
 const RECOVERY: Duration = Duration::from_secs(60);
 
 /// Client timeout, in simulated time.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Statistics and violations of a run.
 #[derive(Clone, Debug)]
@@ -129,18 +129,18 @@ impl Cluster {
     }
 
     /// Appends through a member; true if that was acknowledged.
-    pub async fn append(&self, at: &Running, value: String, patience: Duration) -> bool {
+    pub async fn append(&self, at: &Running, value: String, timeout: Duration) -> bool {
         let began = self.tick();
-        let answer = clock::timeout(patience, at.proposals.propose(Bytes::from(value.clone()), Lane::Flow(0))).await;
+        let answer = clock::timeout(timeout, at.proposals.propose(Bytes::from(value.clone()), Lane::Flow(0))).await;
         let now = self.tick();
         let acknowledged = matches!(answer, Ok(Ok(_)));
         let (ended, seen) = match answer {
             Ok(Ok(reply)) => {
                 let length = std::str::from_utf8(&reply).ok().and_then(|text| text.parse().ok());
-                (now, Seen::Appended(value, length.unwrap_or(0)))
+                (now, Observed::Appended(value, length.unwrap_or(0)))
             }
-            Ok(Err(error)) if error.is_safe_to_retry() => (now, Seen::Refused(value)),
-            Ok(Err(_)) | Err(_) => (NEVER, Seen::Appended(value, 0)),
+            Ok(Err(error)) if error.is_safe_to_retry() => (now, Observed::Refused(value)),
+            Ok(Err(_)) | Err(_) => (NEVER, Observed::Appended(value, 0)),
         };
         self.calls.lock().push(Call { began, ended, seen });
         acknowledged
@@ -148,8 +148,8 @@ impl Cluster {
 
     pub async fn read(&self, at: &Running) {
         let began = self.tick();
-        if let Ok(Ok(_)) = clock::timeout(PATIENCE, at.reads.read_index()).await {
-            let seen = Seen::Read(at.ledger.commands());
+        if let Ok(Ok(_)) = clock::timeout(CLIENT_TIMEOUT, at.reads.read_index()).await {
+            let seen = Observed::Read(at.ledger.commands());
             self.calls.lock().push(Call { began, ended: self.tick(), seen });
         }
     }
@@ -165,7 +165,7 @@ impl Cluster {
                 let Some(running) = self.members[at].running() else { continue };
                 if dice.chance(600) {
                     number += 1;
-                    self.append(&running, format!("{client}/{number}"), PATIENCE).await;
+                    self.append(&running, format!("{client}/{number}"), CLIENT_TIMEOUT).await;
                 } else {
                     self.read(&running).await;
                 }
@@ -251,7 +251,7 @@ impl Cluster {
         let calls = self.calls.lock().clone();
         let violations = self.world.violations();
         let acknowledged =
-            calls.iter().filter(|call| call.ended != NEVER && matches!(call.seen, Seen::Appended(..))).count();
+            calls.iter().filter(|call| call.ended != NEVER && matches!(call.seen, Observed::Appended(..))).count();
         let (messages, terms) = (self.net.messages(), self.world.terms());
         for member in &self.members {
             member.crash().await;
@@ -266,7 +266,7 @@ impl Cluster {
             loop {
                 attempt += 1;
                 let Some(running) = member.running() else { return Vec::new() };
-                if self.append(&running, format!("last/{}/{attempt}", member.id()), PATIENCE).await {
+                if self.append(&running, format!("last/{}/{attempt}", member.id()), CLIENT_TIMEOUT).await {
                     break;
                 }
             }

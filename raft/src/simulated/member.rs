@@ -19,7 +19,7 @@ use crate::fatal::FatalCell;
 use crate::handle::Handle;
 use crate::log::{Operation, Shared, Worker};
 use crate::machine::StateMachine;
-use crate::meters::PeerMeters;
+use crate::metrics::PeerMetrics;
 use crate::options::{Options, StartError};
 use crate::start::{compose, own_name};
 use crate::storage::{self, Storage};
@@ -76,8 +76,8 @@ pub async fn start(
     let ends_with_an_error = alive.clone().drop_guard();
     let identity = Me::new(options, own_name(options)?, opened.tag);
     let dial = net.dial(options.id, &identity.name, &alive);
-    let meters = PeerMeters::new(&options.registry, options.id);
-    let links = Links::new(identity, dial, meters.map_err(|error| StartError::Options(error.to_string()))?);
+    let metrics = PeerMetrics::new(&options.registry, options.id);
+    let links = Links::new(identity, dial, metrics.map_err(|error| StartError::Options(error.to_string()))?);
     let (node, proposals, reads) = compose(options, opened, links, Runtime::current(), fatal).await?;
     let address: String = options.listen.iter().map(ToString::to_string).collect();
     let service = server::service(Arc::clone(&node));
@@ -118,7 +118,7 @@ async fn sync(log: Arc<Shared>, mut worker: Worker, alive: CancellationToken, di
         tokio::select! {
             biased;
             () = alive.cancelled() => break 'work,
-            () = log.queue.told.notified() => (),
+            () = log.queue.notify.notified() => (),
         }
         loop {
             let taken = log.queue.take_now();

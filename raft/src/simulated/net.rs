@@ -35,7 +35,7 @@ const REPEATABLE: [&str; 3] = ["/Vote", "/TransferLeader", "/Probe"];
 const ENTRIES: &str = "/Append";
 
 /// Frames of one body that are on their way at once.
-const FRAMES_UNDER_WAY: usize = 64;
+const FRAMES_IN_FLIGHT: usize = 64;
 
 /// Network conditions: loss, duplication and delay.
 #[derive(Clone, Copy, Debug)]
@@ -181,8 +181,8 @@ impl Net {
     }
 
     /// A short interruption only delays; a longer one is found by pings.
-    async fn unblocked(&self, from: u64, to: u64, patience: Duration) -> Result<(), Lost> {
-        let deadline = clock::now() + patience;
+    async fn unblocked(&self, from: u64, to: u64, timeout: Duration) -> Result<(), Lost> {
+        let deadline = clock::now() + timeout;
         while self.0.lock().blocked.contains(&(from, to)) {
             if clock::now() >= deadline {
                 return Err(Lost);
@@ -306,7 +306,7 @@ impl Way {
                 way.pass().await.map(|()| frame).map_err(lost)
             }
         });
-        let frames = Box::pin(frames.buffered(FRAMES_UNDER_WAY));
+        let frames = Box::pin(frames.buffered(FRAMES_IN_FLIGHT));
         stream::unfold(Some((self, frames)), |state| async move {
             let (way, mut frames) = state?;
             let frame = tokio::select! {

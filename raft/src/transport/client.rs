@@ -33,7 +33,7 @@ use super::outgoing::outgoing;
 use crate::core::{Record, TypeConfig, Vote};
 use crate::history::METADATA_KEY;
 use crate::limits;
-use crate::meters::{PeerMeter, PeerMeters, Traffic, Transfer};
+use crate::metrics::{LinkMetrics, PeerMetrics, Traffic, Transfer};
 use crate::snapshot::{Snapshot, SnapshotDir, read_chunk};
 use crate::wire::{self, WireError};
 
@@ -52,20 +52,20 @@ pub(crate) struct Link {
     /// Whether the peer last reported that it has watchers.
     watched: AtomicBool,
     /// The last round-trip time in microseconds; `u64::MAX` if the peer was late.
-    distance: AtomicU64,
-    measured: PeerMeter,
+    rtt_micros: AtomicU64,
+    measured: LinkMetrics,
 }
 
 /// Connections to all peers. Use inside Raft's runtime only: it drives them.
 pub(crate) struct Links {
     pub me: Me,
     dial: Dial,
-    pub meters: PeerMeters,
+    pub metrics: PeerMetrics,
     links: Mutex<HashMap<u64, Arc<Link>>>,
     /// Last entry of the snapshot that each member is being sent, or was sent last.
     snapshots: Mutex<HashMap<u64, u64>>,
     /// The highest commit index that was sent to any member.
-    told: AtomicU64,
+    commit_sent: AtomicU64,
     /// Notified when a reader at a follower waits for the commit index.
     hurry: Arc<Notify>,
     /// This member leads, and commands wait for its next entry.
@@ -73,14 +73,14 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    pub fn new(me: Me, dial: Dial, meters: PeerMeters) -> Self {
+    pub fn new(me: Me, dial: Dial, metrics: PeerMetrics) -> Self {
         Self {
             me,
             dial,
-            meters,
+            metrics,
             links: Mutex::default(),
             snapshots: Mutex::default(),
-            told: AtomicU64::new(0),
+            commit_sent: AtomicU64::new(0),
             hurry: Arc::default(),
             filling: AtomicBool::new(false),
         }
@@ -96,7 +96,7 @@ impl Links {
             return Arc::clone(link);
         }
         let traffic = Traffic::default();
-        self.meters.claim(&traffic, id);
+        self.metrics.claim(&traffic, id);
         let [control, bulk, snapshot] =
             std::array::from_fn(|_| client(self.tagged((self.dial)(peer, traffic.clone()))));
         let link = Arc::new(Link {
@@ -110,8 +110,8 @@ impl Links {
             bulk,
             snapshot,
             watched: AtomicBool::new(false),
-            distance: AtomicU64::new(0),
-            measured: self.meters.of(id),
+            rtt_micros: AtomicU64::new(0),
+            measured: self.metrics.of(id),
         });
         links.insert(id, Arc::clone(&link));
         link
@@ -142,8 +142,8 @@ impl Links {
     }
 
     /// The highest commit index that another member may have learned from this one.
-    pub fn told(&self) -> u64 {
-        self.told.load(Ordering::SeqCst)
+    pub fn commit_sent(&self) -> u64 {
+        self.commit_sent.load(Ordering::SeqCst)
     }
 
     /// Sends a delayed commit index update to the followers at once.
@@ -158,7 +158,7 @@ impl Links {
 
     /// Encodes an append. Its commit index is recorded before it is sent, because a read index must cover it.
     fn append(&self, header: Option<pb::Header>, request: AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
-        self.told.fetch_max(request.leader_commit.map_or(0, |id| id.index), Ordering::SeqCst);
+        self.commit_sent.fetch_max(request.leader_commit.map_or(0, |id| id.index), Ordering::SeqCst);
         wire::to_append(header, request)
     }
 
@@ -185,16 +185,16 @@ impl Link {
 
     /// Forwards commands to the leader, whose response comes in one or more messages. The caller sets the timeout.
     pub async fn propose(&self, commands: Vec<bytes::Bytes>) -> Result<Vec<Outcome>, Status> {
-        self.large.ask(|| self.header(), Question::Propose(pb::Commands { commands })).await
+        self.large.send_request(|| self.header(), Question::Propose(pb::Commands { commands })).await
     }
 
     pub async fn read_index(&self) -> Result<Option<Outcome>, Status> {
-        self.ask(limits::FORWARD_TIMEOUT, Question::ReadIndex(pb::Blank {})).await
+        self.send_request(limits::FORWARD_TIMEOUT, Question::ReadIndex(pb::Blank {})).await
     }
 
     /// Asks the peer for the highest term in which it may have voted, as of its response.
     pub async fn newest_term(&self, limit: Duration) -> Result<u64, Status> {
-        match self.ask(limit, Question::NewestTerm(pb::Blank {})).await? {
+        match self.send_request(limit, Question::NewestTerm(pb::Blank {})).await? {
             Some(Outcome::Term(term)) => Ok(term),
             Some(Outcome::Failed(reason)) => Err(Status::unavailable(reason)),
             _ => Err(Status::internal("invalid response to a term request")),
@@ -202,18 +202,18 @@ impl Link {
     }
 
     async fn heartbeat(&self, limit: Duration, append: pb::AppendRequest) -> Result<pb::AppendResponse, Status> {
-        let answer = self.ask(limit, Question::Heartbeat(append)).await;
-        match answer.inspect_err(|_| self.measured.heartbeat_failed())? {
-            Some(Outcome::Appended(answer)) => Ok(self.heard(answer)),
+        let response = self.send_request(limit, Question::Heartbeat(append)).await;
+        match response.inspect_err(|_| self.measured.heartbeat_failed())? {
+            Some(Outcome::Appended(response)) => Ok(self.record_watched(response)),
             Some(Outcome::Failed(reason)) => Err(Status::unavailable(reason)),
             _ => Err(Status::internal("invalid response to a heartbeat")),
         }
     }
 
     /// Records the `watched` flag of a response.
-    fn heard(&self, answer: pb::AppendResponse) -> pb::AppendResponse {
-        self.watched.store(answer.watched, Ordering::Relaxed);
-        answer
+    fn record_watched(&self, response: pb::AppendResponse) -> pb::AppendResponse {
+        self.watched.store(response.watched, Ordering::Relaxed);
+        response
     }
 
     /// Whether the peer has watchers.
@@ -224,36 +224,36 @@ impl Link {
     /// Measures the round trip with a request that the peer serves immediately. The first sample includes connecting.
     pub async fn measure(&self) {
         let began = clock::now();
-        match self.ask(limits::ROUND_TRIP_EVERY, Question::NewestTerm(pb::Blank {})).await {
+        match self.send_request(limits::ROUND_TRIP_EVERY, Question::NewestTerm(pb::Blank {})).await {
             Ok(outcome) => {
                 let took = began.elapsed();
-                self.measured.answered(took);
+                self.measured.record_round_trip(took);
                 // A peer that refuses to name its term is of no use to reads, however near.
                 let says = matches!(outcome, Some(Outcome::Term(_)));
-                let distance = if says { u64::try_from(took.as_micros()).unwrap_or(u64::MAX) } else { u64::MAX };
-                self.distance.store(distance, Ordering::Relaxed);
+                let rtt_micros = if says { u64::try_from(took.as_micros()).unwrap_or(u64::MAX) } else { u64::MAX };
+                self.rtt_micros.store(rtt_micros, Ordering::Relaxed);
             }
             Err(_) => {
                 self.measured.failed();
-                self.is_late();
+                self.mark_late();
             }
         }
     }
 
     /// The peer's last round-trip time in microseconds, for choosing the nearest voters.
-    pub fn distance(&self) -> u64 {
-        self.distance.load(Ordering::Relaxed)
+    pub fn rtt_micros(&self) -> u64 {
+        self.rtt_micros.load(Ordering::Relaxed)
     }
 
     /// Records a late response: the other peers count as nearer until the next measurement.
-    pub fn is_late(&self) {
-        self.distance.store(u64::MAX, Ordering::Relaxed);
+    pub fn mark_late(&self) {
+        self.rtt_micros.store(u64::MAX, Ordering::Relaxed);
     }
 
     /// Sends a request whose response is a single message.
-    async fn ask(&self, limit: Duration, question: Question) -> Result<Option<Outcome>, Status> {
-        let answer = async { self.small.ask(|| self.header(), question).await.map(tonic::Response::new) };
-        within(limit, answer).await.map(|mut outcomes| outcomes.pop())
+    async fn send_request(&self, limit: Duration, question: Question) -> Result<Option<Outcome>, Status> {
+        let response = async { self.small.send_request(|| self.header(), question).await.map(tonic::Response::new) };
+        within(limit, response).await.map(|mut outcomes| outcomes.pop())
     }
 
     pub async fn change(&self, change: pb::change_request::Change) -> Result<pb::ChangeResponse, Status> {
@@ -262,10 +262,10 @@ impl Link {
     }
 
     pub async fn probe(&self) -> Result<pb::ProbeResponse, Status> {
-        self.ask_probe(None).await
+        self.send_probe(None).await
     }
 
-    async fn ask_probe(&self, succession: Option<pb::Succession>) -> Result<pb::ProbeResponse, Status> {
+    async fn send_probe(&self, succession: Option<pb::Succession>) -> Result<pb::ProbeResponse, Status> {
         let header = if self.me.history.tag().settled { self.header() } else { self.me.plain_header(self.id) };
         let request = pb::ProbeRequest { header: Some(header), succession };
         within(limits::PROBE_TIMEOUT, self.control.clone().probe(request)).await
@@ -274,7 +274,7 @@ impl Link {
     /// Probes whether the peer still leads. A refused connection means that it does not.
     pub async fn leadership(&self) -> Leadership {
         match self.probe().await {
-            Ok(answer) if answer.leads == Some(false) => Leadership::Ended,
+            Ok(response) if response.leads == Some(false) => Leadership::Ended,
             Ok(_) => Leadership::Held,
             Err(status) if connect_error(&status).is_some_and(|error| error.refused) => Leadership::Ended,
             Err(_) => Leadership::Unknown,
@@ -283,7 +283,7 @@ impl Link {
 
     /// Whether the peer agrees that this member succeeds the leader at once, see [`crate::succession`].
     pub async fn agrees(&self, succession: pb::Succession) -> bool {
-        self.ask_probe(Some(succession)).await.is_ok_and(|answer| answer.agrees)
+        self.send_probe(Some(succession)).await.is_ok_and(|response| response.agrees)
     }
 }
 
@@ -335,7 +335,7 @@ struct Sending {
 impl Sending {
     fn begin(links: &Arc<Links>, id: u64, last: u64) -> Self {
         links.snapshots.lock().insert(id, last);
-        Self { links: Arc::clone(links), id, measured: Some(links.meters.snapshots.sending(id)) }
+        Self { links: Arc::clone(links), id, measured: Some(links.metrics.snapshots.sending(id)) }
     }
 
     fn done(mut self) {
@@ -403,8 +403,8 @@ impl Network {
         let requests = requests.map(move |request| links.append(header.take(), request));
         let mut bulk = link.bulk.clone();
         let limit = limits::CONNECT_TIMEOUT + limits::PING_TIMEOUT;
-        let answers = match within(limit, bulk.append(requests)).await {
-            Ok(answers) => answers,
+        let responses = match within(limit, bulk.append(requests)).await {
+            Ok(responses) => responses,
             Err(status) => {
                 // openraft pauses between requests; a stream that never began would be tried again without a pause.
                 clock::sleep(self.backoff.next_delay()).await;
@@ -412,8 +412,8 @@ impl Network {
             }
         };
         self.backoff.reset();
-        Ok(Box::pin(answers.map(move |answer| match answer {
-            Ok(answer) => wire::from_appended(link.heard(answer)).map_err(|error| nonsense(&error)),
+        Ok(Box::pin(responses.map(move |response| match response {
+            Ok(response) => wire::from_appended(link.record_watched(response)).map_err(|error| nonsense(&error)),
             Err(status) => Err(unreachable(&status)),
         })))
     }
@@ -431,8 +431,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let link = self.link();
         let request = self.links.append(None, rpc);
-        let answer = link.heartbeat(option.hard_ttl(), request).await.map_err(|status| unreachable(&status))?;
-        match wire::from_appended(answer).map_err(|error| nonsense(&error))? {
+        let response = link.heartbeat(option.hard_ttl(), request).await.map_err(|status| unreachable(&status))?;
+        match wire::from_appended(response).map_err(|error| nonsense(&error))? {
             Ok(matched) if matched == last => Ok(AppendEntriesResponse::Success),
             Ok(matched) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
             Err(StreamAppendError::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
@@ -461,7 +461,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let request = wire::to_vote_request(self.link().header(), rpc, false);
-        self.ask_vote(request, option).await
+        self.request_vote(request, option).await
     }
 
     async fn pre_vote(
@@ -470,7 +470,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let request = wire::to_vote_request(self.link().header(), rpc, true);
-        self.ask_vote(request, option).await
+        self.request_vote(request, option).await
     }
 
     async fn full_snapshot(
@@ -492,7 +492,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let call = client.snapshot(ReceiverStream::new(receiver));
             futures::join!(send_snapshot(parts, start, &snapshot.snapshot), call)
         };
-        let (sent, answer) = tokio::select! {
+        let (sent, response) = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             done = transfer => done,
@@ -500,8 +500,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         if let Err(error) = sent {
             return Err(StreamingError::Network(NetworkError::new(&error)));
         }
-        let answer = answer.map_err(|status| StreamingError::from(unreachable(&status)))?.into_inner();
-        let vote = wire::from_vote(answer.vote).map_err(|error| StreamingError::from(nonsense(&error)))?;
+        let response = response.map_err(|status| StreamingError::from(unreachable(&status)))?.into_inner();
+        let vote = wire::from_vote(response.vote).map_err(|error| StreamingError::from(nonsense(&error)))?;
         sending.done();
         Ok(SnapshotResponse::new(vote))
     }
@@ -519,9 +519,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
             target: *req.to_node_id(),
         };
         let mut control = self.link().control.clone();
-        let answer = within(option.hard_ttl(), control.transfer_leader(request)).await;
+        let response = within(option.hard_ttl(), control.transfer_leader(request)).await;
         let expected = req.last_log_id().copied();
-        Ok(match answer.map_err(|status| unreachable(&status))?.refused {
+        Ok(match response.map_err(|status| unreachable(&status))?.refused {
             None => Ok(()),
             Some(Refused::VoteChanged(vote)) => Err(TransferLeaderError::VoteChanged {
                 expected: *req.from_leader(),
@@ -536,14 +536,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
 }
 
 impl Network {
-    async fn ask_vote(
+    async fn request_vote(
         &self,
         request: pb::VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let mut control = self.link().control.clone();
-        let answer = within(option.hard_ttl(), control.vote(request)).await.map_err(|status| unreachable(&status))?;
-        wire::from_vote_response(answer).map_err(|error| nonsense(&error))
+        let response = within(option.hard_ttl(), control.vote(request)).await.map_err(|status| unreachable(&status))?;
+        wire::from_vote_response(response).map_err(|error| nonsense(&error))
     }
 }
 

@@ -11,11 +11,11 @@ use tonic::transport::Endpoint;
 use tower::ServiceExt;
 use tower::util::BoxCloneSyncService;
 
-use super::tls::{self, Calling, ConnectError};
+use super::tls::{self, ClientTls, ConnectError};
 use crate::core::Record;
 use crate::limits;
 use crate::machine::Peer;
-use crate::meters::Traffic;
+use crate::metrics::Traffic;
 use crate::options::Peering;
 
 /// A connection to a peer: opened when first used, reopened when lost.
@@ -33,14 +33,15 @@ pub(super) type Client = ConsensusClient<Connection>;
 
 /// Real connections. `configured` has the addresses given at the start, which may be newer than those in the log.
 pub(crate) fn over_tcp(peering: &Peering, configured: &[Peer]) -> Dial {
-    let calling = Calling::new(peering, configured);
-    Arc::new(move |peer, traffic| connection(peer, &calling, &traffic))
+    let client_tls = ClientTls::new(peering, configured);
+    Arc::new(move |peer, traffic| connection(peer, &client_tls, &traffic))
 }
 
-fn connection(peer: &Record, calling: &Calling, traffic: &Traffic) -> Connection {
-    let (addr, name, calling, traffic) = (peer.peer_addr.clone(), peer.name.clone(), calling.clone(), traffic.clone());
+fn connection(peer: &Record, client_tls: &ClientTls, traffic: &Traffic) -> Connection {
+    let (addr, name, client_tls, traffic) =
+        (peer.peer_addr.clone(), peer.name.clone(), client_tls.clone(), traffic.clone());
     let connector = tower::service_fn(move |_: http::Uri| {
-        let connecting = tls::connect(addr.clone(), name.clone(), calling.clone(), traffic.clone());
+        let connecting = tls::connect(addr.clone(), name.clone(), client_tls.clone(), traffic.clone());
         async move { connecting.await.map(TokioIo::new) }
     });
     // The address is the connector's business; the URI only has to be one.

@@ -21,7 +21,7 @@ use crate::history::{History, Tag};
 use crate::limits;
 
 /// All response messages for one request id.
-type Answer = Vec<Outcome>;
+type Outcomes = Vec<Outcome>;
 
 /// Requests to one peer over one connection.
 pub(super) struct Exchange(Arc<Streams>);
@@ -39,7 +39,11 @@ impl Exchange {
     }
 
     /// Sends a request. The caller sets the timeout. `hello` is sent first if a stream has to be opened.
-    pub async fn ask(&self, hello: impl FnOnce() -> pb::Header, question: Question) -> Result<Answer, Status> {
+    pub async fn send_request(
+        &self,
+        hello: impl FnOnce() -> pb::Header,
+        question: Question,
+    ) -> Result<Outcomes, Status> {
         let open = match self.0.current().await {
             Some(open) => open,
             None => {
@@ -50,12 +54,12 @@ impl Exchange {
                 opening.await.map_err(|_| Status::unavailable("raft is stopping"))??
             }
         };
-        let (id, answer) = open.expect();
+        let (id, response) = open.expect();
         let _expected = Expected { open: &open, id };
         if open.asks.send(pb::Ask { id, question: Some(question) }).await.is_err() {
             return Err(open.ended());
         }
-        answer.await.map_err(|_| open.ended())
+        response.await.map_err(|_| open.ended())
     }
 }
 
@@ -75,13 +79,13 @@ impl Streams {
             return Ok(Arc::clone(open));
         }
         let tag = self.history.tag();
-        let (asks, receiver) = mpsc::channel(limits::ASKS_UNDER_WAY);
+        let (asks, receiver) = mpsc::channel(limits::REQUESTS_IN_FLIGHT);
         let first = pb::Ask { id: 0, question: Some(Question::Hello(hello)) };
         asks.try_send(first).map_err(|_| Status::internal("a new stream is full"))?;
-        let answers = self.client.clone().exchange(ReceiverStream::new(receiver)).await?.into_inner();
+        let responses = self.client.clone().exchange(ReceiverStream::new(receiver)).await?.into_inner();
         let expected = Arc::new(Mutex::new(Waiting::default()));
         // The task must not hold the sending half: the stream ends once its last user is gone.
-        tokio::spawn(listen(answers, Arc::clone(&expected)));
+        tokio::spawn(listen(responses, Arc::clone(&expected)));
         let open = Arc::new(Open { tag, asks, next: AtomicU64::new(1), expected });
         *current = Some(Arc::clone(&open));
         Ok(open)
@@ -99,7 +103,7 @@ struct Open {
 /// Pending requests, with the response messages received so far.
 #[derive(Default)]
 struct Waiting {
-    answers: HashMap<u64, (oneshot::Sender<Answer>, Answer)>,
+    responses: HashMap<u64, (oneshot::Sender<Outcomes>, Outcomes)>,
     /// Why the stream has ended.
     ended: Option<Status>,
 }
@@ -109,14 +113,14 @@ impl Open {
         self.asks.is_closed() || self.expected.lock().ended.is_some()
     }
 
-    fn expect(&self) -> (u64, oneshot::Receiver<Answer>) {
+    fn expect(&self) -> (u64, oneshot::Receiver<Outcomes>) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let mut expected = self.expected.lock();
         if expected.ended.is_none() {
-            expected.answers.insert(id, (sender, Vec::with_capacity(1)));
+            expected.responses.insert(id, (sender, Vec::with_capacity(1)));
         }
-        (id, answer)
+        (id, response)
     }
 
     fn ended(&self) -> Status {
@@ -126,28 +130,28 @@ impl Open {
 }
 
 /// Dispatches responses until the stream ends.
-async fn listen(mut answers: Streaming<pb::Answer>, expected: Arc<Mutex<Waiting>>) {
+async fn listen(mut responses: Streaming<pb::Answer>, expected: Arc<Mutex<Waiting>>) {
     let why = loop {
-        match answers.message().await {
-            Ok(Some(answer)) => expected.lock().hand_out(answer),
+        match responses.message().await {
+            Ok(Some(response)) => expected.lock().hand_out(response),
             Ok(None) => break Status::unavailable("the peer ended the stream"),
             Err(status) => break status,
         }
     };
     let mut expected = expected.lock();
     expected.ended = Some(why);
-    expected.answers.clear();
+    expected.responses.clear();
 }
 
 impl Waiting {
-    fn hand_out(&mut self, answer: pb::Answer) {
-        let Some((_, outcomes)) = self.answers.get_mut(&answer.id) else { return };
-        outcomes.extend(answer.outcome);
-        if !answer.more
-            && let Some((asker, outcomes)) = self.answers.remove(&answer.id)
+    fn hand_out(&mut self, response: pb::Answer) {
+        let Some((_, outcomes)) = self.responses.get_mut(&response.id) else { return };
+        outcomes.extend(response.outcome);
+        if !response.more
+            && let Some((caller, outcomes)) = self.responses.remove(&response.id)
         {
             // The caller may have just given up.
-            let _ = asker.send(outcomes);
+            let _ = caller.send(outcomes);
         }
     }
 }
@@ -160,7 +164,7 @@ struct Expected<'a> {
 
 impl Drop for Expected<'_> {
     fn drop(&mut self) {
-        self.open.expected.lock().answers.remove(&self.id);
+        self.open.expected.lock().responses.remove(&self.id);
     }
 }
 
@@ -181,7 +185,7 @@ mod tests {
     fn answers_find_who_asked_in_any_order_and_whole() {
         let (open, _asks) = open();
         let ((first, mut one), (second, mut two)) = (open.expect(), open.expect());
-        let hand_out = |answer| open.expected.lock().hand_out(answer);
+        let hand_out = |response| open.expected.lock().hand_out(response);
         hand_out(index(second, 7, true));
         assert!(two.try_recv().is_err(), "more is to come");
         hand_out(index(first, 1, false));
@@ -189,7 +193,7 @@ mod tests {
         hand_out(index(second, 8, false));
         assert_eq!(one.try_recv(), Ok(vec![Outcome::Index(1)]));
         assert_eq!(two.try_recv(), Ok(vec![Outcome::Index(7), Outcome::Index(8)]));
-        assert!(open.expected.lock().answers.is_empty());
+        assert!(open.expected.lock().responses.is_empty());
     }
 
     #[test]
@@ -197,10 +201,10 @@ mod tests {
         let (open, asks) = open();
         let (id, _) = open.expect();
         drop(Expected { open: &open, id });
-        assert!(open.expected.lock().answers.is_empty() && !open.is_over());
+        assert!(open.expected.lock().responses.is_empty() && !open.is_over());
         open.expected.lock().ended = Some(Status::unavailable("gone"));
-        let (_, mut answer) = open.expect();
-        assert!(matches!(answer.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
+        let (_, mut response) = open.expect();
+        assert!(matches!(response.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
         assert!(open.is_over());
         assert_eq!(open.ended().message(), "gone");
         drop(asks);

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::tls::{self, Accepted, Answering, Caller};
+use super::tls::{self, Accepted, Caller, ServerTls};
 use crate::core::TypeConfig;
 use crate::describe::Description;
 use crate::history::{METADATA_KEY, Tag};
@@ -40,8 +40,8 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     let (accepted, connections) = mpsc::channel(limits::HANDSHAKES);
-    let answering = Answering::new(peering);
-    let accepting = listeners.into_iter().map(|listener| accept(listener, answering.clone(), accepted.clone()));
+    let server_tls = ServerTls::new(peering);
+    let accepting = listeners.into_iter().map(|listener| accept(listener, server_tls.clone(), accepted.clone()));
     let accepting = futures::future::join_all(accepting);
     let serving = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(limits::PING_INTERVAL))
@@ -65,7 +65,7 @@ pub(crate) fn service(node: Arc<Node>) -> ConsensusServer<Service> {
 }
 
 /// Accepts connections; handshakes run beside each other, a bounded number at once.
-async fn accept(listener: TcpListener, answering: Answering, accepted: mpsc::Sender<io::Result<Accepted>>) {
+async fn accept(listener: TcpListener, server_tls: ServerTls, accepted: mpsc::Sender<io::Result<Accepted>>) {
     let handshakes = Arc::new(Semaphore::new(limits::HANDSHAKES));
     loop {
         let (tcp, from) = match listener.accept().await {
@@ -78,9 +78,9 @@ async fn accept(listener: TcpListener, answering: Answering, accepted: mpsc::Sen
             }
         };
         let Ok(permit) = Arc::clone(&handshakes).acquire_owned().await else { return };
-        let (answering, accepted) = (answering.clone(), accepted.clone());
+        let (server_tls, accepted) = (server_tls.clone(), accepted.clone());
         tokio::spawn(async move {
-            handshake(tcp, from, answering, accepted).await;
+            handshake(tcp, from, server_tls, accepted).await;
             drop(permit);
         });
     }
@@ -89,10 +89,10 @@ async fn accept(listener: TcpListener, answering: Answering, accepted: mpsc::Sen
 async fn handshake(
     tcp: TcpStream,
     from: std::net::SocketAddr,
-    answering: Answering,
+    server_tls: ServerTls,
     accepted: mpsc::Sender<io::Result<Accepted>>,
 ) {
-    match tls::accept(answering, tcp).await {
+    match tls::accept(server_tls, tcp).await {
         // The server may be stopping; then the connection is dropped.
         Ok(stream) => drop(accepted.send(Ok(stream)).await),
         Err(error) => tracing::debug!(%from, %error, "refused a connection to the peer port"),
@@ -104,7 +104,7 @@ pub(crate) struct Service {
     forwarded: Arc<Semaphore>,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 fn invalid(error: WireError) -> Status {
     Status::invalid_argument(error.to_string())
@@ -140,7 +140,7 @@ impl Consensus for Service {
     type AppendStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
     type ExchangeStream = BoxStream<'static, Result<pb::Answer, Status>>;
 
-    async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> Answer<Self::AppendStream> {
+    async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> RpcResult<Self::AppendStream> {
         let (peer, tag) = (sender(&request)?, history(&request)?);
         self.node.check_may_receive()?;
         let node = Arc::clone(&self.node);
@@ -158,21 +158,21 @@ impl Consensus for Service {
                 }
                 let append = wire::from_append(request).map_err(invalid)?;
                 node.follow_append(tag, &append)?;
-                node.signs.leader_spoke();
+                node.liveness.record_leader_message();
                 Ok(append)
             });
             checked.map_err(|status| *refusal.lock() = Some(status)).ok()
         });
         let applying = Arc::clone(&self.node.applying);
-        let answers = self.node.raft.stream_append(requests).map(move |answer| match answer {
+        let responses = self.node.raft.stream_append(requests).map(move |response| match response {
             Ok(result) => Ok(wire::to_appended(result, applying.is_watched())),
             Err(fatal) => Err(stopped(fatal)),
         });
         let end = stream::once(async move { refused.lock().take() }).filter_map(|status| async { status.map(Err) });
-        Ok(Response::new(answers.chain(end).boxed()))
+        Ok(Response::new(responses.chain(end).boxed()))
     }
 
-    async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
         let request = self.check(request, |m| m.header.as_ref())?;
         self.node.check_may_vote()?;
         let pre_vote = request.pre_vote;
@@ -181,7 +181,10 @@ impl Consensus for Service {
         Ok(Response::new(wire::to_vote_response(response.map_err(stopped)?)))
     }
 
-    async fn transfer_leader(&self, request: Request<pb::TransferLeaderRequest>) -> Answer<pb::TransferLeaderResponse> {
+    async fn transfer_leader(
+        &self,
+        request: Request<pb::TransferLeaderRequest>,
+    ) -> RpcResult<pb::TransferLeaderResponse> {
         use pb::transfer_leader_response::Refused;
         let request = self.check(request, |m| m.header.as_ref())?;
         self.node.check_may_vote()?;
@@ -198,7 +201,7 @@ impl Consensus for Service {
         Ok(Response::new(pb::TransferLeaderResponse { refused }))
     }
 
-    async fn snapshot(&self, request: Request<Streaming<pb::SnapshotChunk>>) -> Answer<pb::SnapshotResponse> {
+    async fn snapshot(&self, request: Request<Streaming<pb::SnapshotChunk>>) -> RpcResult<pb::SnapshotResponse> {
         let (peer, tag) = (sender(&request)?, history(&request)?);
         let Ok(_only) = self.node.receiving.try_lock() else {
             return Err(Status::resource_exhausted("another snapshot is being received"));
@@ -218,7 +221,7 @@ impl Consensus for Service {
             files = manifest.files.len(),
             "receiving a snapshot"
         );
-        let measured = self.node.links.meters.snapshots.receiving(from);
+        let measured = self.node.links.metrics.snapshots.receiving(from);
         let snapshot = receive(&self.node, manifest, &mut parts).await?;
         measured.done();
         let install = self.node.raft.install_full_snapshot(vote, snapshot);
@@ -227,7 +230,7 @@ impl Consensus for Service {
         Ok(Response::new(pb::SnapshotResponse { vote: Some(wire::to_vote(response.vote)) }))
     }
 
-    async fn exchange(&self, request: Request<Streaming<pb::Ask>>) -> Answer<Self::ExchangeStream> {
+    async fn exchange(&self, request: Request<Streaming<pb::Ask>>) -> RpcResult<Self::ExchangeStream> {
         let (peer, tag) = (sender(&request)?, history(&request)?);
         let mut asks = request.into_inner();
         let first = clock::timeout(limits::HELLO_TIMEOUT, asks.message());
@@ -238,35 +241,35 @@ impl Consensus for Service {
         let from = self.node.check_header(Some(&header), &peer)?;
         self.node.check_history(from, tag)?;
         if self.node.leader() == Some(from) {
-            self.node.signs.leader_spoke();
+            self.node.liveness.record_leader_message();
         }
         let forwarded = Arc::clone(&self.forwarded);
         let open = StreamOfPeer(Arc::clone(&self.node));
-        let answers = asks
+        let responses = asks
             .map(move |ask| {
                 // This member may have settled on another history since the hello.
                 let ask = open.0.check_history(from, tag).and(ask);
-                answer(Arc::clone(&open.0), Arc::clone(&forwarded), tag, ask)
+                serve_request(Arc::clone(&open.0), Arc::clone(&forwarded), tag, ask)
             })
-            .buffer_unordered(limits::ASKS_UNDER_WAY)
+            .buffer_unordered(limits::REQUESTS_IN_FLIGHT)
             .flat_map(stream::iter);
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
-    async fn change(&self, request: Request<pb::ChangeRequest>) -> Answer<pb::ChangeResponse> {
+    async fn change(&self, request: Request<pb::ChangeRequest>) -> RpcResult<pb::ChangeResponse> {
         let request = self.check(request, |m| m.header.as_ref())?;
         let change = Change::try_from(request.change).map_err(invalid)?;
         let refusal = self.node.change_as_leader(change).await.err().map(|refused| refusal(&refused));
         Ok(Response::new(pb::ChangeResponse { refusal }))
     }
 
-    async fn describe(&self, _: Request<pb::DescribeRequest>) -> Answer<pb::DescribeResponse> {
+    async fn describe(&self, _: Request<pb::DescribeRequest>) -> RpcResult<pb::DescribeResponse> {
         let Description { cluster_id, members, index } = Description::of(&self.node);
         let members = members.iter().map(wire::to_member).collect();
         Ok(Response::new(pb::DescribeResponse { cluster_id, members, index }))
     }
 
-    async fn probe(&self, request: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
+    async fn probe(&self, request: Request<pb::ProbeRequest>) -> RpcResult<pb::ProbeResponse> {
         let (peer, tag) = (sender(&request)?, history(&request)?);
         let request = request.into_inner();
         let checked = self.node.check_header(request.header.as_ref(), &peer);
@@ -282,7 +285,7 @@ impl Consensus for Service {
             Some(succession) => self.node.agrees_to(candidate, succession).await,
             None => false,
         };
-        Ok(Response::new(pb::ProbeResponse { agrees, ..fence::testimony(&self.node) }))
+        Ok(Response::new(pb::ProbeResponse { agrees, ..fence::probe_response(&self.node) }))
     }
 }
 
@@ -291,12 +294,12 @@ struct StreamOfPeer(Arc<Node>);
 
 impl Drop for StreamOfPeer {
     fn drop(&mut self) {
-        self.0.signs.stream_ended.notify_one();
+        self.0.liveness.stream_ended.notify_one();
     }
 }
 
 /// Serves one request and returns its response messages. An error ends the stream.
-async fn answer(
+async fn serve_request(
     node: Arc<Node>,
     forwarded: Arc<Semaphore>,
     sender: Tag,
@@ -310,7 +313,7 @@ async fn answer(
     let outcomes = match question {
         Question::Hello(_) => return vec![Err(Status::invalid_argument("a second hello"))],
         Question::Heartbeat(append) => match heartbeat(&node, sender, append).await {
-            Ok(answer) => vec![Outcome::Appended(answer)],
+            Ok(response) => vec![Outcome::Appended(response)],
             Err(status) => vec![Outcome::Failed(status.message().to_owned())],
         },
         Question::Propose(pb::Commands { commands }) => match propose(&node, &forwarded, commands).await {
@@ -338,7 +341,7 @@ async fn heartbeat(node: &Node, leader: Tag, append: pb::AppendRequest) -> Resul
     node.check_may_receive()?;
     let append = wire::from_append(append).map_err(invalid)?;
     node.follow_append(leader, &append)?;
-    node.signs.leader_spoke();
+    node.liveness.record_leader_message();
     let previous = append.prev_log_id;
     let last = append.entries.last().map(|entry| entry.log_id).or(previous);
     let response = node.raft.append_entries(append).await.map_err(stopped)?;
@@ -389,6 +392,6 @@ async fn receive(
     let finished = tokio::task::spawn_blocking(move || incoming.finish());
     let snapshot = finished.await.map_err(stopped)?.map_err(io)?;
     let took = began.elapsed();
-    node.links.meters.snapshots.received(took.saturating_sub(complete), took);
+    node.links.metrics.snapshots.received(took.saturating_sub(complete), took);
     Ok(Snapshot { meta: snapshot.meta.clone(), snapshot })
 }

@@ -20,7 +20,7 @@ use tonic::transport::server::Connected;
 use crate::CERTIFICATE_NAME_PREFIX;
 use crate::limits;
 use crate::machine::Peer;
-use crate::meters::Traffic;
+use crate::metrics::Traffic;
 use crate::options::{Peering, Tls};
 
 /// A connection could not be made: nothing was sent on it.
@@ -35,7 +35,7 @@ pub(crate) struct ConnectError {
 
 /// TLS settings for calls to other members.
 #[derive(Clone)]
-pub(crate) struct Calling {
+pub(crate) struct ClientTls {
     tls: Option<Current<rustls::ClientConfig>>,
     named: bool,
     /// Configured addresses by member name. They are dialled beside the recorded ones, so that members find each other
@@ -43,7 +43,7 @@ pub(crate) struct Calling {
     configured: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
-impl Calling {
+impl ClientTls {
     pub fn new(peering: &Peering, peers: &[Peer]) -> Self {
         let (tls, named) = match peering {
             Peering::Named(tls) => (Some(tls.client.clone()), true),
@@ -59,12 +59,12 @@ impl Calling {
 
 /// TLS settings for calls from other members.
 #[derive(Clone)]
-pub(super) struct Answering {
+pub(super) struct ServerTls {
     tls: Option<Current<rustls::ServerConfig>>,
     named: bool,
 }
 
-impl Answering {
+impl ServerTls {
     pub fn new(peering: &Peering) -> Self {
         let config = |tls: &Tls| Some(tls.server.clone());
         match peering {
@@ -79,15 +79,15 @@ impl Answering {
 pub(super) async fn connect(
     addresses: String,
     name: String,
-    calling: Calling,
+    client_tls: ClientTls,
     traffic: Traffic,
 ) -> Result<PeerStream<Encrypted>, ConnectError> {
     // All at once: one that is silent must not keep the others waiting.
-    let configured = calling.configured.lock().get(&name).cloned();
+    let configured = client_tls.configured.lock().get(&name).cloned();
     let is_recorded = |addr: &str| addresses.split(',').any(|recorded| recorded == addr);
     let candidates = addresses.split(',').chain(configured.as_deref().filter(|addr| !is_recorded(addr)));
     let mut attempts: FuturesUnordered<_> =
-        candidates.map(|addr| connect_to(addr, &name, &calling).map_ok(move |stream| (addr, stream))).collect();
+        candidates.map(|addr| connect_to(addr, &name, &client_tls).map_ok(move |stream| (addr, stream))).collect();
     let mut reasons = Vec::new();
     let mut refused = true;
     let connected = async {
@@ -105,7 +105,7 @@ pub(super) async fn connect(
     match pintle_base::clock::timeout(limits::CONNECT_TIMEOUT, connected).await {
         Ok(Some((addr, stream))) => {
             if is_recorded(addr) {
-                calling.configured.lock().remove(&name);
+                client_tls.configured.lock().remove(&name);
             }
             return Ok(PeerStream { peer: Caller { name: None, traffic }, stream });
         }
@@ -137,10 +137,10 @@ async fn dial(name: &str) -> io::Result<TcpStream> {
 type Encrypted = tokio_rustls::client::TlsStream<TcpStream>;
 
 /// Connects to one address. If certificates name members, verifies that the peer is `name`.
-async fn connect_to(addr: &str, name: &str, calling: &Calling) -> io::Result<Either<Encrypted, TcpStream>> {
+async fn connect_to(addr: &str, name: &str, client_tls: &ClientTls) -> io::Result<Either<Encrypted, TcpStream>> {
     let tcp = dial(addr).await?;
     tcp.set_nodelay(true)?;
-    let Some(config) = &calling.tls else { return Ok(Either::Right(tcp)) };
+    let Some(config) = &client_tls.tls else { return Ok(Either::Right(tcp)) };
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
     let server = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let mut config = (*config.get()).clone();
@@ -148,7 +148,7 @@ async fn connect_to(addr: &str, name: &str, calling: &Calling) -> io::Result<Eit
     let stream = TlsConnector::from(Arc::new(config)).connect(server, tcp).await?;
     let found = common_name(stream.get_ref().1.peer_certificates());
     let expected = found.as_deref().and_then(|cn| cn.strip_prefix(CERTIFICATE_NAME_PREFIX)) == Some(name);
-    if calling.named && !expected {
+    if client_tls.named && !expected {
         let found = found.unwrap_or_default();
         return Err(io::Error::other(format!("member {name} was expected, the certificate names {found:?}")));
     }
@@ -156,9 +156,9 @@ async fn connect_to(addr: &str, name: &str, calling: &Calling) -> io::Result<Eit
 }
 
 /// Does the server's part of the handshake; a certificate that is to name a member must be a server's.
-pub(super) async fn accept(answering: Answering, tcp: TcpStream) -> io::Result<Accepted> {
+pub(super) async fn accept(server_tls: ServerTls, tcp: TcpStream) -> io::Result<Accepted> {
     tcp.set_nodelay(true)?;
-    let Some(config) = answering.tls else {
+    let Some(config) = server_tls.tls else {
         return Ok(PeerStream { peer: Caller::default(), stream: Either::Right(tcp) });
     };
     let mut config = (*config.get()).clone();
@@ -166,7 +166,7 @@ pub(super) async fn accept(answering: Answering, tcp: TcpStream) -> io::Result<A
     let handshake = TlsAcceptor::from(Arc::new(config)).accept(tcp);
     let stream =
         pintle_base::clock::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await.map_err(io::Error::other)??;
-    if !answering.named {
+    if !server_tls.named {
         return Ok(PeerStream { peer: Caller::default(), stream: Either::Left(stream) });
     }
     let common_name = common_name(stream.get_ref().1.peer_certificates());
@@ -286,7 +286,7 @@ mod tests {
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = format!("{silent},{}", listener.local_addr().unwrap());
-        let connecting = connect(addresses, String::new(), Calling::new(&Peering::Plain, &[]), Traffic::default());
+        let connecting = connect(addresses, String::new(), ClientTls::new(&Peering::Plain, &[]), Traffic::default());
         // A probe waits so long, which is less than a connection may take.
         let connected = pintle_base::clock::timeout(limits::PROBE_TIMEOUT, connecting).await;
         assert!(connected.expect("in time").is_ok());

@@ -11,12 +11,12 @@ use tokio::sync::{Notify, watch};
 use crate::core::Vote;
 
 /// Evidence that the leader's process has ended, and the candidate that this member has agreed to as its successor.
-pub(crate) struct Signs {
+pub(crate) struct Liveness {
     heartbeat: Duration,
     /// Shortest silence of the leader that counts as evidence.
     pub silence: Duration,
     /// Number of messages received from leaders.
-    spoken: AtomicU64,
+    messages: AtomicU64,
     /// Ticks since the last such message. Ticks rather than time, so that a member that was paused does not blame the
     /// leader.
     silent_ticks: AtomicU64,
@@ -35,7 +35,7 @@ struct Agreement {
     until: Instant,
 }
 
-impl Signs {
+impl Liveness {
     pub const TICKS_IN_LEASE: u32 = 4;
 
     /// `lease` is the shortest silence after which the election timeout fires. A quarter of it is long enough for a
@@ -44,7 +44,7 @@ impl Signs {
         Self {
             heartbeat,
             silence: heartbeat.max(lease / 4),
-            spoken: AtomicU64::new(0),
+            messages: AtomicU64::new(0),
             silent_ticks: AtomicU64::new(0),
             stream_ended: Notify::new(),
             ended: watch::Sender::new(None),
@@ -53,8 +53,8 @@ impl Signs {
     }
 
     /// Records a message from a member that leads, or believes that it does.
-    pub fn leader_spoke(&self) {
-        self.spoken.fetch_add(1, Ordering::Relaxed);
+    pub fn record_leader_message(&self) {
+        self.messages.fetch_add(1, Ordering::Relaxed);
         self.silent_ticks.store(0, Ordering::Relaxed);
     }
 
@@ -70,24 +70,24 @@ impl Signs {
     }
 
     /// Number of such messages so far.
-    pub fn spoken(&self) -> u64 {
-        self.spoken.load(Ordering::Relaxed)
+    pub fn messages(&self) -> u64 {
+        self.messages.load(Ordering::Relaxed)
     }
 
     /// Records that the process of `leader` has ended. This holds only while the message count stays at `messages`.
-    pub fn found_ended(&self, leader: Vote, spoken: u64) {
-        self.ended.send_replace(Some((leader, spoken)));
+    pub fn found_ended(&self, leader: Vote, messages: u64) {
+        self.ended.send_replace(Some((leader, messages)));
     }
 
     /// Whether the process of `leader` was found to have ended, and no leader has sent a message since.
     pub fn has_ended(&self, leader: Vote) -> bool {
-        *self.ended.borrow() == Some((leader, self.spoken()))
+        *self.ended.borrow() == Some((leader, self.messages()))
     }
 
     /// Waits until the process of `leader` is found to have ended, at most for `limit`.
     pub async fn ends(&self, leader: Vote, limit: Duration) -> bool {
         let mut ended = self.ended.subscribe();
-        let found = ended.wait_for(|ended| *ended == Some((leader, self.spoken())));
+        let found = ended.wait_for(|ended| *ended == Some((leader, self.messages())));
         matches!(clock::timeout(limit, found).await, Ok(Ok(_)))
     }
 
@@ -118,26 +118,26 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_candidate_at_a_time_has_the_promise_to_follow_a_leader() {
-        let signs = Signs::new(Duration::from_millis(100), Duration::from_secs(1));
+        let liveness = Liveness::new(Duration::from_millis(100), Duration::from_secs(1));
         let [old, new] = [1, 2].map(|term| Vote::new_committed(term, 1));
-        assert!(signs.agree(old, 2) && signs.agree(old, 2) && !signs.agree(old, 3));
-        assert!(signs.agree(new, 3), "another leader's end is another matter");
-        assert!(!signs.agree(new, 2));
-        clock::sleep(signs.turn()).await;
-        assert!(signs.agree(new, 2), "the first had its turn");
-        signs.disagree();
-        assert!(signs.agree(new, 3));
+        assert!(liveness.agree(old, 2) && liveness.agree(old, 2) && !liveness.agree(old, 3));
+        assert!(liveness.agree(new, 3), "another leader's end is another matter");
+        assert!(!liveness.agree(new, 2));
+        clock::sleep(liveness.turn()).await;
+        assert!(liveness.agree(new, 2), "the first had its turn");
+        liveness.disagree();
+        assert!(liveness.agree(new, 3));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_that_speaks_again_has_not_ended() {
-        let signs = Signs::new(Duration::from_millis(100), Duration::from_secs(1));
+        let liveness = Liveness::new(Duration::from_millis(100), Duration::from_secs(1));
         let leader = Vote::new_committed(1, 1);
-        signs.leader_spoke();
-        assert!(!signs.ends(leader, Duration::from_secs(1)).await);
-        signs.found_ended(leader, signs.spoken());
-        assert!(signs.ends(leader, Duration::ZERO).await && !signs.has_ended(Vote::new_committed(2, 1)));
-        signs.leader_spoke();
-        assert!(!signs.has_ended(leader));
+        liveness.record_leader_message();
+        assert!(!liveness.ends(leader, Duration::from_secs(1)).await);
+        liveness.found_ended(leader, liveness.messages());
+        assert!(liveness.ends(leader, Duration::ZERO).await && !liveness.has_ended(Vote::new_committed(2, 1)));
+        liveness.record_leader_message();
+        assert!(!liveness.has_ended(leader));
     }
 }

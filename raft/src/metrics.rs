@@ -18,9 +18,9 @@ fn replace<T: Collector + Clone + 'static>(registry: &Registry, collector: T) ->
 }
 
 /// Makes and registers collectors of one member.
-struct Maker<'a>(&'a Registry);
+struct Registrar<'a>(&'a Registry);
 
-impl Maker<'_> {
+impl Registrar<'_> {
     fn counter(&self, name: &str, help: &str) -> prometheus::Result<IntCounter> {
         replace(self.0, IntCounter::new(name, help)?)
     }
@@ -56,23 +56,23 @@ const DISK: (f64, usize) = (0.001, 14);
 
 /// Metrics of the log's writes to disk.
 #[derive(Clone)]
-pub(crate) struct Meters {
+pub(crate) struct LogMetrics {
     written: Histogram,
     synced: Histogram,
     bytes: IntGauge,
 }
 
-impl Meters {
+impl LogMetrics {
     /// Registers the metrics in `registry`, which belongs to one member.
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let maker = Maker(registry);
+        let registrar = Registrar(registry);
         // A gauge, because it is one in etcd.
         let bytes = IntGauge::new("etcd_disk_wal_write_bytes_total", "Bytes written to the log.")?;
         let written = "The latency distributions of writes to the log, before they are synced.";
         let synced = "The latency distributions of syncs of the log: what was written is on stable storage then.";
         Ok(Self {
-            written: maker.histogram("etcd_disk_wal_write_duration_seconds", written, DISK)?,
-            synced: maker.histogram("etcd_disk_wal_fsync_duration_seconds", synced, DISK)?,
+            written: registrar.histogram("etcd_disk_wal_write_duration_seconds", written, DISK)?,
+            synced: registrar.histogram("etcd_disk_wal_fsync_duration_seconds", synced, DISK)?,
             bytes: replace(registry, bytes)?,
         })
     }
@@ -94,7 +94,7 @@ pub(crate) struct Took {
 
 /// Metrics of snapshots that are created, sent and received.
 #[derive(Clone)]
-pub(crate) struct SnapshotMeters {
+pub(crate) struct SnapshotMetrics {
     made: Histogram,
     kept: Histogram,
     received: Histogram,
@@ -112,14 +112,14 @@ struct Transfers {
 }
 
 impl Transfers {
-    fn new(maker: &Maker<'_>, direction: &str, label: &str) -> prometheus::Result<Self> {
+    fn new(registrar: &Registrar<'_>, direction: &str, label: &str) -> prometheus::Result<Self> {
         let name = |what: &str| format!("etcd_network_snapshot_{direction}_{what}");
-        let counters = |what: &str, help: &str| maker.counters(&name(what), help, &[label]);
+        let counters = |what: &str, help: &str| registrar.counters(&name(what), help, &[label]);
         Ok(Self {
-            inflight: maker.gauges(&name("inflights_total"), "Snapshots under way.", &[label])?,
+            inflight: registrar.gauges(&name("inflights_total"), "Snapshots under way.", &[label])?,
             succeeded: counters("success", "Snapshots that arrived.")?,
             failed: counters("failures", "Snapshots that did not arrive.")?,
-            took: maker.histograms(
+            took: registrar.histograms(
                 &name("total_duration_seconds"),
                 "Time until a snapshot arrived.",
                 label,
@@ -162,20 +162,20 @@ impl Drop for Transfer {
     }
 }
 
-impl SnapshotMeters {
-    fn new(maker: &Maker<'_>) -> prometheus::Result<Self> {
+impl SnapshotMetrics {
+    fn new(registrar: &Registrar<'_>) -> prometheus::Result<Self> {
         let made = "Time until a snapshot that this member made was on stable storage.";
         let kept = "Time until the last of a snapshot that was received was on stable storage.";
         Ok(Self {
-            made: maker.histogram("etcd_snap_fsync_duration_seconds", made, DISK)?,
-            kept: maker.histogram("etcd_snap_db_fsync_duration_seconds", kept, DISK)?,
-            received: maker.histogram(
+            made: registrar.histogram("etcd_snap_fsync_duration_seconds", made, DISK)?,
+            kept: registrar.histogram("etcd_snap_db_fsync_duration_seconds", kept, DISK)?,
+            received: registrar.histogram(
                 "etcd_snap_db_save_total_duration_seconds",
                 "Time it took to receive a snapshot and to have it on stable storage.",
                 (0.1, 10),
             )?,
-            sending: Transfers::new(maker, "send", "To")?,
-            receiving: Transfers::new(maker, "receive", "From")?,
+            sending: Transfers::new(registrar, "send", "To")?,
+            receiving: Transfers::new(registrar, "receive", "From")?,
         })
     }
 
@@ -201,8 +201,8 @@ impl SnapshotMeters {
 
 /// Traffic between this member and each other. Labels are ids in hexadecimal digits, as etcd's.
 #[derive(Clone)]
-pub(crate) struct PeerMeters {
-    pub snapshots: SnapshotMeters,
+pub(crate) struct PeerMetrics {
+    pub snapshots: SnapshotMetrics,
     me: String,
     round_trips: HistogramVec,
     failures: IntCounterVec,
@@ -214,37 +214,39 @@ pub(crate) struct PeerMeters {
     lost: IntCounterVec,
 }
 
-impl PeerMeters {
+impl PeerMetrics {
     /// Registers the metrics of member `me` in `registry`.
     pub fn new(registry: &Registry, me: u64) -> prometheus::Result<Self> {
-        let maker = Maker(registry);
+        let registrar = Registrar(registry);
         let pair = ["Local", "Remote"];
         Ok(Self {
-            snapshots: SnapshotMeters::new(&maker)?,
+            snapshots: SnapshotMetrics::new(&registrar)?,
             me: format!("{me:x}"),
-            round_trips: maker.histograms(
+            round_trips: registrar.histograms(
                 "etcd_network_peer_round_trip_time_seconds",
                 "Round-trip time to a peer, measured every few seconds.",
                 "To",
                 (0.0001, 16),
             )?,
-            failures: maker.counters(
+            failures: registrar.counters(
                 "etcd_network_peer_sent_failures_total",
                 "Round-trip probes to peers that got no response.",
                 &["To"],
             )?,
-            heartbeat_failures: maker.counter(
-                "etcd_server_heartbeat_send_failures_total",
-                "Heartbeats of this leader that timed out.",
-            )?,
-            sent: maker.counters("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", &["To"])?,
-            received: maker.counters(
+            heartbeat_failures: registrar
+                .counter("etcd_server_heartbeat_send_failures_total", "Heartbeats of this leader that timed out.")?,
+            sent: registrar.counters("etcd_network_peer_sent_bytes_total", "Bytes sent to peers.", &["To"])?,
+            received: registrar.counters(
                 "etcd_network_peer_received_bytes_total",
                 "Bytes received from peers.",
                 &["From"],
             )?,
-            active: maker.gauges("etcd_network_active_peers", "Whether a peer responds.", &pair)?,
-            lost: maker.counters("etcd_network_disconnected_peers_total", "Peers that stopped responding.", &pair)?,
+            active: registrar.gauges("etcd_network_active_peers", "Whether a peer responds.", &pair)?,
+            lost: registrar.counters(
+                "etcd_network_disconnected_peers_total",
+                "Peers that stopped responding.",
+                &pair,
+            )?,
         })
     }
 
@@ -257,9 +259,9 @@ impl PeerMeters {
         });
     }
 
-    pub fn of(&self, peer: u64) -> PeerMeter {
+    pub fn of(&self, peer: u64) -> LinkMetrics {
         let label = format!("{peer:x}");
-        PeerMeter {
+        LinkMetrics {
             round_trips: self.round_trips.with_label_values(&[&label]),
             failures: self.failures.with_label_values(&[&label]),
             heartbeat_failures: self.heartbeat_failures.clone(),
@@ -275,7 +277,7 @@ impl PeerMeters {
 }
 
 /// Metrics of the messages to one peer.
-pub(crate) struct PeerMeter {
+pub(crate) struct LinkMetrics {
     round_trips: Histogram,
     failures: IntCounter,
     heartbeat_failures: IntCounter,
@@ -283,9 +285,9 @@ pub(crate) struct PeerMeter {
     lost: IntCounter,
 }
 
-impl PeerMeter {
+impl LinkMetrics {
     /// Records the response to a round-trip probe.
-    pub fn answered(&self, elapsed: Duration) {
+    pub fn record_round_trip(&self, elapsed: Duration) {
         self.round_trips.observe(elapsed.as_secs_f64());
         self.active.set(1);
     }
