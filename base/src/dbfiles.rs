@@ -85,7 +85,7 @@ pub fn check(dir: &Path) -> Result<Option<Files>, FilesError> {
         }
     }
     logs.sort();
-    let logs = logs.into_iter().map(|(_, file)| walk(&file, Kind::Log).map(|walked| (file, walked)));
+    let logs = logs.into_iter().map(|(_, file)| scan(&file, Kind::Log).map(|scanned| (file, scanned)));
     let logs = logs.collect::<Result<Vec<_>, _>>()?;
     let Some(manifest) = current(dir)? else {
         return match tables == 0 && logs.iter().all(|(_, log)| log.size == 0) {
@@ -93,12 +93,12 @@ pub fn check(dir: &Path) -> Result<Option<Files>, FilesError> {
             false => Err(FilesError::Missing { file: dir.join("CURRENT") }),
         };
     };
-    let walked = walk(&manifest, Kind::Manifest)?;
-    let mut files = Files { unfinished: Vec::new(), bytes: walked.size };
-    if let Some(rest) = walked.rest {
+    let scanned = scan(&manifest, Kind::Manifest)?;
+    let mut files = Files { unfinished: Vec::new(), bytes: scanned.size };
+    if let Some(rest) = scanned.rest {
         let file = manifest.clone();
-        rest.judge(&manifest, Kind::Manifest, 0)?;
-        files.unfinished.push(Unfinished { file, at: rest.end, bytes: walked.size - rest.end });
+        rest.check_torn_write(&manifest, Kind::Manifest, 0)?;
+        files.unfinished.push(Unfinished { file, at: rest.end, bytes: scanned.size - rest.end });
     }
     check_logs(logs, &mut files)?;
     Ok(Some(files))
@@ -106,13 +106,13 @@ pub fn check(dir: &Path) -> Result<Option<Files>, FilesError> {
 
 /// Checks that the logs follow each other. After a crash RocksDB continues in a new log, at the sequence number where
 /// the old one ended before its torn write.
-fn check_logs(logs: Vec<(PathBuf, Walked)>, files: &mut Files) -> Result<(), FilesError> {
+fn check_logs(logs: Vec<(PathBuf, Scanned)>, files: &mut Files) -> Result<(), FilesError> {
     // First sequence number of the logs after the current one.
     let mut next: Option<u64> = None;
     for (file, log) in logs.into_iter().rev() {
         files.bytes += log.size;
         if let Some(rest) = log.rest {
-            rest.judge(&file, Kind::Log, log.next.unwrap_or(0))?;
+            rest.check_torn_write(&file, Kind::Log, log.next.unwrap_or(0))?;
             if let (Some(own), Some(later)) = (log.next, next)
                 && later > own
             {
@@ -153,7 +153,7 @@ enum Kind {
 }
 
 /// The result of scanning a file of records.
-struct Walked {
+struct Scanned {
     size: u64,
     /// Sequence number of the first batch, and the one after the last whole batch.
     first: Option<u64>,
@@ -171,20 +171,20 @@ struct Rest {
 }
 
 /// One fragment of a record. A record lies within one block, or is split into fragments at block boundaries.
-struct Piece<'a> {
+struct Fragment<'a> {
     kind: u8,
     body: &'a [u8],
     end: usize,
 }
 
 /// Returns the fragment at offset `at` of a block, if it is complete and matches its checksum.
-fn piece(block: &[u8], at: usize) -> Option<Piece<'_>> {
+fn fragment(block: &[u8], at: usize) -> Option<Fragment<'_>> {
     let header = block.get(at..at + HEADER)?;
     let (sum, kind) = (u32::from_le_bytes(header[..4].try_into().ok()?), header[6]);
     let end = at + HEADER + usize::from(u16::from_le_bytes([header[4], header[5]]));
     let body = block.get(at + HEADER..end)?;
     let known = (FULL..=LAST).contains(&kind) || NOTES.contains(&kind);
-    (known && mask(crc32c::crc32c_append(crc32c::crc32c(&[kind]), body)) == sum).then_some(Piece { kind, body, end })
+    (known && mask(crc32c::crc32c_append(crc32c::crc32c(&[kind]), body)) == sum).then_some(Fragment { kind, body, end })
 }
 
 /// A checksum as RocksDB stores it.
@@ -193,10 +193,10 @@ fn mask(sum: u32) -> u32 {
 }
 
 /// Scans complete records, up to the end of the file or the first invalid one.
-fn walk(path: &Path, kind: Kind) -> Result<Walked, FilesError> {
+fn scan(path: &Path, kind: Kind) -> Result<Scanned, FilesError> {
     let failed = |source| FilesError::Io { file: path.to_owned(), source };
     let mut file = File::open(path).map_err(failed)?;
-    let mut walked = Walked { size: file.metadata().map_err(failed)?.len(), first: None, next: None, rest: None };
+    let mut scanned = Scanned { size: file.metadata().map_err(failed)?.len(), first: None, next: None, rest: None };
     let mut block = Vec::with_capacity(BLOCK);
     let (mut begins, mut end, mut within) = (0, 0, false);
     let mut head = Vec::new();
@@ -204,7 +204,7 @@ fn walk(path: &Path, kind: Kind) -> Result<Walked, FilesError> {
         block.clear();
         file.by_ref().take(BLOCK as u64).read_to_end(&mut block).map_err(failed)?;
         let mut at = 0;
-        while let Some(found) = piece(&block, at) {
+        while let Some(found) = fragment(&block, at) {
             let starts = matches!(found.kind, FULL | FIRST);
             let alone = NOTES.contains(&found.kind);
             let follows = if alone { !within } else { starts != within };
@@ -220,7 +220,7 @@ fn walk(path: &Path, kind: Kind) -> Result<Walked, FilesError> {
             if !within {
                 end = begins + at as u64;
                 if kind == Kind::Log && !alone {
-                    walked.count(&head);
+                    scanned.count(&head);
                 }
             }
         }
@@ -228,21 +228,21 @@ fn walk(path: &Path, kind: Kind) -> Result<Walked, FilesError> {
         // The trailer of a block, too short for a header, is unused.
         let unused = whole && block.len() - at < HEADER;
         if !unused && at < block.len() {
-            walked.rest = Some(Rest { end, bad: begins + at as u64 });
-            return Ok(walked);
+            scanned.rest = Some(Rest { end, bad: begins + at as u64 });
+            return Ok(scanned);
         }
         if unused && !within {
             end = begins + block.len() as u64;
         }
         begins += block.len() as u64;
         if !whole {
-            walked.rest = within.then_some(Rest { end, bad: begins });
-            return Ok(walked);
+            scanned.rest = within.then_some(Rest { end, bad: begins });
+            return Ok(scanned);
         }
     }
 }
 
-impl Walked {
+impl Scanned {
     /// Records the sequence numbers of a complete batch that begins with `head`.
     fn count(&mut self, head: &[u8]) {
         if let Some((sequence, count)) = numbers(head) {
@@ -260,7 +260,7 @@ fn numbers(head: &[u8]) -> Option<(u64, u64)> {
 
 impl Rest {
     /// Checks that the unreadable data is a torn write and not corruption.
-    fn judge(self, path: &Path, kind: Kind, next: u64) -> Result<(), FilesError> {
+    fn check_torn_write(self, path: &Path, kind: Kind, next: u64) -> Result<(), FilesError> {
         let failed = |source| FilesError::Io { file: path.to_owned(), source };
         let damaged = |what| Err(FilesError::Damaged { file: path.to_owned(), what });
         let aligned = self.end - self.end % BLOCK as u64;
@@ -268,17 +268,17 @@ impl Rest {
         file.seek(SeekFrom::Start(aligned)).map_err(failed)?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(failed)?;
-        let place = |at: u64| usize::try_from(at - aligned).unwrap_or(usize::MAX);
-        if let Some(later) = later_write(&bytes, place(self.bad), kind, next) {
+        let offset = |at: u64| usize::try_from(at - aligned).unwrap_or(usize::MAX);
+        if let Some(later) = later_write(&bytes, offset(self.bad), kind, next) {
             let (bad, later) = (self.bad, aligned + later as u64);
             return damaged(format!(
                 "the record at byte {bad} cannot be read, and a later one follows at byte {later}"
             ));
         }
-        if has_other_length(&bytes, place(self.bad)) {
+        if has_other_length(&bytes, offset(self.bad)) {
             return damaged(format!("the length of the record at byte {} is wrong", self.bad));
         }
-        if ends_within(&bytes, place(self.bad)) || has_empty_sector(&bytes, place(self.end), aligned) {
+        if ends_within(&bytes, offset(self.bad)) || has_empty_sector(&bytes, offset(self.end), aligned) {
             return Ok(());
         }
         damaged(format!("the last record, at byte {}, does not match its checksum", self.bad))
@@ -293,7 +293,7 @@ fn later_write(bytes: &[u8], from: usize, kind: Kind, next: u64) -> Option<usize
             return false;
         }
         let block = at - at % BLOCK;
-        let Some(found) = piece(&bytes[block..bytes.len().min(block + BLOCK)], at - block) else { return false };
+        let Some(found) = fragment(&bytes[block..bytes.len().min(block + BLOCK)], at - block) else { return false };
         match kind {
             Kind::Manifest => !found.body.is_empty(),
             // A stored value may itself contain a fragment of such a file.
@@ -354,18 +354,18 @@ mod tests {
                     bytes.resize(bytes.len() + left, 0);
                     continue;
                 }
-                let (piece, after) = rest.split_at(rest.len().min(left - HEADER));
+                let (fragment, after) = rest.split_at(rest.len().min(left - HEADER));
                 let kind = match (begun, after.is_empty()) {
                     (false, true) => FULL,
                     (false, false) => FIRST,
                     (true, false) => MIDDLE,
                     (true, true) => LAST,
                 };
-                let sum = mask(crc32c::crc32c_append(crc32c::crc32c(&[kind]), piece));
+                let sum = mask(crc32c::crc32c_append(crc32c::crc32c(&[kind]), fragment));
                 bytes.extend_from_slice(&sum.to_le_bytes());
-                bytes.extend_from_slice(&(piece.len() as u16).to_le_bytes());
+                bytes.extend_from_slice(&(fragment.len() as u16).to_le_bytes());
                 bytes.push(kind);
-                bytes.extend_from_slice(piece);
+                bytes.extend_from_slice(fragment);
                 (rest, begun) = (after, true);
             }
             ends.push(bytes.len());

@@ -16,7 +16,7 @@ pub struct Queue<T> {
     /// Flows that wait, by tag.
     order: BTreeSet<(u64, u64)>,
     /// Flows that do not wait and whose tag lies ahead of the clock.
-    resting: BTreeSet<(u64, u64)>,
+    idle: BTreeSet<(u64, u64)>,
     /// The tag of the flow that was served last.
     clock: u64,
     /// Number of items pushed so far.
@@ -33,8 +33,8 @@ struct Flow<T> {
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        let (flows, order, resting) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        Self { flows, order, resting, clock: 0, arrivals: 0, len: 0 }
+        let (flows, order, idle) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        Self { flows, order, idle, clock: 0, arrivals: 0, len: 0 }
     }
 }
 
@@ -43,7 +43,7 @@ impl<T> Queue<T> {
     pub fn push(&mut self, flow: u64, rank: u64, item: T) {
         let known = self.flows.entry(flow).or_insert_with(|| Flow { tag: self.clock, waiting: BTreeMap::new() });
         if known.waiting.is_empty() {
-            self.resting.remove(&(known.tag, flow));
+            self.idle.remove(&(known.tag, flow));
             known.tag = known.tag.max(self.clock);
             self.order.insert((known.tag, flow));
         }
@@ -67,7 +67,7 @@ impl<T> Queue<T> {
         self.clock = self.clock.max(tag);
         if over {
             self.order.remove(&(tag, flow));
-            self.resting.insert((tag, flow));
+            self.idle.insert((tag, flow));
         }
         self.forget();
         Some((flow, item))
@@ -77,7 +77,7 @@ impl<T> Queue<T> {
     pub fn charge(&mut self, flow: u64, cost: u64) {
         let clock = self.clock;
         let known = self.flows.entry(flow).or_insert_with(|| Flow { tag: clock, waiting: BTreeMap::new() });
-        let lists = if known.waiting.is_empty() { &mut self.resting } else { &mut self.order };
+        let lists = if known.waiting.is_empty() { &mut self.idle } else { &mut self.order };
         lists.remove(&(known.tag, flow));
         // A flow that was idle has neither debt nor credit for that time.
         known.tag = known.tag.max(clock).saturating_add(cost);
@@ -99,8 +99,8 @@ impl<T> Queue<T> {
 
     /// Drops idle flows that would start at the current virtual time anyway.
     fn forget(&mut self) {
-        while let Some((tag, flow)) = self.resting.first().copied().filter(|(tag, _)| *tag < self.clock) {
-            self.resting.remove(&(tag, flow));
+        while let Some((tag, flow)) = self.idle.first().copied().filter(|(tag, _)| *tag < self.clock) {
+            self.idle.remove(&(tag, flow));
             self.flows.remove(&flow);
         }
     }
