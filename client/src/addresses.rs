@@ -8,10 +8,10 @@ use pintle_api::family::Family;
 /// The IP families of a Service, the primary one (that of `clusterIP`) first. Never empty.
 pub fn families(service: &Service) -> Vec<Family> {
     let spec = service.spec.as_ref();
-    let told = spec.and_then(|spec| spec.ip_families.as_ref()).into_iter().flatten();
-    let told: Vec<Family> = told.filter_map(|name| Family::named(name)).collect();
+    let declared = spec.and_then(|spec| spec.ip_families.as_ref()).into_iter().flatten();
+    let declared: Vec<Family> = declared.filter_map(|name| Family::named(name)).collect();
     let address = spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
-    if told.is_empty() { vec![Family::of_text(address)] } else { told }
+    if declared.is_empty() { vec![Family::of_text(address)] } else { declared }
 }
 
 /// The first address of a node with the given type, such as `InternalIP`, and family.

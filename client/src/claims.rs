@@ -186,9 +186,9 @@ pub fn best<'v>(
     let (request, class) = (request_of(claim), class_of_claim(claim));
     let mut smallest: Option<(Quantity, &Arc<PersistentVolume>)> = None;
     for volume in volumes {
-        let promised = is_promised(volume, claim);
+        let reserved = is_promised(volume, claim);
         // Checked first, because most PVs are bound.
-        if volume.spec.as_ref().is_none_or(|spec| spec.claim_ref.is_some() && !promised) {
+        if volume.spec.as_ref().is_none_or(|spec| spec.claim_ref.is_some() && !reserved) {
             continue;
         }
         let (size, name) = (size_of(volume), volume.metadata.name.as_deref().unwrap_or_default());
@@ -200,7 +200,7 @@ pub fn best<'v>(
             Search::At(place) => reaches(volume, place),
             Search::Anywhere | Search::Promised => true,
         };
-        if promised {
+        if reserved {
             return reached.then_some(volume);
         }
         let is_available = volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Available");

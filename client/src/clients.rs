@@ -20,7 +20,7 @@ pub static FENCE_HEADER: HeaderName = HeaderName::from_static("pintle-fence");
 
 /// Request header that omits `metadata.managedFields` from responses. They are often half of an object, and internal
 /// components do not need them. An object that is written back without them keeps them.
-static WITHOUT_MANAGERS: HeaderName = HeaderName::from_static("pintle-without-managers");
+static OMIT_MANAGED_FIELDS: HeaderName = HeaderName::from_static("pintle-without-managers");
 
 /// A client over `service`; with `fence`, its writes are refused outside that term.
 ///
@@ -113,7 +113,7 @@ where
         if let Some(term) = self.term.as_ref().filter(|_| !request.method().is_safe()) {
             request.headers_mut().insert(FENCE_HEADER.clone(), term.clone());
         }
-        request.headers_mut().insert(WITHOUT_MANAGERS.clone(), HeaderValue::from_static("1"));
+        request.headers_mut().insert(OMIT_MANAGED_FIELDS.clone(), HeaderValue::from_static("1"));
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let watch = is_watch(request.uri().query());
         let response = self.inner.call(request);

@@ -128,7 +128,7 @@ impl Budgets {
     /// Takes a token from the object's budget: a burst, then one every five minutes.
     fn take(&mut self, object: String, now: Instant) -> bool {
         if self.0.len() >= limits::EVENT_SERIES && !self.0.contains_key(&object) {
-            self.make_room(now);
+            self.evict(now);
         }
         let budget = self.0.entry(object).or_insert(Budget { tokens: limits::EVENT_BURST, refilled: now });
         if refill(budget, now) == 0 {
@@ -140,7 +140,7 @@ impl Budgets {
 
     /// Evicts buckets. Full ones go first, because they are equivalent to none; then the oldest, so that a new object
     /// can record events. Many are evicted at once, or each pod of a large rollout would cost a full scan.
-    fn make_room(&mut self, now: Instant) {
+    fn evict(&mut self, now: Instant) {
         self.0.retain(|_, budget| refill(budget, now) < limits::EVENT_BURST);
         let mut by_age: Vec<(String, Budget)> = self.0.drain().collect();
         by_age.sort_unstable_by_key(|(_, budget)| std::cmp::Reverse(budget.refilled));

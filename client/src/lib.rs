@@ -13,6 +13,7 @@ pub mod attachments;
 pub mod balancers;
 pub mod claims;
 pub mod clients;
+mod compat;
 pub mod events;
 pub mod gateways;
 pub mod ingresses;

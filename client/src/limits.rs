@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::limits::*;
+
 /// Idle time before a connection is pinged, and the timeout of the ping: a dead server is detected within 2 s.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -15,8 +18,8 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Largest multiplier of the timeouts while servers are slow (16 s for a ping), and how long a connection must last to
 /// halve the multiplier.
-pub const PATIENCE_MAX: u32 = 16;
-pub const PATIENCE_PROVEN: Duration = Duration::from_secs(30);
+pub const TIMEOUT_FACTOR_MAX: u32 = 16;
+pub const STABLE_CONNECTION: Duration = Duration::from_secs(30);
 
 /// Head start of one server before the next one is tried as well: a black hole costs this much, not a whole timeout.
 pub const DIAL_STAGGER: Duration = Duration::from_millis(200);

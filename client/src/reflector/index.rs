@@ -12,7 +12,7 @@ use crate::object::controller_of;
 /// Maps index values to keys, and keys to their values. Each string is stored once, because a server has several
 /// indexes of all pods.
 #[derive(Default)]
-pub(super) struct Places {
+pub(super) struct IndexMaps {
     keys: HashMap<Arc<str>, HashSet<Arc<Key>>>,
     values: HashMap<Arc<Key>, Box<[Arc<str>]>>,
 }
@@ -21,12 +21,12 @@ pub(super) struct Places {
 /// run in that order.
 pub struct Index<K> {
     reflector: SharedReflector<K>,
-    places: Arc<RwLock<Places>>,
+    maps: Arc<RwLock<IndexMaps>>,
 }
 
 impl<K> Clone for Index<K> {
     fn clone(&self) -> Self {
-        Self { reflector: self.reflector.clone(), places: Arc::clone(&self.places) }
+        Self { reflector: self.reflector.clone(), maps: Arc::clone(&self.maps) }
     }
 }
 
@@ -36,15 +36,15 @@ impl<K: Reflected> Index<K> {
         reflector: &SharedReflector<K>,
         values_of: impl Fn(&K) -> I + Send + Sync + 'static,
     ) -> Self {
-        let places: Arc<RwLock<Places>> = Arc::default();
-        let kept = Arc::clone(&places);
+        let maps: Arc<RwLock<IndexMaps>> = Arc::default();
+        let kept = Arc::clone(&maps);
         reflector.on_event(move |event| match event {
             ObjectEvent::Added(new) | ObjectEvent::Updated { new, .. } => {
                 kept.write().put(Key::of(new.meta()), values_of(new).into_iter().collect())
             }
             ObjectEvent::Deleted(old) => kept.write().put(Key::of(old.meta()), Vec::new()),
         });
-        Self { reflector: reflector.clone(), places }
+        Self { reflector: reflector.clone(), maps }
     }
 
     /// Indexes objects by the UID of their controller, and those without one under `orphan/<namespace>`. Built once per
@@ -57,20 +57,20 @@ impl<K: Reflected> Index<K> {
                 None => orphans(meta.namespace.as_deref().unwrap_or_default()),
             })
         };
-        let places = reflector.inner.by_controller.get_or_init(|| Self::new(reflector, value).places);
-        Self { reflector: reflector.clone(), places: Arc::clone(places) }
+        let maps = reflector.inner.by_controller.get_or_init(|| Self::new(reflector, value).maps);
+        Self { reflector: reflector.clone(), maps: Arc::clone(maps) }
     }
 
     /// The objects with `value`, ordered by key.
     pub fn get(&self, value: &str) -> Vec<Arc<K>> {
-        let mut keys: Vec<Arc<Key>> = self.places.read().keys.get(value).into_iter().flatten().cloned().collect();
+        let mut keys: Vec<Arc<Key>> = self.maps.read().keys.get(value).into_iter().flatten().cloned().collect();
         keys.sort_unstable();
         keys.iter().filter_map(|key| self.reflector.get(key)).collect()
     }
 
     /// How many objects have `value`.
     pub fn count(&self, value: &str) -> usize {
-        self.places.read().keys.get(value).map_or(0, HashSet::len)
+        self.maps.read().keys.get(value).map_or(0, HashSet::len)
     }
 
     /// For a [`by_controller`](Self::by_controller) index: the objects that `uid` controls, and the orphans in
@@ -92,7 +92,7 @@ fn orphans(namespace: &str) -> String {
     format!("orphan/{namespace}")
 }
 
-impl Places {
+impl IndexMaps {
     /// Moves `key` from where it was to `values`.
     fn put(&mut self, key: Key, values: Vec<String>) {
         if self.values.get(&key).is_some_and(|before| before.iter().map(|value| &**value).eq(&values)) {

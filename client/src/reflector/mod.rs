@@ -27,7 +27,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 pub use index::Index;
-use index::Places;
+use index::IndexMaps;
 pub use registry::Reflectors;
 pub use source::Selection;
 use source::Source;
@@ -63,6 +63,7 @@ impl<K> ObjectEvent<K> {
 type Handler<K> = Box<dyn Fn(&ObjectEvent<K>) + Send + Sync>;
 
 /// An informer: a cache of the objects of one kind, kept up to date by a watch. Cheap to clone; clones share the cache.
+#[doc(alias = "informer")]
 pub struct SharedReflector<K> {
     inner: Arc<Inner<K>>,
 }
@@ -79,7 +80,7 @@ struct Inner<K> {
     handlers: Mutex<Vec<Handler<K>>>,
     progress: watch::Sender<Progress>,
     /// The index of [`Index::by_controller`], shared by all its users.
-    by_controller: OnceLock<Arc<RwLock<Places>>>,
+    by_controller: OnceLock<Arc<RwLock<IndexMaps>>>,
 }
 
 /// Sync state of the cache.

@@ -15,9 +15,9 @@ use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::beat::Beat;
-use super::heard::{Heard, Listening};
-use super::patience::Patience;
+use super::activity::{Activity, Monitored};
+use super::ping::PingTimer;
+use super::timeouts::Timeouts;
 use super::{Endpoint, SendBody};
 use crate::limits;
 
@@ -28,8 +28,8 @@ pub(super) struct Dialed {
     pub endpoint: Endpoint,
     pub sender: http2::SendRequest<SendBody>,
     pub protocol: Protocol,
-    pub heard: Heard,
-    pub beat: Beat,
+    pub activity: Activity,
+    pub beat: PingTimer,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -75,16 +75,16 @@ pub(super) async fn dial_any(
     endpoints: &[Endpoint],
     tls: &Arc<rustls::ClientConfig>,
     server_name: Option<&str>,
-    patience: Patience,
+    timeouts: Timeouts,
 ) -> Result<Dialed, Failures> {
     let mut waiting = endpoints.iter();
     let mut attempts = FuturesUnordered::new();
     let mut failures = Failures::default();
-    let mut untold = endpoints.len();
-    while untold > 0 {
+    let mut pending = endpoints.len();
+    while pending > 0 {
         let next = waiting.next();
         if let Some(endpoint) = next {
-            attempts.push(attempt(endpoint, tls, server_name, patience, true, Duration::ZERO));
+            attempts.push(attempt(endpoint, tls, server_name, timeouts, true, Duration::ZERO));
         }
         let outcome = match next {
             Some(_) => clock::timeout(limits::DIAL_STAGGER, attempts.next()).await.unwrap_or_default(),
@@ -95,9 +95,9 @@ pub(super) async fn dial_any(
             Some((endpoint, is_first, Err(error))) => {
                 if is_first {
                     failures.add(&error);
-                    untold -= 1;
+                    pending -= 1;
                 }
-                attempts.push(attempt(endpoint, tls, server_name, patience, false, limits::DIAL_AGAIN));
+                attempts.push(attempt(endpoint, tls, server_name, timeouts, false, limits::DIAL_AGAIN));
             }
             None => (), // the stagger is over: start the next one
         }
@@ -110,21 +110,21 @@ async fn attempt<'a>(
     endpoint: &'a Endpoint,
     tls: &Arc<rustls::ClientConfig>,
     server_name: Option<&str>,
-    patience: Patience,
+    timeouts: Timeouts,
     is_first: bool,
     pause: Duration,
 ) -> (&'a Endpoint, bool, Result<Dialed, DialError>) {
     if !pause.is_zero() {
         clock::sleep(pause).await;
     }
-    (endpoint, is_first, connect(endpoint.clone(), Arc::clone(tls), server_name, patience).await)
+    (endpoint, is_first, connect(endpoint.clone(), Arc::clone(tls), server_name, timeouts).await)
 }
 
 async fn connect(
     endpoint: Endpoint,
     tls: Arc<rustls::ClientConfig>,
     server_name: Option<&str>,
-    patience: Patience,
+    timeouts: Timeouts,
 ) -> Result<Dialed, DialError> {
     let name = server_name.unwrap_or(endpoint.host()).to_owned();
     let name = ServerName::try_from(name).map_err(|_| DialError::Name(endpoint.clone()))?;
@@ -133,9 +133,9 @@ async fn connect(
     let stream = stream.map_err(|_| DialError::Unreached(endpoint.clone(), limits::DIAL_TIMEOUT))?;
     let stream = stream.map_err(|source| DialError::Tcp(endpoint.clone(), source))?;
     stream.set_nodelay(true).map_err(|source| DialError::Tcp(endpoint.clone(), source))?;
-    clock::timeout(patience.dial(), shake_hands(&endpoint, tls, name, stream))
+    clock::timeout(timeouts.dial(), shake_hands(&endpoint, tls, name, stream))
         .await
-        .unwrap_or_else(|_| Err(DialError::Timeout(endpoint, patience.dial())))
+        .unwrap_or_else(|_| Err(DialError::Timeout(endpoint, timeouts.dial())))
 }
 
 async fn shake_hands(
@@ -144,8 +144,8 @@ async fn shake_hands(
     name: ServerName<'static>,
     stream: TcpStream,
 ) -> Result<Dialed, DialError> {
-    let (heard, beat) = (Heard::now(), Beat::default());
-    let stream = Listening { stream, heard: heard.clone() };
+    let (activity, beat) = (Activity::now(), PingTimer::default());
+    let stream = Monitored { stream, activity: activity.clone() };
     let stream = TlsConnector::from(tls).connect(name, stream).await;
     let stream = stream.map_err(|source| DialError::Tls(endpoint.clone(), source))?;
     if stream.get_ref().1.alpn_protocol() != Some(super::tls::ALPN_H2) {
@@ -155,12 +155,12 @@ async fn shake_hands(
         .timer(beat.clone())
         .keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)
         // The driver applies the real ping timeout. This one is a backstop for a stuck driver.
-        .keep_alive_timeout(Patience::LONGEST.ping())
+        .keep_alive_timeout(Timeouts::LONGEST.ping())
         .keep_alive_while_idle(true)
         .initial_stream_window_size(limits::STREAM_WINDOW)
         .initial_connection_window_size(limits::CONNECTION_WINDOW)
         .handshake(TokioIo::new(stream))
         .await
         .map_err(|source| DialError::Handshake(endpoint.clone(), source))?;
-    Ok(Dialed { endpoint: endpoint.clone(), sender, protocol: Box::pin(protocol), heard, beat })
+    Ok(Dialed { endpoint: endpoint.clone(), sender, protocol: Box::pin(protocol), activity, beat })
 }

@@ -10,11 +10,11 @@ use pintle_base::error::Chain;
 use pintle_base::{clock, rng, task};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::beat::Beat;
+use super::activity::Activity;
 use super::dial::{Dialed, Protocol, dial_any};
-use super::heard::Heard;
-use super::patience::Patience;
-use super::{Endpoint, Live, Options, State, Wish};
+use super::ping::PingTimer;
+use super::timeouts::Timeouts;
+use super::{Command, Endpoint, Live, Options, State};
 use crate::limits;
 
 pub(super) struct Driver {
@@ -23,12 +23,12 @@ pub(super) struct Driver {
     ring: Vec<Endpoint>,
     state: watch::Sender<State>,
     current: watch::Sender<Option<Endpoint>>,
-    wishes: mpsc::Receiver<Wish>,
+    commands: mpsc::Receiver<Command>,
     group: task::Group,
     next_id: u64,
-    patience: Patience,
+    timeouts: Timeouts,
     /// Ping timer of the live connection, or of the last one.
-    beat: Beat,
+    beat: PingTimer,
 }
 
 const RENEWED: &str = "the certificate was renewed";
@@ -41,8 +41,8 @@ struct End {
 }
 
 /// The instant from which the server counts as silent.
-fn judged(heard: &Heard, since: clock::Instant) -> clock::Instant {
-    heard.last().max(since)
+fn silent_since(activity: &Activity, since: clock::Instant) -> clock::Instant {
+    activity.last().max(since)
 }
 
 impl End {
@@ -56,7 +56,7 @@ impl Driver {
         options: Options,
         state: watch::Sender<State>,
         current: watch::Sender<Option<Endpoint>>,
-        wishes: mpsc::Receiver<Wish>,
+        commands: mpsc::Receiver<Command>,
         group: task::Group,
     ) -> Self {
         let mut ring = options.endpoints.clone();
@@ -66,11 +66,11 @@ impl Driver {
             ring,
             state,
             current,
-            wishes,
+            commands,
             group,
             next_id: 1,
-            patience: Patience::FIRST,
-            beat: Beat::default(),
+            timeouts: Timeouts::FIRST,
+            beat: PingTimer::default(),
         }
     }
 
@@ -78,75 +78,75 @@ impl Driver {
         let mut backoff = Backoff::new(limits::REDIAL_FIRST, limits::REDIAL_MAX);
         loop {
             let name = self.options.server_name.as_deref();
-            match dial_any(&self.ring, &self.options.tls, name, self.patience()).await {
+            match dial_any(&self.ring, &self.options.tls, name, self.timeouts()).await {
                 Ok(dialed) => {
                     backoff.reset();
                     if self.hold(dialed).await && self.beat.times() > 1 {
                         let most = self.beat.interval() * 3 / 2;
                         let spread = rng::jitter(most, 1.0) - most;
-                        self.take_wishes_for(limits::KEEP_ALIVE_INTERVAL + spread).await;
+                        self.execute_commands_for(limits::KEEP_ALIVE_INTERVAL + spread).await;
                     }
                 }
                 Err(failures) => {
                     if failures.silence {
-                        self.patience.silence();
+                        self.timeouts.silence();
                     }
                     let failures = failures.texts.join("; ");
                     tracing::warn!(failures, "no server reachable, will retry");
                     self.state.send_modify(|state| state.last_failure = Arc::from(failures));
                     let delay = backoff.next_delay();
-                    self.take_wishes_for(delay).await;
+                    self.execute_commands_for(delay).await;
                 }
             }
         }
     }
 
-    fn patience(&self) -> Patience {
-        self.patience.at_least(self.beat.times())
+    fn timeouts(&self) -> Timeouts {
+        self.timeouts.at_least(self.beat.times())
     }
 
     /// Offers the connection to requests until it ends or is abandoned. Returns true if the server's other clients have
     /// probably lost it too.
     async fn hold(&mut self, dialed: Dialed) -> bool {
-        let Dialed { endpoint, sender, protocol, heard, beat } = dialed;
+        let Dialed { endpoint, sender, protocol, activity, beat } = dialed;
         beat.set(self.beat.interval());
         self.beat = beat;
         let id = self.next_id;
         self.next_id += 1;
         let (abandon, abandoned) = oneshot::channel();
-        let mut ended = self.spawn_protocol(protocol, heard.clone(), abandoned);
+        let mut ended = self.spawn_protocol(protocol, activity.clone(), abandoned);
         tracing::info!(%endpoint, "connected to server");
         let live = Live { id, endpoint: endpoint.clone(), sender };
         self.state.send_modify(|state| state.live = Some(live));
         self.current.send_replace(Some(endpoint.clone()));
-        let (mut proven, mut since) = (clock::now() + limits::PATIENCE_PROVEN, clock::now());
+        let (mut proven, mut since) = (clock::now() + limits::STABLE_CONNECTION, clock::now());
         let End { why, silence } = loop {
-            let patience = self.beat.interval() + self.patience().ping();
+            let limit = self.beat.interval() + self.timeouts().ping();
             tokio::select! {
                 biased;
                 end = &mut ended => break end.unwrap_or_else(|_| End::left("closed")),
-                () = clock::sleep_until(judged(&heard, since) + patience) => {
-                    let due = judged(&heard, since) + patience;
+                () = clock::sleep_until(silent_since(&activity, since) + limit) => {
+                    let due = silent_since(&activity, since) + limit;
                     if due.elapsed() > limits::OVERSLEPT {
                         // This process was paused. Data that arrived meanwhile has not been read yet.
                         since = clock::now();
                     } else if due <= clock::now() {
-                        break End { why: format!("silent for {patience:?}"), silence: true };
+                        break End { why: format!("silent for {limit:?}"), silence: true };
                     }
                 },
                 () = clock::sleep_until(proven) => {
-                    self.patience.proven();
-                    proven += limits::PATIENCE_PROVEN;
+                    self.timeouts.proven();
+                    proven += limits::STABLE_CONNECTION;
                 }
-                wish = self.wishes.recv() => match wish {
-                    Some(wish) => if let Some(why) = self.grant(wish, id, &endpoint) { break End::left(why) },
+                command = self.commands.recv() => match command {
+                    Some(command) => if let Some(why) = self.execute(command, id, &endpoint) { break End::left(why) },
                     None => break End::left("not used any more"),
                 },
             }
         };
         if silence {
-            self.patience.silence();
-            heard.cut(); // nothing more will arrive: fail the pending requests now
+            self.timeouts.silence();
+            activity.cut(); // nothing more will arrive: fail the pending requests now
         }
         drop(abandon); // tells the protocol task to drain
         self.state.send_modify(|state| {
@@ -163,7 +163,7 @@ impl Driver {
     fn spawn_protocol(
         &self,
         protocol: Protocol,
-        heard: Heard,
+        activity: Activity,
         abandoned: oneshot::Receiver<()>,
     ) -> oneshot::Receiver<End> {
         let (end, ended) = oneshot::channel();
@@ -173,7 +173,7 @@ impl Driver {
                 result = &mut protocol => result,
                 _ = abandoned => match clock::timeout(limits::DRAIN, protocol).await {
                     Ok(result) => result,
-                    Err(_) => return heard.cut(), // open streams would keep the connection alive forever
+                    Err(_) => return activity.cut(), // open streams would keep the connection alive forever
                 },
             };
             let _ = end.send(match result {
@@ -185,18 +185,18 @@ impl Driver {
     }
 
     /// Executes a command. Returns the reason if connection `id` must be abandoned.
-    fn grant(&mut self, wish: Wish, id: u64, endpoint: &Endpoint) -> Option<&'static str> {
-        match wish {
-            Wish::Abandon(abandoned) => (abandoned == id).then_some("it takes no more requests"),
-            Wish::Tls(tls) => {
+    fn execute(&mut self, command: Command, id: u64, endpoint: &Endpoint) -> Option<&'static str> {
+        match command {
+            Command::Abandon(abandoned) => (abandoned == id).then_some("it takes no more requests"),
+            Command::Tls(tls) => {
                 self.options.tls = tls;
                 Some(RENEWED)
             }
-            Wish::Beat(beat) => {
+            Command::Beat(beat) => {
                 self.beat.set(beat);
                 None
             }
-            Wish::Endpoints(endpoints) => {
+            Command::Endpoints(endpoints) => {
                 self.replace_ring(endpoints);
                 (!self.ring.contains(endpoint)).then_some("it is not a server any more")
             }
@@ -219,14 +219,14 @@ impl Driver {
     }
 
     /// Waits for `delay`, or until there is something new to try.
-    async fn take_wishes_for(&mut self, delay: std::time::Duration) {
+    async fn execute_commands_for(&mut self, delay: std::time::Duration) {
         let until = clock::now() + delay;
         loop {
-            match clock::timeout(until.saturating_duration_since(clock::now()), self.wishes.recv()).await {
-                Ok(Some(Wish::Abandon(_))) => (),
-                Ok(Some(Wish::Beat(beat))) => self.beat.set(beat),
-                Ok(Some(Wish::Tls(tls))) => return self.options.tls = tls,
-                Ok(Some(Wish::Endpoints(endpoints))) => return self.replace_ring(endpoints),
+            match clock::timeout(until.saturating_duration_since(clock::now()), self.commands.recv()).await {
+                Ok(Some(Command::Abandon(_))) => (),
+                Ok(Some(Command::Beat(beat))) => self.beat.set(beat),
+                Ok(Some(Command::Tls(tls))) => return self.options.tls = tls,
+                Ok(Some(Command::Endpoints(endpoints))) => return self.replace_ring(endpoints),
                 Ok(None) | Err(_) => return clock::sleep_until(until).await,
             }
         }

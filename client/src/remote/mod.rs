@@ -7,12 +7,12 @@
 //! lost, with an unknown outcome. A dead server is detected within 2 s and the next one is in use within 3 s, unless
 //! servers were slow just before ([`timeouts`]) or have thousands of clients ([`ping`]).
 
-mod beat;
+mod activity;
 mod dial;
 mod drive;
 mod endpoint;
-mod heard;
-mod patience;
+mod ping;
+mod timeouts;
 pub mod tls;
 pub mod unverified;
 
@@ -111,7 +111,7 @@ struct State {
 }
 
 /// A command to the driver, from a request or from the connection's owner.
-enum Wish {
+enum Command {
     /// Connection `id` does not take requests any more.
     Abandon(u64),
     Endpoints(Vec<Endpoint>),
@@ -124,7 +124,7 @@ enum Wish {
 pub struct Connection {
     state: watch::Receiver<State>,
     current: watch::Receiver<Option<Endpoint>>,
-    wishes: mpsc::Sender<Wish>,
+    commands: mpsc::Sender<Command>,
     bearer: Option<HeaderValue>,
 }
 
@@ -145,10 +145,10 @@ impl Connection {
         let bearer = options.bearer.as_deref().map(bearer_header).transpose()?;
         let (state_out, state) = watch::channel(State::default());
         let (current_out, current) = watch::channel(None);
-        let (wishes, wished) = mpsc::channel(16);
-        let driver = drive::Driver::new(options, state_out, current_out, wished, group.clone());
+        let (commands, received) = mpsc::channel(16);
+        let driver = drive::Driver::new(options, state_out, current_out, received, group.clone());
         group.spawn_until_stopped("connection", driver.run());
-        Ok(Self { state, current, wishes, bearer })
+        Ok(Self { state, current, commands, bearer })
     }
 
     /// The server in use now; `None` while there is none.
@@ -159,7 +159,7 @@ impl Connection {
     /// Replaces the set of servers. The connection stays if its server is still among them; an empty set is ignored.
     pub async fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         if !endpoints.is_empty() {
-            let _ = self.wishes.send(Wish::Endpoints(endpoints)).await;
+            let _ = self.commands.send(Command::Endpoints(endpoints)).await;
         }
     }
 
@@ -167,7 +167,7 @@ impl Connection {
     pub async fn leave_server(&self) {
         let live = self.state.borrow().live.as_ref().map(|live| live.id);
         if let Some(id) = live
-            && self.wishes.send(Wish::Abandon(id)).await.is_err()
+            && self.commands.send(Command::Abandon(id)).await.is_err()
         {
             tracing::debug!("the connection is closed already");
         }
@@ -175,14 +175,14 @@ impl Connection {
 
     /// Uses `tls` (a renewed certificate) from now on, on a new connection.
     pub async fn set_tls(&self, tls: Arc<rustls::ClientConfig>) {
-        let _ = self.wishes.send(Wish::Tls(tls)).await;
+        let _ = self.commands.send(Command::Tls(tls)).await;
     }
 
     /// Pings after `beat` of silence instead of one second, and scales the timeouts by the same factor. Meant for
     /// servers with thousands of clients. When such a client loses its server, it lets the others elect a leader first:
     /// it reconnects after one second plus a random delay of up to 1.5 times `beat`.
     pub async fn set_beat(&self, beat: Duration) {
-        let _ = self.wishes.send(Wish::Beat(beat)).await;
+        let _ = self.commands.send(Command::Beat(beat)).await;
     }
 
     /// A `kube::Client` on this connection. Must be called inside a tokio runtime.
@@ -209,7 +209,7 @@ impl Connection {
                     tracing::debug!(%endpoint, error = %source, "request not sent, moving it");
                     request = unsent;
                     refused = live.id;
-                    let _ = self.wishes.try_send(Wish::Abandon(live.id));
+                    let _ = self.commands.try_send(Command::Abandon(live.id));
                 }
             }
         }

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
 
-use super::patience::Patience;
+use super::timeouts::Timeouts;
 use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -199,13 +199,13 @@ async fn a_server_that_restarts_is_met_although_a_slow_one_is_waited_for() {
             drop(tokio::io::copy_bidirectional(&mut client, &mut server).await); // it ends with the test
         }
     });
-    let mut patience = Patience::FIRST;
-    (0..3).for_each(|_| patience.silence());
+    let mut timeouts = Timeouts::FIRST;
+    (0..3).for_each(|_| timeouts.silence());
     let endpoints = [silent.local_addr().expect("address").into(), restarting.into()];
     let began = clock::now();
-    let dialed = dial::dial_any(&endpoints, &authority.client_config(), None, patience).await;
+    let dialed = dial::dial_any(&endpoints, &authority.client_config(), None, timeouts).await;
     assert_eq!(dialed.ok().map(|dialed| dialed.endpoint), Some(restarting.into()));
-    assert!(began.elapsed() < patience.dial() / 2, "{:?}", began.elapsed());
+    assert!(began.elapsed() < timeouts.dial() / 2, "{:?}", began.elapsed());
 }
 
 #[tokio::test]
@@ -216,7 +216,7 @@ async fn a_joining_client_trusts_the_pinned_ca_and_no_other() {
     let wrong = tls::CaPin::parse(&"ab".repeat(32)).expect("pin");
     for (pin, trusted) in [(right, true), (wrong, false)] {
         let endpoint = vec![Endpoint::from(server.address)];
-        let result = dial::dial_any(&endpoint, &tls::pinned(&pin).expect("config"), None, Patience::FIRST).await;
+        let result = dial::dial_any(&endpoint, &tls::pinned(&pin).expect("config"), None, Timeouts::FIRST).await;
         assert_eq!(result.is_ok(), trusted);
         assert_eq!(pin.found().is_some(), trusted);
     }
@@ -226,7 +226,7 @@ async fn a_joining_client_trusts_the_pinned_ca_and_no_other() {
 async fn a_server_of_another_cluster_is_refused_and_named() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let server = Server::start("a", &theirs).await;
-    let failure = dial::dial_any(&[server.address.into()], &ours.client_config(), None, Patience::FIRST).await;
+    let failure = dial::dial_any(&[server.address.into()], &ours.client_config(), None, Timeouts::FIRST).await;
     let text = failure.err().expect("refused").texts.join("; ");
     assert!(text.contains(&server.address.to_string()) && text.contains("certificate"), "{text}");
 }
@@ -237,16 +237,16 @@ async fn a_server_that_is_slow_is_waited_for_longer_the_next_time() {
     let authority = Authority::new();
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let endpoint = [silent.local_addr().expect("address").into()];
-    let mut patience = Patience::FIRST;
+    let mut timeouts = Timeouts::FIRST;
     let began = clock::now();
-    let failures = dial::dial_any(&endpoint, &authority.client_config(), None, patience).await.err().expect("nobody");
+    let failures = dial::dial_any(&endpoint, &authority.client_config(), None, timeouts).await.err().expect("nobody");
     assert!(failures.silence && began.elapsed() >= limits::DIAL_TIMEOUT, "{failures:?}");
-    patience.silence();
+    timeouts.silence();
     let began = clock::now();
-    let again = dial::dial_any(&endpoint, &authority.client_config(), None, patience).await;
+    let again = dial::dial_any(&endpoint, &authority.client_config(), None, timeouts).await;
     assert!(again.is_err_and(|failures| failures.silence) && began.elapsed() >= limits::DIAL_TIMEOUT * 2);
     drop(silent);
-    let refused = dial::dial_any(&endpoint, &authority.client_config(), None, patience).await.err().expect("nobody");
+    let refused = dial::dial_any(&endpoint, &authority.client_config(), None, timeouts).await.err().expect("nobody");
     assert!(!refused.silence, "who refuses is not slow: {refused:?}");
 }
 

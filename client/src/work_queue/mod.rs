@@ -3,7 +3,7 @@
 //! Always holds: a key is queued at most once. A key in progress is never handed out a second time; if it is added
 //! meanwhile, it is queued again after [`WorkQueue::done`]. The size is bounded by the number of distinct keys.
 
-mod meters;
+mod metrics;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
@@ -17,7 +17,7 @@ use pintle_base::clock::{self, Instant};
 use tokio::sync::Notify;
 
 use crate::limits;
-use meters::Meters;
+use metrics::Metrics;
 
 /// Cheap to clone; clones are the same queue.
 pub struct WorkQueue<K> {
@@ -46,7 +46,7 @@ struct State<K> {
     sequence: u64,
     failures: HashMap<K, u32>,
     closed: bool,
-    meters: Option<Meters<K>>,
+    metrics: Option<Metrics<K>>,
 }
 
 /// A key in the timer heap, where only time and sequence decide the order.
@@ -76,15 +76,15 @@ impl<K: Clone + Eq + Hash> Default for WorkQueue<K> {
 
 impl<K: Clone + Eq + Hash> WorkQueue<K> {
     pub fn new() -> Self {
-        Self::metered(None)
+        Self::with_metrics(None)
     }
 
     /// A queue that exports metrics under `name`.
     pub fn named(name: &str) -> Self {
-        Self::metered(Some(Meters::new(name)))
+        Self::with_metrics(Some(Metrics::new(name)))
     }
 
-    fn metered(meters: Option<Meters<K>>) -> Self {
+    fn with_metrics(metrics: Option<Metrics<K>>) -> Self {
         let state = State {
             ready: VecDeque::new(),
             dirty: HashSet::new(),
@@ -94,7 +94,7 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
             sequence: 0,
             failures: HashMap::new(),
             closed: false,
-            meters,
+            metrics,
         };
         Self { inner: Arc::new(Inner { state: Mutex::new(state), changed: Notify::new() }) }
     }
@@ -122,8 +122,8 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
             return;
         }
         state.due.insert(key.clone(), due);
-        if let Some(meters) = &state.meters {
-            meters.delayed();
+        if let Some(metrics) = &state.metrics {
+            metrics.delayed();
         }
         state.sequence += 1;
         let sequence = state.sequence;
@@ -188,8 +188,8 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
     /// The work on `key` has ended; if it was added meanwhile it waits again.
     pub fn done(&self, key: &K) {
         let mut state = self.inner.state.lock();
-        if let Some(meters) = &mut state.meters {
-            meters.done(key);
+        if let Some(metrics) = &mut state.metrics {
+            metrics.done(key);
         }
         if state.working.remove(key) && state.dirty.contains(key) {
             state.ready.push_back(key.clone());
@@ -243,8 +243,8 @@ impl<K: Clone + Eq + Hash> State<K> {
         if self.closed || !self.dirty.insert(key.clone()) {
             return false;
         }
-        if let Some(meters) = &mut self.meters {
-            meters.added(&key);
+        if let Some(metrics) = &mut self.metrics {
+            metrics.added(&key);
         }
         if self.working.contains(&key) {
             return false;
@@ -257,8 +257,8 @@ impl<K: Clone + Eq + Hash> State<K> {
         let key = self.ready.pop_front()?;
         self.dirty.remove(&key);
         self.working.insert(key.clone());
-        if let Some(meters) = &mut self.meters {
-            meters.taken(&key);
+        if let Some(metrics) = &mut self.metrics {
+            metrics.taken(&key);
         }
         Some(key)
     }

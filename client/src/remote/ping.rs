@@ -16,15 +16,15 @@ use crate::limits;
 
 /// The timer that implements the ping interval. Cheap to clone; clones share their state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Beat {
+pub(super) struct PingTimer {
     /// Number of default intervals to skip.
     skipped: Arc<AtomicU32>,
 }
 
-impl Beat {
+impl PingTimer {
     pub fn set(&self, beat: Duration) {
         let times = u32::try_from(beat.as_millis() / limits::KEEP_ALIVE_INTERVAL.as_millis()).unwrap_or(u32::MAX);
-        self.skipped.store(times.clamp(1, limits::PATIENCE_MAX) - 1, Ordering::Relaxed);
+        self.skipped.store(times.clamp(1, limits::TIMEOUT_FACTOR_MAX) - 1, Ordering::Relaxed);
     }
 
     /// The interval as a multiple of the default.
@@ -41,7 +41,7 @@ impl Beat {
     }
 }
 
-impl Timer for Beat {
+impl Timer for PingTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
         TokioTimer::new().sleep(duration + self.late())
     }

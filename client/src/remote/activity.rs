@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The time of the last read from a stream. Cheap to clone; clones share their state.
 #[derive(Clone)]
-pub(super) struct Heard {
+pub(super) struct Activity {
     began: Instant,
     inner: Arc<Inner>,
 }
@@ -31,7 +31,7 @@ struct Inner {
     reader: AtomicWaker,
 }
 
-impl Heard {
+impl Activity {
     pub fn now() -> Self {
         Self { began: clock::now(), inner: Arc::default() }
     }
@@ -59,32 +59,32 @@ impl Heard {
     }
 }
 
-pub(super) struct Listening<S> {
+pub(super) struct Monitored<S> {
     pub stream: S,
-    pub heard: Heard,
+    pub activity: Activity,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Listening<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Monitored<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.heard.inner.reader.register(cx.waker());
-        self.heard.check()?;
+        self.activity.inner.reader.register(cx.waker());
+        self.activity.check()?;
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
         if buf.filled().len() > before {
-            self.heard.note();
+            self.activity.note();
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Listening<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Monitored<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.heard.check()?;
+        self.activity.check()?;
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.heard.check()?;
+        self.activity.check()?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
@@ -97,7 +97,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Listening<S> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.heard.check()?;
+        self.activity.check()?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
     }
 

@@ -42,7 +42,7 @@ fn registered<T: Collector + Clone + 'static>(made: prometheus::Result<T>) -> T 
     collector
 }
 
-pub(super) struct Meters<K> {
+pub(super) struct Metrics<K> {
     adds: IntCounter,
     retries: IntCounter,
     depth: IntGauge,
@@ -53,7 +53,7 @@ pub(super) struct Meters<K> {
     working: HashMap<K, Instant>,
 }
 
-impl<K: Clone + Eq + Hash> Meters<K> {
+impl<K: Clone + Eq + Hash> Metrics<K> {
     pub fn new(name: &str) -> Self {
         let of = &[name];
         Self {
@@ -94,7 +94,7 @@ impl<K: Clone + Eq + Hash> Meters<K> {
     }
 }
 
-impl<K> Drop for Meters<K> {
+impl<K> Drop for Metrics<K> {
     fn drop(&mut self) {
         // A queue is dropped when its term ends. Its remaining keys no longer count.
         self.depth.sub(i64::try_from(self.waiting.len()).unwrap_or_default());

@@ -10,11 +10,11 @@ use std::time::Duration;
 use crate::limits;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Patience(u32);
+pub(super) struct Timeouts(u32);
 
-impl Patience {
+impl Timeouts {
     pub const FIRST: Self = Self(1);
-    pub const LONGEST: Self = Self(limits::PATIENCE_MAX);
+    pub const LONGEST: Self = Self(limits::TIMEOUT_FACTOR_MAX);
 
     /// Raises the multiplier to at least `times`.
     pub fn at_least(self, times: u32) -> Self {
@@ -33,7 +33,7 @@ impl Patience {
 
     /// Doubles the timeouts, after one has expired.
     pub fn silence(&mut self) {
-        self.0 = (self.0 * 2).min(limits::PATIENCE_MAX);
+        self.0 = (self.0 * 2).min(limits::TIMEOUT_FACTOR_MAX);
     }
 
     /// Halves the timeouts, after a connection has lasted for [`limits::STABLE_CONNECTION`]. They shrink in steps:
@@ -49,20 +49,20 @@ mod tests {
 
     #[test]
     fn it_grows_with_each_silence_and_ends_with_a_connection_that_lasts() {
-        let mut patience = Patience::FIRST;
+        let mut timeouts = Timeouts::FIRST;
         assert!(
-            limits::KEEP_ALIVE_INTERVAL + patience.ping() <= Duration::from_secs(2),
+            limits::KEEP_ALIVE_INTERVAL + timeouts.ping() <= Duration::from_secs(2),
             "a dead server is found in time"
         );
-        patience.silence();
-        patience.silence();
-        assert_eq!(patience, Patience(4));
-        assert_eq!(patience.dial(), limits::DIAL_TIMEOUT * 4);
-        (0..40).for_each(|_| patience.silence());
-        assert_eq!(patience, Patience(limits::PATIENCE_MAX));
-        patience.proven();
-        assert_eq!(patience, Patience(limits::PATIENCE_MAX / 2), "one step for each such time");
-        (0..40).for_each(|_| patience.proven());
-        assert_eq!(patience, Patience::FIRST);
+        timeouts.silence();
+        timeouts.silence();
+        assert_eq!(timeouts, Timeouts(4));
+        assert_eq!(timeouts.dial(), limits::DIAL_TIMEOUT * 4);
+        (0..40).for_each(|_| timeouts.silence());
+        assert_eq!(timeouts, Timeouts(limits::TIMEOUT_FACTOR_MAX));
+        timeouts.proven();
+        assert_eq!(timeouts, Timeouts(limits::TIMEOUT_FACTOR_MAX / 2), "one step for each such time");
+        (0..40).for_each(|_| timeouts.proven());
+        assert_eq!(timeouts, Timeouts::FIRST);
     }
 }
