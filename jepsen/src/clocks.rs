@@ -78,14 +78,14 @@ impl Clock {
 pub async fn tells(address: &str, seconds: i64) -> Result<String> {
     let deadline = clock::now() + SEEN;
     loop {
-        let told = clock::timeout(ASK, date(address)).await;
-        if let Ok(Ok(told)) = &told
-            && told.duration_since(Timestamp::now()).as_secs().abs_diff(seconds) < 60
+        let reported = clock::timeout(ASK, date(address)).await;
+        if let Ok(Ok(reported)) = &reported
+            && reported.duration_since(Timestamp::now()).as_secs().abs_diff(seconds) < 60
         {
-            return Ok(format!("its clock says {told}"));
+            return Ok(format!("its clock says {reported}"));
         }
         if clock::now() > deadline {
-            bail!("{address} does not report the shifted time: {told:?}");
+            bail!("{address} does not report the shifted time: {reported:?}");
         }
         clock::sleep(Duration::from_millis(50)).await;
     }

@@ -22,7 +22,7 @@ use pintle_base::sample;
 const NAMESPACE: &str = "pintle-failover";
 const PROBE: &str = "probe";
 /// Timeout of every step. Exceeding it is a failure.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -49,7 +49,7 @@ pub async fn run(cluster: &Cluster, args: &Args) -> Result<()> {
     }
     let group = Group::new("failover");
     let client = cluster.client(&group).await?;
-    cluster.whole(PATIENCE).await?;
+    cluster.whole(TIMEOUT).await?;
     prepare(&client).await?;
 
     let (log, load) = (Log::default(), group.child("load"));
@@ -62,7 +62,7 @@ pub async fn run(cluster: &Cluster, args: &Args) -> Result<()> {
 
     let (mut gaps, mut away) = (Vec::new(), Vec::new());
     for kill in 1..=args.kills {
-        let leader = cluster.whole(PATIENCE).await?;
+        let leader = cluster.whole(TIMEOUT).await?;
         let (gap, controllers) = one_kill(cluster, &client, &leader, kill, &log).await?;
         println!(
             "kill {kill:>3}: {leader}   write gap {:>5} ms   controllers back after {:>5} ms",
@@ -72,10 +72,10 @@ pub async fn run(cluster: &Cluster, args: &Args) -> Result<()> {
         gaps.push(gap);
         away.push(controllers);
         cluster.start(&leader).await?;
-        cluster.whole(PATIENCE).await?;
+        cluster.whole(TIMEOUT).await?;
         clock::sleep(Duration::from_secs(args.settle)).await;
     }
-    load.stop(PATIENCE).await?;
+    load.stop(TIMEOUT).await?;
 
     let lost = log.lost(&client, NAMESPACE).await?;
     let writes = log.writes().len();
@@ -90,7 +90,7 @@ pub async fn run(cluster: &Cluster, args: &Args) -> Result<()> {
     }
     let namespaces: Api<Namespace> = Api::all(client);
     namespaces.delete(NAMESPACE, &DeleteParams::default()).await.context("remove the namespace")?;
-    group.stop(PATIENCE).await?;
+    group.stop(TIMEOUT).await?;
     if !lost.is_empty() {
         bail!("{} acknowledged writes are lost, the first: {}", lost.len(), lost[0]);
     }
@@ -111,7 +111,7 @@ async fn prepare(client: &kube::Client) -> Result<()> {
             "metadata": {"labels": {"app": PROBE}},
             "spec": {"containers": [{"name": "c", "image": "pintle.local/busybox:1"}]}}}}))?;
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), NAMESPACE);
-    let deadline = clock::now() + PATIENCE;
+    let deadline = clock::now() + TIMEOUT;
     loop {
         match deployments.create(&PostParams::default(), &deployment).await {
             Ok(_) => return Ok(()),
@@ -132,11 +132,11 @@ async fn one_kill(
     cluster.kill(leader).await?;
     controllers_back(client, number).await?;
     let acted = clock::now();
-    let deadline = killed + PATIENCE;
+    let deadline = killed + TIMEOUT;
     // Ten acknowledgements a little later make sure that the gap is over.
     while log.writes().iter().filter(|write| write.answered > acted).count() < 10 {
         if clock::now() > deadline {
-            bail!("no writes get through {} s after the kill", PATIENCE.as_secs());
+            bail!("no writes get through {} s after the kill", TIMEOUT.as_secs());
         }
         clock::sleep(Duration::from_millis(20)).await;
     }
@@ -150,8 +150,8 @@ async fn controllers_back(client: &kube::Client, number: u32) -> Result<()> {
     let change = json!({"spec": {"template": {"metadata": {"annotations": {"kill": number.to_string()}}}}});
     let mut generation = None;
     loop {
-        if started.elapsed() > PATIENCE {
-            bail!("controllers do not act {} s after the kill", PATIENCE.as_secs());
+        if started.elapsed() > TIMEOUT {
+            bail!("controllers do not act {} s after the kill", TIMEOUT.as_secs());
         }
         let attempt = Duration::from_millis(500);
         match generation {

@@ -147,7 +147,7 @@ impl Guard {
 /// The guard process: waits until its standard input closes, then removes what the run left behind.
 pub fn watch(dir: &Path) {
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
-    take_away(dir);
+    clean_up(dir);
 }
 
 /// The processes that a run recorded, starting with the run itself.
@@ -183,7 +183,7 @@ fn cures(notes: &str) -> Vec<Cure> {
 
 /// Cleans up after a finished run: kills its processes, restores external members, and removes its directory. Returns
 /// the number of processes.
-fn take_away(dir: &Path) -> usize {
+fn clean_up(dir: &Path) -> usize {
     if !is_run(dir) {
         return 0;
     }
@@ -221,7 +221,7 @@ pub fn clean(parent: &Path) -> Result<Vec<String>> {
     let entries = fs::read_dir(parent).with_context(|| format!("read {}", parent.display()))?;
     let dirs = entries.flatten().map(|entry| entry.path());
     let ended = dirs.filter(|dir| is_run(dir)).filter(|dir| !noted(dir).first().is_some_and(lives));
-    Ok(ended.map(|dir| format!("{}: {} processes ended, removed", dir.display(), take_away(&dir))).collect())
+    Ok(ended.map(|dir| format!("{}: {} processes ended, removed", dir.display(), clean_up(&dir))).collect())
 }
 
 /// The start time of a process in kernel ticks. Together with the id it identifies the process uniquely.
@@ -261,7 +261,7 @@ mod tests {
         );
         let foreign = run("other", String::new());
         // The guard is given a directory that is none of a run.
-        assert_eq!(take_away(&foreign), 0);
+        assert_eq!(clean_up(&foreign), 0);
         let told = clean(parent.path()).expect("clean");
         assert_eq!(told, [format!("{}: 1 processes ended, removed", ended.display())]);
         assert!(!ended.exists() && busy.exists() && foreign.exists());

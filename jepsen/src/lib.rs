@@ -17,6 +17,7 @@
 pub mod check;
 pub mod clocks;
 pub mod cluster;
+mod compat;
 pub mod disks;
 pub mod export;
 pub mod failover;

@@ -30,6 +30,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
+#[doc(hidden)]
+pub use crate::compat::links::*;
+
 /// Chunks in flight on a link before it is full, like a network's buffers.
 const PIECES: usize = 256;
 const PIECE_BYTES: usize = 16 * 1024;
@@ -40,7 +43,7 @@ const KNOWN_WITHIN: usize = 50;
 
 /// The network conditions from one member to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct NetworkConditions {
     pub cut: bool,
     pub delay: Duration,
     /// Packet links only: random extra delay of up to this much, which reorders packets.
@@ -60,7 +63,7 @@ struct Counters {
 
 /// One direction of a link.
 struct Way {
-    weather: watch::Sender<Weather>,
+    weather: watch::Sender<NetworkConditions>,
     counters: Counters,
 }
 
@@ -77,7 +80,7 @@ impl Way {
     /// The delays after which a packet arrives: once, twice or never.
     fn fate(&self, bytes: usize, random: &mut SmallRng) -> [Option<Duration>; 2] {
         let weather = self.weather.borrow();
-        let Weather { cut, delay, spread, lost, doubled, largest } = *weather;
+        let NetworkConditions { cut, delay, spread, lost, doubled, largest } = *weather;
         let mut chance = |permille: u32| permille > 0 && random.random_range(0..1000) < permille;
         if cut || largest.is_some_and(|largest| bytes > largest) || chance(lost) {
             self.counters.held.fetch_add(1, Ordering::Relaxed);
@@ -109,7 +112,7 @@ struct Census {
 impl Links {
     pub fn new(members: usize) -> Self {
         let pairs = (0..members).flat_map(|from| (0..members).map(move |to| (from, to)));
-        let way = || Way { weather: watch::Sender::new(Weather::default()), counters: Counters::default() };
+        let way = || Way { weather: watch::Sender::new(NetworkConditions::default()), counters: Counters::default() };
         Self {
             ways: Arc::new(pairs.filter(|(from, to)| from != to).map(|pair| (pair, way())).collect()),
             processes: Arc::new(watch::Sender::new(vec![None; members])),
@@ -131,15 +134,15 @@ impl Links {
         self.processes.send_modify(|processes| processes[member] = process);
     }
 
-    pub fn set(&self, from: usize, to: usize, weather: Weather) {
+    pub fn set(&self, from: usize, to: usize, weather: NetworkConditions) {
         if let Some(way) = self.ways.get(&(from, to)) {
             way.weather.send_replace(weather);
         }
     }
 
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         for way in self.ways.values() {
-            way.weather.send_replace(Weather::default());
+            way.weather.send_replace(NetworkConditions::default());
         }
     }
 
@@ -244,7 +247,7 @@ where
     }
 }
 
-async fn open(weather: &watch::Sender<Weather>) {
+async fn open(weather: &watch::Sender<NetworkConditions>) {
     let _ = weather.subscribe().wait_for(|weather| !weather.cut).await;
 }
 
@@ -349,7 +352,7 @@ mod tests {
     #[test]
     fn packets_are_lost_late_and_doubled_as_the_weather_has_it() {
         let (links, mut random) = (Links::new(2), SmallRng::seed_from_u64(1));
-        let mut fates = |weather: Weather| {
+        let mut fates = |weather: NetworkConditions| {
             links.set(0, 1, weather);
             let before = links.counts(&[(0, 1)]);
             let fates: Vec<_> = (0..1000).map(|_| links.fate(0, 1, 500, &mut random)).collect();
@@ -362,13 +365,13 @@ mod tests {
                 fates.into_iter().flatten().flatten().max(),
             )
         };
-        let fair = Weather::default();
+        let fair = NetworkConditions::default();
         assert_eq!(fates(fair), (1000, 0, Some(Duration::ZERO)));
-        assert_eq!(fates(Weather { cut: true, ..fair }).0, 0);
-        assert_eq!(fates(Weather { largest: Some(499), ..fair }).0, 0);
-        assert_eq!(fates(Weather { largest: Some(500), ..fair }).0, 1000);
+        assert_eq!(fates(NetworkConditions { cut: true, ..fair }).0, 0);
+        assert_eq!(fates(NetworkConditions { largest: Some(499), ..fair }).0, 0);
+        assert_eq!(fates(NetworkConditions { largest: Some(500), ..fair }).0, 1000);
         let (delay, spread) = (Duration::from_millis(5), Duration::from_millis(10));
-        let (arrived, twice, latest) = fates(Weather { lost: 200, doubled: 100, delay, spread, ..fair });
+        let (arrived, twice, latest) = fates(NetworkConditions { lost: 200, doubled: 100, delay, spread, ..fair });
         assert!((700..900).contains(&arrived) && (40..160).contains(&twice), "{arrived} {twice}");
         assert!(latest > Some(delay) && latest < Some(delay + spread), "{latest:?}");
         // Clients are no members.
@@ -383,14 +386,14 @@ mod tests {
         assert_eq!(answer(&mut stream, LIMIT).await, Some(1));
         for (from, to) in [(1, 0), (0, 1)] {
             let before = links.counts(&[(from, to)]);
-            links.set(from, to, Weather { cut: true, ..Weather::default() });
+            links.set(from, to, NetworkConditions { cut: true, ..NetworkConditions::default() });
             stream.write_u8(2).await.expect("write");
             assert_eq!(answer(&mut stream, Duration::from_millis(200)).await, None, "{from} to {to}");
             assert_eq!(links.counts(&[(from, to)]), (before.0, before.1 + 1));
-            links.mend();
+            links.heal();
             assert_eq!(answer(&mut stream, LIMIT).await, Some(2));
         }
-        links.set(1, 0, Weather { delay: Duration::from_millis(100), ..Weather::default() });
+        links.set(1, 0, NetworkConditions { delay: Duration::from_millis(100), ..NetworkConditions::default() });
         let began = clock::now();
         stream.write_u8(3).await.expect("write");
         assert_eq!(answer(&mut stream, LIMIT).await, Some(3));

@@ -17,10 +17,13 @@ use crate::port::{Port, Watch};
 use crate::recorder::Recorder;
 use crate::wire::Client;
 
+#[doc(hidden)]
+pub use crate::compat::load::*;
+
 /// Maximum number of requests that a client has in flight.
-const UNDER_WAY: usize = 32;
+const MAX_IN_FLIGHT: usize = 32;
 /// Timeout of a request. It is longer than any election, so a request that waits for a leader gets its response.
-pub const PATIENCE: Duration = Duration::from_secs(8);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const LOOK: Duration = Duration::from_millis(250);
 /// Interval between compactions, and the number of revisions that each one retains.
 const COMPACT: Duration = Duration::from_secs(7);
@@ -35,13 +38,13 @@ const BETWEEN_COMMANDS: Duration = Duration::from_millis(100);
 /// Starts a client of `member` that begins a request every `period`.
 pub fn client(mix: Mix, member: usize, port: impl Port, period: Duration, recorder: &Recorder, group: &Group) {
     let (recorder, own) = (recorder.clone(), group.clone());
-    let (mix, places) = (Arc::new(Mutex::new(mix)), Arc::new(Semaphore::new(UNDER_WAY)));
+    let (mix, permits) = (Arc::new(Mutex::new(mix)), Arc::new(Semaphore::new(MAX_IN_FLIGHT)));
     let stop = group.token();
     group.spawn_until_stopped("client", async move {
         let mut ticker = clock::ticker(period);
         loop {
             ticker.tick().await;
-            let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
+            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
             if stop.is_cancelled() {
                 return;
             }
@@ -50,12 +53,12 @@ pub fn client(mix: Mix, member: usize, port: impl Port, period: Duration, record
             let (recorder, port, mix) = (recorder.clone(), port.clone(), Arc::clone(&mix));
             // Not stopped with the group, which waits: every request gets its outcome.
             own.spawn("request", async move {
-                match recorder.ask(op, &port, member, &request, PATIENCE).await {
+                match recorder.ask(op, &port, member, &request, REQUEST_TIMEOUT).await {
                     Outcome::Done { revision, answer } => mix.lock().learn(&request, revision, &answer),
                     Outcome::Refused(_) => mix.lock().refused(),
                     Outcome::Unknown(_) => (),
                 }
-                drop(place);
+                drop(permit);
             });
         }
     });
@@ -81,7 +84,7 @@ pub(crate) fn compact_for_rate(
             let old = revision() - kept;
             if old > 1 {
                 let request = Request::Compact { revision: old };
-                recorder.ask(recorder.number(), client, member, &request, PATIENCE).await;
+                recorder.ask(recorder.number(), client, member, &request, REQUEST_TIMEOUT).await;
             }
         }
     });
@@ -132,15 +135,15 @@ pub(crate) fn lagging_watch(watch: Watch, member: usize, port: impl Port, prefix
 pub fn look(period: Duration, member: usize, wire: Client, recorder: &Recorder, group: &Group) {
     let recorder = recorder.clone();
     group.spawn_until_stopped("look", async move {
-        let (mut ticker, mut last, mut told) = (clock::ticker(LOOK.max(period * 4)), None, clock::now());
+        let (mut ticker, mut last, mut recorded) = (clock::ticker(LOOK.max(period * 4)), None, clock::now());
         loop {
             ticker.tick().await;
             let status = wire.status(LOOK).await.map_or(Status::default(), |member| member.status);
             let changed = last
                 .is_none_or(|last: Status| (last.up, last.leads, last.term) != (status.up, status.leads, status.term));
-            if changed || told.elapsed() >= Duration::from_secs(1) {
-                (last, told) = (Some(status), clock::now());
-                recorder.tell(Event::Status { member, status });
+            if changed || recorded.elapsed() >= Duration::from_secs(1) {
+                (last, recorded) = (Some(status), clock::now());
+                recorder.record(Event::Status { member, status });
             }
         }
     });
@@ -164,7 +167,7 @@ pub fn command(command: &[String], endpoints: &[String], recorder: &Recorder, gr
                 }
                 Err(error) => Some(error.to_string()),
             };
-            recorder.tell(Event::Command { began, failed });
+            recorder.record(Event::Command { began, failed });
             clock::sleep(BETWEEN_COMMANDS).await;
         }
     });

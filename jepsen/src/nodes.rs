@@ -25,6 +25,9 @@ use crate::links::Links;
 use crate::objects::Access;
 use crate::wire::{Client, Security};
 
+#[doc(hidden)]
+pub use crate::compat::nodes::*;
+
 /// A binary that takes etcd's flags.
 #[derive(Clone, Debug)]
 pub struct Program {
@@ -80,7 +83,7 @@ pub struct Elsewhere {
 
 /// The kinds of faults that the members support.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Able {
+pub struct Capabilities {
     pub members: usize,
     /// They can be ended and started.
     pub ends: bool,
@@ -100,7 +103,7 @@ pub struct Nodes {
     members: Vec<Node>,
     pub links: Links,
     security: Security,
-    pub able: Able,
+    pub able: Capabilities,
 }
 
 struct Node {
@@ -136,7 +139,7 @@ struct Process {
 }
 
 /// How members are placed on this machine.
-pub struct Places<'a> {
+pub struct Layout<'a> {
     pub members: usize,
     /// Milliseconds, as etcd's flags have them.
     pub timing: (u64, u64),
@@ -154,27 +157,29 @@ impl Nodes {
     ///
     /// # Errors
     /// If there are no free ports, or their directories cannot be created.
-    pub async fn place(program: &Program, places: &Places<'_>, guard: &Guard, group: &Group) -> Result<Self> {
-        let Places { members, timing, dir, hosts, disks, clocks } = *places;
+    pub async fn place(program: &Program, places: &Layout<'_>, guard: &Guard, group: &Group) -> Result<Self> {
+        let Layout { members, timing, dir, hosts, disks, clocks } = *places;
         let ports = ports::several(3 * members).context("no free ports")?;
         let at = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let links = Links::new(members);
         let hosts = hosts.map(|seed| Hosts::make(&links, seed, group)).transpose()?;
-        let told = |member: usize| match &hosts {
+        let advertised = |member: usize| match &hosts {
             Some(hosts) => hosts.of(member).peers(),
             None => at(ports[3 * member]),
         };
-        let peers: Vec<String> = (0..members).map(|member| format!("m{member}=http://{}", told(member))).collect();
-        let able = Able { members, ends: true, signals: true, own: true, hosts: hosts.is_some(), disks, clocks };
+        let peers: Vec<String> =
+            (0..members).map(|member| format!("m{member}=http://{}", advertised(member))).collect();
+        let able =
+            Capabilities { members, ends: true, signals: true, own: true, hosts: hosts.is_some(), disks, clocks };
         let mut nodes = Self { members: Vec::new(), links, security: Security::default(), able };
         for member in 0..members {
             let (mut peer, client) = (at(ports[3 * member + 1]), at(ports[3 * member + 2]));
             let mut serves = client;
             if let Some(hosts) = &hosts {
-                (peer, serves) = (told(member), hosts.of(member).clients());
+                (peer, serves) = (advertised(member), hosts.of(member).clients());
                 hosts.serve(member, client, &nodes.links, group).await?;
             } else {
-                nodes.links.serve(member, told(member), peer, group).await?;
+                nodes.links.serve(member, advertised(member), peer, group).await?;
             }
             let home = dir.join(format!("m{member}"));
             fs::create_dir_all(&home).with_context(|| format!("create {}", home.display()))?;
@@ -188,7 +193,7 @@ impl Nodes {
                 format!("--name=m{member}"),
                 format!("--data-dir={}", home.join("data").display()),
                 format!("--listen-peer-urls=http://{peer}"),
-                format!("--initial-advertise-peer-urls=http://{}", told(member)),
+                format!("--initial-advertise-peer-urls=http://{}", advertised(member)),
                 format!("--listen-client-urls=http://{serves}"),
                 format!("--advertise-client-urls=http://{client}"),
                 format!("--initial-cluster={}", peers.join(",")),
@@ -221,7 +226,7 @@ impl Nodes {
             members: members.endpoints.iter().enumerate().map(node).collect(),
             links: Links::new(count),
             security: members.security.clone(),
-            able: Able { members: count, ends, signals: members.signals, ..Able::default() },
+            able: Capabilities { members: count, ends, signals: members.signals, ..Capabilities::default() },
         }
     }
 

@@ -51,13 +51,13 @@ impl Watch {
 
     /// Records that the watch is about to start.
     pub fn begin(&self, member: usize) {
-        self.recorder.tell(Event::Watch { watch: self.number, member, from: self.next() });
+        self.recorder.record(Event::Watch { watch: self.number, member, from: self.next() });
     }
 
     /// Records all changes of a revision.
     pub fn show(&self, revision: i64, changes: Vec<Change>) {
         *self.next.lock() = revision + 1;
-        self.recorder.tell(Event::Shown { watch: self.number, revision, changes });
+        self.recorder.record(Event::Shown { watch: self.number, revision, changes });
     }
 
     /// Records a progress notification: everything up to `revision` was delivered.
@@ -65,7 +65,7 @@ impl Watch {
         let mut next = self.next.lock();
         *next = (*next).max(revision + 1);
         drop(next);
-        self.recorder.tell(Event::Progress { watch: self.number, revision });
+        self.recorder.record(Event::Progress { watch: self.number, revision });
     }
 
     /// Skips ahead, because the revisions before `revision` are compacted.

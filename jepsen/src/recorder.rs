@@ -28,13 +28,13 @@ struct Inner {
     /// The first error of the disk. A run without its history proves nothing.
     failed: Option<anyhow::Error>,
     /// Number of violations that were already reported.
-    told: usize,
+    reported: usize,
 }
 
 impl Recorder {
     pub fn new(writer: Writer) -> Self {
         let checker = Checker::of(writer.opening());
-        let inner = Inner { writer, checker, summary: Summary::default(), failed: None, told: 0 };
+        let inner = Inner { writer, checker, summary: Summary::default(), failed: None, reported: 0 };
         Self { began: clock::now(), next: Arc::new(AtomicU64::new(1)), inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -48,7 +48,7 @@ impl Recorder {
         micros(self.began.elapsed())
     }
 
-    pub fn tell(&self, event: Event) {
+    pub fn record(&self, event: Event) {
         let mut inner = self.inner.lock();
         // Under the lock: the order of the lines is that of the times.
         let record = Record { at: self.now(), event };
@@ -61,9 +61,9 @@ impl Recorder {
 
     /// Sends request number `op`, and records its invocation and its outcome.
     pub async fn ask(&self, op: u64, client: &impl Port, member: usize, request: &Request, limit: Duration) -> Outcome {
-        self.tell(Event::Begin { op, member, request: request.clone() });
+        self.record(Event::Begin { op, member, request: request.clone() });
         let outcome = client.ask(request, limit).await;
-        self.tell(Event::End { op, outcome: outcome.clone() });
+        self.record(Event::End { op, outcome: outcome.clone() });
         outcome
     }
 
@@ -83,8 +83,8 @@ impl Recorder {
         }
         inner.writer.flush()?;
         let all = inner.checker.violations();
-        let new = all[inner.told..].iter().map(|violation| violation.text.clone()).collect();
-        inner.told = all.len();
+        let new = all[inner.reported..].iter().map(|violation| violation.text.clone()).collect();
+        inner.reported = all.len();
         Ok(new)
     }
 

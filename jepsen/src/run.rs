@@ -18,7 +18,7 @@ use crate::guard::Guard;
 use crate::history::{Event, FORMAT, FaultState, Opening, Outcome, Request, Writer};
 use crate::judge::seconds;
 use crate::load;
-use crate::nodes::{Able, Elsewhere, Nodes, Places, Program};
+use crate::nodes::{Capabilities, Elsewhere, Layout, Nodes, Program};
 use crate::objects::Objects;
 use crate::port::Port;
 use crate::recorder::Recorder;
@@ -54,11 +54,11 @@ impl System {
     }
 
     /// The kinds of faults that a cluster of `members` members supports.
-    pub fn able(&self, members: usize) -> Able {
+    pub fn able(&self, members: usize) -> Capabilities {
         match self {
             Self::Here { program, hosts, disks } => {
                 let clocks = program.name == "pintle" && clocks::are_possible();
-                Able { members, ends: true, signals: true, own: true, hosts: *hosts, disks: *disks, clocks }
+                Capabilities { members, ends: true, signals: true, own: true, hosts: *hosts, disks: *disks, clocks }
             }
             Self::Elsewhere(elsewhere) => Nodes::elsewhere(elsewhere, None).able,
         }
@@ -121,7 +121,7 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
             let timing = (plan.heartbeat, plan.election);
             let clocks = plan.faults.iter().any(|name| name == JUMP);
             let hosts = hosts.then_some(plan.seed);
-            let places = Places { members: plan.members, timing, dir: &dir, hosts, disks: *disks, clocks };
+            let places = Layout { members: plan.members, timing, dir: &dir, hosts, disks: *disks, clocks };
             (Nodes::place(program, &places, guard, &links).await?, program.version()?)
         }
         System::Elsewhere(elsewhere) => {
@@ -154,7 +154,7 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
     // Stop the clients after an error too: nothing may write while the keys are removed.
     let mut stopped = Ok(());
     for group in [&load, &watches] {
-        stopped = stopped.and(group.stop(load::PATIENCE * 2).await.context("requests do not end"));
+        stopped = stopped.and(group.stop(load::REQUEST_TIMEOUT * 2).await.context("requests do not end"));
     }
     if !run.nodes.able.own {
         run.remove_keys().await;
@@ -169,13 +169,13 @@ pub async fn run(plan: &Plan, history: &Path, guard: &Guard, stop: CancellationT
     unhealed.extend(ended?);
     let Run { session: Session { recorder, .. }, nodes, objects, .. } = run;
     drop(nodes);
-    links.stop(load::PATIENCE).await.context("links do not end")?;
+    links.stop(load::REQUEST_TIMEOUT).await.context("links do not end")?;
     let (verdict, summary) = recorder.finish()?;
     let mut runs = vec![(Ran { opening, verdict, summary, unhealed }, history.to_owned())];
     if let Some(objects) = objects {
         runs.push(objects.finish()?);
     }
-    connections.stop(load::PATIENCE).await.context("connections do not end")?;
+    connections.stop(load::REQUEST_TIMEOUT).await.context("connections do not end")?;
     Ok(runs)
 }
 
@@ -192,7 +192,7 @@ impl Run {
         }
         load::command(&plan.own, &self.nodes.addresses(), &self.session.recorder, load);
         self.faults(plan, schedule).await?;
-        load.stop(load::PATIENCE * 2).await.context("requests do not end")?;
+        load.stop(load::REQUEST_TIMEOUT * 2).await.context("requests do not end")?;
         let mut unhealed = std::mem::take(&mut self.troubles);
         unhealed.extend(self.session.look_whether_all_works().await);
         if let Some(objects) = &mut self.objects {
@@ -226,7 +226,7 @@ impl Run {
         for (fault, needs) in schedule.skipped() {
             number += 1;
             let (state, kind, evidence) = (FaultState::Skipped, fault.name.to_owned(), needs.clone());
-            self.tell(&Event::Fault { fault: number, state, kind, members: Vec::new(), evidence, began: 0 });
+            self.record(&Event::Fault { fault: number, state, kind, members: Vec::new(), evidence, began: 0 });
             println!("          {:<16} skipped, needs {needs}", fault.name);
         }
         self.pause(CALM).await;
@@ -263,13 +263,13 @@ impl Run {
             let (kind, evidence) = (name.clone(), evidence.to_owned());
             Event::Fault { fault, state, kind, members: members.clone(), evidence, began }
         };
-        self.tell(&event(state, &evidence));
+        self.record(&event(state, &evidence));
         if state == FaultState::Confirmed {
             self.pause(lasts).await;
         }
         heal(&mut self.nodes, which.iter().any(|fault| fault.may_end()), &mut self.troubles).await?;
         if state == FaultState::Confirmed {
-            self.tell(&event(FaultState::Healed, ""));
+            self.record(&event(FaultState::Healed, ""));
         }
         self.pause(CALM).await;
         let whom = members.iter().map(|member| format!("m{member}")).collect::<Vec<_>>().join(",");
@@ -306,15 +306,15 @@ impl Run {
         std::iter::once(&self.session.recorder).chain(self.objects.as_ref().map(Objects::recorder))
     }
 
-    fn tell(&self, event: &Event) {
-        self.recorders().for_each(|recorder| recorder.tell(event.clone()));
+    fn record(&self, event: &Event) {
+        self.recorders().for_each(|recorder| recorder.record(event.clone()));
     }
 
     /// Removes the run's keys from an external store.
     async fn remove_keys(&self) {
         let request = Request::Delete(self.session.all_keys());
         for client in &self.session.clients {
-            if matches!(client.ask(&request, load::PATIENCE).await, Outcome::Done { .. }) {
+            if matches!(client.ask(&request, load::REQUEST_TIMEOUT).await, Outcome::Done { .. }) {
                 return;
             }
         }
@@ -344,7 +344,7 @@ impl Run {
 
 /// Heals every fault and waits until all members serve. Unexpected failures are added to `troubles`.
 async fn heal(nodes: &mut Nodes, may_end: bool, troubles: &mut Vec<String>) -> Result<()> {
-    nodes.links.mend();
+    nodes.links.heal();
     nodes.set_clocks_right()?;
     let foreign: Vec<usize> = (0..nodes.count()).filter(|member| !nodes.able.own && nodes.is_down(*member)).collect();
     for member in 0..nodes.count() {

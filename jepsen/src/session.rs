@@ -102,7 +102,7 @@ impl<P: Port> Session<P> {
     /// data hash for the checker. Returns the failures.
     pub async fn look_whether_all_works(&self) -> Vec<String> {
         let mut unhealed = Vec::new();
-        let limit = load::PATIENCE;
+        let limit = load::REQUEST_TIMEOUT;
         let mut newest = 0;
         for (member, client) in self.clients.iter().enumerate() {
             let [read, op] = [(); 2].map(|()| self.recorder.number());
@@ -125,10 +125,10 @@ impl<P: Port> Session<P> {
                 unhealed.push(format!("the watch at m{member} stays at revision {reached} of {newest}"));
             }
         }
-        self.recorder.tell(Event::Healed {});
+        self.recorder.record(Event::Healed {});
         for (member, client) in self.clients.iter().enumerate() {
             match client.store().hash(newest, limit).await {
-                Ok(hash) => self.recorder.tell(Event::Hash { member, revision: newest, hash }),
+                Ok(hash) => self.recorder.record(Event::Hash { member, revision: newest, hash }),
                 Err(error) => unhealed.push(format!("m{member} does not report the hash of its data: {error:#}")),
             }
         }

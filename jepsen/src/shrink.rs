@@ -15,7 +15,7 @@ use crate::history::{
 };
 
 /// Time limit. By then the history is short enough, or will not get shorter soon.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// The result of shrinking a history.
 pub struct Shrunk {
@@ -214,7 +214,7 @@ fn narrow(request: &mut Request, mut answer: Option<&mut Answer>, has: &impl Fn(
 
 /// Removes unneeded records: whole watches, then half of the requests, then ever smaller parts.
 fn leave_out(mut records: Vec<Record>, shows: impl Fn(&[Record]) -> bool) -> Vec<Record> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIME_LIMIT;
     for watch in records.iter().filter_map(watch_of).collect::<BTreeSet<_>>() {
         let without: Vec<Record> = records.iter().filter(|record| watch_of(record) != Some(watch)).cloned().collect();
         if shows(&without) {

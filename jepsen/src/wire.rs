@@ -24,7 +24,7 @@ use pintle_proto::etcdserverpb::{
     ResponseHeader, StatusRequest, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use pintle_proto::mvccpb::event::EventType;
-use pintle_proto::mvccpb::{Event as Seen, KeyValue};
+use pintle_proto::mvccpb::{Event as WatchEvent, KeyValue};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -234,11 +234,11 @@ fn show(answer: &WatchResponse, watch: &Watch) {
     }
 }
 
-fn revision_of(event: &Seen) -> i64 {
+fn revision_of(event: &WatchEvent) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-fn change(event: &Seen) -> Option<Change> {
+fn change(event: &WatchEvent) -> Option<Change> {
     let kv = item(event.kv.as_ref()?);
     Some(match event.r#type() {
         EventType::Put => Change::Put(kv),

@@ -7,7 +7,7 @@ use crate::model::Model;
 
 /// Microseconds beyond the TTL that a store may need to expire a lease, without faults. A new leader resets every lease
 /// to its full TTL.
-const PATIENCE: u64 = 15_000_000;
+const EXPIRY_GRACE: u64 = 15_000_000;
 
 #[derive(Default)]
 pub(super) struct Leases {
@@ -72,8 +72,8 @@ impl Leases {
         leases.dedup();
         let late = |lease: &i64| {
             let Lease { lives, answered, .. } = self.known.get(lease)?;
-            let over = now.checked_sub((*answered).max(healed).saturating_add(*lives).saturating_add(PATIENCE))?;
-            Some(format!("lease {lease} still has keys {} ms after it should have ended", (over + PATIENCE) / 1000))
+            let over = now.checked_sub((*answered).max(healed).saturating_add(*lives).saturating_add(EXPIRY_GRACE))?;
+            Some(format!("lease {lease} still has keys {} ms after it should have ended", (over + EXPIRY_GRACE) / 1000))
         };
         leases.iter().filter_map(late).collect()
     }

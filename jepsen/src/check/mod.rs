@@ -32,7 +32,7 @@ use terms::Terms;
 use watches::Watches;
 
 /// Number of violations that are reported in detail. The rest are only counted.
-const TOLD: usize = 100;
+const MAX_REPORTED: usize = 100;
 
 /// Number of past revisions whose state is retained, for members that lag.
 const HISTORY: i64 = 5_000;
@@ -134,7 +134,7 @@ pub struct Checker {
     model: Option<Model>,
     open: HashMap<u64, Open>,
     /// Writes with an unknown outcome. They may take effect at any time, or never.
-    adrift: HashMap<u64, Open>,
+    indeterminate: HashMap<u64, Open>,
     /// The subset of them that may delete without writing a value that identifies them.
     nameless: BTreeSet<u64>,
     /// Responses at revisions that no watch has shown yet.
@@ -183,7 +183,7 @@ impl Checker {
                 self.shown(*watch, *revision, &changes);
             }
             Event::Progress { watch, revision } => {
-                self.look_between(*watch, revision.saturating_add(1));
+                self.check_no_gap(*watch, revision.saturating_add(1));
                 self.watches.moved(*watch, *revision);
                 self.advance(*revision);
             }
@@ -201,7 +201,7 @@ impl Checker {
 
     fn violate_after(&mut self, seen: i64, rule: Rule, revision: i64, ops: &[u64], text: String) {
         *self.by_rule.entry(rule.name()).or_default() += 1;
-        if self.violations.len() < TOLD {
+        if self.violations.len() < MAX_REPORTED {
             self.violations.push(Violation { rule, text, ops: ops.to_vec(), revision, seen, at: self.now });
         }
     }
@@ -233,12 +233,12 @@ impl Checker {
                 self.checked.unknown += 1;
                 let Some(open) = self.open.remove(&op).filter(|open| open.request.is_write()) else { return };
                 match certain(op, &open) {
-                    Some(revision) => self.look_at_time(op, revision, open.floor),
+                    Some(revision) => self.check_real_time(op, revision, open.floor),
                     None => {
                         if may_be_nameless(&open.request) {
                             self.nameless.insert(op);
                         }
-                        self.adrift.insert(op, open);
+                        self.indeterminate.insert(op, open);
                     }
                 }
             }
@@ -249,7 +249,7 @@ impl Checker {
     }
 
     /// Checks real-time order: a write must come after every revision that was seen before it began.
-    fn look_at_time(&mut self, op: u64, revision: i64, floor: i64) {
+    fn check_real_time(&mut self, op: u64, revision: i64, floor: i64) {
         if revision <= floor {
             let text = format!("request {op} wrote revision {revision} after somebody had seen revision {floor}");
             self.violate_after(floor, Rule::Stale, revision, &[op], text);
@@ -275,7 +275,7 @@ impl Checker {
                 let text = format!("requests {other} and {op} both say that they made revision {revision}");
                 self.violate(Rule::Doubled, revision, &[other, op], text);
             }
-            return self.look_at_time(op, revision, open.floor);
+            return self.check_real_time(op, revision, open.floor);
         }
         let stale_allowed = matches!(open.request, Request::Get { serializable: true, .. });
         if revision < open.floor && !stale_allowed {
@@ -293,7 +293,7 @@ impl Checker {
             let text = format!("request {op} was acknowledged at revision {revision}, which does not have its changes");
             self.violate(Rule::Lost, revision, &[op], text);
         } else if right.answer != *answer {
-            let (answer, right) = (told(answer), told(&right.answer));
+            let (answer, right) = (abbreviated(answer), abbreviated(&right.answer));
             let text = format!("request {op} answered {answer} at revision {revision}, where {right} is right");
             self.violate(Rule::Wrong, revision, &[op], text);
         }
@@ -322,7 +322,7 @@ impl Checker {
             let text = format!("watch {watch} showed revision {revision} after revision {last}");
             return self.violate(Rule::Watch, revision, &[], text);
         }
-        self.look_between(watch, revision);
+        self.check_no_gap(watch, revision);
         self.watches.moved(watch, revision);
         self.seen = self.seen.max(revision);
         let Some(newest) = self.model.as_ref().map(Model::newest) else { return };
@@ -351,9 +351,9 @@ impl Checker {
     fn find_writer(&mut self, revision: i64, changes: &[Change]) {
         let Some(model) = &self.model else { return };
         let Some(op) = changes.iter().find_map(writer_of) else { return self.find_deleter(revision, changes) };
-        let adrift = self.adrift.remove(&op);
+        let indeterminate = self.indeterminate.remove(&op);
         self.nameless.remove(&op);
-        let Some(open) = adrift.as_ref().or_else(|| self.open.get(&op)) else {
+        let Some(open) = indeterminate.as_ref().or_else(|| self.open.get(&op)) else {
             let text =
                 format!("revision {revision} has a value of request {op}, which had ended before or never begun");
             return self.violate(Rule::Doubled, revision, &[op], text);
@@ -370,8 +370,8 @@ impl Checker {
         } else if !is_right {
             let text = format!("revision {revision} has other changes than request {op} asked for");
             self.violate(Rule::Wrong, revision, &[op], text);
-        } else if adrift.is_some() {
-            self.look_at_time(op, revision, floor);
+        } else if indeterminate.is_some() {
+            self.check_real_time(op, revision, floor);
         }
     }
 
@@ -390,7 +390,7 @@ impl Checker {
         let writes = self.open.iter_mut().filter(|(_, open)| open.request.is_write());
         writes.for_each(|(op, open)| look_at(*op, open));
         for op in &self.nameless {
-            self.adrift.get_mut(op).into_iter().for_each(|open| look_at(*op, open));
+            self.indeterminate.get_mut(op).into_iter().for_each(|open| look_at(*op, open));
         }
         match self.leases.ended_with(model, changes) {
             None if suspects.is_empty() => {
@@ -421,7 +421,7 @@ impl Checker {
     }
 
     /// Checks that a watch which continues at `revision` has skipped nothing.
-    fn look_between(&mut self, watch: u32, revision: i64) {
+    fn check_no_gap(&mut self, watch: u32, revision: i64) {
         let Some(last) = self.watches.passed(watch) else { return };
         if let Some(missing) = self.tail.first_between(last, revision) {
             let text = format!("watch {watch} went from revision {last} to {revision} and left out {missing}");
@@ -466,7 +466,7 @@ impl Checker {
             }
         }
         // Requests without an end are those that were under way when the harness was ended.
-        let may_be_done: BTreeSet<u64> = self.adrift.keys().chain(self.open.keys()).copied().collect();
+        let may_be_done: BTreeSet<u64> = self.indeterminate.keys().chain(self.open.keys()).copied().collect();
         for (revision, suspects) in self.tail.unexplained(&may_be_done) {
             let text = format!(
                 "revision {revision} deletes keys; every request that may have asked for it did something else"
@@ -516,7 +516,7 @@ fn asked(request: &Request, revision: i64) -> i64 {
     }
 }
 
-fn told(answer: &Answer) -> String {
+fn abbreviated(answer: &Answer) -> String {
     let text = serde_json::to_string(answer).unwrap_or_default();
     match text.char_indices().nth(300) {
         Some((end, _)) => format!("{}…", &text[..end]),

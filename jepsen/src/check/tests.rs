@@ -39,10 +39,10 @@ impl World {
             next: 1,
             known: HashMap::new(),
         };
-        (0..3).for_each(|watch| world.tell(Event::Watch { watch, member: 0, from: 10 }));
+        (0..3).for_each(|watch| world.record(Event::Watch { watch, member: 0, from: 10 }));
         let lease = Request::Grant { lease: 5, seconds: 1 };
-        world.tell(Event::Begin { op: 0, member: 0, request: lease });
-        world.tell(Event::End { op: 0, outcome: Outcome::Done { revision: 9, answer: Answer::Lease(1) } });
+        world.record(Event::Begin { op: 0, member: 0, request: lease });
+        world.record(Event::End { op: 0, outcome: Outcome::Done { revision: 9, answer: Answer::Lease(1) } });
         for _ in 0..steps {
             match world.random.random_range(0..10) {
                 0..3 => world.begin(),
@@ -60,11 +60,11 @@ impl World {
         while world.behind.iter().any(|behind| !behind.is_empty()) {
             world.show();
         }
-        world.tell(Event::Healed {});
+        world.record(Event::Healed {});
         world.records
     }
 
-    fn tell(&mut self, event: Event) {
+    fn record(&mut self, event: Event) {
         self.now += self.random.random_range(1..1000);
         self.records.push(Record { at: self.now, event });
     }
@@ -100,11 +100,11 @@ impl World {
         let op = self.next;
         self.next += 1;
         let request = self.request(op);
-        self.tell(Event::Begin { op, member: 0, request: request.clone() });
+        self.record(Event::Begin { op, member: 0, request: request.clone() });
         match self.random.random_range(0..20) {
-            0 => self.tell(Event::End { op, outcome: Outcome::Refused("no leader".into()) }),
+            0 => self.record(Event::End { op, outcome: Outcome::Refused("no leader".into()) }),
             1 => {
-                self.tell(Event::End { op, outcome: Outcome::Unknown("time out".into()) });
+                self.record(Event::End { op, outcome: Outcome::Unknown("time out".into()) });
                 if self.random.random() {
                     self.planned.push((op, request, false));
                 }
@@ -136,7 +136,7 @@ impl World {
         if !self.answered.is_empty() {
             let at = self.random.random_range(0..self.answered.len());
             let (op, revision, answer) = self.answered.swap_remove(at);
-            self.tell(Event::End { op, outcome: Outcome::Done { revision, answer } });
+            self.record(Event::End { op, outcome: Outcome::Done { revision, answer } });
         }
     }
 
@@ -144,7 +144,7 @@ impl World {
         let watch = self.random.random_range(0..3);
         if !self.behind[watch].is_empty() {
             let (revision, changes) = self.behind[watch].remove(0);
-            self.tell(Event::Shown { watch: u32::try_from(watch).expect("few"), revision, changes });
+            self.record(Event::Shown { watch: u32::try_from(watch).expect("few"), revision, changes });
         }
     }
 }

@@ -17,8 +17,8 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 use crate::clocks;
 use crate::disks::Disk;
-use crate::links::Weather;
-use crate::nodes::{Able, Nodes};
+use crate::links::NetworkConditions;
+use crate::nodes::{Capabilities, Nodes};
 use crate::wire::{Client, Member};
 pub use schedule::{PAIRS, Schedule};
 
@@ -32,7 +32,7 @@ const NOTICED: Duration = Duration::from_secs(3);
 /// Delay of a slow link, in each direction.
 const DELAY: Duration = Duration::from_millis(40);
 /// Of each thousand packets, some are lost and some arrive twice, all of them up to 30 ms late.
-const STORM: Weather = Weather {
+const STORM: NetworkConditions = NetworkConditions {
     cut: false,
     delay: Duration::ZERO,
     spread: Duration::from_millis(30),
@@ -188,7 +188,7 @@ impl Fault {
     }
 
     /// The prerequisite that is missing for this fault, if any.
-    fn hindrance(&self, able: Able) -> Option<String> {
+    fn missing_prerequisite(&self, able: Capabilities) -> Option<String> {
         let process = || "members that this program has started".to_owned();
         match self.act {
             _ if self.members > able.members => Some(format!("{} members", self.members)),
@@ -247,13 +247,14 @@ impl Fault {
                 for _ in 0..4 {
                     evidence = cut(nodes, ways.clone()).await?;
                     clock::sleep(Duration::from_millis(random.random_range(100..600))).await;
-                    nodes.links.mend();
+                    nodes.links.heal();
                     clock::sleep(Duration::from_millis(random.random_range(100..600))).await;
                 }
                 format!("four times, the last time {evidence}")
             }
             Act::Slow => {
-                let (late, _) = weather(nodes, &members, Weather { delay: DELAY, ..Weather::default() }).await;
+                let (late, _) =
+                    weather(nodes, &members, NetworkConditions { delay: DELAY, ..NetworkConditions::default() }).await;
                 format!("{late} messages {} ms late", DELAY.as_millis())
             }
             Act::Storm => {
@@ -262,7 +263,7 @@ impl Fault {
             }
             Act::DropLarge => {
                 let ways: Vec<_> = others.iter().map(|other| (leader, *other)).collect();
-                let weather = Weather { largest: Some(LARGE), ..Weather::default() };
+                let weather = NetworkConditions { largest: Some(LARGE), ..NetworkConditions::default() };
                 let (_, lost) = set(nodes, &ways, weather).await.context("no large packet was sent")?;
                 format!("{lost} packets were too large")
             }
@@ -327,7 +328,7 @@ async fn end(nodes: &mut Nodes, members: &[usize], signal: Signal) -> Result<Str
 async fn cut_power(nodes: &mut Nodes, members: &[usize]) -> Result<String> {
     // A machine without power must stop first: while a disk is shut down, the kernel may still report a lost write as
     // synced. It does not close its connections either.
-    let off = Weather { cut: true, ..Weather::default() };
+    let off = NetworkConditions { cut: true, ..NetworkConditions::default() };
     for member in members {
         for other in others_of(nodes, *member) {
             nodes.links.set(*member, other, off);
@@ -399,7 +400,7 @@ async fn pause(nodes: &mut Nodes, members: &[usize]) -> Result<String> {
 }
 
 async fn cut(nodes: &Nodes, ways: Vec<(usize, usize)>) -> Result<String> {
-    let weather = Weather { cut: true, ..Weather::default() };
+    let weather = NetworkConditions { cut: true, ..NetworkConditions::default() };
     match set(nodes, &ways, weather).await.context("no message came to a link that is cut")? {
         (0, held) => Ok(format!("0 of {held} messages passed")),
         (passed, _) => bail!("{passed} messages passed a link that is cut"),
@@ -408,7 +409,7 @@ async fn cut(nodes: &Nodes, ways: Vec<(usize, usize)>) -> Result<String> {
 
 /// Applies `weather` to some directions, and waits until they hold something back. Returns how many messages passed and
 /// were held back since.
-async fn set(nodes: &Nodes, ways: &[(usize, usize)], weather: Weather) -> Result<(u64, u64)> {
+async fn set(nodes: &Nodes, ways: &[(usize, usize)], weather: NetworkConditions) -> Result<(u64, u64)> {
     ways.iter().for_each(|(from, to)| nodes.links.set(*from, *to, weather));
     let before = nodes.links.counts(ways);
     let deadline = clock::now() + NOTICED;
@@ -425,7 +426,7 @@ async fn set(nodes: &Nodes, ways: &[(usize, usize)], weather: Weather) -> Result
 }
 
 /// Applies `weather` between all members. Returns how many messages passed and were lost within a second.
-async fn weather(nodes: &Nodes, members: &[usize], weather: Weather) -> (u64, u64) {
+async fn weather(nodes: &Nodes, members: &[usize], weather: NetworkConditions) -> (u64, u64) {
     let pairs = members.iter().flat_map(|from| members.iter().map(|to| (*from, *to)));
     let pairs: Vec<_> = pairs.filter(|(from, to)| from != to).collect();
     let before = nodes.links.counts(&pairs);

@@ -11,7 +11,7 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 use super::{Act, FAULTS, Fault};
-use crate::nodes::Able;
+use crate::nodes::Capabilities;
 
 /// In place of a name: all pairs that are possible.
 pub const PAIRS: &str = "pairs";
@@ -37,13 +37,13 @@ pub struct Schedule {
 impl Schedule {
     /// # Errors
     /// If there is no such fault, it is not possible, or two cannot come together.
-    pub fn new(seed: u64, able: Able, names: &[String]) -> Result<Self> {
+    pub fn new(seed: u64, able: Capabilities, names: &[String]) -> Result<Self> {
         let named = names.iter().filter(|name| *name != PAIRS).map(|name| Turn::named(name, able));
         let named = named.collect::<Result<Vec<_>>>()?;
         // External members may be in use, so they are never all stopped unless that is requested. A shifted clock slows
         // down every clock read of a member.
         let is_usual = |fault: &Fault| fault.act != Act::JumpClock && (able.own || !fault.ends_all());
-        let possible = || FAULTS.iter().filter(|fault| fault.hindrance(able).is_none());
+        let possible = || FAULTS.iter().filter(|fault| fault.missing_prerequisite(able).is_none());
         let alone = possible().map(|fault| Turn { during: None, fault });
         let mut turns: Vec<Turn> =
             alone.filter(|turn| named.contains(turn) || names.is_empty() && is_usual(turn.fault)).collect();
@@ -63,7 +63,7 @@ impl Schedule {
         }
         let comes = |fault: &&Fault| turns.iter().any(|turn| turn.fault == *fault || turn.during == Some(*fault));
         let faults = possible().filter(comes).collect();
-        let missing = |fault: &'static Fault| Some((fault, fault.hindrance(able)?));
+        let missing = |fault: &'static Fault| Some((fault, fault.missing_prerequisite(able)?));
         let skipped = if names.is_empty() { FAULTS.iter().filter_map(missing).collect() } else { Vec::new() };
         Ok(Self { random, faults, turns, left: Vec::new(), during: None, again: false, skipped })
     }
@@ -100,7 +100,7 @@ impl Schedule {
 
 impl Turn {
     /// Reads `kill-leader` or `storm+kill-leader`.
-    fn named(name: &str, able: Able) -> Result<Self> {
+    fn named(name: &str, able: Capabilities) -> Result<Self> {
         let Some((first, second)) = name.split_once('+') else {
             return Ok(Self { during: None, fault: find(name, able)? });
         };
@@ -116,10 +116,10 @@ impl Turn {
     }
 }
 
-fn find(name: &str, able: Able) -> Result<&'static Fault> {
+fn find(name: &str, able: Capabilities) -> Result<&'static Fault> {
     let fault = FAULTS.iter().find(|fault| fault.name == name);
     let fault = fault.with_context(|| format!("there is no fault {name}; there are {}", list(|_| true)))?;
-    match fault.hindrance(able) {
+    match fault.missing_prerequisite(able) {
         Some(why) => bail!("{name} needs {why}"),
         None => Ok(fault),
     }
@@ -133,8 +133,8 @@ fn list(wanted: fn(&Fault) -> bool) -> String {
 mod tests {
     use super::*;
 
-    fn able(members: usize) -> Able {
-        Able { members, ends: true, signals: true, own: true, hosts: true, disks: true, clocks: true }
+    fn able(members: usize) -> Capabilities {
+        Capabilities { members, ends: true, signals: true, own: true, hosts: true, disks: true, clocks: true }
     }
 
     #[test]
@@ -151,7 +151,8 @@ mod tests {
         assert_eq!([draw(&mut schedule), draw(&mut schedule)], [all.clone(), all]);
         let alone = Schedule::new(5, able(1), &[]).expect("a schedule");
         assert!(alone.faults().iter().all(|fault| fault.members == 1) && alone.faults().len() == 6);
-        let elsewhere = Schedule::new(5, Able { members: 3, ends: true, ..Able::default() }, &[]).expect("a schedule");
+        let elsewhere = Schedule::new(5, Capabilities { members: 3, ends: true, ..Capabilities::default() }, &[])
+            .expect("a schedule");
         let names: Vec<_> = elsewhere.faults().iter().map(|fault| fault.name).collect();
         assert_eq!(names, ["kill-leader", "kill-follower", "move-leader"]);
         // All members at once are not killed there, though that is possible.

@@ -133,32 +133,32 @@ impl Looking {
             stays
         });
         // The revision of the deletion is unknown, but later than the last one seen.
-        gone.iter().for_each(|object| self.tell(object, revision(object) + 1, true));
+        gone.iter().for_each(|object| self.record(object, revision(object) + 1, true));
         items.iter().for_each(|object| self.take(object, false));
         Some(revision(&list))
     }
 
     fn take(&mut self, object: &Value, gone: bool) {
         let Some(name) = name(object) else { return };
-        self.tell(object, revision(object), gone);
+        self.record(object, revision(object), gone);
         match gone {
             true => drop(self.known.remove(name)),
             false => drop(self.known.insert(name.to_owned(), object.clone())),
         }
     }
 
-    fn tell(&self, object: &Value, revision: i64, gone: bool) {
+    fn record(&self, object: &Value, revision: i64, gone: bool) {
         let Some(name) = name(object) else { return };
         if let Some(replicas) = object["spec"]["replicas"].as_u64() {
             let replicas = if gone { 0 } else { usize::try_from(replicas).unwrap_or(usize::MAX) };
-            return self.recorder.tell(Event::Set { set: name.to_owned(), revision, replicas });
+            return self.recorder.record(Event::Set { set: name.to_owned(), revision, replicas });
         }
         let owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
         let owner = owners.filter(|owner| owner["controller"] == true).find_map(|owner| owner["name"].as_str());
         let Some(set) = owner.map(str::to_owned) else { return };
         let has_ended = matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
         let lives = !gone && !has_ended && object["metadata"]["deletionTimestamp"].is_null();
-        self.recorder.tell(Event::Pod { pod: name.to_owned(), set, revision, lives });
+        self.recorder.record(Event::Pod { pod: name.to_owned(), set, revision, lives });
     }
 }
 

@@ -49,7 +49,7 @@ impl Acting {
             TxnRequest { success: vec![RequestOp { request: Some(Op::RequestPut(put)) }], ..TxnRequest::default() };
         let then = vec![Request::Put { key, value, lease: 0 }];
         let request = Request::Txn { when: Vec::new(), then, otherwise: Vec::new() };
-        self.recorder.tell(Event::Begin { op, member, request });
+        self.recorder.record(Event::Begin { op, member, request });
         let mut ending = Ending { recorder: &self.recorder, op, outcome: None };
         ending.outcome = Some(match store.txn(txn, Some(term)).await {
             Ok(answer) => Outcome::Done {
@@ -72,6 +72,6 @@ struct Ending<'a> {
 impl Drop for Ending<'_> {
     fn drop(&mut self) {
         let outcome = self.outcome.take().unwrap_or_else(|| Outcome::Unknown("the member crashed".to_owned()));
-        self.recorder.tell(Event::End { op: self.op, outcome });
+        self.recorder.record(Event::End { op: self.op, outcome });
     }
 }

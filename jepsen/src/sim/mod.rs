@@ -115,12 +115,12 @@ async fn simulate(plan: &Plan, dir: &Path, history: &Path) -> Result<Vec<(Ran, P
         unhealed.push(format!("{error:#}"));
     }
     drop(recorders);
-    load.stop(load::PATIENCE * 2).await.context("requests do not end")?;
+    load.stop(load::REQUEST_TIMEOUT * 2).await.context("requests do not end")?;
     if let Some(objects) = &mut objects {
         objects.look_whether_all_works().await;
     }
     unhealed.extend(session.look_whether_all_works().await);
-    watches.stop(load::PATIENCE * 2).await.context("watches do not end")?;
+    watches.stop(load::REQUEST_TIMEOUT * 2).await.context("watches do not end")?;
     let Session { recorder, clients, .. } = session;
     drop(clients);
     let objects = objects.map(Objects::finish).transpose()?;
@@ -146,7 +146,7 @@ async fn harm(plan: &Plan, cluster: &mut Cluster, recorders: &[Recorder]) -> Res
         let tell = |state| {
             let (kind, members) = (draw.faults.to_string(), members.clone());
             let event = Event::Fault { fault, state, kind, members, evidence: "simulated".to_owned(), began: 0 };
-            recorders.iter().for_each(|recorder| recorder.tell(event.clone()));
+            recorders.iter().for_each(|recorder| recorder.record(event.clone()));
         };
         tell(FaultState::Confirmed);
         clock::sleep(draw.lasts).await;
@@ -198,11 +198,11 @@ mod tests {
         let mut session = Session::new(vec![Busy(cluster.client(0))], recorder, PREFIX.to_owned());
         let [load, watches] = ["load", "watches"].map(Group::new);
         session.begin(&Load { rate: 1, value_bytes: 8, seed: 1, compacts: false }, &load, &watches).await?;
-        load.stop(load::PATIENCE * 2).await?;
+        load.stop(load::REQUEST_TIMEOUT * 2).await?;
         let began = clock::now();
         assert_eq!(session.look_whether_all_works().await, [""; 0]);
         assert!(began.elapsed() < Duration::from_millis(500), "nobody waits for a word on progress");
-        watches.stop(load::PATIENCE).await?;
+        watches.stop(load::REQUEST_TIMEOUT).await?;
         cluster.crash(0).await;
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::judge::{Expectations, Outcome, judge};
 use crate::results;
 
 /// Disk space that one simulation may need.
-const ROOM: u64 = 1 << 30;
+const DISK_BYTES: u64 = 1 << 30;
 
 /// A file system in memory, where there is one.
 const MEMORY: &str = "/dev/shm";
@@ -32,7 +32,7 @@ pub struct Total {
 pub fn place() -> PathBuf {
     let memory = Path::new(MEMORY);
     let free = statvfs(memory).map_or(0, |found| found.blocks_available().saturating_mul(found.fragment_size()));
-    if free >= ROOM * threads() { memory.to_owned() } else { std::env::temp_dir() }
+    if free >= DISK_BYTES * threads() { memory.to_owned() } else { std::env::temp_dir() }
 }
 
 /// Everywhere that [`place`] may have named.

@@ -1,0 +1,39 @@
+//! Names of earlier releases, kept so that code written against them compiles.
+
+use crate::history::Event;
+use crate::links::Links;
+use crate::recorder::Recorder;
+
+pub mod links {
+    #[deprecated(note = "renamed to `NetworkConditions`")]
+    pub type Weather = crate::links::NetworkConditions;
+}
+
+pub mod load {
+    use std::time::Duration;
+
+    #[deprecated(note = "renamed to `REQUEST_TIMEOUT`")]
+    pub const PATIENCE: Duration = crate::load::REQUEST_TIMEOUT;
+}
+
+pub mod nodes {
+    #[deprecated(note = "renamed to `Capabilities`")]
+    pub type Able = crate::nodes::Capabilities;
+
+    #[deprecated(note = "renamed to `Layout`")]
+    pub type Places<'a> = crate::nodes::Layout<'a>;
+}
+
+impl Links {
+    #[deprecated(note = "renamed to `heal`")]
+    pub fn mend(&self) {
+        self.heal();
+    }
+}
+
+impl Recorder {
+    #[deprecated(note = "renamed to `record`")]
+    pub fn tell(&self, event: Event) {
+        self.record(event);
+    }
+}
