@@ -90,6 +90,7 @@ impl Node {
         // Take the index before contacting the quorum. An entry that is acknowledged later is concurrent with the read,
         // which need not see it. The quorum then proves that no later term had committed anything at this point.
         let index = self.applying.begun().max(self.links.commit_sent());
+        debug_assert!(self.applying.last() <= self.applying.begun(), "a read index covers every applied entry");
         if !planted::is(Bug::StaleRead) {
             self.confirm_with_quorum(term).await?;
         }

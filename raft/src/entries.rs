@@ -127,6 +127,10 @@ async fn gather(waiting: &mut VecDeque<Part>, own_first: &mut bool) -> Vec<Batch
         }
         batches.push(batch);
     }
+    debug_assert!(
+        batches.len() <= 1 || batches.iter().map(|batch| batch.bytes).sum::<usize>() <= limits::BATCH_BYTES,
+        "only a lone batch may exceed the size limit of an entry"
+    );
     batches
 }
 

@@ -144,7 +144,9 @@ impl Batcher {
         for next in self.queue.take() {
             self.waiting.add(next);
         }
-        self.waiting.batch()
+        let batch = self.waiting.batch();
+        debug_assert!(batch.len() <= limits::BATCH_COMMANDS, "the leader rejects a forwarded batch with more commands");
+        batch
     }
 
     /// Fills a slot of the next entry with all commands that have arrived when the entry is built. Does nothing if

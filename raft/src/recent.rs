@@ -60,7 +60,9 @@ impl Retention {
         let by_size = self.recent.min(after.saturating_sub(limits::ENTRIES_KEPT_ALWAYS.min(self.entries)));
         // Do not fill the disk for a slow member: it gets the next snapshot instead.
         let held = missing.filter(|first| *first >= self.held);
-        held.chain([by_number.max(by_size)]).min()?.checked_sub(1)
+        let last = held.chain([by_number.max(by_size)]).min()?.checked_sub(1)?;
+        debug_assert!(last <= self.snapshot, "only entries that the snapshot covers are purged");
+        Some(last)
     }
 }
 

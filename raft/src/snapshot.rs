@@ -245,6 +245,7 @@ impl Snapshots {
         snapshot.obsolete.store(false, Ordering::Relaxed);
         let older = self.current.lock().replace(Arc::clone(&snapshot));
         if let Some(older) = older {
+            debug_assert!(older.last_log_id() < snapshot.last_log_id(), "the current snapshot only moves forward");
             older.obsolete.store(true, Ordering::Relaxed);
         }
         Ok(snapshot)

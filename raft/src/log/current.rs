@@ -69,6 +69,7 @@ impl Current {
             self.prepare(end)?;
             self.sync()?;
         }
+        debug_assert!(end <= self.prepared, "a write goes only where zeros were synced before");
         self.file.write_all_at(bytes, self.at)?;
         if self.prepared < end + length + limits::PREPARED_BYTES / 2 {
             // The next writes may be as long. The zeros are synced together with this write.
