@@ -273,7 +273,7 @@ impl Nodes {
     /// Starts a member that does not run.
     ///
     /// # Errors
-    /// If the program cannot be started.
+    /// If the process cannot be started.
     pub async fn start(&mut self, member: usize) -> Result<()> {
         let endpoint = self.members[member].client.clone();
         let process = match &mut self.members[member].runs {

@@ -93,7 +93,7 @@ pub struct Summary {
     pub leaders: u64,
     pub commands: Commands,
     pub end: u64,
-    /// Requests under way: when they began, and whether they write.
+    /// Requests in flight: when they began, and whether they write.
     open: HashMap<u64, (u64, bool)>,
     last_write: Option<u64>,
     gaps: Vec<(u64, u64)>,

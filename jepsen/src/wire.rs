@@ -184,7 +184,7 @@ impl Port for Client {
 
     async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
         match pintle_base::clock::timeout(limit, self.send(request)).await {
-            Err(_) => Outcome::Unknown(format!("no answer within {} ms", limit.as_millis())),
+            Err(_) => Outcome::Unknown(format!("no response within {} ms", limit.as_millis())),
             Ok(Ok((header, answer))) => {
                 Outcome::Done { revision: header.map_or(0, |header: ResponseHeader| header.revision), answer }
             }

@@ -55,7 +55,7 @@ impl Description {
 
 /// The address did not respond, or is not that of a member.
 #[derive(Debug, thiserror::Error)]
-#[error("ask {address} which cluster it is of: {reason}")]
+#[error("query the cluster at {address}: {reason}")]
 pub struct DescribeError {
     pub address: String,
     pub reason: String,
@@ -72,7 +72,7 @@ pub async fn describe_member(peering: &Peering, peer: &Peer) -> Result<Descripti
     let failed = |reason: String| DescribeError { address: peer.peer_addr.clone(), reason };
     let mut client = ConsensusClient::new(over_tcp(peering, &[])(&Record::from(peer.clone()), Traffic::default()));
     let response = clock::timeout(limits::PROBE_TIMEOUT, client.describe(pb::DescribeRequest {})).await;
-    let response = response.map_err(|_| failed(format!("no answer within {:?}", limits::PROBE_TIMEOUT)))?;
+    let response = response.map_err(|_| failed(format!("no response within {:?}", limits::PROBE_TIMEOUT)))?;
     let pb::DescribeResponse { cluster_id, members, index } =
         response.map_err(|status| failed(status.message().to_owned()))?.into_inner();
     Ok(Description { cluster_id, members: members.into_iter().map(wire::from_member).collect(), index })

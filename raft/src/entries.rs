@@ -202,7 +202,7 @@ impl ProposedEntry {
 }
 
 fn no_result() -> BatchResult {
-    Err(Refused::Unknown("raft stopped before it answered".to_owned()))
+    Err(Refused::Unknown("raft stopped before it responded".to_owned()))
 }
 
 impl Recipients {

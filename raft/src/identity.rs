@@ -36,7 +36,7 @@ pub(crate) enum IdentityError {
     #[error("data directory {dir} has a raft log but no identity file", dir = .dir.display())]
     Missing { dir: PathBuf },
     #[error(
-        "data directory {dir} is that of a member which has made promises, but its raft log or its low-water mark is gone: \
+        "data directory {dir} belongs to an admitted member, but its raft log or its low-water mark is gone: \
          restore the whole directory as it was when the member stopped, or remove the whole directory, so that the member \
          joins again and receives everything from the others",
         dir = .dir.display()

@@ -149,7 +149,7 @@ fn check_log(dir: &Path, mark: Mark, findings: &mut Vec<Finding>) -> (Option<Ins
 /// The finding for a torn write.
 pub fn unfinished(rest: &dbfiles::Unfinished) -> Finding {
     Finding::harmless(format!(
-        "{}: the last write, {} bytes at byte {}, was cut off by a crash; nobody was told that it was done, and the next start drops it",
+        "{}: the last write, {} bytes at byte {}, was cut off by a crash; it was never acknowledged, and the next start drops it",
         rest.file.display(),
         rest.bytes,
         rest.at

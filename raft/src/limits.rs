@@ -23,7 +23,7 @@ pub const BATCHES_IN_FLIGHT: usize = 4;
 /// flight.
 pub const PROPOSAL_LINGER: Duration = Duration::from_millis(1);
 
-/// Entries that the leader has proposed and that are not yet applied. Commands that arrive while one is under way become the next. A second one
+/// Entries that the leader has proposed and that are not yet applied. Commands that arrive while one is in flight become the next. A second one
 /// beside it makes entries smaller, costs a tenth more CPU per command and a quarter more synced writes, and does not raise throughput.
 pub const ENTRIES_IN_FLIGHT: usize = 1;
 
@@ -255,7 +255,7 @@ pub(crate) const HISTORY_PROBE: Duration = Duration::from_secs(2);
 /// Heartbeat intervals that a sole founder listens before it founds. If it was a member before, its leader calls by then.
 pub(crate) const FOUNDER_LISTENS: u32 = 2;
 
-/// Age of the oldest election that may still be under way when a member joins, in election timeouts: a candidate's own, the answers on their way, and
+/// Age of the oldest election that may still be running when a member joins, in election timeouts: a candidate's own, the responses in transit, and
 /// one for a clock that runs differently.
 pub const ELECTION_LIFE: u32 = 3;
 

@@ -135,7 +135,7 @@ impl Transfers {
     }
 }
 
-/// A snapshot under way. If it is dropped before it is [`Transfer::done`], it failed.
+/// A snapshot in flight. If it is dropped before it is [`Transfer::done`], it failed.
 pub(crate) struct Transfer {
     of: Transfers,
     peer: String,

@@ -88,7 +88,7 @@ impl Proposals {
         let (reply, response) = oneshot::channel();
         let proposal = Proposal { command, lane, reply, _weight: weight };
         self.queue.send(proposal).map_err(|arrivals::Closed| ProposeError::Stopped)?;
-        let lost = |_| ProposeError::Unknown { reason: "raft stopped before it answered".to_owned() };
+        let lost = |_| ProposeError::Unknown { reason: "raft stopped before it responded".to_owned() };
         response.await.map_err(lost)?
     }
 }
@@ -290,13 +290,13 @@ async fn forward(node: &Node, leader: u64, batch: &mut InFlight) -> Result<Repli
             // the permit, so that other batches can go to the new leader.
             batch.permit = None;
             let late = clock::timeout(limits::DEPOSED_LEADER_TIMEOUT, response).await;
-            late.map_err(|_| Refused::Unknown("the leader changed before it answered".to_owned()))?
+            late.map_err(|_| Refused::Unknown("the leader changed before it responded".to_owned()))?
         }
     };
     match received {
         Ok(Ok(outcomes)) => collect(outcomes, count),
         Ok(Err(status)) => Err(failed(&status)),
-        Err(_) => Err(Refused::Unknown(format!("no answer within {:?}", limits::FORWARD_TIMEOUT))),
+        Err(_) => Err(Refused::Unknown(format!("no response within {:?}", limits::FORWARD_TIMEOUT))),
     }
 }
 

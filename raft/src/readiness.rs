@@ -66,7 +66,7 @@ impl View {
         match self.matched.get(&id).map(|matched| self.next.saturating_sub(*matched)) {
             None => return behind("it has nothing yet".to_owned()),
             Some(missing) if missing > most => return behind(format!("it lacks {missing} entries")),
-            Some(_) if !self.alive.contains(&id) => return behind("it has not been heard of lately".to_owned()),
+            Some(_) if !self.alive.contains(&id) => return behind("it has not responded recently".to_owned()),
             Some(_) => (),
         }
         let mut voting = self.voters.clone();
@@ -143,7 +143,7 @@ mod tests {
             (&[1, 2, 3, 4][..], Some(0), String::new()),
             (&[1, 2, 4], Some(10), String::new()),
             (&[1, 2, 4], Some(11), format!("{still}it lacks 11 entries")),
-            (&[1, 2, 3], Some(0), format!("{still}it has not been heard of lately")),
+            (&[1, 2, 3], Some(0), format!("{still}it has not responded recently")),
             (&[1, 2, 3, 4], None, format!("{still}it has nothing yet")),
             (&[1, 4], Some(0), "of the 4 voters there would be, 2 are alive, 3 must be".to_owned()),
         ] {

@@ -24,7 +24,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 _ => (entry, clock::now()),
             });
             let trouble = if node.write_takes() >= node.lease {
-                "the disk does not answer"
+                "the disk does not respond"
             } else if waits.is_some_and(|(_, since)| since.elapsed() >= node.lease * 2) {
                 "entries do not arrive at a majority"
             } else {
@@ -36,7 +36,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
             // Log once per stall: there may be no member to take over.
             if !std::mem::replace(&mut logged, true) {
-                tracing::warn!(limit = ?node.lease, "{trouble}, another member is to lead");
+                tracing::warn!(limit = ?node.lease, "{trouble}, transferring leadership");
             }
             if let Err(refused) = node.transfer(None).await {
                 tracing::debug!(?refused, "leadership transfer failed: {trouble}");

@@ -465,7 +465,7 @@ impl Checker {
                 }
             }
         }
-        // Requests without an end are those that were under way when the harness was ended.
+        // Requests without an end are those that were in flight when the harness was ended.
         let may_be_done: BTreeSet<u64> = self.indeterminate.keys().chain(self.open.keys()).copied().collect();
         for (revision, suspects) in self.tail.unexplained(&may_be_done) {
             let text = format!(

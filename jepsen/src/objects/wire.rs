@@ -226,7 +226,7 @@ impl Port for Server {
 
     async fn ask(&self, request: &Request, limit: Duration) -> Outcome {
         match clock::timeout(limit, self.send(request)).await {
-            Err(_) => Outcome::Unknown(format!("no answer within {} ms", limit.as_millis())),
+            Err(_) => Outcome::Unknown(format!("no response within {} ms", limit.as_millis())),
             Ok(Ok((revision, answer))) => Outcome::Done { revision, answer },
             Ok(Err(outcome)) => outcome,
         }

@@ -71,7 +71,7 @@ pub(crate) enum OpenError {
         dir = .dir.display()
     )]
     Older { dir: PathBuf },
-    #[error("raft log in {dir} is empty, although it has made promises", dir = .dir.display())]
+    #[error("raft log in {dir} is empty, although it held votes or entries", dir = .dir.display())]
     Gone { dir: PathBuf },
     #[error("open the low-water mark of the raft log")]
     Mark {
@@ -94,7 +94,7 @@ pub(crate) enum OpenError {
     NoVote,
     #[error("raft log ends with entry {last} but its vote is of term {term}")]
     VoteBehind { last: LogId, term: u64 },
-    #[error("raft log lost its vote: term {mark} was promised, term {found} was found")]
+    #[error("raft log lost its vote: term {mark} was recorded, term {found} was found")]
     VoteLost { mark: u64, found: u64 },
     #[error("raft log lost entries: {mark} was synced, the log now ends with {found}", found = .found.map_or("nothing".to_owned(), |id| id.to_string()))]
     EntriesLost { mark: LogId, found: Option<LogId> },

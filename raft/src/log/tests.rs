@@ -509,7 +509,7 @@ async fn an_older_vote_is_found() {
     opened.store.save_vote(&Vote::new(5, 3)).await.expect("vote");
     opened.close();
     tamper(&dir, |writes| drop(writes.remove(3)));
-    assert_eq!(refused(&dir), "raft log lost its vote: term 5 was promised, term 2 was found");
+    assert_eq!(refused(&dir), "raft log lost its vote: term 5 was recorded, term 2 was found");
 }
 
 #[tokio::test]
@@ -517,7 +517,7 @@ async fn a_wiped_log_beside_its_mark_is_found() {
     let dir = filled().await;
     fs::remove_dir_all(dir.path().join(DIR)).expect("wipe");
     let log = dir.path().join(DIR);
-    assert_eq!(refused(&dir), format!("raft log in {} is empty, although it has made promises", log.display()));
+    assert_eq!(refused(&dir), format!("raft log in {} is empty, although it held votes or entries", log.display()));
     assert!(!log.exists(), "nothing was made in its place");
 }
 

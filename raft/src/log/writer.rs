@@ -141,7 +141,7 @@ impl Writer {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Writes what is waiting, then ends the thread. Blocks, but no longer than `limit`: a disk that does not answer must
+    /// Writes what is waiting, then ends the thread. Blocks, but no longer than `limit`: a disk that hangs must
     /// not keep the process from ending.
     pub fn stop(mut self, limit: Duration) {
         self.end(limit);

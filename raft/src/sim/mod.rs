@@ -2,7 +2,7 @@
 //!
 //! Randomness is seeded (`pintle_base::rng`). The network delays, loses and doubles messages, and is cut, also one-way. Checked: at most one leader for a term, all
 //! apply the same entries at the same indexes and without gaps, logs agree, no acknowledged write is lost, reads and writes
-//! are linearizable ([`history`]), everything works again once it is mended, every member opens what its crash left behind.
+//! are linearizable ([`history`]), everything works again once it is healed, every member opens what its crash left behind.
 //!
 //! Not simulated: the disk's faults. What is written to files takes no time but what is drawn for a sync, a crash cannot tear
 //! files, and disks neither fail nor fill up (the tests of `log` damage files instead). Snapshots are read and written by
@@ -252,7 +252,7 @@ fn another_leads_after(harm: fn(&Cluster, u64), heal: impl AsyncFn(&Cluster, u64
     }
 }
 
-/// What was asked of a leader that is cut off, or sleeps, gets no answer. Nobody who asks the next one waits for that.
+/// Requests to a partitioned or paused leader get no response. Requests to the next leader do not wait for them.
 #[test]
 fn requests_to_a_leader_that_is_silent_hold_up_none_to_the_next() {
     log();
@@ -265,7 +265,7 @@ fn requests_to_a_leader_that_is_silent_hold_up_none_to_the_next() {
             clock::sleep(second).await;
             cluster.net.isolate(old, cluster.others(old));
             let followers: Vec<_> = cluster.others(old).map(at).collect();
-            // More than may be under way at once.
+            // More than may be in flight at once.
             let early = (0..20).map(|number: u32| {
                 let (cluster, follower) = (&cluster, &followers[number as usize % 2]);
                 async move {

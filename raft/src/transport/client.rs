@@ -293,7 +293,7 @@ async fn within<T>(
 ) -> Result<T, Status> {
     match clock::timeout(limit, call).await {
         Ok(result) => result.map(tonic::Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {limit:?}"))),
+        Err(_) => Err(Status::deadline_exceeded(format!("no response within {limit:?}"))),
     }
 }
 

@@ -112,7 +112,7 @@ pub(super) async fn connect(
         Ok(None) => {}
         Err(_) => {
             refused = false;
-            reasons.push(format!("no answer within {:?}", limits::CONNECT_TIMEOUT));
+            reasons.push(format!("no response within {:?}", limits::CONNECT_TIMEOUT));
         }
     }
     drop(attempts);
