@@ -1,6 +1,6 @@
-//! The alarms and members of the cluster, and the size of this member's data, as requests look them up.
+//! In-memory copy of the cluster's alarms and member attributes, and this member's database size, for request handlers.
 //!
-//! Alarms and attributes are replicated and written with the data; this is a copy in memory.
+//! Alarms and attributes are replicated, and persisted together with the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use pintle_proto::store_v1::{Alarm, MemberAttributes};
 #[derive(Default)]
 pub(crate) struct About {
     known: Mutex<ClusterState>,
-    /// Bytes of the data, updated now and then.
+    /// Database size in bytes, refreshed periodically.
     size: AtomicU64,
 }
 
@@ -19,18 +19,18 @@ pub(crate) struct About {
 struct ClusterState {
     alarms: Vec<Alarm>,
     members: BTreeMap<u64, MemberAttributes>,
-    /// Members that get a vote once they have caught up.
+    /// Learners that are promoted to voters once they have caught up.
     expected: BTreeSet<u64>,
 }
 
 impl About {
-    /// Takes everything from a state that was opened or installed.
+    /// Replaces everything with the contents of a state that was just opened or installed.
     pub fn load(&self, alarms: &[Alarm], members: Vec<MemberAttributes>, expected: BTreeSet<u64>) {
         let members = members.into_iter().map(|member| (member.id, member)).collect();
         *self.known.lock() = ClusterState { alarms: alarms.to_vec(), members, expected };
     }
 
-    /// Takes what an entry changed. Called after the entry was written.
+    /// Records the changes of an entry. Called after the entry was written.
     pub fn applied(&self, alarms: &[Alarm], published: &[MemberAttributes], expected: &BTreeSet<u64>) {
         let mut known = self.known.lock();
         if known.alarms != alarms {
@@ -46,12 +46,12 @@ impl About {
         self.known.lock().alarms.clone()
     }
 
-    /// Name and URLs that a member published of itself.
+    /// The name and URLs that a member published.
     pub fn member(&self, id: u64) -> Option<MemberAttributes> {
         self.known.lock().members.get(&id).cloned()
     }
 
-    /// Whether a member gets a vote once it has caught up.
+    /// Whether a learner is promoted automatically once it has caught up.
     pub fn is_expected_to_vote(&self, id: u64) -> bool {
         self.known.lock().expected.contains(&id)
     }

@@ -1,4 +1,4 @@
-//! Checks of a request before it reaches the log, on all branches of a transaction, with etcd's refusals.
+//! Stateless request validation before a proposal, on all branches of a transaction, with etcd's errors.
 //!
 //! Always holds afterwards: a key changes at most once in a revision.
 
@@ -96,7 +96,7 @@ impl Footprint {
         self.deletes.iter().any(|interval| interval.contains(key))
     }
 
-    /// Adds the keys of another operation of the same branch. Refuses a key that is put twice, or put and deleted.
+    /// Adds the keys of another operation of the same branch. Rejects a key that is put twice, or put and deleted.
     fn add(&mut self, other: Self) -> Result<(), StoreError> {
         let clash = other.puts.iter().any(|key| self.puts.contains(key) || self.deletes(key))
             || self.puts.iter().any(|key| other.deletes(key));

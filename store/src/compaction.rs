@@ -7,17 +7,18 @@ use pintle_base::clock::Instant;
 
 use crate::limits;
 
-/// The history that automatic compaction keeps.
+/// The retention of auto-compaction, as etcd's `--auto-compaction-mode` and `--auto-compaction-retention`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// At least the revisions of this time.
+    /// Retains at least the revisions written within this duration.
     Periodic(Duration),
-    /// This number of revisions.
+    /// Retains this number of revisions.
     Revisions(i64),
 }
 
 impl AutoCompaction {
-    /// Time between two looks at the revision: a tenth of the time between compactions, which is an hour at most.
+    /// Interval at which the revision is sampled. In periodic mode it is a tenth of the compaction period, which is an
+    /// hour at most.
     pub(crate) fn pause(self) -> Duration {
         match self {
             Self::Periodic(kept) => (kept.min(limits::COMPACTION_PERIOD) / 10).max(limits::COMPACTION_PAUSE_MIN),

@@ -1,6 +1,8 @@
-//! What the store asks of consensus: proposals, read indexes, membership. [`pintle_raft::Handle`] answers it; in tests a queue in memory does.
+//! The store's interface to consensus: proposals, ReadIndex and membership. [`pintle_raft::Handle`] implements it;
+//! tests use an in-memory queue.
 //!
-//! Raft's errors and statuses are translated here. The other side, what Raft asks of the store, is in [`crate::machine`].
+//! Raft's errors and statuses are translated here. The other direction, the state machine that Raft drives, is in
+//! [`crate::machine`].
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -88,13 +90,14 @@ pub(crate) trait Consensus: Send + Sync + 'static {
     /// Returns once this member has applied everything that was committed at the time of the call.
     fn read_index(&self) -> BoxFuture<'_, Result<(), ReadFailure>>;
     fn standing(&self) -> Standing;
-    /// The same with slightly older indexes. It is cheap: every request asks for role, term and leader.
+    /// Like [`Self::standing`], but the indexes may be slightly stale. It is cheap, because every request needs role,
+    /// term and leader.
     fn published(&self) -> Standing {
         self.standing()
     }
     fn members(&self) -> Vec<Member>;
     fn change(&self, change: MemberChange) -> BoxFuture<'_, Result<(), ChangeFailure>>;
-    /// Asks for a snapshot soon, so that disk space which only the previous one holds is freed.
+    /// Requests a Raft snapshot soon, to free the disk space that only the previous snapshot holds.
     fn snapshot(&self);
 }
 

@@ -1,13 +1,14 @@
-//! The consistency check between members. Each member keeps a running hash, its fingerprint, over all changes that it applied. From time to
-//! time the leader puts a comparison into the log, and every member compares its fingerprint with the leader's. etcd has had silent
-//! corruption that such a check finds (issues 13766 and 14733).
+//! The corruption check between members. Each member keeps a running hash, its fingerprint, over all changes that it
+//! applied. From time to time the leader puts a comparison into the log, and every member compares its fingerprint with
+//! the leader's. etcd has had silent corruption that such a check finds (issues 13766 and 14733).
 //!
-//! A comparison carries the leader's fingerprint of the comparison before, which all members remember. So it costs one log entry, whatever
-//! the size of the data. Block checksums guard what lies on disk; leases, users and quotas are not compared.
+//! A comparison carries the leader's fingerprint of the comparison before, which all members remember. So it costs one
+//! log entry, whatever the size of the data. Block checksums guard the data on disk; leases, users and quotas are not
+//! compared.
 //!
-//! Always holds: the fingerprint depends on the log alone, also across versions of this program, and nothing else in applying depends on it
-//! (I4). A member that does not know its fingerprint, because an older version kept none, compares nothing and makes all members start
-//! afresh.
+//! Always holds: the fingerprint depends on the log alone, also across releases, and nothing else in applying depends
+//! on it (I4). A member that does not know its fingerprint, because an older release stored none, compares nothing and
+//! makes all members reset theirs.
 
 use pintle_proto::store_v1::{Comparison, Fingerprint, StateRecord};
 use tokio::sync::watch;
@@ -34,7 +35,7 @@ impl Corruption {
     pub fn compared(&self, with: &Comparison, before: Option<Fingerprint>, now: Option<Fingerprint>) {
         let differs = before.is_some_and(|own| differs(&own, with));
         if differs {
-            tracing::error!(leader = format!("{:x}", with.member), "the data of this member are not the leader's");
+            tracing::error!(leader = format!("{:x}", with.member), "corruption check failed: this member's data differs from the leader's");
         }
         self.0.send_replace(ComparisonResult { fingerprint: now, differs_from: differs.then_some(with.member) });
     }
@@ -73,7 +74,8 @@ fn differs(own: &Fingerprint, with: &Comparison) -> bool {
     !with.anew && with.index != 0 && own.compared_index == with.index && own.compared_hash != with.hash
 }
 
-/// The comparison that a leader with this fingerprint proposes. A leader without one makes all members start afresh.
+/// Builds the comparison that a leader with this fingerprint proposes. A leader without one makes all members reset
+/// theirs.
 pub(crate) fn comparison(own: Option<Fingerprint>, member: u64) -> Comparison {
     let Some(own) = own else { return Comparison { anew: true, member, ..Comparison::default() } };
     Comparison { index: own.compared_index, hash: own.compared_hash, member, anew: false }

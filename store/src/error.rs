@@ -1,7 +1,7 @@
 //! Errors of the store, with the status codes and texts that etcd clients expect.
 //!
-//! Clients recognise errors by their text, so the texts are part of the protocol. A lost answer is [`StoreError::Unknown`], whose text
-//! never invites clients to retry a write (I6).
+//! Clients recognise errors by their text, so the texts are part of the protocol. A lost response is
+//! [`StoreError::Unknown`], whose text never invites clients to retry a write (I6).
 
 use std::io;
 
@@ -10,7 +10,7 @@ use tonic::Code;
 
 use crate::auth::AuthError;
 
-/// Why the store refused or could not answer.
+/// Why the store rejected or failed a request.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("etcdserver: key is not provided")]
@@ -86,7 +86,7 @@ pub enum StoreError {
     NoLeader,
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// The answer was lost: the request may or may not have been applied.
+    /// The response was lost: the request may or may not have been applied.
     #[error("etcdserver: request timed out")]
     Unknown,
     /// No leader confirmed the read in time. Nothing changed.
@@ -236,7 +236,7 @@ fn found_damage(error: &rocksdb::Error) -> bool {
     }
 }
 
-/// Why a watch was refused or ended.
+/// Why a watch was rejected or ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     #[error("etcdserver: mvcc: required revision has been compacted")]

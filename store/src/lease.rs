@@ -1,10 +1,12 @@
-//! Lease times. The set of leases is replicated. When one expires is decided by the leader's clock alone, and takes effect only through the
-//! log, by a proposal that is void if the lease was renewed meanwhile.
+//! Lease deadlines: the timekeeping half of etcd's lessor. The set of leases is replicated. Only the leader's clock
+//! decides that a lease has expired, and the expiry takes effect through the log, by a proposal that is void if the
+//! lease was renewed meanwhile.
 //!
-//! Every member keeps this table, and counts from the moment when it applied the last renewal, slightly earlier than the leader did. So a
-//! new leader continues with the remaining time and adds a grace period for clients that could not renew while nobody led. The grace is far
-//! longer than that difference: no lease ends early, and none gets its full time again with every change of the leader. A restarted member
-//! gives every lease its full time.
+//! Every member keeps this table, and counts from the moment when it applied the last renewal, which may be slightly
+//! earlier than the leader did. So a new leader continues with the remaining TTL, and adds a grace period for clients
+//! that could not renew while there was no leader. The grace period is far longer than that difference: no lease
+//! expires early, and none gets its full TTL again with every leader change. Deadlines are not persisted, so a
+//! restarted member gives every lease its full TTL.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,19 +25,19 @@ pub(crate) struct LeaseTimes {
 #[derive(Default)]
 struct Table {
     leases: BTreeMap<i64, LeaseTime>,
-    /// Leases by the time of their next check.
+    /// Expiry queue: leases ordered by the time of their next check.
     due: BTreeSet<(Instant, i64)>,
 }
 
 struct LeaseTime {
     record: LeaseRecord,
     ends: Instant,
-    /// The next check by the leader: at the end, or when expiring it is tried again.
+    /// When the leader next checks the lease: at its deadline, or when the expiry proposal is retried.
     due: Instant,
 }
 
 impl LeaseTimes {
-    /// Takes all leases of a state, each with its full time.
+    /// Loads all leases of a state, each with its full TTL.
     pub fn load(&self, leases: Vec<(i64, LeaseRecord)>) {
         let mut table = self.table.lock();
         *table = Table::default();
@@ -53,7 +55,7 @@ impl LeaseTimes {
         !known && record.is_some()
     }
 
-    /// Prolongs all leases after a change of the leader: none ends within `grace`, or within its own time if that is shorter.
+    /// Extends leases after a leader change, so that none expires within `grace`, or within its TTL if that is shorter.
     pub fn prolong(&self, grace: Duration) {
         let now = clock::now();
         let mut table = self.table.lock();
@@ -69,7 +71,8 @@ impl LeaseTimes {
         }
     }
 
-    /// Expired leases, a bounded number. Each is returned again only after a while.
+    /// Returns a bounded number of expired leases. Each stays queued and is returned again after a delay, because its
+    /// expiry proposal may be lost.
     pub fn take_due(&self) -> Vec<LeaseExpire> {
         let now = clock::now();
         let mut table = self.table.lock();
@@ -88,7 +91,7 @@ impl LeaseTimes {
         expired
     }
 
-    /// Granted and remaining whole seconds on this member; `None` if there is no such lease.
+    /// The granted and the remaining TTL in whole seconds on this member; `None` if there is no such lease.
     pub fn time_to_live(&self, id: i64) -> Option<(i64, i64)> {
         let table = self.table.lock();
         let entry = table.leases.get(&id)?;

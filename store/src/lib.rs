@@ -1,11 +1,11 @@
-//! The replicated multi-version key space, compatible with etcd v3. The only crate that proposes to Raft (I2).
+//! The replicated MVCC key-value store, compatible with etcd v3. The only crate that proposes to Raft (I2).
 //!
-//! A write: [`Store::txn`] → [`check`] → `raft::Handle::propose` → log → [`machine`] → [`apply`] (pure: state and entry in, plan out) → one
-//! write to disk (I5) → [`watch`] → answer. A read: read index → [`mvcc::view`] → [`mvcc::range`]. The etcd front ([`etcd`]) is one user of
-//! [`Store`]; the API server is the other, in the same process.
+//! A write: [`Store::txn`] → [`check`] → `raft::Handle::propose` → log → [`machine`] → [`apply`] (pure: state and entry
+//! in, plan out) → one write to disk (I5) → [`watch`] → response. A linearizable read: ReadIndex → [`mvcc::view`] →
+//! [`mvcc::range`]. [`Store`] has two users: the etcd API ([`etcd`]), and the API server in the same process.
 //!
 //! - I4: applying uses no clock, no randomness and no hash order.
-//! - I7: the revision in an answer's header is the one at which the answer was read.
+//! - I7: the revision in a response header is the one at which the response was read.
 //! - I8: see [`watch`].
 
 mod about;

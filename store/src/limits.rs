@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Largest request a client may send, in encoded bytes: etcd's default, which clients size their batches by.
 pub const REQUEST_BYTES: usize = 1_572_864;
-/// Bytes above [`REQUEST_BYTES`] that the transport still accepts, so that the refusal carries etcd's own text.
+/// Bytes above [`REQUEST_BYTES`] that the transport still accepts, so that the rejection carries etcd's own text.
 pub const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
 /// Largest JSON body of a gateway request, or object of a stream, where requests may have `request_bytes`. Base64 adds a third.
 pub const fn gateway_bytes(request_bytes: usize) -> usize {
@@ -20,7 +20,7 @@ pub const PEER_URLS: usize = 8;
 pub const COMPACTION_PERIOD: Duration = Duration::from_secs(3600);
 /// Time between automatic compactions by number of revisions.
 pub const COMPACTION_TICK: Duration = Duration::from_secs(300);
-/// Shortest time between automatic compactions, whatever history is asked for.
+/// Shortest time between automatic compactions, whatever the configured retention.
 pub const COMPACTION_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Read indexes that take longer are counted as slow.
 pub const SLOW_READ: Duration = Duration::from_secs(1);
@@ -35,11 +35,11 @@ pub const PROMOTE_TICK: Duration = Duration::from_millis(500);
 pub const PASSWORD_HASHES: usize = 2;
 /// Longest password: bcrypt ignores further bytes.
 pub const PASSWORD_BYTES: usize = 72;
-/// Time that an unused login lives: etcd's default.
+/// Lifetime of an unused auth token: etcd's default.
 pub const TOKEN_TTL: Duration = Duration::from_secs(300);
 /// Longest token that is verified: a signed one of the longest user name and key.
 pub const TOKEN_BYTES: usize = 8 << 10;
-/// Tokens whose last use a member remembers. Further ones end at their own time.
+/// Tokens whose last use a member tracks. Further ones expire by their issue time.
 pub const TOKENS: usize = 100_000;
 /// Longest lease in seconds: etcd's ceiling.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -47,11 +47,11 @@ pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 pub const LEASE_EXPIRIES_PER_TICK: usize = 500;
 /// How often the leader looks for expired leases.
 pub const LEASE_TICK: Duration = Duration::from_millis(500);
-/// Time after which the end of a lease is proposed again, if it was not applied.
+/// Time after which a lease expiry is proposed again, if it was not applied.
 pub const LEASE_EXPIRY_RETRY: Duration = Duration::from_secs(3);
 /// Time between comparisons of the members' data, unless set otherwise. Each costs a log entry.
 pub const CORRUPTION_CHECK: Duration = Duration::from_secs(60);
-/// Pause before the alarm of a member with different data is tried again.
+/// Delay before a member with divergent data retries raising the CORRUPT alarm.
 pub const ALARM_PAUSE: Duration = Duration::from_secs(1);
 /// How often the size of the data is compared with the quota. Writes in between may exceed it.
 pub const SPACE_TICK: Duration = Duration::from_millis(500);
@@ -61,23 +61,25 @@ pub const SESSION_TTL: Duration = Duration::from_secs(60);
 pub const HEAD_INDEX_BYTES: usize = 96 << 20;
 /// Bytes of the range cache: about 90,000 keys with small values.
 pub const RANGE_CACHE_BYTES: usize = 32 << 20;
-/// Most and least rows, and most bytes, of a new part. Each change is added to one part, so parts are small. Fewer rows than the least are
+/// Maximum and minimum rows, and maximum bytes, of a new part. Each change is added to one part, so parts are small. Fewer rows than the least are
 /// as quick to read from the database.
 pub const CACHED_PART_ROWS: usize = 256;
 pub const CACHED_PART_ROWS_LEAST: usize = 32;
 pub const CACHED_PART_BYTES: usize = 256 << 10;
-/// Changes after which a reader rebuilds a part; and after which it is dropped, since nobody seems to read it.
+/// Changes after which a reader rebuilds a part; and after which the part is dropped as unread.
 pub const CACHED_PART_CHANGES: usize = 32;
 pub const CACHED_PART_CHANGES_MOST: usize = 512;
 /// Number and bytes of changes kept for reads that began before them. Results of slower reads are not cached.
 pub const CACHE_TOLD: usize = 4096;
 pub const CACHE_TOLD_BYTES: usize = 8 << 20;
-/// How often caches drop what was not used since the time before, so that memory is free again some minutes after a busy time.
+/// How often caches evict entries unused since the previous tick, so that memory is freed some minutes after a load
+/// peak.
 pub const CACHE_TICK: Duration = Duration::from_secs(120);
-/// How much larger blocks are in memory than on disk, at most as a rule. The cache of blocks keeps no more than all live data would need.
+/// Usual upper bound on the ratio of a block's size in memory to its size on disk. The block cache keeps no more than
+/// all live data would need.
 pub const BLOCK_EXPANSION: usize = 4;
 pub const BLOCKS_LEAST: usize = 1 << 20;
-/// Recent writes in memory from which this also flushes them to disk. They are flushed at some time anyway.
+/// Memtable size from which a [`CACHE_TICK`] also flushes it to disk. It would be flushed eventually anyway.
 pub const IDLE_WRITES_BYTES: u64 = 8 << 20;
 /// Largest value in the head index. Larger ones would displace hundreds of small ones; pods are smaller.
 pub const HEAD_VALUE_BYTES: usize = 16 << 10;
@@ -91,9 +93,9 @@ pub const SHARED_ENCODING_BYTES: usize = 1024;
 pub const WATCHER_QUEUE_REVISIONS: usize = 1024;
 /// Bytes of events queued for one watcher. They are shared with the ring, so this bounds what a stuck watcher keeps in memory.
 pub const WATCHER_QUEUE_BYTES: usize = 4 << 20;
-/// Revisions per history read and per answer, as in etcd.
+/// Revisions per history read and per response, as in etcd.
 pub const WATCH_BATCH_REVISIONS: usize = 1000;
-/// Bytes after which a history read or an answer ends, at the end of a revision.
+/// Bytes after which a history read or a response ends, at the end of a revision.
 pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 /// Bytes of events that a stream encodes ahead.
 pub const WATCH_ANSWERS_BYTES: usize = 64 << 10;
@@ -103,13 +105,14 @@ pub const WATCHERS_PER_STREAM: usize = 10_000;
 pub const WATCHERS: usize = 200_000;
 /// Concurrent history reads. Each occupies a blocking thread and the disk.
 pub const HISTORY_READERS: usize = 4;
-/// Answers queued on one stream.
+/// Responses queued on one stream.
 pub const STREAM_ANSWERS: usize = 16;
-/// Concurrent large reads. Each holds a view of the state and a part of its answer in memory; they take turns to run.
+/// Concurrent large reads. Each holds a view of the state and part of its response in memory; they are time-sliced.
 pub const RANGE_READERS: usize = 8;
-/// Large reads of one flow (a user, or a connection without a login), so that others find room.
+/// Concurrent large reads of one flow (a user, or an unauthenticated connection), so that permits remain for other
+/// flows.
 pub const RANGE_READERS_OF_FLOW: usize = 4;
-/// Reads that wait for their turn or for a place among the large ones. Further requests are refused as too many.
+/// Reads that wait for a turn or for a large-read permit. Further ones are rejected with "too many requests".
 pub const RANGES_WAITING: usize = 10_000;
 /// Waiting reads of one flow.
 pub const RANGES_WAITING_OF_FLOW: usize = 2_500;
@@ -122,20 +125,20 @@ pub const SLICE: Duration = Duration::from_millis(5);
 pub const ROW_COST: u64 = 256;
 /// Cost up to which a read runs at once, without a turn: handing it to another thread takes about as long.
 pub const BRIEF_BYTES: u64 = 128 << 10;
-/// Deleted keys that such a read may pass over, and its longest time, for slow disks and busy cores.
+/// Deleted keys that such an inline read may skip, and its time limit, for slow disks and busy cores.
 pub const BRIEF_PASSED: u64 = 100;
 pub const BRIEF: Duration = Duration::from_millis(5);
-/// Share of such a read in the 128 units of work that a connection may do before other tasks run.
+/// Units of tokio's cooperative budget that such a read uses, out of the 128 that a connection has before it yields.
 pub const BRIEF_BUDGET: usize = 8;
-/// Rest of a reader thread as a multiple of its running time, and the longest rest. It rests if it waited for its core half as long as it
-/// ran while other requests were served. Short reads that need a turn wait meanwhile.
+/// Sleep of a reader thread as a multiple of its running time, and the longest sleep. It sleeps if it waited for its
+/// core half as long as it ran while other requests were served. Short reads that need a turn wait meanwhile.
 pub const READER_REST: u32 = 4;
 pub const READER_REST_MOST: Duration = Duration::from_millis(10);
-/// Running time after which a reader thread checks whether it has to rest.
+/// Running time after which a reader thread checks whether it has to sleep.
 pub const READER_LOOK: Duration = Duration::from_millis(10);
-/// Range answers from this size on are encoded by the thread that reads, and sent in pieces.
+/// Range responses from this size on are encoded by the thread that reads, and sent in pieces.
 pub const PIECES_FROM: usize = 64 << 10;
-/// Estimated bytes of a key in an answer besides key and value.
+/// Estimated bytes of a key in a response besides key and value.
 pub const KV_OVERHEAD: usize = 24;
 /// Bytes of a piece: one write to a connection.
 pub const PIECE_BYTES: usize = 64 << 10;
@@ -157,27 +160,27 @@ pub const SCRUB_DELETES: usize = 200;
 pub const RECLAIM_ROWS: u64 = 100_000;
 /// Bytes of tables rewritten in one reclaim step, which cannot be interrupted. The first step also rewrites recent tables.
 pub const RECLAIM_STEP_BYTES: usize = 64 << 20;
-/// Rest after a scrub batch as a multiple of its time, with the shortest and the longest rest. Batches take longer on a busy machine, and
-/// so do the rests.
+/// Sleep after a scrub batch as a multiple of the batch's duration, with its lower and upper bound. Batches take longer
+/// on a busy machine, and so do the sleeps.
 pub const SCRUB_REST: u32 = 3;
 pub const SCRUB_PAUSE: Duration = Duration::from_millis(5);
 pub const SCRUB_PAUSE_MOST: Duration = Duration::from_millis(500);
-/// Bytes of answers that wait for their clients: a few hundred lists of 500 pods, or 8 answers of the largest lists.
+/// Bytes of responses that clients have not read yet: a few hundred lists of 500 pods, or 8 of the largest lists.
 pub const ANSWERS_BYTES: usize = 256 << 20;
-/// Waiting bytes of one connection. A kube-apiserver has several connections.
+/// Unread response bytes of one connection. A kube-apiserver has several connections.
 pub const ANSWERS_BYTES_OF_ONE: usize = 64 << 20;
-/// Smaller answers are not counted: the number of clients and connections bounds them.
+/// Smaller responses are not counted: the number of clients and connections bounds them.
 pub const ANSWER_SMALL: usize = 64 << 10;
-/// Time for a client to take an answer, and additional time per MiB: 64 KiB a second.
+/// Time for a client to read a response, and additional time per MiB: 64 KiB a second.
 pub const ANSWER_STALL: Duration = Duration::from_secs(60);
 pub const ANSWER_MEBIBYTE: Duration = Duration::from_secs(16);
-/// Longest pause of a client in taking its answer while others wait for memory.
+/// Longest that a client may stop reading its response while other requests wait for memory.
 pub const ANSWER_IDLE: Duration = Duration::from_secs(2);
-/// How often slow clients are looked for.
+/// Interval of the check for slow clients.
 pub const ANSWER_LOOK: Duration = Duration::from_millis(500);
 /// Keys in the first message of a range stream; later ones grow towards [`STREAM_CHUNK_BYTES`].
 pub const STREAM_FIRST_KEYS: i64 = 10;
-/// Most keys in a message of a range stream.
+/// Maximum keys in a message of a range stream.
 pub const STREAM_CHUNK_KEYS: i64 = 2000;
 /// Bytes that a message of a range stream aims at.
 pub const STREAM_CHUNK_BYTES: usize = REQUEST_BYTES;
@@ -187,7 +190,7 @@ pub const SNAPSHOTS: usize = 2;
 pub const SNAPSHOT_PIECE: usize = 32 << 10;
 /// Messages of a snapshot that wait for the client.
 pub const SNAPSHOT_MESSAGES: usize = 16;
-/// Time after which a client that takes nothing of its snapshot is given up.
+/// Time after which a snapshot is aborted if its client reads nothing.
 pub const SNAPSHOT_STALL: Duration = Duration::from_secs(60);
 /// Largest revision that can be restored. Real revisions are far smaller, and they need room to grow.
 pub const RESTORE_REVISION: i64 = i64::MAX / 2;
@@ -201,13 +204,13 @@ pub const QUOTA_PREFIX_BYTES: usize = 1024;
 pub const QUOTA_TICK: Duration = Duration::from_millis(200);
 /// Prefixes counted for `top`, about 200 bytes each. Further ones are counted as part of the prefix above.
 pub const TOP_PREFIXES: usize = 8192;
-/// Most parts of a counted prefix.
+/// Maximum parts of a counted prefix.
 pub const TOP_DEPTH: u32 = 4;
 /// Longest counted prefix.
 pub const TOP_PREFIX_BYTES: usize = 256;
 /// Changes kept until the count of existing keys begins.
 pub const TOP_WAITING: usize = 100_000;
-/// Prefixes in one answer.
+/// Prefixes in one response.
 pub const TOP_ROWS: u32 = 1000;
 /// Time without a call after which counting for `top` ends.
 pub const TOP_IDLE: Duration = Duration::from_secs(60);
@@ -225,24 +228,25 @@ pub const AUDIT_KEY_BYTES: usize = 1024;
 pub const CONNECTIONS: usize = 10_000;
 /// Streams of one HTTP/2 connection. etcd has no limit; clients multiplex hundreds.
 pub const STREAMS_PER_CONNECTION: u32 = 4096;
-/// Time for a TLS handshake.
+/// Timeout of a TLS handshake.
 pub const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Time, and number of KiB, for which a connection stays open after a failed handshake, so that the client can read the reason.
 pub const LINGER: Duration = Duration::from_secs(1);
 pub const LINGER_READS: usize = 64;
 /// Time for a client to show its protocol, and to send its HTTP/1 headers.
 pub const HEADERS: Duration = Duration::from_secs(10);
-/// Silence after which an HTTP/2 client is pinged, and time for its answer.
+/// Idle time after which an HTTP/2 client is pinged, and the timeout of the ping.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(30);
 pub const KEEP_ALIVE_ANSWER: Duration = Duration::from_secs(20);
-/// Bounds of these times, whatever was asked for: pings must not become a load, and connections of vanished clients must not stay for long.
+/// Bounds of the configured ping interval: pings must not become a load, and connections of vanished clients must not
+/// stay for long.
 pub const KEEP_ALIVE_LEAST: Duration = Duration::from_secs(1);
 pub const KEEP_ALIVE_MOST: Duration = Duration::from_secs(300);
 /// Bytes read from a connection before other tasks run, as far as that can be enforced.
 pub const READ_IN_A_TURN: usize = 4 << 10;
 /// Longest request line and headers of HTTP/1. A new connection can occupy this much memory without sending a request.
 pub const HTTP1_BUFFER: usize = 64 << 10;
-/// Undecodable requests of a connection, less its good ones, from which it is read slowly.
+/// Undecodable requests of a connection, minus its valid ones, above which its reads are throttled.
 pub const UNREADABLE: u32 = 20;
 /// Pause between reads of such a connection, each of a few kilobytes.
 pub const UNREADABLE_PAUSE: Duration = Duration::from_millis(10);
@@ -254,13 +258,13 @@ pub const CONTROL_FRAME_TIME: Duration = Duration::from_millis(10);
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// Time for open streams to end when the member stops.
 pub const DRAIN: Duration = Duration::from_secs(2);
-/// Most levels of branches in a bbolt file. Each branch has at least two children; etcd's trees have fewer than ten levels.
+/// Maximum levels of branches in a bbolt file. Each branch has at least two children; etcd's trees have fewer than ten levels.
 pub const BOLT_DEPTH: usize = 32;
 /// Largest branch page of a bbolt file. A page is at most 64 KiB, larger only if two keys of up to 32 KiB need it.
 pub const BOLT_BRANCH_BYTES: usize = 1 << 20;
 /// Largest leaf of a bbolt file: a few values of the largest requests that etcd can be set to accept.
 pub const BOLT_LEAF_BYTES: usize = 256 << 20;
-/// Most buckets of a bbolt file; etcd has eleven.
+/// Maximum buckets of a bbolt file; etcd has eleven.
 pub const BOLT_BUCKETS: usize = 1000;
 /// Bytes over which a bbolt file's checksum is computed at a time.
 pub const BOLT_CHECK_BYTES: usize = 1 << 20;

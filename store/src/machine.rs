@@ -1,7 +1,9 @@
-//! The replicated state machine as Raft drives it: turns log entries into plans and writes each plan at once (I5).
+//! The replicated state machine that Raft drives, etcd's apply loop: turns each log entry into a plan, and writes the
+//! plan in one batch (I5).
 //!
-//! Runs on Raft's apply thread. An error here is fatal: the state would no longer be a function of the log (I4). Order of every apply:
-//! write, head index, lease times, published revision, watches. So nobody learns of anything that is not written (I8).
+//! Runs on Raft's apply thread. An error here is fatal: the state would no longer be a function of the log (I4). Every
+//! apply proceeds in this order: write, head index, lease deadlines, published revision, watches. So no client observes
+//! anything that is not written yet (I8).
 
 use std::io;
 use std::path::Path;
@@ -166,7 +168,8 @@ impl StateMachine for StoreMachine {
     }
 }
 
-/// All effects of an entry as one write, together with its position in the log.
+/// All effects of an entry as one write batch, together with the applied index (etcd's consistent index). Because they
+/// are atomic, replaying the log after a crash neither skips nor repeats an entry.
 fn batch(
     generation: &Generation,
     plan: &Plan,

@@ -15,10 +15,10 @@ pub struct StoreOptions {
     pub member_id: u64,
     /// Time that a request waits for a leader and its quorum. etcd's is 5 s and two election timeouts.
     pub request_timeout: Duration,
-    /// Shorter leases are prolonged to this many seconds. It must exceed the longest time without a leader, in which no lease can be
-    /// renewed.
+    /// Minimum lease TTL in seconds; shorter ones are raised to it. It must exceed the longest time without a leader,
+    /// in which no lease can be renewed.
     pub lease_ttl_min: i64,
-    /// History that the leader keeps. With `None` only clients compact.
+    /// The retention of auto-compaction, which the leader runs. With `None` only clients compact.
     pub auto_compaction: Option<AutoCompaction>,
     /// Operations in one branch of a transaction.
     pub txn_operations: usize,
@@ -29,7 +29,7 @@ pub struct StoreOptions {
     /// Time without a leader after which streams that require one end: three election timeouts.
     pub leader_patience: Duration,
     pub engine: EngineOptions,
-    /// Bytes of data beyond which writes are refused; `None` for no limit.
+    /// Bytes of data beyond which writes are rejected; `None` for no limit.
     pub quota_bytes: Option<u64>,
     /// Name of this member; empty if the others know it already.
     pub name: String,
@@ -37,7 +37,7 @@ pub struct StoreOptions {
     pub client_urls: Vec<String>,
     /// Whether members are added by their peer URLs. Otherwise they join with certificates that name them.
     pub members_by_url: bool,
-    /// Most members that stay learners, besides new voters that are catching up.
+    /// Maximum permanent learners, not counting new voters that are catching up.
     pub max_learners: usize,
     /// Origins whose web pages may use the store, `*` for all. Pages from the member's own address always may.
     pub origins: Vec<String>,
@@ -45,7 +45,8 @@ pub struct StoreOptions {
     pub hosts: Vec<String>,
     /// URL scheme of the members' addresses.
     pub scheme: &'static str,
-    /// Time between comparisons of the members' data. The leader skips them if nothing changed. Never with `None`.
+    /// Interval of the corruption check between members; `None` disables it. The leader skips a check if nothing
+    /// changed.
     pub corruption_check: Option<Duration>,
     /// Whether the JSON gateway is served.
     pub json_gateway: bool,

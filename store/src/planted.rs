@@ -1,4 +1,4 @@
-//! What the state needs for bugs that test builds plant ([`pintle_base::planted`]).
+//! Support for the bugs that test builds inject on purpose ([`pintle_base::planted`]).
 
 use std::io;
 

@@ -1,8 +1,9 @@
-//! Locks and elections, run by the server as etcd's clients know them: every contender writes a key bound to its lease, and the owner of
-//! the oldest key wins.
+//! Server-side locks and elections, the recipes of etcd's `concurrency` package: every contender writes a key attached
+//! to its lease, and the owner of the oldest key wins.
 //!
-//! Always holds: a contender wins only if its key still existed when no older one was left. The key's create revision grows from winner to
-//! winner, which makes it a fencing token. The lease alone is none, since it may expire unnoticed.
+//! Always holds: a contender wins only if its key still existed when no older one was left. The key's create revision
+//! grows from winner to winner, which makes it a fencing token. The lease alone is not one, since it may expire
+//! unnoticed.
 
 use std::time::Duration;
 
@@ -82,7 +83,7 @@ impl Session {
     }
 }
 
-/// A contender's key.
+/// A contender for a lock or an election, identified by its key.
 pub(crate) struct Claim {
     session: Session,
     prefix: Bytes,

@@ -1,4 +1,4 @@
-//! A shared budget of bytes, for answers in memory.
+//! A shared memory budget for responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +20,8 @@ impl Room {
         Self { pieces: Arc::new(Semaphore::new(bytes / PIECE)), waiting: Arc::default() }
     }
 
-    /// Waits until `bytes` are free. An answer larger than the whole budget (`whole`) waits until nothing else is in memory.
+    /// Waits until `bytes` are free. A response larger than the whole budget (`whole`) waits until nothing else is
+    /// reserved.
     pub async fn take(&self, bytes: usize, whole: usize) -> Option<OwnedSemaphorePermit> {
         let pieces = bytes.div_ceil(PIECE).min(whole / PIECE);
         self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -28,7 +29,7 @@ impl Room {
         Arc::clone(&self.pieces).acquire_many_owned(u32::try_from(pieces).unwrap_or(u32::MAX)).await.ok()
     }
 
-    /// Whether anybody waits for bytes.
+    /// Whether any caller is waiting for memory.
     pub fn is_wanted(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }

@@ -1,6 +1,6 @@
-//! The state of one open store, which the handle ([`crate::Store`]), the machine and the tasks share.
+//! The state of one open store, shared by the handle ([`crate::Store`]), the state machine and the background tasks.
 //!
-//! Always holds: what is published here (revision, users, quotas, leases) was written before.
+//! Always holds: everything published here (revision, users, quotas, leases) has already been written.
 
 use std::io;
 use std::path::Path;
@@ -69,7 +69,7 @@ pub(crate) struct Shared {
     pub scrub: Arc<Scrub>,
     scrub_thread: Mutex<Option<JoinHandle<()>>>,
     revision: AtomicI64,
-    /// The revision that the database has, or will have in a moment. `i64::MAX` while the state is being replaced.
+    /// The revision that the database has, or is about to have. `i64::MAX` while the state is being replaced.
     writing: AtomicI64,
     compacted: AtomicI64,
     consensus: OnceLock<Arc<dyn Consensus>>,
@@ -77,7 +77,7 @@ pub(crate) struct Shared {
     group: OnceLock<task::Group>,
     pub readers: Arc<Readers>,
     pub audit: Option<AuditLog>,
-    /// Memory for answers that wait to be sent.
+    /// Memory for responses that wait to be sent.
     pub answers: Room,
     /// Limits the snapshots that are sent at once.
     pub snapshots: Arc<Semaphore>,
@@ -159,7 +159,7 @@ impl Shared {
         self.revision.load(Ordering::Acquire)
     }
 
-    /// Everything before it is unreadable; 0 if nothing was ever compacted.
+    /// The compact revision: earlier revisions are unreadable. 0 if nothing was ever compacted.
     pub fn compact_revision(&self) -> i64 {
         self.compacted.load(Ordering::Acquire)
     }
@@ -213,7 +213,7 @@ impl Shared {
         self.writing.store(revision, Ordering::Release);
     }
 
-    /// Whether nobody can have read a revision newer than `revision`, the published one.
+    /// Whether no reader can have seen a revision newer than `revision`, the published one.
     pub fn has_nothing_after(&self, revision: i64) -> bool {
         self.writing.load(Ordering::Acquire) == revision
     }
@@ -235,7 +235,7 @@ impl Shared {
             restarted = now.leader.is_some() && (before.leader, before.term) != (now.leader, now.term);
             let changed = *before != now;
             if restarted {
-                // Leases are prolonged before anybody can act as the new leader.
+                // Leases are extended before this member can act as the new leader and expire any.
                 self.leases.prolong(self.options.request_timeout);
             }
             *before = now;
@@ -247,7 +247,7 @@ impl Shared {
         }
     }
 
-    /// Drops what caches hold unused, and flushes recent writes if they take much memory. Blocks.
+    /// Evicts unused cache entries, and flushes the memtables if they are large. Blocks.
     pub fn age_caches(&self) -> io::Result<()> {
         self.heads.age();
         self.cache.age();

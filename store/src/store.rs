@@ -65,7 +65,7 @@ impl Store {
         self.shared.metrics.registry()
     }
 
-    /// How many whole snapshots this member has sent to clients since it started: the backups.
+    /// Number of complete snapshots (backups) that this member has sent to clients since it started.
     pub fn snapshots_sent(&self) -> u64 {
         self.metrics().counters.snapshots.get_sample_count()
     }
@@ -117,7 +117,7 @@ impl Store {
         Ok(answer)
     }
 
-    /// Compares and writes atomically. With a fence, the write is refused in any other term (I9).
+    /// Compares and writes atomically. With a fence, the write is rejected in any other term (I9).
     pub async fn txn(&self, request: TxnRequest, fence: Option<u64>) -> Result<TxnResponse, StoreError> {
         check::txn(&request, self.shared.options.txn_operations)?;
         self.metrics().counters.txns.inc();
@@ -131,7 +131,7 @@ impl Store {
         Ok(answer)
     }
 
-    /// Refuses a write that would exceed the space quota, by the last measured size.
+    /// Rejects a write that would exceed the space quota, by the last measured size.
     pub(crate) fn check_space(&self, cost: usize) -> Result<(), StoreError> {
         let Some(quota) = self.shared.options.quota_bytes.filter(|_| cost > 0) else { return Ok(()) };
         match self.shared.about.size().saturating_add(cost as u64) > quota {
@@ -164,19 +164,20 @@ impl Store {
         self.shared.revision()
     }
 
-    /// Everything before it is unreadable; 0 if nothing was ever compacted.
+    /// The compact revision: earlier revisions are unreadable. 0 if nothing was ever compacted.
     pub fn compact_revision(&self) -> i64 {
         self.shared.compact_revision()
     }
 
-    /// Waits until this member has applied everything committed before the call, and returns its revision.
+    /// Linearizable read barrier: waits until this member has applied everything committed before the call, and returns
+    /// its revision.
     pub async fn read_barrier(&self) -> Result<i64, StoreError> {
         self.barrier().await?;
         Ok(self.revision())
     }
 
-    /// Waits until the state cannot be read any more, and returns the reason. The process must then end at once, without an orderly
-    /// shutdown.
+    /// Waits until the state has become unreadable, and returns the reason. The process must then exit at once, without
+    /// a graceful shutdown.
     pub async fn failed(&self) -> String {
         let mut failed = self.shared.engine.failed();
         let reason = failed.wait_for(Option::is_some).await.map(|reason| reason.clone().unwrap_or_default()).ok();
@@ -187,7 +188,7 @@ impl Store {
         }
     }
 
-    /// Ends once nobody uses the state any more, so that its directory can be opened again in this process.
+    /// Resolves once the last user of the state is gone, so that its directory can be opened again in this process.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static {
         let state = Arc::downgrade(&self.shared.engine.current());
         async move {
@@ -227,7 +228,7 @@ impl Store {
         self.shared.consensus().map(|consensus| consensus.standing()).unwrap_or_default()
     }
 
-    /// The header of an answer read at `revision` (I7).
+    /// The header of a response read at `revision` (I7).
     pub(crate) fn header(&self, revision: i64) -> Option<ResponseHeader> {
         let StoreOptions { cluster_id, member_id, .. } = self.shared.options;
         Some(ResponseHeader { cluster_id, member_id, revision, raft_term: self.published().term })
@@ -238,7 +239,11 @@ impl Store {
         auth::flow(&self.actor, self.peer)
     }
 
-    /// Waits for a read index, also across elections, until the request times out.
+    /// Runs Raft's ReadIndex, retrying across elections until the request times out.
+    ///
+    /// The leader confirms with a quorum that it still leads, and this member waits until it has applied the leader's
+    /// commit index. A local read after that sees every write acknowledged before the call, so it is linearizable
+    /// without a log entry.
     pub(crate) async fn barrier(&self) -> Result<(), StoreError> {
         let consensus = self.shared.consensus()?;
         let began = clock::now();
@@ -282,7 +287,7 @@ impl Store {
         }
     }
 
-    /// Begins a line of the audit log, if there is a log and the handle acts for a client that has to log in.
+    /// Begins an audit log line, if auditing is on and the handle acts for a client that has to authenticate.
     pub(crate) fn audit(&self, describe: impl FnOnce() -> Option<Description>) -> Option<AuditLine<'_>> {
         let log = self.shared.audit.as_ref()?;
         let asked = match &self.actor {
@@ -293,7 +298,8 @@ impl Store {
         if asked { Some(log.begin(&self.actor, self.peer, describe()?)) } else { None }
     }
 
-    /// Proposes an operation. Tries again only while it is certain that nothing was logged, never after a lost answer.
+    /// Proposes an operation. Retries only while it is certain that nothing was logged: after a lost response, a retry
+    /// could apply the write twice (I6).
     pub(crate) async fn propose(&self, operation: Operation, fence: Option<u64>) -> Result<(Outcome, i64), StoreError> {
         let entry = self.audit(|| audit::describe(&operation));
         let answer = self.propose_for_actor(operation, fence).await;

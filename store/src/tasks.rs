@@ -1,5 +1,6 @@
-//! Background tasks of a store: leadership, expiring leases, compaction, space, publishing this member's URLs, and more. Tasks that propose
-//! as the leader send their term along, so that their proposals are void after a change of the leader (I9).
+//! Background tasks of a store: tracking the leader, lease expiry, auto-compaction, the space quota, publishing this
+//! member's URLs, and more. Tasks that propose as the leader fence their proposals with its term, so that they are void
+//! after a leader change (I9).
 
 use std::sync::Arc;
 
@@ -49,7 +50,7 @@ impl Store {
     }
 }
 
-/// Turns Raft's status into [`Leadership`], and restarts lease times whenever the leader changed.
+/// Turns Raft's status into [`Leadership`], and extends leases whenever the leader changes.
 pub(crate) fn follow_leadership(shared: &Arc<Shared>, raft: &pintle_raft::Handle, group: &task::Group) {
     let shared = Arc::clone(shared);
     let mut status = raft.status_watch();
@@ -65,7 +66,7 @@ pub(crate) fn follow_leadership(shared: &Arc<Shared>, raft: &pintle_raft::Handle
     });
 }
 
-/// Proposes the end of expired leases.
+/// Proposes the revocation of expired leases, on the leader.
 pub(crate) fn expire_leases(store: &Store, group: &task::Group) {
     let store = store.clone();
     group.spawn_until_stopped("store-lease-expiry", async move {
@@ -89,14 +90,15 @@ pub(crate) fn expire_leases(store: &Store, group: &task::Group) {
                 match ended {
                     // The lease was renewed or revoked, or another member leads: nothing to do.
                     Ok(_) | Err(StoreError::LeaseNotFound | StoreError::Fenced { .. }) => (),
-                    Err(error) => tracing::debug!(%error, "lease was not ended, will retry"),
+                    Err(error) => tracing::debug!(%error, "failed to revoke an expired lease, will retry"),
                 }
             }
         }
     });
 }
 
-/// Compacts history on the leader, as the options say.
+/// Runs auto-compaction on the leader. Followers sample the revision too, so that a new leader already knows how old
+/// its revisions are.
 pub(crate) fn compact_automatically(store: &Store, group: &task::Group) {
     let Some(mode) = store.options().auto_compaction else { return };
     let store = store.clone();
@@ -118,8 +120,8 @@ pub(crate) fn compact_automatically(store: &Store, group: &task::Group) {
     });
 }
 
-/// Raises this member's alarm when the data exceeds the space quota. While it is raised, each compaction is followed by reclaiming disk
-/// space, and the alarm is cleared as soon as there is room.
+/// Raises this member's NOSPACE alarm when the data exceeds the space quota. While it is raised, disk space is
+/// reclaimed after each compaction, and the alarm is cleared once the size is below 90% of the quota.
 pub(crate) fn watch_space(store: &Store, group: &task::Group) {
     let Some(quota) = store.options().quota_bytes else { return };
     let (store, me, stop) = (store.clone(), store.options().member_id, group.token());
@@ -143,10 +145,10 @@ pub(crate) fn watch_space(store: &Store, group: &task::Group) {
             }
             match store.set_alarm(me, NO_SPACE, wanted).await {
                 Ok(_) if wanted => {
-                    tracing::warn!(size, quota, "no space: nothing is taken in until there is room again")
+                    tracing::warn!(size, quota, "space quota exceeded: raised the NOSPACE alarm, writes are rejected until space is freed")
                 }
-                Ok(_) => tracing::info!(size, quota, "there is space again"),
-                Err(error) => tracing::debug!(%error, "the alarm for space was not set, will retry"),
+                Ok(_) => tracing::info!(size, quota, "below the space quota again: cleared the NOSPACE alarm"),
+                Err(error) => tracing::debug!(%error, "failed to update the NOSPACE alarm, will retry"),
             }
         }
     });
@@ -174,7 +176,7 @@ pub(crate) fn give_back(store: &Store, group: &task::Group) {
     });
 }
 
-/// Frees the memory of a busy time some minutes after it: caches drop what is unused, recent writes go to disk.
+/// Frees memory some minutes after a load peak: evicts unused cache entries and flushes the memtables.
 fn age_caches(store: &Store, group: &task::Group) {
     let store = store.clone();
     group.spawn_until_stopped("store-caches", async move {
@@ -194,14 +196,14 @@ async fn reclaim(store: &Store, stop: &CancellationToken) {
     let (engine, stop) = (Arc::clone(&store.shared().engine), stop.clone());
     match tokio::task::spawn_blocking(move || engine.current().reclaim(&|| !stop.is_cancelled())).await {
         Ok(Ok(())) => (),
-        Ok(Err(error)) => tracing::warn!(%error, "the room of what was deleted was not given back"),
-        Err(error) => tracing::debug!(%error, "giving room back was broken off"),
+        Ok(Err(error)) => tracing::warn!(%error, "failed to reclaim disk space"),
+        Err(error) => tracing::debug!(%error, "reclaiming disk space was interrupted"),
     }
 }
 
 const NO_SPACE: i32 = AlarmType::Nospace as i32;
 
-/// Gives new voters their vote once they have caught up.
+/// Promotes learners that were added as voters, once they have caught up.
 pub(crate) fn promote_members(store: &Store, group: &task::Group) {
     let store = store.clone();
     group.spawn_until_stopped("store-promotion", async move {
@@ -215,8 +217,8 @@ pub(crate) fn promote_members(store: &Store, group: &task::Group) {
             let waiting = store.members().into_iter().filter(|one| one.learner && about.is_expected_to_vote(one.id));
             for member in waiting {
                 match store.promote(member.id).await {
-                    Ok(()) => tracing::info!(id = member.id, name = member.name, "member has caught up, it votes now"),
-                    Err(error) => tracing::debug!(%error, id = member.id, "member does not vote yet"),
+                    Ok(()) => tracing::info!(id = member.id, name = member.name, "learner has caught up and was promoted to a voter"),
+                    Err(error) => tracing::debug!(%error, id = member.id, "learner cannot be promoted yet"),
                 }
             }
         }
@@ -236,8 +238,8 @@ pub(crate) fn make_token_key(store: &Store, group: &task::Group) {
                 return;
             }
             match store.auth_enable().await {
-                Ok(_) => tracing::info!("a key to sign logins with was made; everybody has to log in again"),
-                Err(error) => tracing::debug!(%error, "no key to sign logins with yet, will retry"),
+                Ok(_) => tracing::info!("created a token signing key; all users have to log in again"),
+                Err(error) => tracing::debug!(%error, "failed to create a token signing key, will retry"),
             }
             clock::sleep(limits::PUBLISH_PAUSE).await;
         }
@@ -266,7 +268,7 @@ pub(crate) fn count_quotas(store: &Store, group: &task::Group) {
     });
 }
 
-/// Makes all members compare their data from time to time, if anything changed. On the leader.
+/// Proposes the periodic corruption check, on the leader and only if anything changed.
 pub(crate) fn compare_members(store: &Store, group: &task::Group) {
     let Some(period) = store.options().corruption_check else { return };
     let (store, me) = (store.clone(), store.options().member_id);
@@ -284,20 +286,21 @@ pub(crate) fn compare_members(store: &Store, group: &task::Group) {
             let fence = own.map(|_| now.term);
             match store.propose(Operation::Compare(corruption::comparison(own, me)), fence).await {
                 Ok(_) => compared = own.map(|own| own.compared_revision),
-                Err(error) => tracing::debug!(%error, "members did not compare their data, will retry"),
+                Err(error) => tracing::debug!(%error, "failed to propose the corruption check, will retry"),
             }
         }
     });
 }
 
-/// Raises this member's alarm when its data differs from the leader's. The alarm stops all changes until somebody has looked.
+/// Raises this member's CORRUPT alarm when its data differs from the leader's. The alarm blocks all writes until an
+/// operator disarms it.
 pub(crate) fn raise_corruption(store: &Store, group: &task::Group) {
     let (store, me) = (store.clone(), store.options().member_id);
     group.spawn_until_stopped("store-corruption", async move {
         let mut known = store.shared().corruption.last();
         while known.wait_for(|known| known.differs_from.is_some()).await.is_ok() {
             if let Err(error) = raise_if_differing(&store, me).await {
-                tracing::warn!(%error, "the alarm for damaged data was not raised, will retry");
+                tracing::warn!(%error, "failed to raise the CORRUPT alarm, will retry");
                 clock::sleep(limits::ALARM_PAUSE).await;
             } else if known.changed().await.is_err() {
                 return;
@@ -331,7 +334,7 @@ pub(crate) fn publish(store: &Store, group: &task::Group) {
                 return;
             }
             if let Err(error) = store.publish().await {
-                tracing::debug!(%error, "this member's client URLs were not made known, will retry");
+                tracing::debug!(%error, "failed to publish this member's client URLs, will retry");
             }
             // Waits for it to be applied here. A member with much to catch up must not publish again and again.
             clock::sleep(limits::PUBLISH_PAUSE).await;

@@ -41,9 +41,9 @@ pub struct Verified {
     pub log_entries: u64,
     pub revision: i64,
     pub compact_revision: i64,
-    /// The answer of `HashKV` at `revision`; `None` if the state could not be read.
+    /// The result of `HashKV` at `revision`; `None` if the state could not be read.
     pub hash: Option<u32>,
-    /// Number of living keys, and of kept changes.
+    /// Number of live keys, and of kept changes.
     pub keys: u64,
     pub changes: u64,
     pub leases: u64,
@@ -61,7 +61,7 @@ impl Verified {
     }
 }
 
-/// Called with the part that is being checked and its progress.
+/// Progress callback: receives the name of the phase and the number of items checked.
 pub type Tell<'a> = dyn FnMut(&'static str, u64) + 'a;
 
 /// Verifies `data_dir`, which no process may be using. Blocks.
@@ -290,7 +290,7 @@ impl<'a> Check<'a> {
         Ok(count)
     }
 
-    /// Checks that the versions of each key follow each other. Returns the number of versions, of living keys, and of living keys with an
+    /// Checks that the versions of each key follow each other. Returns the number of versions, of live keys, and of live keys with an
     /// existing lease.
     fn versions(&mut self, leases: &BTreeMap<i64, LeaseRecord>, tell: &mut Tell<'_>) -> io::Result<(u64, u64, u64)> {
         let (revision, compacted) = (self.view.revision(), self.view.compacted());

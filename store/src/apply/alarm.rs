@@ -1,4 +1,4 @@
-//! Alarms. They are replicated, so every member refuses the same requests from the same entry on.
+//! Alarms. They are replicated, so every member rejects the same requests from the same entry on.
 
 use bytes::Bytes;
 use pintle_proto::etcdserverpb::request_op::Request;
@@ -13,7 +13,7 @@ use super::overlay::Overlay;
 use super::{Refusal, header};
 use crate::mvcc::view::Source;
 
-/// Refuses what a raised alarm forbids: NOSPACE whatever makes the data grow, CORRUPT every change.
+/// Rejects operations that an active alarm forbids: NOSPACE those that grow the data, CORRUPT every change to it.
 pub(super) fn refuses(alarms: &[Alarm], operation: &Operation) -> Option<Refusal> {
     let raised = |kind: AlarmType| alarms.iter().any(|alarm| alarm.kind == i32::from(kind));
     let changes = match operation {
@@ -58,7 +58,7 @@ fn puts(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(any)
 }
 
-/// Raises or clears an alarm. The answer names it if it is raised now, or was until now.
+/// Activates or disarms an alarm. The response lists it if it is active now, or was until this call.
 pub(super) fn set(overlay: &mut Overlay<'_>, set: &SetAlarm) -> Outcome {
     let alarm = set.alarm.unwrap_or_default();
     let known = AlarmType::try_from(alarm.kind).is_ok_and(|kind| kind != AlarmType::None);

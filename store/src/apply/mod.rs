@@ -1,8 +1,8 @@
-//! Applying log entries: a pure function from a state and an entry to a [`Plan`] of writes, answers and events.
+//! Applying log entries: a pure function from a state and an entry to a [`Plan`] of writes, responses and events.
 //!
-//! I4: no clock, no randomness, no hash order; every map whose order can be seen is ordered. All checks of a command come
-//! before its first write, so a refused command leaves nothing behind, and no revision is used up.
-//! The driver (`machine.rs`) turns the plan into one atomic write (I5).
+//! I4: no clock, no randomness, no hash order; every map whose order is observable is ordered. All checks of a command
+//! come before its first write, so a rejected command needs no rollback and uses up no revision. The driver
+//! (`machine.rs`) turns the plan into one atomic write (I5).
 
 mod alarm;
 mod operation;
@@ -33,12 +33,12 @@ use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
 use crate::quota::{Quotas, judge};
 
-/// The refusal of a command. It is part of the reply, and the same on every member.
+/// The rejection of a command. It is part of the reply, and the same on every member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
     pub reason: Reason,
     pub detail: i64,
-    /// Message for people.
+    /// Human-readable message.
     pub text: String,
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn apply(
     let mut replies = Vec::with_capacity(commands.len());
     for command in commands {
         overlay.begin();
-        let command = Command::decode(command.clone()).unwrap_or_default(); // a command without an operation is refused
+        let command = Command::decode(command.clone()).unwrap_or_default(); // a command without an operation is rejected
         let name = command.operation.as_ref().map_or("unknown", operation::name);
         let outcome = run(&mut overlay, term, command)?;
         tell(name, outcome.as_ref().err().is_none_or(|refusal| refusal.reason == Reason::Compacted));
@@ -191,7 +191,7 @@ fn put(overlay: &mut Overlay<'_>, request: &PutRequest) -> Applied<PutResponse> 
     do_put(overlay, request).map(Ok)
 }
 
-/// Checks that need the state: the lease exists, and so does a value that is to be kept.
+/// Stateful checks of a put: its lease exists, and so does its key if `ignore_value` or `ignore_lease` is set.
 fn check_put(overlay: &Overlay<'_>, request: &PutRequest) -> Applied<()> {
     if request.key.is_empty() {
         return Ok(Err(Reason::Malformed.into()));
@@ -234,7 +234,8 @@ fn do_delete_range(overlay: &mut Overlay<'_>, request: &DeleteRangeRequest) -> i
     Ok(DeleteRangeResponse { header: header(overlay.revision()), deleted, prev_kvs })
 }
 
-/// Raises the compact revision. History before it is unreadable from here on, whether it was removed yet or not.
+/// Raises the compact revision. Earlier revisions are unreadable from this entry on, on every member. The rows are
+/// deleted later ([`crate::mvcc::scrub`]), so that applying stays fast.
 fn compact(overlay: &mut Overlay<'_>, revision: i64) -> Applied<Outcome> {
     if revision <= overlay.compacted() {
         return Ok(Err(Refusal::detailed(Reason::Compacted, overlay.compacted())));
@@ -269,7 +270,8 @@ fn lease_revoke(overlay: &mut Overlay<'_>, id: i64) -> Applied<Outcome> {
     answered(Ok(LeaseRevokeResponse { header: header(overlay.revision()) }))
 }
 
-/// Ends a lease that the leader found expired, unless it was renewed or granted anew since.
+/// Revokes a lease that the leader found expired, unless it was renewed or granted again since. Both change its stamp,
+/// so a keep-alive that was acknowledged always wins against an expiry that was decided before it.
 fn lease_expire(overlay: &mut Overlay<'_>, expire: LeaseExpire) -> Applied<Outcome> {
     match overlay.lease(expire.id)? {
         Some(LeaseRecord { stamp, .. }) if stamp == expire.stamp => {
@@ -280,7 +282,8 @@ fn lease_expire(overlay: &mut Overlay<'_>, expire: LeaseExpire) -> Applied<Outco
     }
 }
 
-/// Deletes a lease, and in one revision all keys attached to it, in order.
+/// Deletes a lease and all keys attached to it. The keys go in one revision and in key order, so that every member
+/// assigns the same sub-revisions (I4).
 fn end_lease(overlay: &mut Overlay<'_>, id: i64) -> io::Result<()> {
     for key in overlay.lease_keys(id)? {
         if let Some(kv) = overlay.newest(&key)?.and_then(|version| version.to_kv(key)) {
@@ -291,7 +294,8 @@ fn end_lease(overlay: &mut Overlay<'_>, id: i64) -> io::Result<()> {
     Ok(())
 }
 
-/// Renews a lease and answers its full time to live. Renewals go through the log, so their order against an expiry is the log's.
+/// Renews a lease and returns its full TTL. Unlike in etcd, keep-alives go through the log, so the log decides their
+/// order against an expiry.
 fn lease_renew(overlay: &mut Overlay<'_>, id: i64) -> Applied<Outcome> {
     match overlay.lease(id)? {
         Some(lease) => {

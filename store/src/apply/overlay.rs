@@ -1,4 +1,5 @@
-//! The state as an entry leaves it: the stored state with the changes planned so far on top. Each command of an entry sees those before it.
+//! The write buffer of one entry: the stored state with the changes planned so far on top. Each command of an entry
+//! sees the writes of those before it, although nothing is written until the whole entry is planned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,7 +21,7 @@ use crate::quota::{self, Quotas, Size};
 pub(crate) struct Change {
     pub key: Bytes,
     pub version: Version,
-    /// The value before.
+    /// The previous value (`prev_kv`); `None` if the key did not exist.
     pub previous: Option<KeyValue>,
 }
 
@@ -29,7 +30,7 @@ pub(crate) struct Plan {
     pub revision: i64,
     pub compacted: i64,
     pub lease_stamp: u64,
-    /// Number of living keys.
+    /// Number of live keys.
     pub keys: i64,
     /// Ordered by revision, then sub-revision.
     pub changes: Vec<Change>,
@@ -41,12 +42,12 @@ pub(crate) struct Plan {
     pub alarms: Vec<Alarm>,
     /// Names and URLs that members published.
     pub published: Vec<MemberAttributes>,
-    /// Members that get a vote once they have caught up; only new ones.
+    /// Learners that this entry marks for promotion once they have caught up.
     pub expected: BTreeSet<u64>,
     /// Users and roles after the entry, and their changed rows.
     pub auth: Arc<AuthState>,
     pub auth_rows: Rows,
-    /// Changed quotas, with their use.
+    /// Changed quotas, with their usage.
     pub quotas: quota::Changes,
     /// The comparison that all members make at this entry.
     pub comparison: Option<Comparison>,
@@ -103,13 +104,15 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Begins the next command: its first write opens a new revision.
+    /// Begins the next command. As in etcd, its first write opens a new revision and its further writes get
+    /// sub-revisions of that one; a command that writes nothing leaves the revision unchanged.
     pub fn begin(&mut self) {
         self.sub = None;
     }
 
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64, previous: Option<KeyValue>) {
         let (modified, sub) = self.next_change();
+        // A delete ends a key's generation: a put without a previous value restarts `create_revision` and `version`.
         let created = previous.as_ref().map_or(modified, |kv| kv.create_revision);
         let version = previous.as_ref().map_or(0, |kv| kv.version) + 1;
         let before = previous.as_ref().map_or(0, |kv| kv.lease);
@@ -179,7 +182,7 @@ impl<'a> Overlay<'a> {
         change(&mut self.quotas, self.revision)
     }
 
-    /// Living keys of `interval`, in key order.
+    /// Live keys of `interval`, in key order.
     pub fn living(&self, interval: &Interval) -> io::Result<Vec<KeyValue>> {
         let mut found = Vec::new();
         self.scan(interval, i64::MAX, &mut |row| {

@@ -1,7 +1,9 @@
-//! Transactions: first all comparisons, nested ones included, then the checks of the branches taken, then the operations.
+//! Applies etcd transactions in three passes: all comparisons, nested ones included; the checks of the branches taken;
+//! the operations. Comparing first makes every comparison see the state before the transaction. Checking before writing
+//! makes it atomic without a rollback.
 //!
-//! Always holds: every member comes to the same outcome. A range never influences a write, and whether its revision is readable depends on
-//! the replicated compact revision, not on how much history a member has removed.
+//! Always holds: every member reaches the same outcome. A range never influences a write, and whether its revision is
+//! readable depends on the replicated compact revision, not on how much history a member has removed.
 
 use std::cmp::Ordering;
 use std::io;
@@ -49,7 +51,7 @@ pub(super) fn apply(overlay: &mut Overlay<'_>, request: &TxnRequest) -> Applied<
     Ok(Ok(response))
 }
 
-/// Answers a read-only transaction without a log entry.
+/// Executes a read-only transaction without a log entry.
 pub(crate) fn read_txn(source: &dyn Source, request: &TxnRequest) -> Applied<TxnResponse> {
     let mut taken = Vec::new();
     choose(source, request, &mut taken)?;
@@ -70,7 +72,7 @@ pub(crate) fn is_read_only(request: &TxnRequest) -> bool {
     operations(request).all(|operation| matches!(operation.request, Some(Request::RequestRange(_))))
 }
 
-/// Whether every operation is a range that accepts a stale answer.
+/// Whether every operation is a serializable range, so that no ReadIndex is needed.
 pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
     operations(request).all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
 }
@@ -101,7 +103,7 @@ fn choose(source: &dyn Source, request: &TxnRequest, taken: &mut Vec<bool>) -> i
     Ok(())
 }
 
-/// Whether every living key of the interval satisfies the comparison. An interval without keys counts as one missing key.
+/// Whether every live key of the interval satisfies the comparison. An interval without keys counts as one missing key.
 fn holds(source: &dyn Source, compare: &Compare) -> io::Result<bool> {
     let interval = Interval::new(&compare.key, &compare.range_end);
     let mut found = false;
@@ -183,7 +185,7 @@ fn taken<'a>(request: &'a TxnRequest, path: &mut Path, visit: &mut dyn FnMut(&'a
     }
 }
 
-/// Visits the operations of the branches taken until one is refused.
+/// Visits the operations of the branches taken until one is rejected.
 fn check_each(request: &TxnRequest, path: &mut Path, check: &mut dyn FnMut(&Request) -> Applied<()>) -> Applied<()> {
     let succeeded = path.take();
     for operation in branch(request, succeeded) {
@@ -199,7 +201,8 @@ fn check_each(request: &TxnRequest, path: &mut Path, check: &mut dyn FnMut(&Requ
     Ok(Ok(()))
 }
 
-/// Whether the revision a range asks for is readable, by the replicated state alone.
+/// Checks that the requested revision is readable. Only replicated state may decide this, or members would take
+/// different outcomes (I4).
 fn check_range(source: &dyn Source, range: &RangeRequest) -> Result<(), Refusal> {
     let compacted = source.compacted();
     // Before the first compaction etcd's compact revision is -1, and a range at that revision reads the present.

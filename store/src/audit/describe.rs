@@ -30,12 +30,12 @@ pub(crate) struct Description {
 }
 
 impl Description {
-    /// A call that was refused before its request was looked at.
+    /// A call that was rejected before its request was looked at.
     pub fn of_call(method: &str) -> Self {
         Self { method: method.to_owned().into(), what: Map::new() }
     }
 
-    /// Adds what the reply says, except its revision.
+    /// Adds the outcome of the write, except its revision.
     pub fn add_outcome(&mut self, outcome: Option<&Outcome>) {
         let (name, value) = match (&*self.method, outcome) {
             ("Txn", Some(Outcome::Answer(raw))) => {
@@ -55,7 +55,8 @@ fn described(method: &'static str, what: Value) -> Option<Description> {
     Some(Description { method: method.into(), what })
 }
 
-/// `None` for what members propose themselves, and for renewals of leases, which change nothing that a reader could see.
+/// Describes an operation. `None` for members' internal proposals, and for lease keep-alives, which change nothing that
+/// a reader could see.
 pub(crate) fn describe(operation: &Operation) -> Option<Description> {
     match operation {
         Operation::Put(raw) => {

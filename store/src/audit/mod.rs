@@ -1,7 +1,8 @@
-//! The audit log: one line of JSON for each write of a user, and for each request refused for want of a login.
+//! The audit log: one line of JSON for each write of a user, and for each request rejected as unauthenticated.
 //!
-//! A request puts its line into a bounded queue and never waits; a thread writes the file ([`sink`]). Lines that find the queue full are
-//! dropped and counted, and the log itself says how many. Always holds: no line has a value, password, signing key or token ([`describe`]).
+//! A request puts its line into a bounded queue and never waits; a thread writes the file ([`sink`]). If the queue is
+//! full, lines are dropped and counted, and the log records how many. Always holds: no line contains a value, password,
+//! signing key or token ([`describe`]).
 
 mod describe;
 mod sink;

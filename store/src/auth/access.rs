@@ -16,7 +16,7 @@ use super::state::{AuthState, Grant};
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
 
-/// A verdict inside an I/O result: the check reads which keys a lease has.
+/// An authorization decision inside an I/O result, because the check reads the keys of a lease.
 type Verdict = io::Result<Result<(), AuthError>>;
 
 /// One access that a request needs.
@@ -27,7 +27,8 @@ enum Access {
     WriteLease(i64),
 }
 
-/// Judges a command before it is applied. A command that cannot be decoded passes, and is refused later for that reason.
+/// Authorizes a command before it is applied. A command that cannot be decoded passes, and is rejected later as
+/// malformed.
 pub(crate) fn judge(state: &AuthState, caller: &Caller, operation: &Operation, source: &dyn Source) -> Verdict {
     if !state.enabled {
         return Ok(Ok(()));
@@ -76,12 +77,12 @@ pub(crate) fn is_of_nothing(request: &TxnRequest) -> bool {
     all.is_empty()
 }
 
-/// Judges a range.
+/// Authorizes a range request.
 pub(crate) fn judge_range(grant: &Grant, request: &RangeRequest) -> Result<(), AuthError> {
     grant.read(&Interval::new(&request.key, &request.range_end))
 }
 
-/// Judges a read-only transaction, which is answered without the log. It writes nothing, so leases do not matter.
+/// Authorizes a read-only transaction, which bypasses the log. It writes nothing, so leases do not matter.
 pub(crate) fn judge_read_txn(grant: &Grant, request: &TxnRequest) -> Result<(), AuthError> {
     let mut all = Vec::new();
     txn(request, &mut all);

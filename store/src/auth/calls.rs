@@ -17,7 +17,7 @@ use super::{Actor, Grant, token};
 use crate::error::StoreError;
 use crate::store::Store;
 
-/// Header of an answer.
+/// Header of a response.
 type Header = Option<ResponseHeader>;
 
 fn refusal(failure: AuthFailure) -> StoreError {
@@ -86,7 +86,7 @@ impl Store {
         self.change_auth(encoded!(UserAdd, request)).await
     }
 
-    /// Roles of a user. Users may ask for their own.
+    /// The roles of a user. Users may look up their own.
     pub async fn user_get(&self, name: &str) -> Result<(Header, Vec<String>), StoreError> {
         self.read_barrier().await?;
         if !matches!(self.actor(), Actor::User(caller) if caller.name == name) {
@@ -131,7 +131,7 @@ impl Store {
         self.change_auth(encoded!(RoleAdd, request)).await
     }
 
-    /// Permissions of a role. Users may ask for the roles they have.
+    /// The permissions of a role. Users may look up the roles they have.
     pub async fn role_get(&self, name: &str) -> Result<(Header, Vec<Permission>), StoreError> {
         self.read_barrier().await?;
         let state = self.auth();
@@ -159,8 +159,8 @@ impl Store {
         self.change_auth(encoded!(RoleRevokePermission, request)).await
     }
 
-    /// Refuses callers who are no administrators, by the users and roles committed before the call. Changes of the membership are not in
-    /// the store's log, so nothing else checks them.
+    /// Rejects callers without the root role, by the users and roles committed before the call. Membership changes are
+    /// not commands of the store, so nothing else authorizes them.
     pub(crate) async fn may_administer(&self) -> Result<(), StoreError> {
         self.read_barrier().await?;
         self.permitted(Grant::administer)

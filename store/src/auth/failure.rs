@@ -1,9 +1,9 @@
-//! Refusals that concern users, roles and permissions, with etcd's codes and texts.
+//! Rejections that concern users, roles and permissions, with etcd's codes and texts.
 
 use pintle_proto::store_v1::AuthFailure;
 use tonic::Code;
 
-/// A refusal that concerns users, roles or permissions.
+/// A rejection that concerns users, roles or permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthError(pub(crate) AuthFailure);
 

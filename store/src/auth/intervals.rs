@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use crate::mvcc::key::Interval;
 
-/// A union of intervals. Always holds: the spans are sorted and neither overlap nor touch, so that one search answers any question.
+/// A union of intervals. Always holds: the spans are sorted and neither overlap nor touch, so one binary search decides
+/// whether an interval is covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct IntervalSet {
     spans: Vec<Span>,
@@ -116,7 +117,7 @@ mod tests {
             let within = keys().iter().filter(|key| asked.contains(key)).all(|key| granted.iter().any(|one| one.contains(key)));
             let covered = set.covers(&asked);
             prop_assert!(!covered || within, "{granted:?} does not hold all of {asked:?}");
-            // An interval without keys is refused. So may be one that ends between two keys of the sample.
+            // An interval without keys is rejected. So may be one that ends between two keys of the sample.
             if let Interval::Key(_) = asked {
                 prop_assert_eq!(covered, within);
             }

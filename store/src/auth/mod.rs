@@ -1,10 +1,12 @@
-//! Users, roles and permissions: etcd's Auth.
+//! Users, roles and permissions: etcd's authentication and RBAC.
 //!
-//! Users and roles are replicated and change only through the log ([`state`]). Every command carries its caller and is judged when it is
-//! applied, by the users and roles of that moment ([`access`]): all members come to the same verdict, and a command that a lagging member
-//! accepted is refused there. Reads are judged by the member that answers them.
+//! Users and roles are replicated and change only through the log ([`state`]). Every command carries its caller and is
+//! authorized when it is applied, against the users and roles at that point ([`access`]). So all members reach the same
+//! decision, and a command that a lagging member accepted is rejected there. Reads are authorized by the member that
+//! serves them.
 //!
-//! Always holds: a request is allowed only if everything it could read or write is, whichever branch a transaction takes.
+//! Always holds: a request is allowed only if everything it could read or write is, whichever branch a transaction
+//! takes.
 
 pub(crate) mod access;
 mod calls;
@@ -34,7 +36,7 @@ pub(crate) enum Actor {
     /// The member itself, which may do everything.
     #[default]
     Member,
-    /// A client without a login.
+    /// An unauthenticated client.
     Anonymous,
     /// A client whose token is not valid, or no longer.
     BadToken,

@@ -14,7 +14,8 @@ use crate::limits;
 pub(crate) struct Passwords {
     cost: u32,
     slots: Arc<Semaphore>,
-    /// A hash that the passwords of unknown users are compared with, so that the time of an answer does not tell which users exist.
+    /// A dummy hash that the passwords of unknown users are compared with, so that response times do not reveal which
+    /// users exist.
     of_nobody: Arc<OnceLock<String>>,
 }
 
@@ -34,7 +35,7 @@ impl Passwords {
         hashed.map_err(|error| StoreError::storage(std::io::Error::other(error)))
     }
 
-    /// Whether `password` belongs to `hash`. Without a hash the same work is done, and the answer is no.
+    /// Whether `password` matches `hash`. Without a hash it does the same work and returns false.
     pub async fn matches(&self, password: String, hash: Option<String>) -> Result<bool, StoreError> {
         let known = hash.is_some();
         let (of_nobody, cost) = (Arc::clone(&self.of_nobody), self.cost);

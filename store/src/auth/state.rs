@@ -69,7 +69,7 @@ pub(crate) enum Grant {
     User(Arc<Permissions>),
 }
 
-/// The outcome of a change: its rows, or its refusal. The outer error is a request that cannot be decoded.
+/// The outcome of a change: its rows, or its rejection. The outer error is a request that cannot be decoded.
 type Changed = Result<Result<Rows, AuthFailure>, prost::DecodeError>;
 
 impl Default for AuthState {
@@ -223,7 +223,7 @@ impl AuthState {
     fn change_password(&mut self, request: AuthUserChangePasswordRequest) -> Result<Rows, AuthFailure> {
         let mut record = self.user(&request.name).ok_or(AuthFailure::UserNotFound)?.clone();
         if !record.no_password {
-            // The password may have been removed after the client asked.
+            // The user may have had no password when the request was proposed.
             if request.hashed_password.is_empty() {
                 return Err(AuthFailure::InvalidChange);
             }
@@ -318,7 +318,7 @@ impl AuthState {
         self.users.insert(name.to_owned(), Arc::new(User::new(record)));
     }
 
-    /// Replaces a role and refreshes the users that have it, so that their permissions are computed anew.
+    /// Replaces a role and resets the cached permissions of the users that have it.
     fn set_role(&mut self, name: &str, role: Role) {
         self.roles.insert(name.to_owned(), Arc::new(role));
         for user in self.holders(name) {
@@ -366,7 +366,7 @@ impl Grant {
         self.permit(|permissions| permissions.write.covers(interval))
     }
 
-    /// Refuses callers who may not change the whole cluster.
+    /// Rejects callers who may not change the whole cluster.
     pub fn administer(&self) -> Result<(), AuthError> {
         self.permit(|_| false)
     }

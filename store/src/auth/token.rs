@@ -134,8 +134,9 @@ impl Simple {
         Some(Caller { name, auth_revision: 0, credential_revision })
     }
 
-    /// Whether a token is still within its time; if so, records its use. The time runs from its last use on this member, or from its issue.
-    /// For tokens unknown here, because the member restarted or remembers too many, only the clock tells their age.
+    /// Whether a token has not expired; if so, records its use. The TTL runs from its last use on this member, or from
+    /// its issue. For tokens unknown here, because the member restarted or tracks too many, the age comes from the wall
+    /// clock.
     fn is_in_use(&self, signature: [u8; SIGNATURE], issued: u64) -> bool {
         let now = clock::now();
         let mut used = self.used.lock();

@@ -19,7 +19,7 @@ pub(super) struct Meta {
     pub transaction: u64,
 }
 
-/// Why a meta page is refused.
+/// Why a meta page is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaError {
     #[error("no meta page is there")]
@@ -80,7 +80,7 @@ impl Meta {
     }
 }
 
-/// Writes valid marks and checksums into both metas, which a fuzzer would not find.
+/// Writes valid magic numbers and checksums into both meta pages, which a fuzzer would not find.
 #[cfg(any(test, debug_assertions))]
 pub(crate) fn mend(raw: &mut [u8]) {
     for at in [0, super::format::PAGE] {

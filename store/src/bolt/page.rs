@@ -1,4 +1,4 @@
-//! Pages of a file that is read. Nothing that a page says of itself is used before it was checked.
+//! Parses the pages of a bbolt file. No field of a page is used before it is validated.
 
 use bytes::Bytes;
 

@@ -143,7 +143,8 @@ impl Walk<'_> {
     }
 }
 
-/// Chooses the valid meta with the later transaction. If the first one is damaged, the second one tells the page size.
+/// Chooses the valid meta page with the later transaction. If the first one is damaged, the page size comes from the
+/// second.
 fn choose_meta(file: &File) -> Result<Meta, BoltError> {
     let at = |offset: usize| -> Result<Result<Meta, MetaError>, BoltError> {
         let mut raw = [0; HEADER + META];

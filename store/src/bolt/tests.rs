@@ -1,4 +1,4 @@
-//! Written files are read back; damaged files are refused or read as they were. Nothing panics, hangs or fills memory.
+//! Written files are read back; damaged files are rejected or read as they were. Nothing panics, hangs or fills memory.
 
 use std::collections::BTreeMap;
 use std::fs::File;

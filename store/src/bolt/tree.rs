@@ -7,7 +7,7 @@ use std::io;
 
 use super::format::{ELEMENT, HEADER, PAGE};
 
-/// Most pages of a leaf, unless its first item needs more. Longer leaves waste less space, but finding an item touches more pages, and
+/// Maximum pages of a leaf, unless its first item needs more. Longer leaves waste less space, but finding an item touches more pages, and
 /// changing one rewrites them all.
 const LEAF_PAGES: u64 = 16;
 /// A leaf is closed once less than one part in this many of its pages would stay empty, or once it has [`LEAF_PAGES`].
@@ -65,7 +65,7 @@ impl<K: Key> Tree<K> {
         Self { first: None, leaf_bytes: HEADER, levels: Vec::new() }
     }
 
-    /// Adds an item. If the open leaf has no room for it, that one is closed first.
+    /// Adds an item. If it does not fit into the open leaf, that one is closed first.
     pub fn add(
         &mut self,
         key_length: usize,

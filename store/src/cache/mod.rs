@@ -50,10 +50,11 @@ struct Inner {
     /// Parts by their first key. They do not overlap.
     parts: BTreeMap<Bytes, CachedPart>,
     bytes: usize,
-    /// Recent changes: all since the oldest read under way began, and at least those reported last, which may not be written yet.
+    /// Recent changes: all since the oldest running read began, and at least the latest batch, which may not be written
+    /// yet.
     told: VecDeque<Changed>,
     told_bytes: usize,
-    /// Number of the first change in `told`, and of the first one reported last.
+    /// Sequence numbers of the first change in `told`, and of the first change of the latest batch.
     first: u64,
     last: u64,
     /// Reads under way, by the number of the first change that each may miss.
@@ -61,7 +62,7 @@ struct Inner {
     /// Changes whenever the cache was emptied; `None` while the state is being replaced.
     epoch: Option<u64>,
     epochs: u64,
-    /// Counts uses, to find the part unused for longest.
+    /// Logical clock for LRU eviction.
     clock: u64,
     /// `clock` at the last call of [`RangeCache::age`].
     aged: u64,
@@ -122,7 +123,8 @@ impl RangeCache {
         inner.epoch = Some(inner.epochs);
     }
 
-    /// Reports changes that are about to be written, before anybody can read them. Those reported before are written by now.
+    /// Records changes that are about to be written, before any reader can see them. All earlier batches are written by
+    /// now.
     pub fn tell(&self, changes: &[Change]) {
         let mut inner = self.inner.lock();
         inner.last = inner.first + inner.told.len() as u64;
@@ -263,7 +265,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Visits the living keys of `interval` at revision `at`, or now if that revision does not exist yet, in key order. Keys that are not
+    /// Visits the live keys of `interval` at revision `at`, or now if that revision does not exist yet, in key order. Keys that are not
     /// cached are read from `source`, the view of the read.
     pub fn scan(&self, source: &dyn Source, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
         let Some(mut left) = Span::of(interval).filter(|_| self.epoch.is_some()) else {

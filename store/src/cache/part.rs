@@ -13,7 +13,7 @@ use crate::mvcc::view::Visit;
 /// Estimated bytes of a row or change besides key and value.
 const OVERHEAD: usize = 64;
 
-/// A change of a key. A part keeps all of them until it is rebuilt, so that it can answer for every revision since.
+/// A change of a key. A part keeps all of them until it is rebuilt, so that it can serve every revision since.
 #[derive(Clone, Debug)]
 pub(super) struct Changed {
     pub key: Bytes,
@@ -35,7 +35,7 @@ impl Changed {
     }
 }
 
-/// The living keys of a span at revision `since`, and the changes afterwards. Cheap to clone while there are few changes.
+/// The live keys of a span at revision `since`, and the changes afterwards. Cheap to clone while there are few changes.
 #[derive(Clone)]
 pub(super) struct Part {
     pub span: Span,
@@ -64,7 +64,7 @@ impl Part {
         self.changes.push(changed.detached());
     }
 
-    /// Visits the living keys of `within` at revision `at`, which is not before `since`.
+    /// Visits the live keys of `within` at revision `at`, which is not before `since`.
     pub fn visit(&self, within: &Span, at: i64, visit: &mut Visit<'_>) -> ControlFlow<()> {
         let mut changes: Vec<&Changed> =
             self.changes.iter().filter(|one| one.version.modified <= at && within.has(&one.key)).collect();
@@ -164,7 +164,7 @@ impl Draft {
         Self { sizes, from: None, rows: Rows::default(), parts: Vec::new(), bytes: 0 }
     }
 
-    /// Starts a part at `from`. All living rows follow, until [`Draft::end`].
+    /// Starts a part at `from`. All live rows follow, until [`Draft::end`].
     pub fn begin(&mut self, from: &Bytes) {
         if self.from.is_none() && !self.is_full() {
             self.from = Some(from.clone());

@@ -101,7 +101,7 @@ impl World {
         self.reads.push((self.cache.begin(), self.written));
     }
 
-    /// What a read returns, at most `limit` rows, and how often it had to read the database.
+    /// The result of a read, at most `limit` rows, and how often it had to read the database.
     fn list(
         &self,
         read: &(Session, i64),

@@ -29,8 +29,8 @@ impl Store {
         members
     }
 
-    /// Adds a member, which is started afterwards, by its peer URLs. A voting member learns first and gets its vote once it has caught up,
-    /// so that adding one never costs the quorum.
+    /// Adds a member by its peer URLs; it is started afterwards. A voting member joins as a learner and is promoted
+    /// once it has caught up, so that adding one never costs the quorum.
     pub async fn add_member(&self, peer_urls: &[String], learner: bool) -> Result<Member, StoreError> {
         if !self.options().members_by_url {
             let reason = "add a server with `pintle token create --server` and `pintle install --join`".to_owned();
@@ -68,7 +68,7 @@ impl Store {
         self.change(MemberChange::Move { id, peer_addr }).await
     }
 
-    /// Gives a learner its vote.
+    /// Promotes a learner to a voter.
     pub async fn promote(&self, id: u64) -> Result<(), StoreError> {
         self.may_administer().await?;
         let member = self.member(id)?;
@@ -130,7 +130,7 @@ impl Store {
         }
     }
 
-    /// Raises or clears an alarm of a member. The answer has it if it is raised now, or was until now.
+    /// Activates or disarms an alarm of a member. The response lists it if it is active now, or was until this call.
     pub async fn set_alarm(&self, member: u64, kind: i32, active: bool) -> Result<AlarmResponse, StoreError> {
         let set = SetAlarm { alarm: Some(Alarm { member, kind }), active };
         let (mut answer, revision): (AlarmResponse, _) = self.write(Operation::SetAlarm(set), None).await?;

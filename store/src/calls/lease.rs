@@ -1,4 +1,5 @@
-//! Leases: granted, renewed and revoked through the log. Every member keeps their times ([`crate::lease`]).
+//! The lease calls: grant, keep-alive and revoke go through the log. Every member tracks the deadlines
+//! ([`crate::lease`]).
 
 use pintle_base::rng;
 use pintle_proto::etcdserverpb::{
@@ -58,7 +59,7 @@ impl Store {
         Ok(LeaseKeepAliveResponse { header, id, ttl })
     }
 
-    /// The remaining time of a lease, and its keys if asked for. A TTL of -1 says that there is no such lease.
+    /// The remaining TTL of a lease, and its keys if requested. A TTL of -1 means that there is no such lease.
     pub async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
@@ -79,7 +80,7 @@ impl Store {
         Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
     }
 
-    /// All leases that this member knows. Refused to users who may not read every key attached to them.
+    /// All leases that this member knows. Rejected to users who may not read every key attached to them.
     pub async fn lease_leases(&self) -> Result<LeaseLeasesResponse, StoreError> {
         self.barrier().await?;
         let mut asked = None;

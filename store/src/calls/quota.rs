@@ -1,4 +1,4 @@
-//! Quotas of prefixes and users: set and removed through the log. The leader counts what is used.
+//! Quotas of prefixes and users: set and removed through the log. The leader counts the initial usage.
 
 use std::ops::ControlFlow;
 

@@ -1,6 +1,9 @@
-//! Reads of keys. Each waits for a read index, checks permissions, takes a consistent view and builds its answer there.
+//! Reads of keys. Each waits for a ReadIndex unless it is serializable, checks permissions, and builds its response
+//! from a consistent MVCC view. The view is taken after the ReadIndex, so it contains every write acknowledged before
+//! the read began.
 //!
-//! Reads of one key, and others that turn out short, run at once. All others take turns on the threads of [`crate::readers`].
+//! Single-key reads, and others that turn out short, run inline. All others are time-sliced on the threads of
+//! [`crate::readers`].
 
 use std::io;
 use std::ops::ControlFlow;
@@ -35,22 +38,23 @@ pub(crate) enum Extent {
 }
 
 impl Store {
-    /// Reads keys. The answer is linearizable unless the request allows a stale one.
+    /// Reads keys. The read is linearizable unless the request is `serializable`.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StoreError> {
         let mut answer = self.range_with(request, |answer| answer, read_range).await?;
         self.fill(&mut answer.header);
         Ok(answer)
     }
 
-    /// Reads the first keys of an interval, up to the limit. Those after them are not counted, which takes a scan at old revisions: `count` is the
-    /// number of keys in the answer. Who goes through a large interval page by page reads it once in this way.
+    /// Reads the first keys of an interval, up to the limit. The remaining keys are not counted, since that takes a
+    /// scan at old revisions: `count` is the number of keys in the response. A caller that paginates a large interval
+    /// thus reads it only once.
     pub async fn page(&self, request: RangeRequest) -> Result<RangeResponse, StoreError> {
         let mut answer = self.range_with(request, |answer| answer, read_page).await?;
         self.fill(&mut answer.header);
         Ok(answer)
     }
 
-    /// The same as [`Self::range`] for answers that are sent on: a large one comes encoded.
+    /// Like [`Self::range`], for responses that go to the network: a large one is returned already encoded.
     pub(crate) async fn range_encoded(&self, request: RangeRequest) -> Result<RangeAnswer, StoreError> {
         let store = self.clone();
         let in_pieces = !request.range_end.is_empty() && range::is_plain(&request);
@@ -76,7 +80,7 @@ impl Store {
     }
 
     /// Reads keys, in turns if there are many. A single key is read in its newest version, from memory if possible, and `one` converts the
-    /// answer.
+    /// response.
     async fn range_with<T, F>(
         &self,
         request: RangeRequest,
@@ -105,7 +109,7 @@ impl Store {
         self.metrics().read(began, answer.is_ok());
         let answer = answer?;
         if !Arc::ptr_eq(&judged, &self.auth()) {
-            // Permissions changed during the read: the data may be newer than the first verdict.
+            // Permissions changed during the read, so the data may be newer than the first check.
             self.permitted(|grant| grant.read(&asked))?;
         }
         Ok(answer)
@@ -115,10 +119,11 @@ impl Store {
     fn read_newest(&self, request: &RangeRequest) -> Result<RangeResponse, StoreError> {
         let (shared, key) = (self.shared(), &request.key);
         shared.readers.served_another();
-        // Taken before the version: a version that is not newer is the newest up to this revision.
+        // Load the revision first: a cached version that is not newer is then known to be the newest at this revision.
         let revision = self.revision();
         let missed = match shared.heads.get(key) {
-            // A stale read must not return older data than a read before it.
+            // Serializable reads must be monotonic: another read may already have seen a revision that is written but
+            // not published.
             Ok(version)
                 if version.modified <= revision && (!request.serializable || shared.has_nothing_after(revision)) =>
             {
@@ -194,7 +199,7 @@ impl Store {
         self.noted(found)
     }
 
-    /// The same for long reads. `read` is run only once.
+    /// Like [`Self::read`], for reads known to be long. `read` runs only once.
     pub(crate) async fn read_long<T, F>(&self, read: F) -> Result<T, StoreError>
     where
         T: Send + 'static,
@@ -205,7 +210,7 @@ impl Store {
         self.noted(found)
     }
 
-    /// Reports damage that a read found, which ends the member, and passes the result on.
+    /// Reports corruption that a read found, which stops the member, and passes the result on.
     fn noted<T>(&self, found: Result<T, StoreError>) -> Result<T, StoreError> {
         if let Err(StoreError::Storage { source }) = &found {
             self.shared().engine.report(source);
@@ -247,7 +252,7 @@ impl Store {
         }
     }
 
-    /// Completes the header of an answer that was built from a view.
+    /// Completes the header of a response that was built from a view.
     pub(crate) fn fill(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.map_or(0, |header| header.revision);
         *header = self.header(revision);
@@ -292,7 +297,8 @@ fn encode_range(
     range::encode(view, request, at, &mut counted, draft).map_err(StoreError::storage)
 }
 
-/// The revision to read at: the current one, unless another was asked for that exists and is not compacted.
+/// The revision to read at: the current one for 0 or less, otherwise the requested one, which must be neither in the
+/// future nor compacted.
 pub(crate) fn readable(view: &dyn Source, revision: i64) -> Result<i64, StoreError> {
     match revision {
         ..=0 => Ok(view.revision()),

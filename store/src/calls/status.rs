@@ -6,7 +6,7 @@ use crate::consensus::Standing;
 use crate::metrics::Readings;
 use crate::store::Store;
 
-/// The member as it is now.
+/// The current status of a member.
 #[derive(Clone, Debug)]
 pub struct StoreStatus {
     pub cluster_id: u64,
@@ -21,7 +21,7 @@ pub struct StoreStatus {
 }
 
 impl Store {
-    /// The member as it is now.
+    /// Returns the current status of this member.
     pub fn status(&self) -> StoreStatus {
         let (db_size, db_size_in_use) = self.shared().engine.current().size();
         StoreStatus {

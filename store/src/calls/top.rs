@@ -29,7 +29,7 @@ impl Store {
         Ok(TopResponse { revision: self.revision(), member_id: self.options().member_id, ..answer })
     }
 
-    /// Counts keys and bytes in a task, which ends when nobody has called [`Store::top`] for a while.
+    /// Counts keys and bytes in a task, which ends when [`Store::top`] has not been called for a while.
     fn count_for_top(&self) {
         // The count runs as the member itself, so it does not use up the caller's share.
         let store = Store::own(Arc::clone(self.shared()));

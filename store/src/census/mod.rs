@@ -1,12 +1,14 @@
-//! The census: counts the keys of an interval without reading each. Lists with a limit and requests for a count need the number.
+//! The census: counts the keys of an interval without reading each one. Ranges with a limit or `count_only` need that
+//! number.
 //!
-//! The key space is divided into buckets of a few hundred living keys. A count adds up the buckets that lie within the interval, and reads
-//! only the parts of the two buckets at its ends. A bucket is first counted when a request needs it. Each reader shares the count of a
-//! bucket at once, so that concurrent requests divide the work. From then on the apply thread reports every created and deleted key. The
-//! latest of these reports are kept, to count at recent revisions.
+//! The key space is divided into buckets of a few hundred live keys. A count adds up the buckets that lie within the
+//! interval, and reads only the parts of the two buckets at its ends. A bucket is first counted when a request needs
+//! it. Each reader shares the count of a bucket at once, so that concurrent requests divide the work. From then on the
+//! apply thread reports every created and deleted key. The latest of these reports are kept, to count at recent
+//! revisions.
 //!
-//! Always holds: the number of a counted bucket is that of the newest reported revision. An answer equals what a scan at its revision would
-//! count, or there is none. Applying never depends on the census (I4).
+//! Always holds: a counted bucket holds its count at the newest reported revision. A result equals what a scan at its
+//! revision would count, or there is none. Applying never depends on the census (I4).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -112,8 +114,8 @@ impl Census {
         }
     }
 
-    /// Number of keys in `interval` at revision `at`. `None` if only a scan can tell, or if the read was interrupted; the next request uses
-    /// what was counted by then.
+    /// Number of keys in `interval` at revision `at`. `None` if it takes a full scan, or if the read was interrupted;
+    /// the next request reuses the buckets counted so far.
     pub fn count(
         &self,
         source: &dyn Source,

@@ -36,7 +36,7 @@ impl World {
         self.count_in(&self.history, interval, at)
     }
 
-    /// Counts in another state than the census was told of, which shows what is read.
+    /// Counts in a state that differs from the one reported to the census, which shows which keys are read.
     fn count_in(&self, history: &History, interval: &Interval, at: i64) -> Option<i64> {
         self.census.count(history, &|| false, interval, at).expect("no error")
     }

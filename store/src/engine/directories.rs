@@ -1,6 +1,7 @@
-//! The directories of the state database: one for each generation, and the file that says which counts.
+//! The directories of the state database: one for each generation, and the file that names the current one.
 //!
-//! Always holds: `CURRENT` names the directory in use. It changes only by an atomic rename, after the new directory is complete and synced.
+//! Always holds: `CURRENT` names the directory in use. It changes only by an atomic rename, after the new directory is
+//! complete and synced.
 
 use std::fs::{self, File};
 use std::io;

@@ -46,7 +46,7 @@ pub(crate) const STATE_KEY: &[u8] = b"state";
 pub(crate) const MEMBERSHIP_KEY: &[u8] = b"membership";
 /// Prefix of members' names and URLs; the id follows, big-endian.
 pub(crate) const MEMBER_PREFIX: &[u8] = b"member/";
-/// Prefix of members that get a vote once they have caught up; the id follows, big-endian.
+/// Key prefix of learners that are promoted once they have caught up; the id follows, big-endian.
 pub(crate) const EXPECTED_PREFIX: &[u8] = b"voter/";
 pub(crate) const SCRUBBED_KEY: &[u8] = b"scrubbed";
 
@@ -88,7 +88,7 @@ pub(crate) struct Engine {
     root: PathBuf,
     options: EngineOptions,
     current: ArcSwap<Generation>,
-    /// The damage that was found; nothing may be read after it.
+    /// The first corruption that was found; nothing may be read after it.
     failed: watch::Sender<Option<String>>,
 }
 
@@ -127,7 +127,8 @@ impl Engine {
         Ok(Self { root: root.to_owned(), options, current, failed: watch::Sender::new(None) })
     }
 
-    /// Ends the member after a read found damage or the disk failed (I4): data that was read before may be damaged, too.
+    /// Stops the member after a read found corruption or the disk failed (I4): data that was read before may be
+    /// corrupt, too.
     pub fn report(&self, error: &io::Error) {
         if !matches!(error.kind(), io::ErrorKind::Other | io::ErrorKind::InvalidData) {
             return;
@@ -181,7 +182,7 @@ impl Generation {
             return Err(no_database(&dir));
         }
         db_options.create_if_missing(fresh);
-        // An interrupted first start may have created only some of the families. Rows without a state record are refused by the caller.
+        // An interrupted first start may have created only some of the families. Rows without a state record are rejected by the caller.
         db_options.create_missing_column_families(make);
         if options.simulated {
             let changed = db_options.get_options_from_string("avoid_flush_during_shutdown=true");
@@ -342,7 +343,8 @@ impl Generation {
         FAMILIES.iter().filter_map(bytes).sum()
     }
 
-    /// Gives memory back after much was deleted: its blocks stay in the cache until others need the room, which may never be.
+    /// Shrinks the block cache after mass deletes: blocks of deleted data stay cached until others evict them, which
+    /// may never happen.
     pub fn age_blocks(&self) {
         let (mut blocks, most) = (self.blocks.0.clone(), self.blocks.1);
         let live = usize::try_from(self.size().1).unwrap_or(usize::MAX);
@@ -453,7 +455,8 @@ fn damaged(error: dbfiles::FilesError) -> io::Error {
     }
 }
 
-/// Adds Bloom filters over user keys: every create asks whether its key exists, and the filter answers most of these without a read.
+/// Adds Bloom filters over user keys: every create checks whether its key exists, and the filter decides most of these
+/// checks without a read.
 fn find_keys_by_filter(family: &mut Options) {
     let transform = SliceTransform::create(
         "pintle.user-key",

@@ -1,10 +1,10 @@
-//! Memory of large answers. An answer stays in memory until its client has taken it, so a client that requests much and takes nothing could
-//! fill a member's memory.
+//! Memory accounting for large responses. A response stays in memory until its client has read it, so a client that
+//! requests much and reads nothing could exhaust a member's memory.
 //!
-//! Always holds: all waiting answers together have at most [`limits::ANSWERS_BYTES`], those of one connection at most
-//! [`limits::ANSWERS_BYTES_OF_ONE`]; an answer that was built again after a wait may be slightly larger. A request for more waits, without
-//! holding its answer, and is refused if no memory is free in time. A connection that does not take its answer in time is closed, much
-//! earlier if it takes nothing while others wait.
+//! Always holds: all unsent responses together take at most [`limits::ANSWERS_BYTES`], those of one connection at most
+//! [`limits::ANSWERS_BYTES_OF_ONE`]; a response that was rebuilt after a wait may be slightly larger. A request that
+//! needs more waits, without holding its response, and is rejected if no memory is free in time. A connection that does
+//! not read its response in time is closed, much earlier if it reads nothing while others wait.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Client {
     }
 }
 
-/// The memory of one answer, free again once all clones are dropped.
+/// The memory of one response, free again once all clones are dropped.
 #[derive(Clone)]
 pub(super) struct Reserved {
     _room: Arc<(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>, DropGuard)>,
@@ -48,13 +48,13 @@ pub(super) struct Reserved {
 }
 
 impl Reserved {
-    /// Records that the client took a part of the answer.
+    /// Records that the client read a part of the response.
     pub fn went_on(&self) {
         self.taken.now();
     }
 }
 
-/// When the client last took a part of an answer.
+/// When the client last read a part of a response.
 #[derive(Clone)]
 struct LastTaken(Arc<(Instant, AtomicU64)>);
 
@@ -74,7 +74,7 @@ impl LastTaken {
     }
 }
 
-/// Builds an answer and reserves its memory, of `bytes`. The answer's extensions hold the reservation. `make_one` only reads.
+/// Builds a response and reserves its memory, of `bytes`. The response's extensions hold the reservation. `make_one` only reads.
 pub(super) async fn respond<T, F>(
     store: &Store,
     client: Option<Client>,
@@ -89,7 +89,7 @@ where
     Ok(Response::from_parts(MetadataMap::new(), answer, extensions))
 }
 
-/// Builds an answer and reserves its memory, of `bytes`. The returned extensions hold the reservation. `make` may be called twice and must
+/// Builds a response and reserves its memory, of `bytes`. The returned extensions hold the reservation. `make` may be called twice and must
 /// not change anything.
 async fn make<T, F>(
     all: &Room,
@@ -111,7 +111,7 @@ where
     let (held, answer) = match futures::poll!(&mut held) {
         Poll::Ready(held) => (held, answer),
         Poll::Pending => {
-            drop(answer); // otherwise waiting requests would hold more memory than those that may
+            drop(answer); // otherwise waiting requests would hold memory outside the budget
             let held = clock::timeout(patience, held).await.map_err(|_| StoreError::Overloaded)?;
             (held, make().await?)
         }
@@ -121,7 +121,7 @@ where
 }
 
 async fn hold(all: &Room, client: Option<Client>, bytes: usize) -> Option<Reserved> {
-    // The connection's own share comes first: waiting for that keeps nobody else waiting.
+    // The connection's own budget comes first, because waiting for it blocks no other connection.
     let own = match &client {
         Some(client) => Some(client.room.take(bytes, limits::ANSWERS_BYTES_OF_ONE).await?),
         None => None,
@@ -134,13 +134,13 @@ async fn hold(all: &Room, client: Option<Client>, bytes: usize) -> Option<Reserv
     Some(Reserved { _room: Arc::new((shared, own, sent.drop_guard())), taken })
 }
 
-/// Waits until an answer is sent, and closes the connection of a client that does not take it.
+/// Waits until a response is sent, and closes the connection of a client that does not read it.
 async fn cut_off_if_stalled(all: Room, client: Client, bytes: usize, sent: CancellationToken, taken: LastTaken) {
     let deadline = clock::now() + limits::ANSWER_STALL + limits::ANSWER_MEBIBYTE * mebibytes(bytes);
     while clock::timeout(limits::ANSWER_LOOK, sent.cancelled()).await.is_err() {
         let in_the_way = all.is_wanted() && taken.ago() >= limits::ANSWER_IDLE;
         if in_the_way || clock::now() >= deadline {
-            tracing::debug!(bytes, "a client does not take its answer, and is cut off");
+            tracing::debug!(bytes, "closing the connection of a client that does not read its response");
             return client.stalled.cancel();
         }
     }
@@ -179,7 +179,7 @@ mod tests {
         let held = answer(&all, &first, 9 << 20, &made).await.unwrap();
         assert!(answer(&all, &second, limits::ANSWER_SMALL - 1, &made).await.unwrap().get::<Reserved>().is_none());
         let taking = tokio::spawn(async move {
-            // The client takes its answer slowly.
+            // The client takes its response slowly.
             for _ in 0..20 {
                 clock::sleep(Duration::from_secs(1)).await;
                 held.get::<Reserved>().unwrap().went_on();
@@ -205,7 +205,7 @@ mod tests {
             let stalled = idle.stalled.clone();
             tokio::spawn(async move {
                 stalled.cancelled().await;
-                drop(held); // closing the connection drops its answers
+                drop(held); // closing the connection drops its responses
             })
         };
         assert!(answer(&all, &other, 2 << 20, &made).await.is_ok());

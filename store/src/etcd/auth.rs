@@ -33,7 +33,7 @@ impl Auth {
     }
 }
 
-/// Implements the service. Calls that answer only a header are listed in a table, the others are written out.
+/// Implements the service. Calls that return only a header are listed in a table, the others are written out.
 macro_rules! service {
     (
         changes { $($call:ident($request:ident) -> $response:ident = |$store:ident, $asked:ident| $run:expr;)* }

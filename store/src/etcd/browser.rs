@@ -1,7 +1,8 @@
-//! Which web pages may use this member. A browser sends requests for any page that it shows, also to a store on the user's own machine.
+//! CORS, origin and host checks. A browser sends requests for any page that it shows, also to a store on the user's own
+//! machine.
 //!
-//! Always holds: a page is served only if its origin is this member's own or one of [`StoreOptions::origins`], whatever it asks for:
-//! JSON, gRPC, websockets. Clients that are no browsers send no `Origin`.
+//! Always holds: a web page is served only if its origin is this member's own or one of [`StoreOptions::origins`], for
+//! JSON, gRPC and websockets alike. Clients other than browsers send no `Origin`.
 
 use std::net::IpAddr;
 
@@ -23,7 +24,7 @@ const CORS: [(HeaderName, &str); 2] = [
     (header::ACCESS_CONTROL_ALLOW_HEADERS, "accept, content-type, authorization"),
 ];
 
-/// Adds to answers that the page may read them (CORS), and refuses hosts that this member does not answer for.
+/// Adds CORS headers for allowed origins, and rejects hosts that are not in the host whitelist.
 pub(super) async fn guard(State(store): State<Store>, request: Request, next: Next) -> Response {
     let options = store.options();
     if request.extensions().get::<OverTls>().is_none() && !answers_for(&options.hosts, request.headers()) {
@@ -44,7 +45,7 @@ pub(super) async fn guard(State(store): State<Store>, request: Request, next: Ne
     response
 }
 
-/// The refusal of a request that a foreign page sends.
+/// The rejection of a request from a foreign origin; `None` if the request is allowed.
 pub(super) fn refusal<B>(options: &StoreOptions, request: &axum::http::Request<B>) -> Option<Response> {
     let origin = request.headers().get(header::ORIGIN)?;
     if is_listed(&options.origins, origin) || is_own(options, origin, request) {
@@ -59,10 +60,11 @@ fn is_listed(origins: &[String], origin: &HeaderValue) -> bool {
     origins.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == origin.as_bytes())
 }
 
-/// Whether the page has the address that the request was sent to. Some libraries for websockets send such an origin, too.
+/// Whether the origin is the address that the request was sent to. Some websocket libraries send such an origin, too.
 ///
-/// In plain text that is not enough: a stranger's host name can be pointed at this member after its page was loaded. An address cannot, and
-/// neither can a name that this member was given.
+/// Without TLS that is not enough, because of DNS rebinding: an attacker's host name can be pointed at this member
+/// after the page was loaded. An IP address cannot be rebound, and neither can a name that this member was configured
+/// with.
 fn is_own<B>(options: &StoreOptions, origin: &HeaderValue, request: &axum::http::Request<B>) -> bool {
     let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()?.parse().ok());
     let Some(asked) = request.uri().authority().cloned().or(header) else { return false };
@@ -80,8 +82,8 @@ fn is_certain(options: &StoreOptions, host: &str) -> bool {
         || advertised.into_iter().any(|own| own.host().eq_ignore_ascii_case(host))
 }
 
-/// Whether this member answers for the requested host. Without a list it answers for all. A request without a host does not come from a
-/// browser.
+/// Whether the requested host is in the whitelist. An empty list allows all. A request without a host does not come
+/// from a browser.
 fn answers_for(hosts: &[String], headers: &HeaderMap) -> bool {
     if hosts.is_empty() || hosts.iter().any(|host| host == "*") {
         return true;

@@ -98,7 +98,7 @@ impl Sending {
         self.chunks = None;
         let mut trailers = HeaderMap::new();
         if status.add_header(&mut trailers).is_err() {
-            tracing::error!(code = ?status.code(), "a status that no trailer can tell");
+            tracing::error!(code = ?status.code(), "cannot encode the gRPC status as trailers");
             trailers.clear();
         }
         Frame::trailers(trailers)

@@ -1,7 +1,8 @@
-//! Limits cheap HTTP/2 frames that keep a member busy: pings and settings, each of which must be answered.
+//! Flood protection for HTTP/2 PING and SETTINGS frames, which are cheap to send but must each be acknowledged.
 //!
-//! gRPC clients send a ping for each data frame to measure bandwidth, and one every few seconds to check the connection; these are always
-//! accepted. Beyond them there is a bounded allowance, and a client that exceeds it is disconnected.
+//! gRPC clients send a ping for each data frame to measure bandwidth, and one every few seconds to check the
+//! connection; these are always accepted. Beyond them there is a bounded allowance, and a client that exceeds it is
+//! disconnected.
 
 use pintle_base::clock::{self, Instant};
 

@@ -38,11 +38,11 @@ pub struct Front {
 /// Settings of HTTP/2 connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Http2 {
-    /// Most concurrent streams of one connection.
+    /// Maximum concurrent streams of one connection.
     pub streams: u32,
     /// Silence after which a client is pinged.
     pub ping_after: Duration,
-    /// Time for the answer to a ping; without one the connection is closed.
+    /// Timeout of a ping, after which the connection is closed.
     pub ping_answer: Duration,
 }
 
@@ -69,7 +69,7 @@ impl Http2 {
 /// The service of a port.
 #[derive(Clone)]
 pub(super) struct PortService {
-    /// The store, whose options say which web pages are served. `None` where every request is refused anyway.
+    /// The store, whose options say which web pages are served. `None` where every request is rejected anyway.
     store: Option<Store>,
     kv: Option<Direct>,
     others: Router,
@@ -78,7 +78,7 @@ pub(super) struct PortService {
 impl Front {
     /// A port with gRPC. `others` also serves KV, for the JSON gateway.
     pub(super) fn with_kv(store: &Store, kv: KvServer<Kv>, others: Router) -> Self {
-        // Encoded answers replace the empty ones here, within the layers that count bytes.
+        // Encoded responses replace the empty ones here, within the layers that count bytes.
         let body: AxumBody = |response| unpacked(response.map(Body::new));
         let kv = MapResponseLayer::new(body).layer(kv);
         let kv = GateLayer { store: store.clone() }.layer(kv);
@@ -91,7 +91,7 @@ impl Front {
         PortService { store: Some(store.clone()), kv: None, others }.into()
     }
 
-    /// The same with other settings of HTTP/2.
+    /// Returns this front with other HTTP/2 settings.
     #[must_use]
     pub fn with_http2(self, http2: Http2) -> Self {
         Self { http2, ..self }

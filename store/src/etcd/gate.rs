@@ -1,7 +1,7 @@
-//! Authentication and coarse authorization of gRPC calls, before a service sees them.
+//! The auth interceptor: authentication and coarse authorization of gRPC calls, before a service sees them.
 //!
-//! Always holds: a call that is not in the table is for administrators only. Permissions on keys are checked by the store, which knows what
-//! a request touches.
+//! Always holds: a call that is not in the table is for administrators only. Permissions on keys are checked by the
+//! store, which knows the keys that a request touches.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -149,7 +149,7 @@ impl Store {
 fn admit(store: &Store, path: &str) -> Result<(), StoreError> {
     match rule(path) {
         Rule::Open => Ok(()),
-        // The store refuses in etcd's order: first invalid requests, then forbidden ones.
+        // The store rejects in etcd's order: first invalid requests, then forbidden ones.
         Rule::User if JUDGED_LATER.iter().any(|service| path.starts_with(service)) => Ok(()),
         Rule::User => store.permitted(|_| Ok(())),
         Rule::Root => store.permitted(Grant::administer),
@@ -175,7 +175,7 @@ fn actor(store: &Store, request: &Request<Body>) -> Actor {
 
 fn token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get("token").or_else(|| headers.get(header::AUTHORIZATION))?;
-    let text = value.to_str().unwrap_or_default(); // an unreadable value is no valid token, so it is refused
+    let text = value.to_str().unwrap_or_default(); // an unreadable value is no valid token, so it is rejected
     Some(text.strip_prefix("Bearer ").unwrap_or(text))
 }
 

@@ -1,4 +1,5 @@
-//! `grpc.health.v1.Health`. Only the whole server, named by the empty string, is registered. It is serving whenever it answers.
+//! `grpc.health.v1.Health`. Only the whole server, named by the empty string, is registered. Its status is always
+//! `SERVING`.
 
 use std::pin::Pin;
 

@@ -53,7 +53,7 @@ pub(super) fn routes(store: Store) -> Router {
         .with_state(store)
 }
 
-/// Answers unknown paths: gRPC clients learn which service is missing, others get a 404.
+/// Handles unknown paths: gRPC clients get `Unimplemented` with the name of the service, others a 404.
 pub(super) async fn nothing(request: axum::extract::Request) -> Response {
     let is_grpc = |kind: &header::HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
     if !request.headers().get(header::CONTENT_TYPE).is_some_and(is_grpc) {

@@ -52,7 +52,7 @@ impl KvService for Kv {
         let answer = match answer {
             RangeAnswer::Whole(answer) => answer,
             RangeAnswer::Pieces(pieces) => {
-                extensions.insert(pieces); // the encoded answer replaces the empty one on its way out
+                extensions.insert(pieces); // the encoded response replaces the empty one on its way out
                 RangeResponse::default()
             }
         };

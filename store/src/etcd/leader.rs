@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use crate::shared::Leadership;
 use crate::store::Store;
 
-/// Refuses a call that requires a leader while there is none.
+/// Rejects a call that requires a leader while there is none.
 pub(super) fn require(store: &Store, metadata: &MetadataMap) -> Result<(), Status> {
     if is_wanted(metadata) && store.published().leader.is_none() { Err(none()) } else { Ok(()) }
 }

@@ -46,7 +46,7 @@ impl LeaseService for Lease {
 
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
 
-    /// Sends one answer per request, in order.
+    /// Sends one response per request, in order.
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,

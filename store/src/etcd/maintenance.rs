@@ -109,7 +109,7 @@ impl MaintenanceService for Maintenance {
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {
         self.store.move_leader(request.into_inner().target_id).await?;
-        // etcd's answer has no header either, and its clients check that.
+        // etcd's response has no header either, and its clients check that.
         Ok(Response::new(MoveLeaderResponse { header: None }))
     }
 

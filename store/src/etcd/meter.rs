@@ -1,4 +1,5 @@
-//! Counts gRPC calls, their results, messages and bytes. Refusals of the transport itself get etcd's words on the way.
+//! gRPC server metrics: counts calls, their results, messages and bytes. It also rewrites the transport's own errors to
+//! etcd's texts.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -126,10 +127,10 @@ where
         let Ok(response) = task::ready!(this.inner.poll(context));
         let mut response = oversized::reworded(response);
         let Some(mut ending) = this.ending.take() else { return Poll::Ready(Ok(response)) };
-        ending.tell(response.headers()); // a call that was refused without a body has its status in the headers
+        ending.tell(response.headers()); // a call that was rejected without a body has its status in the headers
         let (held, mut tally) = (response.extensions_mut().remove::<Reserved>(), Tally::default());
         let sent = move |frame: &Frame<Bytes>| {
-            held.iter().for_each(Reserved::went_on); // also keeps the answer's memory reserved until everything is sent
+            held.iter().for_each(Reserved::went_on); // also keeps the response's memory reserved until everything is sent
             let metrics = ending.store.metrics();
             metrics.counters.sent.inc_by(bytes_of(frame) as u64);
             metrics.calls.sent(ending.call, frame.data_ref().map_or(0, |data| tally.count(data)));

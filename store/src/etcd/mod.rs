@@ -1,6 +1,7 @@
-//! The etcd v3 front: gRPC services and HTTP endpoints over a [`Store`]. The client port of a member serves [`router`].
+//! The etcd v3 API: gRPC services and HTTP endpoints over a [`Store`]. The client port of a member serves [`router`].
 //!
-//! Each service has a file. Unknown methods and services answer `Unimplemented`. The store makes the header of every answer (I7).
+//! Each service has a file. Unknown methods and services return `Unimplemented`. The store builds the header of every
+//! response (I7).
 
 pub(crate) mod answers;
 mod auth;
@@ -54,7 +55,7 @@ use crate::limits;
 use crate::store::Store;
 pub use crate::version::{CLUSTER_VERSION, VERSION};
 
-/// As in etcd, answers have no limit: a range is sent whole.
+/// As in etcd, responses have no limit: a range is sent whole.
 const SEND_BYTES: usize = i32::MAX as usize;
 
 /// The service of a client port: gRPC, JSON gateway, health, version, metrics.
@@ -86,7 +87,7 @@ fn json(store: &Store, grpc: &axum::Router) -> axum::Router {
     if options.json_gateway { gateway::routes(grpc, options.request_bytes) } else { axum::Router::new() }
 }
 
-/// What web pages may read, with the headers that let them.
+/// Wraps `routes` in the CORS and host whitelist middleware.
 fn guarded(store: &Store, routes: axum::Router) -> axum::Router {
     routes.layer(axum::middleware::from_fn_with_state(store.clone(), browser::guard))
 }
@@ -127,13 +128,14 @@ fn acting<T>(store: &Store, request: &Request<T>) -> Store {
     store.acting_for(extensions.get().cloned().unwrap_or(Actor::Anonymous), extensions.get().copied())
 }
 
-/// Refuses calls that a learner does not serve; it answers only stale reads and its status.
+/// Rejects calls that a learner does not serve; it serves only serializable reads and its status.
 fn require_voter(store: &Store) -> Result<(), Status> {
     let standing = store.published();
     if !standing.learner {
         return Ok(());
     }
-    // A founder has no vote before it has a leader, nor before it has heard from that who the members are. Its clients are asked to retry.
+    // A founding member looks like a learner until it has a leader and has received the membership from it. Its clients
+    // get a retryable error.
     let me = store.options().member_id;
     match standing.leader.is_some() && store.members().iter().any(|member| member.id == me && member.learner) {
         true => Err(Status::new(Code::FailedPrecondition, "etcdserver: rpc not supported for learner")),

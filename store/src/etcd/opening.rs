@@ -1,5 +1,5 @@
-//! Limits what a connection may do before its protocol sees any data: the first bytes, which tell HTTP/1 from HTTP/2, must arrive in time,
-//! HTTP/2 clients must not flood, and no client may occupy its thread.
+//! Guards a connection below its protocol: the first bytes, which distinguish HTTP/1 from HTTP/2, must arrive in time,
+//! HTTP/2 clients must not flood, and no client may monopolize its thread.
 //!
 //! The server library waits for the first bytes without a deadline; the timeouts of both protocols begin after them.
 
@@ -29,7 +29,8 @@ pub(super) struct Opening<S> {
     pause: Option<BoxFuture<'static, ()>>,
 }
 
-/// Shared between a connection and its stream: how much may be read in one turn, and whether the client is slowed down.
+/// Read pacing, shared between a connection and its stream: how much may be read in one turn, and whether the client is
+/// throttled.
 #[derive(Clone, Default)]
 pub(super) struct Pace(Arc<Reading>);
 
@@ -52,7 +53,7 @@ impl Pace {
         self.0.left.store(usize::MAX, Ordering::Relaxed);
     }
 
-    /// Records an answered request. A client that mostly sends undecodable requests is read slowly.
+    /// Records a completed request. A client that mostly sends undecodable requests is throttled.
     pub fn answered(&self, readable: bool) {
         let unreadable = &self.0.unreadable;
         let count = unreadable.load(Ordering::Relaxed);
@@ -75,7 +76,7 @@ enum Spoken {
 }
 
 impl<S> Opening<S> {
-    /// `pace` must be told when a turn of the connection begins.
+    /// Wraps `stream`. The caller must call [`Pace::begin`] at the start of each turn of the connection.
     pub fn new(stream: S, pace: Pace) -> Self {
         let spoken = Spoken::NotTold(0, clock::sleep(limits::HEADERS).boxed());
         Self { stream, spoken, pace, pause: None }

@@ -50,7 +50,7 @@ impl OperationsService for Operations {
     }
 
     async fn top(&self, request: Request<TopRequest>) -> Result<Response<TopResponse>, Status> {
-        // Learners answer this, too: the numbers are this member's own.
+        // Learners serve this, too: the numbers are this member's own.
         let (store, request) = (acting(&self.store, &request), request.into_inner());
         Ok(Response::new(store.top(request).await?))
     }

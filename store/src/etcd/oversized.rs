@@ -1,5 +1,5 @@
-//! Requests that are too large or nested too deeply are refused by the transport, before a service sees them. Clients recognise these
-//! errors by their text, so the refusal gets etcd's code and text here.
+//! Requests that are too large or nested too deeply are rejected by the transport, before a service sees them. Clients recognise these
+//! errors by their text, so the rejection gets etcd's code and text here.
 
 use axum::http::HeaderValue;
 use axum::response::Response;
@@ -8,7 +8,7 @@ use tonic::Code;
 const STATUS: &str = "grpc-status";
 const MESSAGE: &str = "grpc-message";
 
-/// Replaces the transport's refusal, and leaves all other answers unchanged.
+/// Replaces the transport's rejection, and leaves all other responses unchanged.
 pub(super) fn reworded(mut response: Response) -> Response {
     let code = response.headers().get(STATUS).map(|code| Code::from_bytes(code.as_bytes()));
     let words = response.headers().get(MESSAGE).and_then(|text| text.to_str().ok());
@@ -35,7 +35,7 @@ fn too_large(encoded: &str) -> Option<HeaderValue> {
     HeaderValue::from_str(&words.replace(' ', "%20")).ok()
 }
 
-/// Only some fifty nested transactions are so deep. etcd refuses those for their number of operations, which is limited to 128.
+/// Only some fifty nested transactions are so deep. etcd rejects those for their number of operations, which is limited to 128.
 fn too_deep(encoded: &str) -> Option<HeaderValue> {
     let refused = encoded.replace("%20", " ").ends_with("recursion limit reached");
     refused.then(|| HeaderValue::from_static("etcdserver:%20too%20many%20operations%20in%20txn%20request"))

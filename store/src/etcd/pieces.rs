@@ -1,4 +1,4 @@
-//! Sends answers that are encoded before tonic sees them, in pieces or as a stream. They replace the empty answers that their calls
+//! Sends responses that are encoded before tonic sees them, in pieces or as a stream. They replace the empty responses that their calls
 //! returned.
 
 use std::convert::Infallible;
@@ -17,7 +17,7 @@ use crate::mvcc::pieces::Pieces;
 /// Largest message, as in etcd.
 const MESSAGE_BYTES: usize = i32::MAX as usize;
 
-/// Replaces the body of a response by the encoded answer in its extensions, if there is one.
+/// Replaces the body of a response by the encoded response in its extensions, if there is one.
 pub(super) fn unpacked(mut response: Response<Body>) -> Response<Body> {
     if let Some(chunks) = response.extensions_mut().remove::<Chunks>() {
         return response.map(|_| chunks.into_body());

@@ -82,7 +82,7 @@ pub async fn serve(
     serve_within(Arc::new(Semaphore::new(limits::CONNECTIONS)), front, listener, tls, stop).await
 }
 
-/// The same with at most as many connections as `slots` allows.
+/// Like [`serve`], with at most as many connections as `slots` allows.
 ///
 /// Boxed, or the crate that awaits it would compile the server again, with its own optimisation level.
 pub(crate) fn serve_within(
@@ -117,7 +117,7 @@ async fn accept_connections(
                 Err(source) => return Err(ServeError::Accept { source }),
             },
         };
-        // Full: closing the connection tells the client.
+        // At the connection limit, the new connection is closed.
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
         let client = Client::new(slot);
         let (front, tls, stop) = (front.clone(), tls.clone(), stop.clone());
@@ -133,7 +133,7 @@ async fn accept_connections(
     Ok(())
 }
 
-/// Serves a client in plain text whose connection came about elsewhere, until it ends or `stop`.
+/// Serves a plain-text connection that was established elsewhere, until it ends or `stop` is cancelled.
 pub async fn serve_connection<S>(front: Front, stream: S, stop: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -167,7 +167,7 @@ async fn connection(front: Front, stream: TcpStream, known: ConnectionInfo, tls:
     }
 }
 
-/// Lets a client read the TLS alert that explains the refusal. The client has sent its first request by now. Closing a connection with
+/// Lets a client read the TLS alert that explains the rejection. The client has sent its first request by now. Closing a connection with
 /// unread data resets it, and the client would lose the alert.
 async fn linger(mut stream: TcpStream) {
     let drained = async {
@@ -183,7 +183,7 @@ async fn linger(mut stream: TcpStream) {
     let _ = clock::timeout(limits::LINGER, drained).await; // the connection ends in any case
 }
 
-/// Answers every request with etcd's "permission denied", for gRPC or HTTP.
+/// Rejects every request with etcd's "permission denied", for gRPC or HTTP.
 fn refusing() -> Router {
     Router::new().fallback(async |headers: HeaderMap| {
         let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -260,7 +260,8 @@ where
     }
 }
 
-/// Whether the request of this answer could be decoded. tonic answers "internal" if not; the gateway adds [`Unreadable`].
+/// Whether the request behind this response could be decoded. If not, tonic returns `Internal`, and the gateway adds
+/// [`Unreadable`].
 fn is_readable(response: &Response<Body>) -> bool {
     let internal = response.headers().get("grpc-status").is_some_and(|code| code == "13");
     !internal && response.extensions().get::<Unreadable>().is_none()

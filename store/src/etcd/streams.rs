@@ -1,7 +1,7 @@
 //! Runs the requests of a connection within the task of the connection.
 //!
 //! A task per request would cost a spawn and a wake-up each, and a client with thousands of requests would get thousands of turns for each
-//! one of others. Long ranges are read and encoded elsewhere (`crate::readers`). JSON and large answers of transactions are made here, and
+//! one of others. Long ranges are read and encoded elsewhere (`crate::readers`). JSON and large responses of transactions are made here, and
 //! delay the other requests of their connection.
 
 use std::future::Future;

@@ -23,7 +23,7 @@ fn counted(body: Body, account: Arc<Account>) -> Body {
 }
 
 pin_project! {
-    /// An answer whose bytes are charged.
+    /// A response whose bytes are charged.
     pub(super) struct Paying<F> {
         #[pin]
         inner: F,

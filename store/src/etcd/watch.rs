@@ -1,7 +1,8 @@
 //! `etcdserverpb.Watch`: many watches on one stream.
 //!
-//! A session is one state machine that the transport polls: it takes requests and batches of its feed, and returns answers. A progress
-//! notification follows all events it covers, in the same queue (I8).
+//! A session is one state machine that the transport polls: it takes requests and batches of its feed, and returns
+//! responses. A progress notification follows all events it covers, in the same queue (I8): a client resumes after the
+//! notified revision, so an event sent later would be lost on a reconnect.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use crate::watch::{Feed, Filters, Selector, SharedEvent, WatchBatch, WatchOption
 /// Field number of `events` in `etcdserverpb.WatchResponse`, the last field.
 const EVENTS: u32 = 11;
 
-/// Watch id in answers about the whole stream, or about a watch that was never created.
+/// Watch id in responses about the whole stream, or about a watch that was never created.
 const NO_WATCH: i64 = -1;
 
 pub(super) struct Watch {
@@ -45,14 +46,14 @@ impl Watch {
 
 #[tonic::async_trait]
 impl WatchService for Watch {
-    /// Always empty: the encoded answers take its place, see [`Chunks`].
+    /// Always empty: the encoded responses take its place, see [`Chunks`].
     type WatchStream = stream::Empty<Result<WatchResponse, Status>>;
 
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
         leader::require(&self.store, request.metadata())?;
         require_voter(&self.store)?;
         let leader_lost = leader::lost(&self.store, request.metadata());
-        // Boxed, because the session is moved with every answer.
+        // Boxed, because the session is moved with every response.
         let session = Box::new(Session::new(acting(&self.store, &request), leader_lost));
         session.store.metrics().watch_streams.fetch_add(1, Ordering::Relaxed);
         let requests = request.into_inner();
@@ -83,7 +84,7 @@ struct Session {
     reports: VecDeque<(i64, i64)>,
     /// The client sends no more requests. Its watches go on.
     half_closed: bool,
-    /// The error that ends the stream after the remaining answers.
+    /// The error that ends the stream after the remaining responses.
     failure: Option<Status>,
     over: bool,
 }
@@ -123,7 +124,7 @@ impl Session {
         }
     }
 
-    /// The next answers; `None` once the client closed the stream.
+    /// The next responses; `None` once the client closed the stream.
     async fn next(&mut self, requests: &mut Streaming<WatchRequest>) -> Option<Result<Bytes, Status>> {
         loop {
             if !self.answers.is_empty() {
@@ -183,7 +184,7 @@ impl Session {
             progress_notify: false,
         };
         let duplicate = request.watch_id != 0 && self.ids.contains_key(&request.watch_id);
-        // As in etcd, an impossible request is refused before permissions are checked.
+        // As in etcd, an impossible request is rejected before permissions are checked.
         let made = if request.start_revision < 0 {
             Err(WatchError::Compacted { compact_revision: 0 }.to_string())
         } else if let Err(reason) = self.permitted(&options) {
@@ -209,7 +210,7 @@ impl Session {
         self.answer(&WatchResponse { header, watch_id, created: true, ..WatchResponse::default() });
     }
 
-    /// Watching needs permission to read. The refusal has the text of a printed gRPC status, as in etcd.
+    /// Watching needs permission to read. The rejection has the text of a printed gRPC status, as in etcd.
     fn permitted(&self, options: &WatchOptions) -> Result<(), String> {
         let permitted = self.store.permitted(|grant| grant.read(&options.interval()));
         permitted.map_err(|error| format!("rpc error: code = {:?} desc = {error}", error.code()))
@@ -236,7 +237,7 @@ impl Session {
         id
     }
 
-    /// As in etcd, an unknown id gets no answer.
+    /// As in etcd, an unknown id gets no response.
     fn cancel(&mut self, watch_id: i64) {
         if let Some(feed_id) = self.ids.remove(&watch_id) {
             self.slots.remove(&feed_id);
@@ -340,7 +341,7 @@ impl Session {
     }
 }
 
-/// Estimated bytes of a batch in an answer.
+/// Estimated bytes of a batch in a response.
 fn size(batch: &WatchBatch) -> usize {
     batch.events.iter().map(|event| limits::KV_OVERHEAD + event.encoded_len()).sum()
 }
@@ -352,7 +353,7 @@ fn filters(filters: &[i32]) -> Filters {
     }
 }
 
-/// Encodes the events, the last field of an answer.
+/// Encodes the events, the last field of a response.
 fn encode(events: &[SharedEvent], out: &mut BytesMut) {
     for event in events {
         encode_key(EVENTS, WireType::LengthDelimited, out);

@@ -14,7 +14,7 @@ use super::model::{Model, shown};
 use crate::{check, limits};
 
 const TERM: u64 = 3;
-/// Most levels of nested transactions in generated commands.
+/// Maximum levels of nested transactions in generated commands.
 const DEPTH: u32 = 2;
 const KEYS: [&[u8]; 6] = [b"a", b"a\0", b"ab", b"b", b"b\xff", b"c"];
 

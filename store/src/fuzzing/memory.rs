@@ -105,7 +105,7 @@ impl Memory {
         plan.replies
     }
 
-    /// The living keys at a revision.
+    /// The live keys at a revision.
     pub fn state(&self, at: i64) -> Vec<KeyValue> {
         let mut found = Vec::new();
         let everything = Interval::From(Bytes::new());

@@ -22,7 +22,7 @@ impl Call {
         CALLS.get(path).copied()
     }
 
-    /// Whether the call should be answered at once. Locks and elections wait by design.
+    /// Whether the call is expected to return quickly. Locks and elections wait by design.
     pub fn is_quick(self) -> bool {
         METHODS.get(self.at).is_some_and(|method| method.kind == "unary" && method.service.starts_with("etcdserverpb."))
     }
@@ -56,11 +56,11 @@ impl Calls {
             registered(registry, IntCounterVec::new(Opts::new(name, help), labels)?)
         };
         let call = ["grpc_type", "grpc_service", "grpc_method"];
-        let started = vector("grpc_server_started_total", "Calls that were begun.", &call)?;
+        let started = vector("grpc_server_started_total", "gRPC calls started.", &call)?;
         let received = vector("grpc_server_msg_received_total", "Messages received.", &call)?;
         let sent = vector("grpc_server_msg_sent_total", "Messages sent.", &call)?;
         let answer = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let handled = vector("grpc_server_handled_total", "Calls that were answered, by the answer's code.", &answer)?;
+        let handled = vector("grpc_server_handled_total", "gRPC calls completed, by status code.", &answer)?;
         let counted = METHODS.iter().map(|Method { kind, service, method }| {
             let of = |vector: &IntCounterVec| vector.with_label_values(&[*kind, service, method]);
             Counted {
@@ -71,7 +71,7 @@ impl Calls {
                 handled: CODES.map(|(_, code)| handled.with_label_values(&[*kind, service, method, code])),
             }
         });
-        let help = "Requests, by the version that the client says it has.";
+        let help = "Requests by client API version.";
         Ok(Self {
             counted: counted.collect(),
             versions: Versions {

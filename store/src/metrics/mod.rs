@@ -55,7 +55,7 @@ pub(crate) struct Metrics {
     not_promoted: IntCounterVec,
     broken_streams: IntCounterVec,
     collectors: Collectors,
-    /// Locked while the text is made: two requests at once must not clear each other's alarms.
+    /// Locked while rendering: two concurrent scrapes must not clear each other's alarms.
     rendering: Mutex<()>,
     pub pending: AtomicU64,
     pub watch_streams: AtomicU64,
@@ -102,12 +102,12 @@ impl Metrics {
             checks: gauges("etcd_server_healthcheck", "Whether a check succeeded last.", &check)?,
             checked: counters(
                 "etcd_server_healthchecks_total",
-                "Checks, by how they ended.",
+                "Health checks by result.",
                 &["type", "name", "status"],
             )?,
             not_promoted: counters(
                 "etcd_server_learner_promote_failures",
-                "Members that may not vote yet.",
+                "Failed learner promotions.",
                 &["Reason"],
             )?,
             broken_streams: counters(
@@ -160,7 +160,7 @@ impl Metrics {
         self.checked.with_label_values(&[of, name, if succeeded { "success" } else { "error" }]).inc();
     }
 
-    /// Records a learner that could not get its vote yet.
+    /// Records a failed promotion of a learner.
     pub fn not_promoted(&self, reason: &StoreError) {
         // Other reasons may hold any text, which must not become a label.
         let reason = match reason {
@@ -188,7 +188,7 @@ impl Metrics {
         }
         let mut text = Vec::new();
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {
-            tracing::warn!(%error, "measurements cannot be told");
+            tracing::warn!(%error, "failed to encode metrics");
         }
         String::from_utf8(text).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Metrics whose values are read when a client requests them.
+//! Metrics whose values are read at scrape time.
 
 use pintle_proto::store_v1::Alarm;
 use prometheus::{Counter, Gauge, Registry};
@@ -62,20 +62,20 @@ const fn counter(name: &'static str, help: &'static str, value: fn(&Readings) ->
 const METRICS: &[Metric] = &[
     gauge("etcd_server_has_leader", "Whether there is a leader.", |now| flag(now.standing.leader.is_some())),
     gauge("etcd_server_is_leader", "Whether this member leads.", |now| flag(now.standing.leading)),
-    gauge("etcd_server_is_learner", "Whether this member only learns.", |now| flag(now.standing.learner)),
+    gauge("etcd_server_is_learner", "Whether this member is a learner.", |now| flag(now.standing.learner)),
     gauge("etcd_server_proposals_committed_total", "Entries committed.", |now| number(now.standing.committed)),
     gauge("etcd_server_proposals_applied_total", "Entries applied.", |now| number(now.standing.applied)),
-    gauge("etcd_server_proposals_pending", "Proposals of this member that wait for an answer.", |now| {
+    gauge("etcd_server_proposals_pending", "Proposals of this member that are pending.", |now| {
         number(now.proposals_pending)
     }),
-    gauge("etcd_server_quota_backend_bytes", "Bytes beyond which nothing is taken in; 0 is no limit.", |now| {
+    gauge("etcd_server_quota_backend_bytes", "Space quota in bytes; 0 is no limit.", |now| {
         number(now.quota_bytes)
     }),
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes the data takes.", |now| number(now.db_size)),
     gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes that live data needs.", |now| number(now.db_size_in_use)),
     gauge("etcd_mvcc_db_open_read_transactions", "Long ranges that are being read.", |now| number(now.long_ranges)),
     gauge("etcd_disk_defrag_inflight", "Whether anything waits for defragmentation: never.", |_| 0.0),
-    gauge("etcd_debugging_mvcc_keys_total", "Keys that live.", |now| {
+    gauge("etcd_debugging_mvcc_keys_total", "Live keys.", |now| {
         now.keys.map_or(f64::NAN, |keys| number(keys.unsigned_abs()))
     }),
     gauge("etcd_debugging_mvcc_current_revision", "The revision.", |now| number(now.revision.unsigned_abs())),
@@ -95,7 +95,7 @@ const METRICS: &[Metric] = &[
         number(now.scrubbed_revision.unsigned_abs())
     }),
     gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", |now| number(now.watchers as u64)),
-    gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that read history, for they are behind.", |now| {
+    gauge("etcd_debugging_mvcc_slow_watcher_total", "Unsynced watchers, which read history to catch up.", |now| {
         number(now.watchers_behind as u64)
     }),
     gauge("etcd_debugging_mvcc_pending_events_total", "Events that wait to be sent.", |now| {

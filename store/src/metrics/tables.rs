@@ -48,10 +48,10 @@ measured! {
     puts: IntCounter = "etcd_mvcc_put_total", "Puts applied by this member.";
     deletes: IntCounter = "etcd_mvcc_delete_total", "Deletes of keys applied by this member.";
     ranges: IntCounter = "etcd_mvcc_range_total", "Ranges read by this member.";
-    txns: IntCounter = "etcd_mvcc_txn_total", "Transactions answered by this member.";
+    txns: IntCounter = "etcd_mvcc_txn_total", "Transactions served by this member.";
     hashes: Histogram = "etcd_mvcc_hash_duration_seconds" in (0.01, 15), "Time a hash of everything took.";
     hashes_at: Histogram = "etcd_mvcc_hash_rev_duration_seconds" in (0.01, 15), "Time a hash at a revision took.";
-    events: IntCounter = "etcd_debugging_mvcc_events_total", "Events that watches were told of.";
+    events: IntCounter = "etcd_debugging_mvcc_events_total", "Events sent to watchers.";
     put_bytes: IntGauge = "etcd_debugging_mvcc_total_put_size_in_bytes", "Bytes of keys and values put.";
     compactions: Histogram = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds" in (100.0, 14),
         "Milliseconds until a compaction's history was removed here.";
@@ -65,19 +65,19 @@ measured! {
         "Time until a snapshot was sent to a client.";
     leader_changes: IntCounter = "etcd_server_leader_changes_seen_total", "Leader changes seen.";
     proposals_failed: IntCounter = "etcd_server_proposals_failed_total",
-        "Proposals that were not logged, or whose answer was lost.";
+        "Proposals that were not logged, or whose response was lost.";
     slow_applies: IntCounter = "etcd_server_slow_apply_total", "Entries whose apply took longer than 100 ms.";
     slow_reads: IntCounter = "etcd_server_slow_read_indexes_total", "Read indexes that took longer than a second.";
     failed_reads: IntCounter = "etcd_server_read_indexes_failed_total", "Read indexes that no leader confirmed in time.";
     health_success: IntCounter = "etcd_server_health_success", "Health checks that succeeded.";
     health_failures: IntCounter = "etcd_server_health_failures", "Health checks that failed.";
-    promoted: IntCounter = "etcd_server_learner_promote_successes", "Members that learned and vote now, as this one was asked.";
+    promoted: IntCounter = "etcd_server_learner_promote_successes", "Successful learner promotions requested through this member.";
     installing: IntGauge = "etcd_server_snapshot_apply_in_progress_total", "1 while a leader's snapshot replaces the state.";
     leases_granted: IntCounter = "etcd_debugging_lease_granted_total", "Leases granted.";
     lease_ttls: Histogram = "etcd_debugging_lease_ttl_total" in (1.0, 24), "Seconds that leases were granted for.";
     leases_revoked: IntCounter = "etcd_debugging_lease_revoked_total", "Leases ended.";
-    leases_renewed: IntCounter = "etcd_debugging_lease_renewed_total", "Renewals of leases asked of this member.";
-    leases_expired: IntCounter = "etcd_debugging_server_lease_expired_total", "Leases that this member found over.";
+    leases_renewed: IntCounter = "etcd_debugging_lease_renewed_total", "Lease keep-alives received by this member.";
+    leases_expired: IntCounter = "etcd_debugging_server_lease_expired_total", "Leases that this member found expired.";
     audit_dropped: IntCounter = "pintle_store_audit_dropped_total", "Lines of the audit log that were dropped.";
     received: IntCounter = "etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.";
     sent: IntCounter = "etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.";

@@ -1,10 +1,12 @@
-//! The head index: the newest versions of recently used keys in memory, which spares writes and single-key reads a seek.
+//! The head index: an in-memory cache of the newest versions of recently used keys, which saves writes and single-key
+//! reads a seek.
 //!
 //! It is only a cache: a miss is read from the database, and no result depends on its contents (I4).
 //!
-//! Always holds: a cached version is the newest of its key up to the published revision, or newer. The apply thread stores its versions
-//! after the write and before it publishes the revision; readers use a version only if it is not newer than the published revision. A
-//! version that a reader found in the database is added only if nothing was set in its shard since the read began.
+//! Always holds: a cached version is the newest of its key up to the published revision, or newer. The apply thread
+//! stores its versions after the write and before it publishes the revision; readers use a version only if it is not
+//! newer than the published revision. A version that a reader found in the database is added only if nothing was set in
+//! its shard since the read began, because it could otherwise replace a newer one.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;

@@ -89,7 +89,7 @@ pub(crate) fn parse_revision(raw: &[u8]) -> Option<(i64, i64)> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Interval {
     Key(Bytes),
-    /// Keys from the first, without the second, which is greater.
+    /// The half-open range `[start, end)`; `end` is greater than `start`.
     Range(Bytes, Bytes),
     From(Bytes),
     Empty,
@@ -145,7 +145,7 @@ impl Interval {
     }
 }
 
-/// Keys from `from` on, to below `to` if there is one.
+/// The half-open range `[from, to)`; unbounded if `to` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     pub from: Bytes,

@@ -1,4 +1,4 @@
-//! Answers of large ranges, encoded in pieces by the thread that reads. The sending thread is never busy for long, and keys are copied only
+//! Responses to large ranges, encoded in pieces by the thread that reads. The sending thread is never busy for long, and keys are copied only
 //! once.
 
 use std::ops::ControlFlow;
@@ -11,10 +11,10 @@ use prost::encoding::{WireType, bool, encode_key, encode_varint, int64, message}
 use super::record::Row;
 use crate::limits;
 
-/// Initial buffer of an answer.
+/// Initial buffer of a response.
 const FIRST_BYTES: usize = 4 << 10;
 
-/// Most bytes before a key's message: tag and length.
+/// Maximum bytes before a key's message: tag and length.
 const HEAD_BYTES: usize = 8;
 
 /// Field numbers of `etcdserverpb.RangeResponse`.
@@ -30,7 +30,7 @@ pub(crate) struct Pieces {
     bytes: usize,
 }
 
-/// The answer to a range.
+/// The response to a range.
 pub(crate) enum RangeAnswer {
     Whole(RangeResponse),
     Pieces(Pieces),
@@ -47,7 +47,7 @@ impl RangeAnswer {
 }
 
 impl Pieces {
-    /// Encodes an answer. `pace` is called for every key and may stop it; the result is then useless.
+    /// Encodes a response. `pace` is called for every key and may stop it; the result is then useless.
     pub fn of(answer: RangeResponse, mut pace: impl FnMut(usize) -> ControlFlow<()>) -> Self {
         let mut draft = Draft::new(answer.header.as_ref());
         for kv in &answer.kvs {
@@ -69,7 +69,7 @@ impl Pieces {
     }
 }
 
-/// Builds an encoded answer in the order of its fields: header, keys as they are read, and the fields known only at the end.
+/// Builds an encoded response in the order of its fields: header, keys as they are read, and the fields known only at the end.
 pub(crate) struct Draft {
     pieces: Vec<Bytes>,
     bytes: usize,
@@ -114,7 +114,7 @@ impl Draft {
     }
 }
 
-/// Whether an answer is large. Looks at no more keys than needed.
+/// Whether a response is large. Looks at no more keys than needed.
 pub(crate) fn is_large(answer: &RangeResponse) -> bool {
     let mut bytes = 0;
     answer.kvs.iter().any(|kv| {

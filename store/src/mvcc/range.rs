@@ -21,7 +21,7 @@ pub(crate) fn read(source: &dyn Source, request: &RangeRequest, at: i64) -> io::
     read_counted(source, request, at, &mut |_| Ok(None))
 }
 
-/// Answers a request for one key from the version at its revision. Callers add the header.
+/// Builds the response to a single-key request from the version at its revision. Callers add the header.
 pub(crate) fn of_one(request: &RangeRequest, version: Option<&Version>) -> RangeResponse {
     let found = version.and_then(|version| version.to_kv(request.key.clone()));
     let count = i64::from(found.is_some());
@@ -35,7 +35,7 @@ pub(crate) fn of_one(request: &RangeRequest, version: Option<&Version>) -> Range
 /// Returns the number of keys in an interval without a scan, if it is known.
 pub(crate) type Count<'a> = dyn FnMut(&Interval) -> io::Result<Option<i64>> + 'a;
 
-/// The same with a function that counts the keys that are not read.
+/// Like [`read`], with a function that counts the keys beyond the limit.
 pub(crate) fn read_counted(
     source: &dyn Source,
     request: &RangeRequest,
@@ -59,12 +59,12 @@ pub(crate) fn read_counted(
     Ok(RangeResponse { header: None, kvs, more, count })
 }
 
-/// Whether the answer is exactly what is read, in the same order.
+/// Whether the response is exactly the rows as they are read: no sorting and no filters.
 pub(crate) fn is_plain(request: &RangeRequest) -> bool {
     request.sort_order() == SortOrder::None && request.sort_target() == SortTarget::Key && !has_filters(request)
 }
 
-/// Reads a plain request at revision `at` into an answer that already has its header.
+/// Reads a plain request at revision `at` into a response that already has its header.
 pub(crate) fn encode(
     source: &dyn Source,
     request: &RangeRequest,

@@ -22,7 +22,7 @@ pub(crate) struct Version {
     pub modified: i64,
     /// Position among the changes of its revision.
     pub sub: i64,
-    /// `None` if the key was deleted at `modified`.
+    /// `None` for a tombstone: the key was deleted at `modified`.
     pub live: Option<Live>,
 }
 
@@ -189,8 +189,8 @@ impl<'a> Row<'a> {
 pub(crate) struct Change<'a> {
     pub deleted: bool,
     pub key: &'a [u8],
-    /// Length of the version as an encoded `mvccpb.KeyValue`, so that a snapshot is laid out without reading values. Records of older
-    /// versions of this program lack it.
+    /// Length of the version as an encoded `mvccpb.KeyValue`, so that a snapshot is laid out without reading values.
+    /// Records written by older releases lack it.
     pub size: Option<usize>,
 }
 

@@ -59,7 +59,7 @@ fn run(orders: &Receiver<Order>) {
     set_niceness(pintle_raft::limits::NICENESS); // the priority of the apply thread
     while let Ok(Order { generation, batch, written }) = orders.recv() {
         let result = generation.write(batch);
-        drop(generation); // dropped before the answer: the caller may close the state right after it
+        drop(generation); // dropped before the reply: the caller may close the state right after it
         let _ = written.send(result);
     }
 }

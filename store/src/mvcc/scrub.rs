@@ -1,12 +1,13 @@
-//! The scrub: removes compacted history, versions that can no longer be read. Each member does so by itself, in the background and in
-//! bounded batches.
+//! The scrub, etcd's physical compaction: deletes versions that can no longer be read. Each member does so by itself,
+//! in the background and in bounded batches.
 //!
-//! Compaction is a log entry that raises the compact revision on all members at once (I5). The scrub only frees space, so members may
-//! differ in their progress. For each key it keeps the newest version that is not after the compact revision, unless that is a tombstone. A
-//! tombstone exactly at the compact revision stays, because a watch may begin there.
+//! Compaction is a log entry that raises the compact revision on all members at once (I5). The scrub only frees space,
+//! so members may differ in their progress. For each key it keeps the newest version that is not after the compact
+//! revision, because a read at that revision returns it, unless it is a tombstone. A tombstone exactly at the compact
+//! revision stays, because a watch may begin there.
 //!
-//! Removable versions are found in one of two ways, whichever is cheaper: by the changes since the last time, with a seek for each; or, if
-//! there are many compared with all versions, by a scan over all versions.
+//! Removable versions are found in one of two ways, whichever is cheaper: by the changes since the last scrub, with a
+//! seek for each; or, if there are many compared with all versions, by a scan over all versions.
 
 use std::io;
 use std::sync::Arc;
@@ -123,7 +124,7 @@ impl Scrub {
         !wanted.stopped
     }
 
-    /// Rests after a batch that took `worked`; false once stopped. New work does not shorten the rest.
+    /// Sleeps after a batch that took `worked`; false once stopped. New work does not shorten the sleep.
     fn rest(&self, worked: Duration) -> bool {
         let rest = (worked * limits::SCRUB_REST).clamp(limits::SCRUB_PAUSE, limits::SCRUB_PAUSE_MOST);
         let until = clock::now() + rest;
@@ -169,11 +170,12 @@ fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
 }
 
-/// The way in which removable versions are found, with its position.
+/// The strategy for finding removable versions, with its position.
 enum Way {
     /// By the changes in `rev`, from this key on.
     Changes([u8; 16]),
-    /// By a scan over `kv`. Changes to the other way, from the first change on, after `most` rows: the estimate was wrong.
+    /// By a scan over `kv`. After `most` rows the estimate was wrong, and it falls back to `Changes`, starting at
+    /// `from`.
     Versions { walk: Box<Walk>, most: u64, from: i64 },
 }
 
@@ -217,7 +219,8 @@ struct Walk {
     /// Prefix of the current key's rows, and whether the version to keep was found.
     prefix: Vec<u8>,
     found: bool,
-    /// That version if it is a tombstone, which goes after the older ones: row, revision, sub-revision.
+    /// The version at the compact revision, if it is a tombstone: row, revision, sub-revision. It is deleted after the
+    /// older versions, which would otherwise become visible again.
     last: Option<(Vec<u8>, i64, i64)>,
     /// Number of rows so far.
     looked_at: u64,

@@ -28,15 +28,15 @@ pub(crate) trait Source {
     fn compacted(&self) -> i64;
     /// Counts lease grants and renewals.
     fn lease_stamp(&self) -> u64;
-    /// Number of living keys.
+    /// Number of live keys.
     fn key_count(&self) -> i64;
     /// Alarms ordered by kind and member.
     fn alarms(&self) -> &[Alarm];
     /// The newest version of `key`, which may be a tombstone.
     fn newest(&self, key: &[u8]) -> io::Result<Option<Version>>;
-    /// Visits the living keys of `interval` at revision `at`, in key order.
+    /// Visits the live keys of `interval` at revision `at`, in key order.
     fn scan(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()>;
-    /// The same for rows that nobody has asked for, which are not worth keeping in memory.
+    /// Like [`Self::scan`], for rows that no client requested, which are not worth caching.
     fn scan_once(&self, interval: &Interval, at: i64, visit: &mut Visit<'_>) -> io::Result<()> {
         self.scan(interval, at, visit)
     }
@@ -45,7 +45,8 @@ pub(crate) trait Source {
     fn lease_keys(&self, id: i64) -> io::Result<Vec<Bytes>>;
 }
 
-/// The stored state at one moment.
+/// A RocksDB snapshot of the stored state. Its revision and compact revision come from the same snapshot as its rows,
+/// so a concurrent apply or scrub cannot affect a read (I7).
 pub(crate) struct View<'a> {
     generation: &'a Generation,
     snapshot: SnapshotWithThreadMode<'a, DB>,
@@ -134,7 +135,7 @@ impl<'a> View<'a> {
         Ok(iterator)
     }
 
-    /// The same within the versions of one key, that of the seek. Files without the key are skipped unread.
+    /// An iterator over the versions of the one key that it seeks. Files without the key are skipped unread.
     pub fn versions_of_key(&self, lower: &[u8], upper: Option<Vec<u8>>) -> io::Result<RawIterator<'_>> {
         let mut options = ReadOptions::default();
         options.set_prefix_same_as_start(true);
@@ -173,7 +174,7 @@ impl<'a> View<'a> {
         Quotas::load(rows.iter().map(|(key, value)| (key.as_slice(), value.as_slice())))
     }
 
-    /// Members that get a vote once they have caught up.
+    /// Learners that are promoted once they have caught up.
     pub fn expected_voters(&self) -> io::Result<BTreeSet<u64>> {
         let id = |key: &[u8]| key.strip_prefix(EXPECTED_PREFIX)?.try_into().ok().map(u64::from_be_bytes);
         let rows = self.meta_rows(EXPECTED_PREFIX)?;

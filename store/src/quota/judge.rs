@@ -1,7 +1,7 @@
-//! Checks prefix quotas while a command is applied (I4).
+//! Enforces prefix quotas while a command is applied (I4).
 //!
-//! A command is judged as a whole before its first write: what its puts add, less what it deletes. A command that does not grow a prefix
-//! always passes, even if the quota was lowered below its use.
+//! A command is checked as a whole before its first write: what its puts add, minus what it deletes. A command that
+//! does not grow a prefix always passes, even if the quota was lowered below its usage.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,10 +17,10 @@ use crate::apply::{Applied, Refusal};
 use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
 
-/// Most bytes of a prefix that a refusal shows.
+/// Maximum bytes of a prefix that a rejection shows.
 const SHOWN: usize = 200;
 
-/// Judges a put.
+/// Checks a put against the prefix quotas.
 pub(crate) fn put(quotas: &Planned, source: &dyn Source, request: &PutRequest) -> Applied<()> {
     if quotas.is_empty() {
         return Ok(Ok(()));
@@ -28,7 +28,7 @@ pub(crate) fn put(quotas: &Planned, source: &dyn Source, request: &PutRequest) -
     together(quotas, source, &[request], &[])
 }
 
-/// Judges the puts and deletions of one command. No key is in two of them.
+/// Checks the puts and deletes of one command together. No key is in two of them.
 pub(crate) fn together(
     quotas: &Planned,
     source: &dyn Source,

@@ -1,10 +1,12 @@
-//! Quotas: limits on the keys and bytes under a prefix, and on the rate of a user.
+//! Quotas: limits on the keys and bytes under a prefix, and on the request rate of a user.
 //!
-//! Prefix quotas and their use are replicated state ([`state`]). They change only when entries are applied, in the same write as the data,
-//! so every member refuses the same commands ([`judge`]). Each member measures rates by itself ([`rates`]).
+//! Prefix quotas and their usage are replicated state ([`state`]). They change only when entries are applied, in the
+//! same write as the data, so every member rejects the same commands ([`enforce`]). Each member measures rates by
+//! itself ([`rates`]).
 //!
-//! Always holds: use is updated with every change, never computed anew. For a new quota on a prefix with keys, the leader counts in the
-//! background what was there at the quota's revision, and the result comes through the log. The quota is not enforced before that.
+//! Always holds: usage is updated with every change, never recomputed. For a new quota on a prefix with keys, the
+//! leader counts in the background what existed at the quota's revision, and the result comes through the log. The
+//! quota is not enforced before that.
 
 pub(crate) mod judge;
 pub(crate) mod rates;

@@ -1,7 +1,7 @@
-//! Rate limits of users on this member: buckets that fill with time.
+//! Per-user rate limits on this member, as token buckets.
 //!
-//! A request needs a positive bucket, and is charged with its actual cost afterwards. A bucket may therefore become negative; requests are
-//! then refused until it has filled again. None waits.
+//! A request needs a positive bucket, and is charged with its actual cost afterwards. A bucket may therefore become
+//! negative; requests are then rejected until it has refilled. No request waits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ impl Account {
         true
     }
 
-    /// Charges the bytes of a request or an answer.
+    /// Charges the bytes of a request or a response.
     #[allow(clippy::cast_precision_loss)]
     pub fn take(&self, bytes: usize) {
         self.0.lock().bytes -= bytes as f64;

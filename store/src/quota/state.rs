@@ -47,7 +47,7 @@ impl std::ops::Sub for Size {
     }
 }
 
-/// All quotas. Use is updated in place, so readers may see an entry half counted.
+/// All quotas. Usage is updated in place, so readers may see an entry half counted.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     prefixes: BTreeMap<Bytes, Used>,
@@ -58,7 +58,7 @@ pub(crate) struct Quotas {
 
 #[derive(Debug)]
 struct Used {
-    /// The quota. Its `keys` and `bytes` are those of its creation; current use is beside it.
+    /// The quota. Its `keys` and `bytes` date from its creation; the fields below hold the current usage.
     record: PrefixQuotaRecord,
     keys: AtomicI64,
     bytes: AtomicI64,
@@ -75,7 +75,7 @@ impl Used {
         PrefixQuotaRecord { keys, bytes, ..self.record.clone() }
     }
 
-    /// Updates the use if nothing else changed; otherwise returns false.
+    /// Updates the usage if nothing else changed; otherwise returns false.
     fn update(&self, record: &PrefixQuotaRecord) -> bool {
         let same = PrefixQuotaRecord { keys: self.record.keys, bytes: self.record.bytes, ..record.clone() };
         if same == self.record {
@@ -137,7 +137,7 @@ impl Quotas {
         uncounted.map(|(prefix, used)| (prefix.clone(), used.record.since)).collect()
     }
 
-    /// Applies the changes of a written entry. Returns new quotas if more than use changed.
+    /// Applies the changes of a written entry. Returns new quotas if more than the usage changed.
     pub fn applied(&self, changes: &Changes) -> Option<Self> {
         let mut others = !changes.users.is_empty();
         for (prefix, record) in &changes.prefixes {
@@ -237,7 +237,7 @@ impl Planned {
         prefixes.filter_map(|prefix| Some((Bytes::copy_from_slice(prefix), self.get(prefix)?)))
     }
 
-    /// Adds a change of a key to the use of its prefixes.
+    /// Adds a change of a key to the usage of its prefixes.
     pub fn count(&mut self, key: &[u8], change: Size) {
         if self.is_empty() {
             return;

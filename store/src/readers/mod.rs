@@ -1,16 +1,18 @@
-//! Range reads take turns, so that long lists delay neither other reads nor the threads that serve requests.
+//! A fair time-slicing scheduler for range reads, so that long lists delay neither other reads nor the threads that
+//! serve requests.
 //!
-//! A read runs on a thread of [`pool`] while it has a turn. There are fewer turns than cores. A turn ends after about a millisecond and
-//! passes to the next read in a fair order of flows ([`pintle_base::fair`]), which are charged for their work. Within a flow, reads with
-//! the least work so far come first. So a short read waits for at most one slice of each other flow, however long their lists are. The
-//! thread whose slice ended runs the short read before it continues, without waking another thread. Reads that need less than a slice do
-//! not come here at all.
+//! A read runs on a thread of [`pool`] while it has a turn. There are fewer turns than cores. A turn ends after about a
+//! millisecond and passes to the next read by fair queuing over flows ([`pintle_base::fair`]), which are charged for
+//! their work. Within a flow, reads with the least work so far come first. So a short read waits for at most one slice
+//! of each other flow, however long their lists are. The thread whose slice ended runs the short read before it
+//! continues, without waking another thread. Reads that need less than a slice bypass the scheduler.
 //!
-//! A read that is not done after its first slice is large. It needs one of a bounded number of places, since it holds memory, a thread and
-//! a view of the state; no flow gets more than half of them. Without a free place the read waits, holding nothing, and starts again later.
+//! A read that is not done after its first slice is large. It needs one of a bounded number of permits, since it holds
+//! memory, a thread and a view of the state; no flow gets more than half of them. Without a free permit the read waits,
+//! holding nothing, and restarts later.
 //!
-//! A large read costs more than its slices: its result also has to be sent and received. So a reader thread that had to wait for its core
-//! rests after a slice, if other requests were served meanwhile.
+//! A large read costs more than its slices: its result also has to be sent and received. So a reader thread that had to
+//! wait for its core sleeps after a slice, if other requests were served meanwhile.
 //!
 //! Always holds: the number of running reads is `running`, not counting those that run within another's pause.
 
@@ -39,7 +41,7 @@ pub(crate) use self::reading::Reading;
 use crate::error::StoreError;
 use crate::limits;
 
-/// Rows read between two looks at the clock.
+/// Rows read between two clock checks.
 const ROWS_UNTIMED: u32 = 64;
 
 pub(crate) struct Readers {
@@ -280,7 +282,7 @@ impl Readers {
         }
     }
 
-    /// Takes a place for a large read, if one is free and nobody waits.
+    /// Takes a large-read permit, if one is free and no read waits for one.
     fn try_large(self: &Arc<Self>, flow: u64) -> Option<Large> {
         let mut state = self.state.lock();
         if !state.large_waiting.is_empty() || !state.may_be_large(flow) {
@@ -290,7 +292,7 @@ impl Readers {
         Some(Large { readers: Arc::clone(self), flow, held: true })
     }
 
-    /// Waits for a place for a large read.
+    /// Waits for a large-read permit.
     pub async fn large(self: &Arc<Self>, flow: u64) -> Result<Large, StoreError> {
         let place = {
             let mut state = self.state.lock();
@@ -307,7 +309,7 @@ impl Readers {
         place.await.map_err(|_| StoreError::Stopped)
     }
 
-    /// Gives free places to waiting reads.
+    /// Gives free permits to waiting reads.
     fn offer_large(self: &Arc<Self>) {
         loop {
             let (flow, sender) = {
@@ -352,7 +354,7 @@ impl State {
     }
 }
 
-/// A place for a large read, returned when dropped.
+/// A permit for one large read, released on drop.
 pub(crate) struct Large {
     readers: Arc<Readers>,
     flow: u64,
@@ -387,7 +389,8 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    /// Charges one row, and lets other reads run if the slice is over. Stops the read if it became large and finds no place.
+    /// Charges one row, and lets other reads run if the slice is over. Stops the read if it became large and gets no
+    /// permit.
     fn spend(&mut self, bytes: usize) -> ControlFlow<()> {
         self.slice += limits::ROW_COST + bytes as u64;
         self.rows = self.rows.wrapping_add(1);
@@ -428,7 +431,7 @@ impl Drop for Turn {
     }
 }
 
-/// The rest of a thread with this CPU time, and whether its measurement starts again.
+/// How long a thread with this CPU time sleeps, and whether its measurement restarts.
 fn rest_after(had: CoreTime, others_were_served: bool) -> (Duration, bool) {
     match had.waited > had.ran / 2 {
         true if others_were_served => ((had.ran * limits::READER_REST).min(limits::READER_REST_MOST), true),

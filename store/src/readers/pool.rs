@@ -12,9 +12,9 @@ use crate::limits;
 type Job = Box<dyn FnOnce() + Send>;
 
 pub(super) enum Pool {
-    /// Threads of its own. They end once the pool is dropped and their jobs are done.
+    /// Dedicated threads. They end once the pool is dropped and their jobs are done.
     Threads(Mutex<Sender<Job>>),
-    /// Those on which tokio runs what blocks.
+    /// Tokio's blocking pool.
     Runtime,
 }
 
@@ -34,7 +34,7 @@ impl Pool {
         match self {
             Self::Threads(jobs) => {
                 if jobs.lock().send(Box::new(job)).is_err() {
-                    tracing::error!("no thread is left to read with");
+                    tracing::error!("all reader threads have exited");
                 }
             }
             Self::Runtime => drop(tokio::task::spawn_blocking(job)),

@@ -47,7 +47,7 @@ impl<'a> Reading<'a> {
         Self { view, cache: Some(cache), account, broken_off: Cell::new(false) }
     }
 
-    /// The same for a read with a turn.
+    /// For a read that holds a turn. The cache's session must begin before the view is taken.
     pub fn long(view: View<'a>, cache: Session, turn: Turn) -> Self {
         Self { view, cache: Some(cache), account: Account::Turn(RefCell::new(turn)), broken_off: Cell::new(false) }
     }

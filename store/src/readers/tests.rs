@@ -1,4 +1,4 @@
-//! Turns, places and rests of reads, tested without a store.
+//! Turns, permits and sleeps of reads, tested without a store.
 
 use super::*;
 
@@ -110,7 +110,7 @@ async fn a_short_read_is_done_between_two_slices_of_a_list() {
     for flow in [2, 1, 3] {
         assert!(within(readers.run(flow, None, &asker, read(0))).await.expect("an answer"));
     }
-    // Within another read's pause only short reads complete. This one is stopped, and completes once it has a place.
+    // Within another read's pause only short reads complete. This one is stopped, and completes once it has a permit.
     assert!(!within(readers.run(2, None, &asker, read(3))).await.expect("an answer"));
     let place = within(readers.large(2)).await.expect("a place");
     assert!(within(readers.run(2, Some(place), &asker, read(3))).await.expect("an answer"));
@@ -129,7 +129,7 @@ async fn lists_of_one_flow_take_half_of_the_places() {
     let place = readers.large(1);
     tokio::pin!(place);
     assert!(futures::poll!(&mut place).is_pending());
-    // Another flow finds a place.
+    // Another flow gets a permit.
     let other = within(readers.large(2)).await.expect("a place");
     assert!(within(readers.run(2, Some(other), &asker, read(3))).await.expect("an answer"));
     lists.pop().expect("a list").end().await;

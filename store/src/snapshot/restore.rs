@@ -49,12 +49,12 @@ pub struct RestoreOptions {
     pub engine: EngineOptions,
 }
 
-/// What was restored.
+/// Summary of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
     pub revision: i64,
     pub compact_revision: i64,
-    /// Number of kept changes, and of living keys.
+    /// Number of kept changes, and of live keys.
     pub changes: u64,
     pub keys: u64,
     pub leases: u64,
@@ -62,7 +62,7 @@ pub struct Restored {
     pub roles: u64,
     pub quotas: u64,
     pub auth_enabled: bool,
-    /// The answer of `HashKV`.
+    /// The result of `HashKV`.
     pub hash: u32,
     /// Number of keys whose lease is not in the file. They stay for ever.
     pub without_lease: u64,
@@ -376,7 +376,7 @@ impl<'a> Restoring<'a> {
         self.generation.write(std::mem::take(&mut self.batch))
     }
 
-    /// Attaches keys to their leases, by the living keys: the file does not list it.
+    /// Attaches keys to their leases, by the live keys: the file does not list it.
     fn attach_leases(&mut self) -> io::Result<()> {
         let family = self.generation.family(LEASE)?;
         self.generation.write(std::mem::take(&mut self.batch))?; // later checks read everything

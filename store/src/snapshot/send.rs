@@ -35,7 +35,7 @@ pub(crate) fn stream(store: &Store) -> Result<ReceiverStream<Message>, StoreErro
                 tracing::info!(bytes, took = ?began.elapsed(), "sent a snapshot");
                 store.metrics().counters.snapshots.observe(began.elapsed().as_secs_f64());
             }
-            Err(error) if sender.is_closed() => tracing::info!(%error, "a snapshot was given up by its receiver"),
+            Err(error) if sender.is_closed() => tracing::info!(%error, "the client cancelled a snapshot"),
             Err(error) => {
                 tracing::warn!(%error, "a snapshot could not be sent");
                 store.shared().engine.report(&error);
@@ -60,7 +60,7 @@ fn send(store: &Store, sender: &mpsc::Sender<Message>, runtime: &Handle) -> io::
 }
 
 fn nobody() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "nobody listens any more")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the client has disconnected")
 }
 
 /// Cuts the written file into messages.
@@ -81,7 +81,7 @@ impl Pieces<'_> {
         match self.runtime.block_on(sending) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(nobody()),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver takes nothing any more")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")),
         }
     }
 

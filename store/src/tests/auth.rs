@@ -1,4 +1,4 @@
-//! Users, roles and permissions over a real connection, as scripts of gateway calls. The expected answers are those of an etcd 3.5.30; rows
+//! Users, roles and permissions over a real connection, as scripts of gateway calls. The expected responses are those of an etcd 3.5.30; rows
 //! where this store differs say why.
 
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ fn b64(text: &str) -> String {
     STANDARD.encode(text)
 }
 
-/// Posts to the gateway. Returns the answer without its header, or the text of the refusal.
+/// Posts to the gateway. Returns the response without its header, or the text of the rejection.
 async fn post(address: SocketAddr, token: &str, path: &str, body: &Value) -> Result<Value, String> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let body = body.to_string();
@@ -57,7 +57,7 @@ async fn login(address: SocketAddr, name: &str, password: &str) -> String {
     answer["token"].as_str().unwrap().to_owned()
 }
 
-/// A call with its expected refusal; an empty text expects any answer.
+/// A call with its expected rejection; an empty text expects any response.
 type Row = (&'static str, Value, &'static str);
 
 async fn run(address: SocketAddr, token: &str, who: &str, rows: &[Row]) {
@@ -200,7 +200,7 @@ async fn users_and_roles_change_as_in_etcd() {
     run(address, &root, "before", &[("auth/status", json!({}), INVALID)]).await;
 }
 
-/// One call of every kind, with its refusals for an anonymous caller, a bad token and the user `u`. `root` is never refused.
+/// One call of every kind, with its rejections for an anonymous caller, a bad token and the user `u`. `root` is never rejected.
 fn calls() -> Vec<(&'static str, Value, [&'static str; 3])> {
     let key = |key: &str| json!({"key": b64(key)});
     let span = |key: &str, end: &str| json!({"key": b64(key), "range_end": b64(end)});
@@ -218,7 +218,7 @@ fn calls() -> Vec<(&'static str, Value, [&'static str; 3])> {
         ("kv/put", key("a"), denied),
         ("kv/deleterange", key("a"), denied),
         ("kv/compaction", json!({"revision": "1"}), denied),
-        // The answer holds only the revision, which everybody may know.
+        // The response holds only the revision, which everybody may know.
         ("kv/txn", json!({}), ["", INVALID, ""]),
         ("kv/txn", json!({"failure": [{"request_txn": {}}]}), ["", INVALID, ""]),
         ("kv/txn", json!({"success": [{"request_range": key("a")}]}), read),
@@ -233,7 +233,7 @@ fn calls() -> Vec<(&'static str, Value, [&'static str; 3])> {
         ("maintenance/alarm", json!({}), read),
         ("maintenance/alarm", json!({"action": "DEACTIVATE", "alarm": "NOSPACE"}), denied),
         ("maintenance/status", json!({}), denied),
-        // etcd answers these three with the code Unknown and texts of their own, after which no client logs in again.
+        // etcd rejects these three with the code Unknown and texts of their own, after which no client logs in again.
         ("maintenance/hash", json!({}), denied),
         ("maintenance/hashkv", json!({}), denied),
         ("maintenance/defragment", json!({}), denied),
@@ -262,7 +262,7 @@ async fn every_call_is_judged_by_who_makes_it() {
     run(address, &format!("Bearer {root}"), "root", &rows).await;
     run(address, "", "nobody", &[("lock/lock", json!({"name": b64("a")}), EMPTY)]).await;
     run(address, &u, "u", &[("lock/lock", json!({"name": b64("a")}), DENIED)]).await;
-    // Invalid requests are refused before permissions are checked.
+    // Invalid requests are rejected before permissions are checked.
     run(address, "", "nobody", &[("kv/range", json!({}), "etcdserver: key is not provided")]).await;
 }
 
@@ -410,8 +410,8 @@ async fn a_watch_needs_the_right_to_read_what_it_watches() {
             ..WatchCreateRequest::default()
         })),
     };
-    // The third watch asks for all keys from its own on, which permissions for a key or a range must not cover. The last one is refused for
-    // its range before it is refused as empty.
+    // The third watch asks for all keys from its own on, which permissions for a key or a range must not cover. The last one is rejected for
+    // its range before it is rejected as empty.
     let asked = vec![create(b"a", b"c"), create(b"z", b""), create(b"c", b"\0"), create(b"z", b"a")];
     let requests = futures::StreamExt::chain(futures::stream::iter(asked), futures::stream::pending());
     let mut answers = client.watch(requests).await.unwrap().into_inner();

@@ -195,7 +195,7 @@ async fn a_range_stream_merges_into_the_unary_answer() {
     );
 }
 
-/// More concurrent lists than there are places: all answers are complete, also those of reads that had to start again.
+/// More concurrent lists than there are permits: all responses are complete, also those of reads that had to restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_ranges_are_answered_like_small_ones_however_many_there_are() {
     let (local, address, channel) = served_with(StoreOptions::default()).await;
@@ -392,7 +392,7 @@ async fn one_stream_carries_many_watches() {
     let compacted = answer(&mut answers).await;
     assert_eq!((compacted.canceled, compacted.compact_revision, compacted.cancel_reason.as_str()), (true, 3, ""));
     assert_eq!(compacted.header.unwrap().revision, 0);
-    send.send(progress).await.unwrap(); // no answer: the compacted watch still has its slot
+    send.send(progress).await.unwrap(); // no response: the compacted watch still has its slot
     local.store.put(put("a", "3")).await.unwrap();
     assert_eq!(answer(&mut answers).await.events.len(), 1);
 }

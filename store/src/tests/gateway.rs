@@ -52,7 +52,7 @@ async fn calls_have_the_names_and_forms_of_the_protocol() {
     drop(local);
 }
 
-/// Sends a request head as it is, and returns the head of the answer.
+/// Sends a request head as it is, and returns the head of the response.
 async fn head(address: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(format!("{request}\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
@@ -191,7 +191,7 @@ async fn a_websocket_speaks_in_both_directions() {
     drop(local);
 }
 
-/// Opens a watch over a websocket with an additional header, and returns the first answer.
+/// Opens a watch over a websocket with an additional header, and returns the first response.
 async fn watched_with(address: SocketAddr, name: &'static str, value: &str) -> Value {
     let mut request = format!("ws://{address}/v3/watch").into_client_request().unwrap();
     request.headers_mut().insert(name, value.parse().unwrap());

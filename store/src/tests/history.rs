@@ -12,7 +12,7 @@ use crate::mvcc::key::Interval;
 use crate::mvcc::record::{Live, Row, Version};
 use crate::mvcc::view::{Source, Visit};
 
-/// Living keys by revision.
+/// Live keys by revision.
 #[derive(Default)]
 pub(crate) struct History(pub BTreeMap<i64, BTreeMap<Bytes, Version>>);
 
@@ -65,7 +65,7 @@ impl Source for History {
     }
 }
 
-/// The changes of a revision that puts (`true`) and deletes keys, and the living keys after it. Each value names its revision.
+/// The changes of a revision that puts (`true`) and deletes keys, and the live keys after it. Each value names its revision.
 pub(crate) fn change(
     history: &History,
     revision: i64,

@@ -1,5 +1,5 @@
 //! The requests of an unmodified kube-apiserver in their exact form, over a real connection. `pintle-tests`, `differential`, compares the
-//! answers with those of a real etcd.
+//! responses with those of a real etcd.
 
 use std::time::Duration;
 
@@ -124,7 +124,7 @@ async fn objects_are_created_updated_and_deleted_by_their_revision() {
     assert_eq!((again, nothing), (false, None));
     let (updated, revision, _) = client.txn(guarded(&key, TargetUnion::ModRevision(created), put(&key, "2", 0))).await;
     assert_eq!((updated, revision), (true, created + 1));
-    // The loser gets the existing object in the same answer, to try again.
+    // The loser gets the existing object in the same response, to try again.
     let delete =
         Op::RequestDeleteRange(DeleteRangeRequest { key: key.clone().into(), ..DeleteRangeRequest::default() });
     let (deleted, _, now) = client.txn(guarded(&key, TargetUnion::ModRevision(created), delete.clone())).await;
@@ -171,7 +171,7 @@ async fn pages_of_a_list_are_of_one_revision_and_a_watch_goes_on_from_there() {
     assert_eq!(events[0].kv.as_ref().unwrap().key, pod(5000));
     // The watch cache fails on a change without the previous value.
     assert_eq!(events[1].prev_kv.as_ref().unwrap().mod_revision, known);
-    // A consistent read from the watch cache waits for this answer.
+    // A consistent read from the watch cache waits for this response.
     let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
     send.send(WatchRequest { request_union: Some(progress) }).await.unwrap();
     let told = answer(&mut answers).await;

@@ -39,7 +39,7 @@ pub(crate) struct LocalLog {
     pub term: AtomicU64,
     /// While this is set, there is no leader and proposals fail.
     pub leaderless: AtomicBool,
-    /// Whether this member has no vote by its own word, and by the list of members.
+    /// Whether this member is a learner by its own Raft status, and by the member list.
     pub learner: [AtomicBool; 2],
 }
 

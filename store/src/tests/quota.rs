@@ -1,4 +1,4 @@
-//! Quotas: their use always equals the data, and exactly the writes that exceed them are refused, across restarts, snapshots and restores.
+//! Quotas: their use always equals the data, and exactly the writes that exceed them are rejected, across restarts, snapshots and restores.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -152,7 +152,7 @@ fn count(local: &Local) {
     }
 }
 
-/// Applies a write that leads to `after`, and expects a refusal exactly if that exceeds a quota.
+/// Applies a write that leads to `after`, and expects a rejection exactly if that exceeds a quota.
 fn write(local: &Local, model: &mut Model, operation: Operation, after: Contents) {
     let revision = local.store.revision();
     let (_, outcome) = local.one(operation);

@@ -1,4 +1,4 @@
-//! Snapshot files: their contents besides keys, and files that are refused. The comparison with the model checks that all revisions, leases
+//! Snapshot files: their contents besides keys, and files that are rejected. The comparison with the model checks that all revisions, leases
 //! and watches are restored.
 
 use std::path::Path;

@@ -1,10 +1,11 @@
-//! Counts the largest and the busiest prefixes while somebody looks at them.
+//! Statistics of the largest and the busiest prefixes, collected only while a client polls them.
 //!
-//! Counting begins with a call of [`crate::Store::top`] and ends some time after the last one; otherwise it costs one load of a flag. Reads
-//! and writes are counted as they happen. Keys and bytes are counted once in the background, in turns with other reads, and then updated
-//! with every change, so that a refresh does not read the data again.
+//! Counting begins with a call of [`crate::Store::top`] and ends some time after the last one; otherwise it costs one
+//! load of a flag. Reads and writes are counted as they happen. Keys and bytes are counted once in the background,
+//! time-sliced with other reads, and then updated with every change, so that a refresh does not read the data again.
 //!
-//! Always holds: the numbers of a prefix equal the sum of those below it, at every depth. Memory is bounded ([`table`]).
+//! Always holds: the numbers of a prefix equal the sum of those below it, at every depth. Memory is bounded
+//! ([`table`]).
 
 mod table;
 

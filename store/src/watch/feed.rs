@@ -160,7 +160,7 @@ impl Feed {
         self.watches.hub.progress(ids.iter().filter_map(|id| self.subscriptions.get(id)))
     }
 
-    /// The same for all watches of the feed; `None` if there are none.
+    /// Like [`Self::progress`], for all watches of the feed; `None` if there are none.
     pub fn progress_of_all(&self) -> Option<i64> {
         if self.subscriptions.is_empty() { None } else { self.watches.hub.progress(self.subscriptions.values()) }
     }

@@ -31,6 +31,7 @@ pub(super) fn read(engine: &Engine, selector: &Selector, from: i64) -> Result<Re
     let generation = engine.current();
     let view = generation.view().map_err(failed)?;
     let compacted = view.compacted();
+    // A compaction may have overtaken a slow watcher. As in etcd, the watch is cancelled rather than given a gap.
     if from < compacted {
         return Err(WatchError::Compacted { compact_revision: compacted });
     }
@@ -44,6 +45,7 @@ fn walk(view: &View<'_>, selector: &Selector, from: i64) -> io::Result<Read> {
     let mut changes = view.changes(from)?;
     while let Some((raw, change)) = changes.item() {
         let (main, _) = key::parse_revision(raw).ok_or_else(|| corrupt("revision key"))?;
+        // A batch ends only between revisions, so that the events of a transaction arrive together (I8).
         if main != batch.revision {
             let full = matched >= limits::WATCH_BATCH_REVISIONS || bytes >= limits::WATCH_BATCH_BYTES;
             if full || looked_at >= CHANGES_PER_READ {

@@ -33,9 +33,9 @@ struct Inner {
     stopped: bool,
 }
 
-/// What a subscription that is behind has to do next.
+/// The next step for a subscription that is behind.
 pub(crate) enum Rejoin {
-    /// Nothing: the hub fills its queue again, or it was filled from the ring and will ask again.
+    /// Nothing: the subscription is synced again, or its queue was filled from the ring and it rejoins later.
     Done,
     /// Read history from this revision on.
     History { next: i64 },
@@ -157,7 +157,8 @@ impl Hub {
         }
     }
 
-    /// Lets a subscription that is behind catch up from the ring, if that reaches back far enough.
+    /// Lets a subscription that is behind catch up from the ring, if that reaches back far enough. The hub's lock is
+    /// held throughout, so no revision can be published between the catch-up and becoming synced.
     pub fn rejoin(&self, subscription: &Arc<Subscription>) -> Rejoin {
         let inner = self.inner.lock();
         let mut queue = subscription.lock();
@@ -199,7 +200,7 @@ impl Hub {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// Returns a function that tells whether any watch is open. It keeps nothing else alive.
+    /// Returns a function that reports whether any watch is open. It keeps nothing else alive.
     pub fn watched(&self) -> impl Fn() -> bool + Send + Sync + 'static {
         let open = Arc::clone(&self.open);
         move || open.load(Ordering::Relaxed) > 0

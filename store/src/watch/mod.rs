@@ -1,9 +1,10 @@
-//! Watches: every event of a range once, in revision order, with revisions never split (I8).
+//! Watches: every event of a range exactly once, in revision order, with revisions never split (I8).
 //!
-//! Flow: apply → [`hub::Hub::publish`] → the queue of each matching subscription → [`feed::Feed`] → [`Watcher`] or an etcd stream. The hub
-//! fills the queue of a *synced* subscription. A subscription falls *behind* if its queue overflows, if it starts in the past, or if the
-//! state is replaced. The feed then reads the hub's ring or the history on disk until the subscription is synced again. Nothing is lost or
-//! repeated, because hub and feed agree on the first revision that is not queued yet.
+//! Flow: apply → [`hub::Hub::publish`] → the queue of each matching subscription → [`feed::Feed`] → [`Watcher`] or an
+//! etcd stream. The hub fills the queue of a *synced* subscription. A subscription falls *behind* (etcd's unsynced
+//! watcher) if its queue overflows, if it starts in the past, or if the state is replaced; so a slow client never
+//! blocks the apply thread. The feed then reads the hub's ring or the history on disk until the subscription is synced
+//! again. Nothing is lost or repeated, because hub and feed agree on the first revision that is not queued yet.
 
 mod event;
 mod feed;

@@ -50,7 +50,7 @@ pub(crate) struct Queue {
     left: bool,
 }
 
-/// What a feed gets from a ready subscription.
+/// The item that a feed takes from a ready subscription.
 pub(crate) enum ReadyItem {
     Batch(WatchBatch),
     Behind,
@@ -97,7 +97,8 @@ impl Subscription {
         self.list(&mut queue);
     }
 
-    /// Queues the events of one revision from the hub. A full queue makes the subscription fall behind.
+    /// Queues the events of one revision from the hub. If the queue is full, the subscription falls behind at this
+    /// revision and reads it later, so the apply thread never waits.
     pub fn offer(self: &Arc<Self>, revision: i64, events: Events) {
         let mut queue = self.lock();
         let Position::Synced { from } = queue.position else { return };

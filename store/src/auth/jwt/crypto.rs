@@ -1,5 +1,5 @@
-//! The signatures of JSON web tokens by `ring`, which the rest of the program uses too: the library's own choices would each
-//! bring a second set of ciphers.
+//! JWT signatures by `ring`, which the rest of the binary uses too. The library's own providers would each add a second
+//! crypto implementation.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwkUtils, JwtSigner, JwtVerifier};
 use jsonwebtoken::errors::{ErrorKind, Result};

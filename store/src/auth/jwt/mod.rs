@@ -26,7 +26,7 @@ pub struct JwtOptions {
     ttl: Duration,
 }
 
-/// Why the keys of signed tokens are refused.
+/// Why the keys of signed tokens are rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum JwtError {
     #[error("sign-method {0} is not known; RS256 to RS512, PS256 to PS512, ES256, ES384, HS256 to HS512 and EdDSA are")]
@@ -63,7 +63,7 @@ impl JwtOptions {
         private_key: Option<&Path>,
         ttl: Option<Duration>,
     ) -> Result<Self, JwtError> {
-        // Refused if it is installed already, which is as good.
+        // Fails only if a provider is installed already, which is fine.
         let _ = crypto::PROVIDER.install_default();
         let algorithm = Algorithm::from_str(method).map_err(|_| JwtError::Method(method.to_owned()))?;
         let missing = |key| JwtError::Missing { method: method.to_owned(), key };

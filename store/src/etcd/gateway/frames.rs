@@ -16,7 +16,7 @@ pub(super) fn frame(message: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The messages of an answer, and its final status.
+/// The messages of a response, and its final status.
 pub(super) struct Answers {
     body: Body,
     buffer: BytesMut,
@@ -24,10 +24,10 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    /// Reads the beginning of an answer.
+    /// Reads the beginning of a response.
     ///
     /// # Errors
-    /// The status of a call that was refused before its first message.
+    /// The status of a call that was rejected before its first message.
     pub fn of(response: Response) -> Result<Self, Status> {
         let (head, body) = response.into_parts();
         match Status::from_header_map(&head.headers) {

@@ -45,12 +45,12 @@ static PROTOCOL: LazyLock<Option<DescriptorPool>> =
 #[derive(Clone)]
 struct Call {
     method: MethodDescriptor,
-    /// Most bytes of a request's JSON, or of one object in a stream.
+    /// Maximum bytes of a request's JSON, or of one object in a stream.
     limit: usize,
     grpc: Router,
 }
 
-/// Routes of all calls, which `grpc` answers. JSON may be larger than `request_bytes`, above all because of base64.
+/// Routes of all calls, which `grpc` serves. JSON may be larger than `request_bytes`, above all because of base64.
 pub(super) fn routes(grpc: &Router, request_bytes: usize) -> Router {
     let limit = limits::gateway_bytes(request_bytes);
     let mut router = Router::new();
@@ -74,7 +74,7 @@ fn find(service: &str, name: &str) -> Option<MethodDescriptor> {
     service.methods().find(|method| method.name() == name)
 }
 
-/// Body of a large answer. `answers` keeps its memory reserved until all of it is sent.
+/// Body of a large response. `answers` keeps its memory reserved until all of it is sent.
 fn in_pieces(text: Bytes, answers: Answers) -> Body {
     let pieces = stream::unfold((text, answers), async |(mut rest, answers)| {
         let piece = rest.split_to(limits::PIECE_BYTES.min(rest.len()));
@@ -119,15 +119,15 @@ async fn serve(
 /// Subprotocol by which browsers send a token: they can set no other header of a websocket.
 const BEARER: &str = "Bearer";
 
-/// The token that a browser sends as `Bearer, TOKEN`. Unlike etcd this never reads cookies, which browsers also send for pages of
-/// strangers.
+/// The token that a browser sends as `Bearer, TOKEN`. Unlike etcd this never reads cookies, which browsers also send
+/// with cross-site requests.
 fn browsers_token(headers: &HeaderMap) -> Option<HeaderValue> {
     let offered = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
     let (_, token) = offered.split_once(BEARER)?.1.split_once(',')?;
     HeaderValue::try_from(token.trim()).ok()
 }
 
-/// In the extensions of an answer: the request could not be decoded.
+/// In the extensions of a response: the request could not be decoded.
 #[derive(Clone, Copy)]
 pub(super) struct Unreadable;
 
@@ -188,15 +188,15 @@ impl Call {
     }
 
     async fn single(&self, mut answers: Answers) -> Result<Response, Status> {
-        let message = answers.next().await?.ok_or_else(|| Status::internal("the call ended without an answer"))?;
+        let message = answers.next().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
         answers.next().await?; // reads the final status
         let text = Value::to_string(&decode(&self.method.output(), message)?);
         let body = if text.len() < limits::ANSWER_SMALL { Body::from(text) } else { in_pieces(text.into(), answers) };
         Ok((StatusCode::OK, [(header::CONTENT_TYPE, "application/json")], body).into_response())
     }
 
-    /// Answers a stream with one object per line. Waits for the first message, so that a refused stream gets the HTTP status of its
-    /// refusal.
+    /// Writes a streaming response, one object per line. Waits for the first message, so that a rejected stream gets
+    /// the HTTP status of its error.
     async fn lines(&self, mut answers: Answers) -> Result<Response, Status> {
         let output = self.method.output();
         let line = move |message| decode(&output, message).map(|result| format!("{}\n", json!({ "result": result })));
@@ -218,13 +218,13 @@ impl Call {
     }
 }
 
-/// Serves a call over a websocket. Each text message is a request object; each line of the answer becomes a text message.
+/// Serves a call over a websocket. Each text message is a request object; each line of the response becomes a text message.
 async fn over_websocket(call: Call, headers: HeaderMap, known: ClientInfo, socket: WebSocket) {
     let client = known.client.clone(); // the upgraded socket replaces the client's connection
     let (sink, requests) = socket.split();
     let Incoming { mut objects, gone, heard } = incoming(requests);
     let mut rest = None;
-    // A unary call starts with its first message. The socket then stays open for the answer.
+    // A unary call starts with its first message. The socket then stays open for the response.
     let body = match call.method.is_client_streaming() {
         true => Body::from_stream(objects),
         false => match clock::timeout(limits::KEEP_ALIVE, objects.next()).await {
@@ -250,7 +250,7 @@ async fn over_websocket(call: Call, headers: HeaderMap, known: ClientInfo, socke
     }
 }
 
-/// Makes the call and sends its answer, with pings in between, until the client is silent for too long.
+/// Makes the call and sends its response, with pings in between, until the client is silent for too long.
 async fn answer(
     call: &Call,
     headers: &HeaderMap,
@@ -267,7 +267,7 @@ async fn answer(
         let body = response.unwrap_or_else(|status| refusal(&status)).into_body();
         match call.method.is_server_streaming() {
             true => body.into_data_stream().left_stream(),
-            // The answer may come in pieces.
+            // The response may come in pieces.
             false => stream::once(to_bytes(body, usize::MAX)).right_stream(),
         }
     };
@@ -282,12 +282,12 @@ async fn answer(
             },
             _ = ticker.tick() => {
                 if !heard.swap(false, Ordering::Relaxed) {
-                    return; // the client did not even answer the last ping
+                    return; // the client did not respond to the last ping
                 }
                 (false, Frame::Ping(Bytes::new()))
             }
         };
-        // Nothing is received while sending waits. A frame that was taken is as good a sign of life.
+        // Nothing is received while a send is blocked, so a frame that was sent counts as a heartbeat, too.
         match clock::timeout(limits::KEEP_ALIVE, sink.send(frame)).await {
             Ok(Ok(())) if told => heard.store(true, Ordering::Relaxed),
             Ok(Ok(())) => (),
@@ -303,7 +303,7 @@ struct Incoming {
     objects: stream::BoxStream<'static, Result<Bytes, axum::Error>>,
     /// Cancelled when the websocket was closed or lost.
     gone: CancellationToken,
-    /// Whether anything arrived since the last look.
+    /// Whether anything arrived since the last check.
     heard: Arc<AtomicBool>,
 }
 
@@ -353,7 +353,7 @@ struct Parts {
     /// The body has ended.
     over: bool,
     failed: bool,
-    /// Most bytes of one object.
+    /// Maximum bytes of one object.
     limit: usize,
 }
 

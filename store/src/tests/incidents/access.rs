@@ -1,4 +1,4 @@
-//! Incidents with permissions: verdicts that members must share, and ways around checks.
+//! Incidents with permissions: decisions that members must share, and ways around checks.
 
 use std::ops::ControlFlow;
 
@@ -102,10 +102,10 @@ fn hash_of(local: &Local) -> u32 {
     hash::hash_kv(&view, view.revision(), |_| ControlFlow::Continue(())).expect("hash")
 }
 
-/// Members of etcd judged the same entry by different users and roles: after a restart one had those of another index, or users without
-/// their roles. Their data drifted apart silently. Here users and roles change in the same write as everything else in an entry, and are
-/// checked when it is applied: a member that restarts or receives its state before any entry has the same replies and data as one that
-/// never did.
+/// Members of etcd authorized the same entry against different users and roles: after a restart one had those of
+/// another index, or users without their roles. Their data drifted apart silently. Here users and roles change in the
+/// same write as everything else in an entry, and are checked when it is applied: a member that restarts or receives
+/// its state before any entry has the same replies and data as one that never did.
 #[test]
 fn etcd_14571_11651_restarts_and_snapshots_do_not_change_a_verdict() {
     let (steady, mut restarted, received) = (Local::open(), Local::open(), Local::open());
@@ -265,9 +265,9 @@ fn state(grants: &[(Type, Bytes, Bytes)]) -> AuthState {
     state
 }
 
-/// A replaced leader that did not know of its successor ended a lease which that had renewed. Here a leader only proposes the end of a
-/// lease. The proposal carries the leader's term and the stamp of the last renewal it knew, and is void if either has changed when it is
-/// applied.
+/// A deposed etcd leader revoked a lease that its successor had renewed. Here a leader only proposes an expiry. The
+/// proposal carries the leader's term and the stamp of the last renewal it knew, and is void if either has changed when
+/// it is applied.
 #[test]
 fn etcd_15247_12528_a_replaced_leader_ends_no_lease_that_was_renewed() {
     use pintle_proto::store_v1::failure::Reason;

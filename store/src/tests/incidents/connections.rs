@@ -36,8 +36,9 @@ async fn closed_after(address: SocketAddr, said: &[u8]) -> Duration {
     clock::now().duration_since(began)
 }
 
-/// etcd waited for TLS handshakes without a deadline: enough silent connections kept all other clients out. Here a connection has a
-/// deadline for its handshake, another for its first request, and an HTTP/2 client must answer pings. The clock is simulated.
+/// etcd waited for TLS handshakes without a deadline: enough silent connections kept all other clients out. Here a
+/// connection has a deadline for its handshake, another for its first request, and an HTTP/2 client must acknowledge
+/// pings. The clock is simulated.
 #[tokio::test(start_paused = true)]
 async fn ghsa_6vch_q96h_7gc3_connections_that_say_nothing_are_closed() {
     let local = Local::open().attached();

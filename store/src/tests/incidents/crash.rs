@@ -270,7 +270,7 @@ fn etcd_17780_the_revision_stays_when_a_compaction_removed_all_there_was() {
 }
 
 /// etcd opened a received database before it was complete. Here a checkpoint replaces the state only after it is complete, synced, opened
-/// and read, by renaming one file. A damaged one is refused, and the state stays as it was.
+/// and read, by renaming one file. A damaged one is rejected, and the state stays as it was.
 #[test]
 fn etcd_20271_a_damaged_checkpoint_or_half_an_installation_leaves_the_state_as_it_was() {
     let donor = Local::open();

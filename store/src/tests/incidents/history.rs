@@ -148,7 +148,7 @@ impl Sequence {
         (Bytes::from(self.prefix.clone()), crate::mvcc::key::prefix_end(self.prefix.as_bytes()))
     }
 
-    /// The living keys after `revision`, with the revisions of their values.
+    /// The live keys after `revision`, with the revisions of their values.
     fn state(&self, revision: i64) -> BTreeMap<String, i64> {
         let mut state = BTreeMap::new();
         for (key, lives) in self.events.range(..=revision).flat_map(|(_, changes)| changes) {
