@@ -1,6 +1,6 @@
-//! The text format 0.0.4 in which targets show their metrics: [`parse`] reads it, and [`Writer`] writes it.
+//! The Prometheus text exposition format 0.0.4: [`parse`] reads it, and [`Writer`] writes it.
 //!
-//! Always holds: time and memory grow with the text, and a line without escapes costs no allocation.
+//! Always holds: time and memory are proportional to the text, and a line without escapes costs no allocation.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -10,10 +10,10 @@ use crate::series::{Millis, NAME};
 /// The media type of the format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Labels on one line. The storage takes far fewer; this bounds the memory of the parser.
+/// Maximum labels on one line. The storage accepts far fewer; this bounds the memory of the parser.
 const LABELS: usize = 1024;
 
-/// What follows a backslash, and what that stands for.
+/// Escape sequences: the character after the backslash, and the character it stands for.
 const ESCAPES: [(char, char); 3] = [('\\', '\\'), ('n', '\n'), ('"', '"')];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,10 +24,11 @@ pub struct ParseError {
     pub expected: &'static str,
 }
 
-/// Gives the labels (`__name__` first), the own time and the value of each sample. Comments, `HELP` and `TYPE` are skipped.
+/// Calls `each` with the labels (`__name__` first), the explicit timestamp and the value of each sample. Comments,
+/// `HELP` and `TYPE` are skipped.
 ///
 /// # Errors
-/// At the first line that is no sample, comment or blank. The samples before it have been given.
+/// At the first line that is not a sample, a comment or blank. The samples before it have been passed on.
 pub fn parse(text: &str, mut each: impl FnMut(&[(&str, &str)], Option<Millis>, f64)) -> Result<(), ParseError> {
     let (mut labels, mut plain) = (Vec::new(), String::new());
     for (line, number) in text.lines().zip(1..) {
@@ -52,7 +53,7 @@ struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// Sets `labels`, with their escapes still in them.
+    /// Parses a sample into `labels`, which are not unescaped yet, and returns its timestamp and value.
     fn sample(&mut self, labels: &mut Vec<(&'a str, &'a str)>) -> Result<(Option<Millis>, f64), &'static str> {
         labels.clear();
         labels.push((NAME, self.name(true).ok_or("the name of a metric")?));
@@ -133,7 +134,7 @@ fn unescaped<'a>(labels: &[(&'a str, &str)], plain: &'a mut String) -> Vec<(&'a 
     labels.iter().zip(places).map(|(&(name, _), place)| (name, &plain[place])).collect()
 }
 
-/// The type of a family of metrics.
+/// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Counter,
@@ -143,7 +144,7 @@ pub enum Kind {
     Untyped,
 }
 
-/// Writes the format. Names of metrics and labels are the caller's to get right; all else is escaped.
+/// Writes the format. The caller must pass valid metric and label names; everything else is escaped.
 #[derive(Debug, Default)]
 pub struct Writer {
     text: String,
@@ -169,7 +170,7 @@ impl Writer {
         self.text.extend(["\n# TYPE ", name, " ", kind, "\n"]);
     }
 
-    /// Writes a sample, with its own time if it has one. `labels` are without `__name__`.
+    /// Writes a sample, with an optional explicit timestamp. `labels` do not include `__name__`.
     pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], at: Option<Millis>, value: f64) {
         self.text.push_str(name);
         for (index, (name, value)) in labels.iter().enumerate() {

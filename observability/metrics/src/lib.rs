@@ -1,6 +1,7 @@
-//! Time series: how they are kept on disk, and how they are asked for in the language and by the interface of Prometheus.
+//! A time series database (TSDB), and queries with Prometheus' PromQL and HTTP API.
 //!
-//! Flow: [`exposition`] text → [`tsdb`] → [`series::Source`] → [`promql`] → [`api`]. Nothing here knows Kubernetes or the network, and every call blocks.
+//! Flow: [`exposition`] text → [`tsdb`] → [`series::Source`] → [`promql`] → [`api`]. This crate knows neither
+//! Kubernetes nor the network, and every call blocks.
 
 pub mod api;
 pub mod exposition;

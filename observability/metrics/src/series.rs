@@ -1,4 +1,5 @@
-//! The words that storage and queries share: labels, samples, matchers, and the [`Source`] that stands between the two.
+//! The data model that storage and queries share: labels, samples, label matchers, and the [`Source`] interface between
+//! the two.
 
 use std::fmt;
 use std::io;
@@ -12,13 +13,13 @@ use crate::pattern::{check_weight, weight};
 /// The label that holds the name of a metric.
 pub const NAME: &str = "__name__";
 
-/// Bytes of a compiled regular expression. Grafana writes a thousand names of pods into one.
+/// Maximum size of a compiled regular expression. Grafana puts a thousand pod names into one.
 const PATTERN_BYTES: usize = 4 << 20;
 
 /// Milliseconds since 1970.
 pub type Millis = i64;
 
-/// What names a series.
+/// The label set that identifies a series.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Labels(Vec<(Arc<str>, Arc<str>)>); // sorted by name, each name once, no empty value
 
@@ -53,7 +54,7 @@ impl Labels {
     }
 }
 
-/// Of two labels with one name, the first counts.
+/// If a name occurs twice, the first label wins.
 impl<N: Into<Arc<str>>, V: Into<Arc<str>>> FromIterator<(N, V)> for Labels {
     fn from_iter<I: IntoIterator<Item = (N, V)>>(pairs: I) -> Self {
         let mut pairs: Vec<(Arc<str>, Arc<str>)> =
@@ -79,7 +80,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// The value that says that a series has ended: the NaN that Prometheus takes for it.
+    /// The staleness marker, which ends a series: the same NaN that Prometheus uses.
     pub const STALE: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
 
     pub fn is_stale(&self) -> bool {
@@ -87,7 +88,7 @@ impl Sample {
     }
 }
 
-/// A condition on one label. A label that is not there has the empty value.
+/// A label matcher. A missing label has the empty value.
 #[derive(Clone, Debug)]
 pub struct Matcher {
     pub name: String,
@@ -103,11 +104,13 @@ pub enum Test {
 }
 
 impl Test {
+    /// Compiles an anchored regular expression.
+    ///
     /// # Errors
-    /// If `pattern` is no regular expression, or too large a one.
+    /// If `pattern` is invalid or too large.
     pub fn pattern(pattern: &str) -> Result<Self, regex::Error> {
         check_weight(weight(pattern)).map_err(regex::Error::Syntax)?;
-        // By itself first: `a)|(b` is only wrong without the brackets around it.
+        // Compile it alone first: `a)|(b` is invalid, but would be valid inside the anchoring group.
         RegexBuilder::new(pattern).size_limit(PATTERN_BYTES).build()?;
         RegexBuilder::new(&format!("^(?s:{pattern})$")).size_limit(PATTERN_BYTES).build().map(Self::Matches)
     }
@@ -127,12 +130,14 @@ impl Matcher {
     }
 }
 
-/// Where queries find series. Both calls go on until `each` breaks, and give each series once, in no order.
+/// The storage that queries read series from. Both methods run until `each` breaks, and yield each series once, in no
+/// order.
 pub trait Source {
-    /// The series that all `matchers` accept, each with its samples within `time`: at least one, in rising order of time, stale ones among them.
+    /// Visits the series that all `matchers` accept, each with its samples within `time`: at least one, in ascending
+    /// time order, staleness markers included.
     ///
     /// # Errors
-    /// That of the file system.
+    /// File system errors.
     fn select(
         &self,
         matchers: &[Matcher],
@@ -140,10 +145,10 @@ pub trait Source {
         each: &mut dyn FnMut(&Labels, &[Sample]) -> ControlFlow<()>,
     ) -> io::Result<()>;
 
-    /// The labels of those series alone. Series that ended or began within a few hours of `time` may be among them.
+    /// Visits only the labels of those series. Series that ended or began within a few hours of `time` may be included.
     ///
     /// # Errors
-    /// That of the file system.
+    /// File system errors.
     fn series(
         &self,
         matchers: &[Matcher],

@@ -1,4 +1,4 @@
-//! Writes the JSON of an answer straight into its bytes, with times and values as Prometheus writes them.
+//! Serializes the JSON of a response directly into bytes, with timestamps and values formatted as Prometheus does.
 //!
 //! Writing to a vector cannot fail, so the results of the writes are dropped.
 
@@ -21,7 +21,7 @@ impl Json {
         self
     }
 
-    /// Seconds, with three decimals unless they are whole.
+    /// Writes seconds, with three decimals unless they are whole.
     pub fn time(&mut self, at: Millis) -> &mut Self {
         let (sign, seconds) = (if at < 0 { "-" } else { "" }, at.unsigned_abs() / 1000);
         _ = match at.unsigned_abs() % 1000 {
@@ -45,7 +45,7 @@ impl Json {
         self.raw("}")
     }
 
-    /// Writes at most `limit` items, and says whether there were more.
+    /// Writes at most `limit` items, and returns whether there were more.
     pub fn list<T>(&mut self, items: impl IntoIterator<Item = T>, limit: usize, write: impl Fn(&mut Self, T)) -> bool {
         let mut items = items.into_iter();
         self.raw("[");

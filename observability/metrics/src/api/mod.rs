@@ -1,7 +1,8 @@
-//! The read interface of Prometheus 3, below `/api/v1/`: a path and parameters in, a status code and JSON out.
+//! The HTTP query API of Prometheus 3, below `/api/v1/`: a path and parameters in, a status code and JSON out.
 //!
-//! Flow: the caller's HTTP server → [`answer`] → [`crate::promql::Engine`] → [`Source`]. Nothing is read but through the source,
-//! so an answer shows only what the source shows. The caller keeps the clock: `timeout` is not looked at here.
+//! Flow: the caller's HTTP server → [`respond`] → [`crate::promql::Engine`] → [`Source`]. All data is read through the
+//! source, so a response reveals only what the source does. The caller enforces deadlines: the parameter `timeout` is
+//! ignored here.
 
 pub mod limits;
 
@@ -16,11 +17,12 @@ use crate::promql::{Engine, Error, Value};
 use crate::series::{Labels, Millis, NAME, Source};
 use json::Json;
 
-/// Clients choose their requests by the version, so it is that of the Prometheus whose interface this is.
+/// The build info. Clients choose their requests by the version, so it is that of the Prometheus whose API this
+/// implements.
 const BUILD: &str =
     r#"{"version":"3.0.0","revision":"pintle","branch":"","buildUser":"","buildDate":"","goVersion":""}"#;
 
-/// The paths whose answer never changes. No help texts, rules, alerts or exemplars are kept.
+/// The paths with a constant response. No help texts, rules, alerts or exemplars are stored.
 const CONSTANT: [(&str, &str); 5] = [
     ("status/buildinfo", BUILD),
     ("metadata", "{}"),
@@ -30,12 +32,14 @@ const CONSTANT: [(&str, &str); 5] = [
 ];
 
 pub struct Request<'a> {
-    /// Below `/api/v1/` and decoded, such as `query_range` or `label/pod/values`.
+    /// The decoded path below `/api/v1/`, such as `query_range` or `label/pod/values`.
     pub path: &'a str,
-    /// The decoded query and form. Of a repeated name the first counts, but every `match[]` does.
+    /// The decoded query string and form body. The first occurrence of a repeated name wins, except that every
+    /// `match[]` is used.
     pub parameters: &'a [(String, String)],
     pub now: Millis,
-    /// Asked about once in a millisecond of work. If it says yes, the answer is 503.
+    /// Reports cancellation. It is polled about once per millisecond of work; if it returns true, the response has
+    /// status 503.
     pub is_given_up: &'a dyn Fn() -> bool,
 }
 
@@ -44,17 +48,17 @@ pub struct Answer {
     pub json: Vec<u8>,
 }
 
-/// An answer that is not a success.
+/// An error response.
 struct Failure {
     code: u16,
     kind: &'static str,
     text: String,
 }
 
-/// Whether `limit` has cut the data.
+/// Whether `limit` has truncated the data.
 type IsCut = bool;
 
-/// Answers a request. It blocks while it reads and computes.
+/// Handles a request. It blocks while it reads and computes.
 pub fn answer(source: &dyn Source, request: &Request<'_>) -> Answer {
     let mut out = Json::default();
     out.raw(r#"{"status":"success","data":"#);
@@ -156,7 +160,7 @@ fn label_values(engine: &Engine<'_>, request: &Request<'_>, name: &str, out: &mu
     Ok(out.list(found.items, found.limit, |out, value| _ = out.string(&value)))
 }
 
-/// Gives the series of each `match[]`, or all series without one.
+/// Visits the series of each `match[]`, or all series if there is none.
 fn each_series(
     engine: &Engine<'_>,
     request: &Request<'_>,
@@ -170,7 +174,7 @@ fn each_series(
     outcome.map_err(|error| failure("match[]", error))
 }
 
-/// The first items in sorted order, each once: those within the limit, and one more that shows that there are more.
+/// The smallest distinct items in sorted order: up to the limit, plus one to detect truncation.
 struct Listed<T: Item + ?Sized> {
     items: BTreeSet<T::Owned>,
     limit: usize,
@@ -212,7 +216,7 @@ impl<T: Item + ?Sized> Listed<T> {
     }
 }
 
-/// `parameter` is the one that held the text of the query.
+/// Converts a query error to an error response. `parameter` is the one that held the text of the query.
 fn failure(parameter: &str, error: Error) -> Failure {
     let text = error.to_string();
     match error {

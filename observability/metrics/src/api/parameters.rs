@@ -1,4 +1,4 @@
-//! Reads the parameters of a request. An empty one is not given; a wrong one is a failure that names it.
+//! Parses request parameters. An empty one counts as missing; an invalid one is an error that names it.
 
 use std::ops::RangeInclusive;
 
@@ -8,7 +8,7 @@ use super::{Failure, Request, invalid, limits};
 use crate::promql::{self, limits::DURATION, limits::TIME};
 use crate::series::Millis;
 
-/// What the Go client of Prometheus sends for "ever since" and "for ever".
+/// The minimum and maximum timestamps that the Prometheus Go client sends.
 const ENDS_OF_TIME: [(&str, Millis); 2] =
     [("-292273086-05-16T16:47:06Z", -TIME), ("292277025-08-18T07:12:54.999999999Z", TIME)];
 
@@ -18,7 +18,7 @@ impl Request<'_> {
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// Seconds since 1970, or RFC 3339.
+    /// Parses a timestamp: Unix seconds, or RFC 3339.
     pub(super) fn time(&self, name: &str) -> Result<Option<Millis>, Failure> {
         self.read(name, "a valid timestamp", |text| {
             let named = || ENDS_OF_TIME.iter().find(|(other, _)| *other == text).map(|(_, time)| *time);
@@ -27,14 +27,14 @@ impl Request<'_> {
         })
     }
 
-    /// Seconds, or a duration such as `1m30s`.
+    /// Parses seconds, or a duration such as `1m30s`.
     pub(super) fn duration(&self, name: &str) -> Result<Option<Millis>, Failure> {
         self.read(name, "a valid duration", |text| {
             millis(text).filter(|millis| (-DURATION..=DURATION).contains(millis)).or_else(|| promql::duration(text))
         })
     }
 
-    /// From `start` to `end`; all time without them.
+    /// The range from `start` to `end`; unbounded where they are missing.
     pub(super) fn period(&self) -> Result<RangeInclusive<Millis>, Failure> {
         match (self.time("start")?.unwrap_or(-TIME), self.time("end")?.unwrap_or(TIME)) {
             (start, end) if end < start => Err(invalid("end", "end timestamp must not be before start time")),
@@ -42,7 +42,7 @@ impl Request<'_> {
         }
     }
 
-    /// A `limit` of 0 is none.
+    /// Parses `limit`, where 0 means unlimited.
     pub(super) fn limit(&self) -> Result<usize, Failure> {
         let limit = self.read("limit", "a number that is not negative", |text| text.parse().ok())?;
         Ok(limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX))
@@ -71,7 +71,7 @@ fn millis(seconds: &str) -> Option<Millis> {
         .map(|seconds| (seconds * 1000.0).round() as Millis)
 }
 
-/// The name of a label in a path. Clients write `a.b` as `U__a_2e_b`, and an underscore in such a name as two.
+/// Unescapes a label name in a path. Clients write `a.b` as `U__a_2e_b`, and double each underscore in such a name.
 pub(super) fn label_name(text: &str) -> String {
     let unescape = |mut rest: &str| {
         let mut name = String::new();

@@ -1,4 +1,4 @@
-//! Requests as Grafana sends them, and the bytes of their answers.
+//! Requests as Grafana sends them, and the bytes of their responses.
 
 use std::io;
 use std::ops::{ControlFlow, RangeInclusive};
@@ -105,8 +105,8 @@ fn a_wrong_request_is_bad_data() {
 fn other_failures_have_their_own_codes() {
     let source = Memory::new(SERIES);
     fails(ask(&source, "query?query=up+on()up", false), 422, "execution", "duplicate series");
-    fails(ask(&source, "query?query=up", true), 503, "timeout", "given up");
-    fails(ask(&source, "labels", true), 503, "timeout", "given up");
+    fails(ask(&source, "query?query=up", true), 503, "timeout", "cancelled or timed out");
+    fails(ask(&source, "labels", true), 503, "timeout", "cancelled or timed out");
     fails(ask(&source, "targets", false), 404, "not_found", "targets");
     fails(ask(&Broken, "query?query=up", false), 500, "internal", "read series: bad disk");
     fails(ask(&Broken, "labels", false), 500, "internal", "read series: bad disk");

@@ -1,4 +1,4 @@
-//! Evaluates aggregations. Each series is folded into its group as it comes, and is not kept.
+//! Evaluates aggregations. Each series is folded into its group as it arrives, and is not buffered.
 //!
 //! Only `quantile` holds every value. `topk` and `bottomk` are in [`super::best`].
 

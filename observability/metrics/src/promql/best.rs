@@ -14,21 +14,21 @@ use crate::series::Labels;
 /// Work of putting one value into a heap, or of taking it out.
 const RANKING: usize = 8;
 
-/// One of the two parts is empty.
+/// The state of one group. One of its two fields is always empty.
 #[derive(Default)]
 struct Group {
-    /// The series while they are so few that all are chosen. Dashboards guard joins by `topk by (pod) (1, …)`,
-    /// where nearly every group stays so.
+    /// The series, as long as they are so few that all are chosen. Dashboards guard joins with `topk by (pod) (1, …)`,
+    /// where nearly every group stays this small.
     few: Vec<Series>,
     heaps: Span<BinaryHeap<Ranked>>,
 }
 
-/// A value among the best of its step. The worse is the greater, so a heap has the next to go on top.
+/// A value among the best of its step. Worse values compare greater, so the top of the heap is the next to evict.
 #[derive(Clone)]
 struct Ranked {
     /// The value, negated for `bottomk`.
     merit: f64,
-    /// They decide a tie, so the order of the source does not.
+    /// The labels break ties, so that the result does not depend on the order of the source.
     labels: Rc<Labels>,
 }
 
@@ -56,7 +56,7 @@ impl Evaluator<'_> {
             Ok(())
         })?;
         for group in groups.map.into_values() {
-            // Pieces of one series may be among the few.
+            // `few` may hold several pieces of one series.
             let mut chosen = Collector::new(self.room);
             for series in group.few {
                 groups.held.give(series.bytes());

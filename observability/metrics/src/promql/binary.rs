@@ -1,6 +1,7 @@
-//! Evaluates binary operators that give an instant vector. One side is held, and the other streams past it.
+//! Evaluates binary operators that yield an instant vector, as a hash join does: one side is buffered, and the other
+//! streams past it.
 //!
-//! Series match step by step: two series of one match group are a fault only at a step where both have a value.
+//! Vector matching is per step: two series of one match group are an error only at a step where both have a value.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::syntax::{Binary, Expr, Operator, Side, Type};
 use super::{Error, Result};
 use crate::series::{Labels, NAME};
 
-/// The side of a join that has one series for each match group and step.
+/// The "one" side of a join: one series for each match group and step.
 struct Partners<'a> {
     all: Vec<Series>,
     /// For each step the index into `all`, or [`NOBODY`].
@@ -22,7 +23,7 @@ struct Partners<'a> {
 const NOBODY: u32 = u32::MAX;
 
 impl Binary {
-    /// The value of the operator; the left one if it is a comparison that holds.
+    /// The result of the operator; the left value for a comparison that holds.
     pub fn apply(&self, left: f64, right: f64) -> Option<f64> {
         match self.operator {
             Operator::Arithmetic(apply) => Some(apply(left, right)),
@@ -36,7 +37,7 @@ impl Binary {
         matches!(self.operator, Operator::Comparison(_)) && !self.is_bool
     }
 
-    /// The labels of the result for a series of the side that streams, and its partner.
+    /// The result labels for a series of the streaming side and its match.
     fn labels(&self, own: &Labels, partner: &Labels) -> Labels {
         let mut labels = own.clone();
         if !self.filters() {
@@ -65,7 +66,7 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// `side` is that of the vector.
+    /// Evaluates an operator between a vector and a scalar. `side` is the side of the vector.
     fn with_scalar(&self, binary: &Binary, side: Side, steps: Steps, sink: Sink<'_>) -> Result<()> {
         let (vector, scalar) = facing(side, &binary.left, &binary.right);
         let scalar = self.scalar(scalar, steps)?;

@@ -1,24 +1,25 @@
-//! Counts what a query reads, computes and holds, and ends it at the limits. Memory is counted before it is taken.
+//! Accounts for the samples, work and memory of a query, and aborts it at the limits. Memory is accounted before it is
+//! allocated.
 
 use std::cell::Cell;
 
 use super::{Error, Result, limits};
 use crate::series::Labels;
 
-/// What is spent for good.
+/// The budget of samples and work, which is never refunded.
 pub(super) struct Budget<'a> {
     read: Cell<u64>,
     work: Cell<u64>,
     is_given_up: &'a dyn Fn() -> bool,
 }
 
-/// Memory, which comes back.
+/// The memory budget, to which reservations return.
 pub(super) struct Room {
     left: Cell<usize>,
     has_refused: Cell<bool>,
 }
 
-/// A share of a [`Room`], given back when dropped.
+/// A reservation from a [`Room`], released on drop.
 pub(super) struct Held<'a> {
     room: &'a Room,
     bytes: usize,
@@ -75,7 +76,7 @@ impl Held<'_> {
         Ok(())
     }
 
-    /// Gives back a part of what was taken.
+    /// Releases part of the reservation.
     pub fn give(&mut self, bytes: usize) {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
@@ -89,7 +90,7 @@ impl Drop for Held<'_> {
     }
 }
 
-/// The memory of `labels` as the key of a map. It is also the work of handling them.
+/// The memory of `labels` as a map key. It also serves as the work of handling them.
 pub(super) fn bytes_of(labels: &Labels) -> usize {
     64 + labels.iter().map(|(name, value)| 32 + name.len() + value.len()).sum::<usize>()
 }

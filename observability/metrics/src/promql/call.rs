@@ -1,4 +1,4 @@
-//! Evaluates the calls of functions that give an instant vector. [`super::functions`] says what each computes.
+//! Evaluates calls of functions that return an instant vector. [`super::functions`] defines what each computes.
 
 use jiff::Timestamp;
 use jiff::tz::Offset;
@@ -49,7 +49,7 @@ impl Evaluator<'_> {
         }
     }
 
-    /// A sink that drops the name of the metric before `sink`.
+    /// Wraps `sink` so that the metric name is dropped first.
     fn unnamed(&self, sink: Sink<'_>) -> impl FnMut(Series) -> Result<()> {
         let mut distinct = Distinct::new(self.room);
         move |mut series| {
@@ -58,7 +58,7 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Series without a number in `le` are left out.
+    /// Evaluates a function over classic histograms. Series without a numeric `le` are skipped.
     fn histograms(
         &self,
         inner: &Expr,
@@ -99,7 +99,7 @@ impl Evaluator<'_> {
         Ok(())
     }
 
-    /// NaN comes last either way. Several steps have no one order, and stay as they are.
+    /// Evaluates `sort` and `sort_desc`. NaN comes last in both. Range queries have no single order, and stay unsorted.
     fn sort(&self, inner: &Expr, steps: Steps, is_falling: bool, sink: Sink<'_>) -> Result<()> {
         if steps.count > 1 {
             return self.stream(inner, steps, sink);
@@ -124,7 +124,7 @@ impl Evaluator<'_> {
         sink(Series { labels: missed(inner), column })
     }
 
-    /// Sets the label that the second argument names to what `value` gives.
+    /// Sets the label that the second argument names to the result of `value`.
     fn relabel(
         &self,
         arguments: &[Expr],
@@ -152,7 +152,7 @@ pub(super) fn label_name(argument: &Expr) -> Result<&str> {
     }
 }
 
-/// The labels that a series would have if the selector `inner` had found it: those with one matcher, which is `=`.
+/// The result labels of `absent`: the labels of the selector `inner` that have exactly one matcher, an `=`.
 fn missed(inner: &Expr) -> Labels {
     let (Expr::Select(selector) | Expr::Range(selector, _)) = inner else { return Labels::default() };
     let is_only = |name: &str| selector.matchers.iter().filter(|matcher| matcher.name == name).count() == 1;

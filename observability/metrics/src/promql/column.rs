@@ -1,4 +1,4 @@
-//! What operators pass to each other: the values of one series at all steps, and the maps that gather them.
+//! The data that operators pass to each other: the values of one series at all steps, and the maps that collect them.
 //!
 //! A column covers only the steps from its first value to its last, so a short-lived pod costs little in a long query.
 
@@ -14,7 +14,7 @@ use super::syntax::is_naming;
 use super::{Error, Result};
 use crate::series::{Labels, Millis, Sample};
 
-/// Stands where a series has no value. Selectors let no stale marker through, and arithmetic makes none.
+/// Marks a step without a value. Selectors let no staleness marker through, and arithmetic produces none.
 pub(super) const ABSENT: f64 = Sample::STALE;
 
 /// The times at which an expression is evaluated: at least one.
@@ -40,11 +40,11 @@ pub(super) struct Series {
     pub column: Column,
 }
 
-/// A set of steps, 64 in a cell.
+/// A bit set of steps, 64 to a cell.
 #[derive(Default)]
 pub(super) struct Marks(Span<u64>);
 
-/// A value for each set of labels, and the memory of all of them.
+/// A value for each label set, with the memory reservation for all of them.
 pub(super) struct Groups<'a, T> {
     pub map: BTreeMap<Labels, T>,
     pub held: Held<'a>,
@@ -53,7 +53,7 @@ pub(super) struct Groups<'a, T> {
 /// Joins the pieces of series.
 pub(super) struct Collector<'a>(Groups<'a, (usize, Column)>);
 
-/// Finds two series that have the same labels at one step. It keeps a hash for the labels and a bit for a value.
+/// Detects two series with the same labels at one step. It stores a hash per label set and a bit per value.
 pub(super) struct Distinct<'a> {
     hasher: RandomState,
     seen: BTreeMap<u64, Marks>,
@@ -64,7 +64,7 @@ pub(super) fn present(value: f64) -> Option<f64> {
     (value.to_bits() != ABSENT.to_bits()).then_some(value)
 }
 
-/// Removes the labels that say what is measured, for a value that is no longer that.
+/// Removes the metric name, type and unit, which no longer describe a transformed value.
 pub(super) fn drop_name(labels: &mut Labels) {
     labels.retain(|name| !is_naming(name));
 }
@@ -98,7 +98,7 @@ impl<T: Clone> Span<T> {
         self.cells.get(step.wrapping_sub(self.first))
     }
 
-    /// The cells of `steps`. Those that were not there are `blank`.
+    /// Extends the span to cover `steps`, filling new cells with `blank`, and returns their cells.
     pub fn cover(&mut self, steps: Range<usize>, blank: T, held: &mut Held<'_>) -> Result<&mut [T]> {
         if self.cells.is_empty() {
             self.first = steps.start;
@@ -124,7 +124,7 @@ impl Column {
         self.cell(step).copied().and_then(present)
     }
 
-    /// The steps that have a value, with it.
+    /// The steps that have a value, each with that value.
     pub fn points(&self) -> impl Iterator<Item = (usize, f64)> {
         self.steps().zip(&self.cells).filter_map(|(step, value)| Some((step, present(*value)?)))
     }
@@ -162,7 +162,7 @@ impl Series {
 }
 
 impl Marks {
-    /// Adds the steps at which `column` has a value, and says whether one of them was there.
+    /// Adds the steps at which `column` has a value, and returns whether any of them was already set.
     pub fn add(&mut self, column: &Column, held: &mut Held<'_>) -> Result<bool> {
         let (first, end) = (column.first / 64, column.steps().end.div_ceil(64));
         let (words, mut common) = (self.0.cover(first..end, 0, held)?, 0);
@@ -184,7 +184,7 @@ impl<'a, T: Default> Groups<'a, T> {
         Self { map: BTreeMap::new(), held: room.hold() }
     }
 
-    /// The value of `key`, and the share that its growth is taken from.
+    /// The value of `key`, and the reservation that its growth is charged to.
     pub fn entry(&mut self, key: Labels) -> Result<(&mut T, &mut Held<'a>)> {
         let entry = self.map.entry(key);
         if let Entry::Vacant(vacant) = &entry {
@@ -195,7 +195,7 @@ impl<'a, T: Default> Groups<'a, T> {
 }
 
 impl<T: Clone> Groups<'_, Span<T>> {
-    /// Takes a group out and gives its memory back, so that the next operator can grow while this one shrinks.
+    /// Removes a group and releases its memory, so that the next operator can grow while this one shrinks.
     pub fn pop(&mut self) -> Option<(Labels, Span<T>)> {
         let (labels, span) = self.map.pop_first()?;
         self.held.give(bytes_of(&labels) + size_of_val(&*span.cells));
@@ -237,7 +237,7 @@ impl<'a> Distinct<'a> {
         Self { hasher: RandomState::default(), seen: BTreeMap::new(), held: room.hold() }
     }
 
-    /// Notes the steps of `column`, and says whether `labels` had one of them before.
+    /// Records the steps of `column`, and returns whether `labels` already had a value at one of them.
     pub fn repeats(&mut self, labels: &Labels, column: &Column) -> Result<bool> {
         let entry = self.seen.entry(self.hasher.hash_one(labels));
         if let Entry::Vacant(_) = entry {

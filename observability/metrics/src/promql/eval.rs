@@ -1,7 +1,8 @@
-//! Walks the tree of a query. An instant vector is a stream of series, each with all its steps; a scalar is one column.
+//! Evaluates the syntax tree of a query. An instant vector is a stream of series, each with all its steps; a scalar is
+//! one column.
 //!
-//! An operator holds only what it must: an aggregation its groups, a binary operator one side.
-//! It evaluates all other operands before it streams one, so no call of the source begins inside another.
+//! An operator buffers only what it must: an aggregation its groups, a binary operator one side. It evaluates all other
+//! operands before it streams one, so calls to the source are never nested.
 
 use super::budget::{Budget, Held, Room, bytes_of};
 use super::column::{Column, Distinct, Series, Steps, drop_name};
@@ -10,7 +11,7 @@ use super::syntax::{Expr, Type};
 use super::{Error, Result};
 use crate::series::{Labels, Millis, Source};
 
-/// Takes the series of an instant vector.
+/// Receives the series of an instant vector.
 pub(super) type Sink<'s> = &'s mut dyn FnMut(Series) -> Result<()>;
 
 #[derive(Clone, Copy)]
@@ -28,7 +29,7 @@ pub(super) struct Scalars<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    /// Gives `sink` the series of an instant vector, none of them empty. A scalar is one series without labels.
+    /// Passes the series of an instant vector to `sink`, none of them empty. A scalar is one series without labels.
     pub fn stream(&self, expr: &Expr, steps: Steps, sink: Sink<'_>) -> Result<()> {
         let sink: Sink<'_> = &mut |mut series| {
             self.budget.spend(series.column.cells.len() + bytes_of(&series.labels))?;
@@ -106,7 +107,7 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-/// For a tree that the checks of the parser would have refused.
+/// The error for a tree that the parser's type checks would have rejected.
 pub(super) fn mistyped(expr: &Expr) -> Error {
     Error::Execution(format!("unexpected {} in expression", expr.kind().name()))
 }

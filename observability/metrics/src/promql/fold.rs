@@ -1,4 +1,5 @@
-//! Statistics that take one value at a time. Aggregations fold across series with them, and `*_over_time` along one.
+//! Streaming statistics that take one value at a time. Aggregations fold across series with them, and `*_over_time`
+//! along one series.
 
 use std::cmp::Ordering;
 
@@ -7,7 +8,7 @@ use super::column::{ABSENT, present};
 pub(super) trait Fold: Clone + Default {
     fn add(&mut self, value: f64);
 
-    /// Nothing if no value was added.
+    /// The result; `None` if no value was added.
     fn result(&self) -> Option<f64>;
 
     fn over(values: impl Iterator<Item = f64>) -> Option<f64> {
@@ -17,7 +18,7 @@ pub(super) trait Fold: Clone + Default {
     }
 }
 
-/// A sum that keeps what rounding takes from it (Kahan and Neumaier).
+/// A compensated sum (Kahan and Neumaier).
 #[derive(Clone, Copy)]
 pub(super) struct Sum {
     rounded: f64,
@@ -32,7 +33,7 @@ pub(super) struct Mean {
     is_scaled: bool,
 }
 
-/// The variance of the population (Welford).
+/// The population variance (Welford).
 #[derive(Clone, Default)]
 pub(super) struct Variance {
     count: f64,
@@ -137,17 +138,17 @@ impl<const IS_MAX: bool> Fold for Extreme<IS_MAX> {
     }
 }
 
-/// Rising order, with NaN below every number.
+/// Ascending order, with NaN below every number.
 pub(super) fn rising(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b).unwrap_or_else(|| b.is_nan().cmp(&a.is_nan()))
 }
 
-/// What every quantile is for a `share` outside of 0 to 1.
+/// The result of any quantile if `share` is outside 0 to 1.
 pub(super) fn beyond(share: f64) -> Option<f64> {
     (!(0.0..=1.0).contains(&share)).then_some(share * f64::INFINITY)
 }
 
-/// The value that `share` of `values` lie below, between the two nearest ranks. It reorders `values`.
+/// The `share`-quantile of `values`, interpolated between the two nearest ranks. It reorders `values`.
 pub(super) fn quantile(share: f64, values: &mut [f64]) -> Option<f64> {
     let rank = share * values.len().checked_sub(1)? as f64;
     beyond(share).or_else(|| {

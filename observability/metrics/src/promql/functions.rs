@@ -1,4 +1,4 @@
-//! The table of functions: the parser checks calls by it, and [`super::call`] evaluates them by it.
+//! The table of PromQL functions, by which the parser checks calls and [`super::call`] evaluates them.
 
 use std::f64::consts::PI;
 use std::ops::RangeInclusive;
@@ -12,13 +12,13 @@ use super::window::{Window, seconds};
 
 pub(super) struct Function {
     pub name: &'static str,
-    /// Arguments beyond these have the last type.
+    /// The argument types. Further arguments have the last type.
     pub types: &'static [Type],
     pub counts: RangeInclusive<usize>,
     pub body: Body,
 }
 
-/// The scalar arguments of a call at one step, in their order. One that is not given is 1.
+/// The scalar arguments of a call at one step, in order. A missing one is 1.
 pub(super) type Parameters = [f64; 2];
 
 #[derive(Clone, Copy)]
@@ -120,7 +120,7 @@ const EXPERIMENTAL: &str = "double_exponential_smoothing end histogram_quantiles
     mad_over_time max_of min_of range sort_by_label sort_by_label_desc start start_timestamp step ts_of_first_over_time \
     ts_of_last_over_time ts_of_max_over_time ts_of_min_over_time";
 
-/// The function, or why there is none.
+/// Looks up a function; the error says why it is unavailable.
 pub(super) fn find(name: &str) -> Result<&'static Function, String> {
     let is_among = |names: &str| names.split(' ').any(|other| other == name);
     match FUNCTIONS.iter().find(|function| function.name == name) {
@@ -153,7 +153,7 @@ fn clamp(value: f64, low: f64, high: f64) -> Option<f64> {
     low.partial_cmp(&high).map_or(Some(f64::NAN), |order| order.is_le().then(|| value.clamp(low, high)))
 }
 
-/// Halves go up. The inverse of a unit such as 0.1 is exact where the unit is not.
+/// Rounds to a multiple of `unit`, ties up. It uses the inverse, which is exact for a unit such as 0.1 that is not.
 fn round(value: f64, [unit, _]: Parameters) -> Option<f64> {
     Some((value * unit.recip() + 0.5).floor() / unit.recip())
 }

@@ -2,7 +2,7 @@
 
 use super::fold;
 
-/// Counts that differ by less than this share of their sum differ only by rounding.
+/// Counts that differ by less than this fraction of their sum differ only by rounding.
 const ROUNDING: f64 = 1e-12;
 
 #[derive(Clone, Copy)]
@@ -13,9 +13,9 @@ pub(super) struct Bucket {
     pub count: f64,
 }
 
-/// The value below which `share` of the observations lie, if they are spread evenly within each bucket.
+/// `histogram_quantile`: the value below which `share` of the observations lie, interpolated linearly within a bucket.
 ///
-/// `buckets` are in rising order of bounds, each bound once.
+/// `buckets` are in ascending order of their bounds, each bound once.
 pub(super) fn quantile(buckets: &mut [Bucket], [share, _]: [f64; 2]) -> f64 {
     if let Some(value) = fold::beyond(share) {
         return value;
@@ -38,7 +38,7 @@ pub(super) fn quantile(buckets: &mut [Bucket], [share, _]: [f64; 2]) -> f64 {
     lower.bound + (upper.bound - lower.bound) * ((rank - lower.count) / (upper.count - lower.count))
 }
 
-/// The share of the observations between `from` and `to`.
+/// `histogram_fraction`: the fraction of the observations between `from` and `to`.
 pub(super) fn fraction(buckets: &mut [Bucket], [from, to]: [f64; 2]) -> f64 {
     match total(buckets) {
         Some(_) if from >= to => 0.0,

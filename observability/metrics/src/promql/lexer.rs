@@ -1,15 +1,15 @@
-//! Cuts the text of a query into tokens for the parser. Keywords stay words, since most of them can also name a metric.
+//! The PromQL lexer. Keywords stay plain words, since most of them can also name a metric.
 
 use super::{Error, Result, limits};
 use crate::series::Millis;
 
-/// Longer ones before their prefixes.
+/// Operators and punctuation, longer ones before their prefixes.
 const SIGNS: [&str; 24] = [
     "==", "!=", "<=", ">=", "=~", "!~", "=", "<", ">", "+", "-", "*", "/", "%", "^", "(", ")", "{", "}", "[", "]", ",",
     ":", "@",
 ];
 
-/// In the order in which a duration must name them.
+/// Duration units, in the order in which a duration must list them.
 const UNITS: [(&str, Millis); 7] = [
     ("y", 31_536_000_000),
     ("w", 604_800_000),
@@ -23,7 +23,7 @@ const UNITS: [(&str, Millis); 7] = [
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token<'a> {
     Word(&'a str),
-    /// A duration is its number of seconds.
+    /// A number, or a duration in seconds.
     Number(f64),
     Text(String),
     Sign(&'static str),
@@ -66,7 +66,7 @@ pub(super) fn error(query: &str, at: usize, what: String) -> Error {
     Error::Parse { line: before.matches('\n').count() + 1, column, what }
 }
 
-/// A colon belongs to a name, but between brackets it stands before the step of a subquery.
+/// Reads one token. A colon is part of a name, except between brackets, where it precedes the step of a subquery.
 fn token(rest: &str, is_in_brackets: bool) -> Result<(Token<'_>, usize), String> {
     let Some(first) = rest.chars().next() else { return Ok((Token::End, 0)) };
     let begins_word = |c: char| c.is_alphabetic() || c == '_' || (c == ':' && !is_in_brackets);
@@ -140,7 +140,7 @@ fn quoted(bytes: &[u8]) -> Result<(String, usize), &'static str> {
     }
 }
 
-/// Appends what the bytes after a backslash stand for, and returns how many they are.
+/// Appends the value of the escape sequence after a backslash, and returns its length.
 fn escape(bytes: &[u8], quote: u8, text: &mut Vec<u8>) -> Option<usize> {
     let first = *bytes.first()?;
     let (digits, radix) = match first {

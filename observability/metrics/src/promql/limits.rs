@@ -1,8 +1,8 @@
-//! What bounds the time and the memory of one query.
+//! The limits on the time and memory of one query.
 
 use crate::series::Millis;
 
-/// Bytes of a query. Grafana writes a thousand names of pods into one, and more than once.
+/// Maximum length of a query. Grafana puts a thousand pod names into one, more than once.
 pub const QUERY_BYTES: usize = 512 << 10;
 
 /// Tokens of a query. The longest queries of dashboards have some hundreds.
@@ -17,13 +17,13 @@ pub const PATTERNS: usize = 32;
 /// Character classes in the regular expressions of a query. Each can take kilobytes before any size limit applies.
 pub(crate) const PATTERN_WEIGHT: usize = 4096;
 
-/// What a class counts that may span all of Unicode under `(?i)`. Folding its case takes up to 10 ms.
+/// The weight of a class that may span all of Unicode under `(?i)`. Folding its case takes up to 10 ms.
 pub(crate) const PATTERN_FOLD_WEIGHT: usize = 128;
 
 /// Capturing groups of a regular expression. Matching can take memory for each group in each state.
 pub const PATTERN_GROUPS: usize = 32;
 
-/// Steps of a range query after the first: the number of Prometheus, which Grafana keeps to.
+/// Steps of a range query after the first: the limit of Prometheus, which Grafana respects.
 pub const STEPS: i64 = 11_000;
 
 /// Steps of a subquery: half a year at 30 s, 4 MB for one series.
@@ -35,11 +35,11 @@ pub const SAMPLES_READ: u64 = 500_000_000;
 /// Points that a query computes or looks at. Each takes a few nanoseconds.
 pub const WORK: u64 = 4_000_000_000;
 
-/// Work between two questions whether the query is given up: about a millisecond.
+/// Work between two checks for cancellation: about a millisecond.
 pub const WORK_UNASKED: u64 = 200_000;
 
-/// Bytes that the operators of a query hold at one time, and again bytes of its result.
-/// A point has 8, so 10,000 series of 500 steps fit with their labels.
+/// Bytes that the operators of a query hold at one time, and separately the bytes of its result. A point has 8, so
+/// 10,000 series of 500 steps fit with their labels.
 pub const BYTES_HELD: usize = 48 << 20;
 
 /// Bytes of a label value that a query makes. Nested calls of `label_join` would double it each time.
@@ -51,11 +51,11 @@ pub const DURATION: Millis = i64::MAX / 1_000_000;
 /// The farthest time on either side of 1970. Sums of it and of [`DEPTH`] durations cannot overflow.
 pub const TIME: Millis = 1 << 60;
 
-/// The age at which a sample no longer stands for its series.
+/// The default lookback delta: the age at which a sample no longer represents its series.
 pub const LOOKBACK: Millis = 300_000;
 
-/// The step of a subquery that names none: the default interval of rules in Prometheus.
+/// The default step of a subquery: the default rule evaluation interval of Prometheus.
 pub const SUBQUERY_STEP: Millis = 60_000;
 
-/// The distance between the samples of a view in a range selector: the interval of scrapes.
+/// The distance between the samples of a view in a range selector: the scrape interval.
 pub const VIEW_STEP: Millis = 30_000;

@@ -1,4 +1,4 @@
-//! A source in memory, for the tests of queries and of the interface.
+//! An in-memory source, for the tests of queries and of the API.
 
 use std::cell::Cell;
 use std::io;
@@ -9,7 +9,7 @@ use crate::series::{Labels, Matcher, Millis, Sample, Source};
 
 pub(crate) struct Memory {
     series: Vec<(Labels, Vec<Sample>)>,
-    /// Series that `select` has given.
+    /// Number of series that `select` has returned.
     pub given: Cell<usize>,
     is_in_call: Cell<bool>,
 }

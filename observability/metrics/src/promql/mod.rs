@@ -1,7 +1,7 @@
-//! PromQL as Prometheus 3 reads it, for float samples.
+//! The PromQL engine, compatible with Prometheus 3, for float samples.
 //!
-//! Flow: text → [`lexer`] → [`parser`] → [`syntax`] → [`eval`], which reads through [`select`] and [`views`] → [`Value`].
-//! Series come only from the [`Source`], and no call of it begins inside another. [`limits`] bound every query.
+//! Flow: text → [`lexer`] → [`parser`] → [`syntax`] → [`eval`], which reads through [`select`] and [`views`] →
+//! [`Value`]. Series come only from the [`Source`], and calls to it are never nested. [`limits`] bound every query.
 
 pub mod limits;
 
@@ -40,12 +40,13 @@ use syntax::{Expr, Type};
 
 pub(crate) use lexer::duration;
 
-/// Answers queries. All calls of one engine share one allowance of samples and of work, so a request makes its own.
+/// Evaluates queries. All calls of one engine share one budget of samples and work, so each request creates its own
+/// engine.
 pub struct Engine<'a> {
     source: &'a dyn Source,
     budget: Budget<'a>,
     bytes_held: usize,
-    /// The age at which a sample no longer stands for its series: from 1 to [`limits::DURATION`].
+    /// The lookback delta, the age at which a sample no longer represents its series: from 1 to [`limits::DURATION`].
     pub lookback: Millis,
 }
 
@@ -70,14 +71,14 @@ pub enum Error {
     /// The times or the type of the query do not fit the call.
     #[error("{0}")]
     Invalid(String),
-    /// The query has no meaning for the series that it found.
+    /// The query cannot be evaluated on the series that it found.
     #[error("{0}")]
     Execution(String),
     #[error("query would {0}: select fewer series or a shorter time")]
     Limit(&'static str),
     #[error("query would hold too many points in memory: select fewer series or take a longer step")]
     Memory,
-    #[error("query was given up")]
+    #[error("query was cancelled or timed out")]
     GivenUp,
     #[error("read series")]
     Source(#[from] io::Error),
@@ -86,7 +87,7 @@ pub enum Error {
 type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl<'a> Engine<'a> {
-    /// `is_given_up` is asked about once in a millisecond of work.
+    /// Creates an engine. `is_given_up` is polled for cancellation about once per millisecond of work.
     pub fn new(source: &'a dyn Source, is_given_up: &'a dyn Fn() -> bool) -> Self {
         Self { source, budget: Budget::new(is_given_up), bytes_held: limits::BYTES_HELD, lookback: limits::LOOKBACK }
     }
@@ -124,7 +125,8 @@ impl<'a> Engine<'a> {
 
     /// Evaluates `query` at the start of `time` and after each `step` within it.
     ///
-    /// Steps do not depend on each other. If the operators cannot hold all steps at once, they take a part at a time.
+    /// Steps are independent. If the operators cannot hold all steps in memory at once, the range is evaluated in
+    /// parts.
     /// # Errors
     /// Any of [`Error`].
     pub fn range(&self, query: &str, time: RangeInclusive<Millis>, step: Millis) -> Result<Matrix> {
@@ -149,7 +151,7 @@ impl<'a> Engine<'a> {
                 result.add(series)
             });
             match outcome {
-                // What the failed part has added to the result is right, and is only written again.
+                // Points that the failed part added to the result are correct, and the retry only overwrites them.
                 Err(Error::Memory) if part.count > 1 && !result_room.has_refused() => width = part.count.div_ceil(4),
                 outcome => done += outcome.map(|()| part.count)?,
             }
@@ -157,11 +159,11 @@ impl<'a> Engine<'a> {
         Ok(result.take().map(|series| (series.labels, series.column.samples(steps))).collect())
     }
 
-    /// Gives the labels of the series that `selector` finds, and of all stored series without one.
+    /// Visits the labels of the series that `selector` matches, or of all stored series without one.
     ///
-    /// Series that ended or began within a few hours of `time` may be among them.
+    /// Series that ended or began within a few hours of `time` may be included.
     /// # Errors
-    /// Any of [`Error`], and that of `each`.
+    /// Any of [`Error`], and errors of `each`.
     pub fn series(
         &self,
         selector: Option<&str>,
@@ -183,10 +185,10 @@ impl<'a> Engine<'a> {
         outcome
     }
 
-    /// The names of the views that have stored series to be computed from.
+    /// The names of the views (built-in recording rules) whose input series exist.
     ///
     /// # Errors
-    /// That of the source.
+    /// Errors of the source.
     pub fn views(&self, time: RangeInclusive<Millis>) -> Result<Vec<&'static str>> {
         views::names(self.source, &time)
     }
@@ -215,7 +217,8 @@ fn checked(at: Millis) -> Result<Millis> {
     is_near.then_some(at).ok_or_else(|| Error::Invalid("time is out of range".to_owned()))
 }
 
-/// Writes a value as Prometheus does in its answers: the shortest digits, with an exponent only below 1e-6 and from 1e21.
+/// Formats a value as Prometheus does in its responses: the shortest digits, with an exponent only below 1e-6 and from
+/// 1e21.
 pub(crate) struct Number(pub f64);
 
 impl std::fmt::Display for Number {

@@ -1,6 +1,7 @@
-//! Builds the tree of a query from its tokens, and checks its types.
+//! Builds the syntax tree of a query from its tokens, and checks its types.
 //!
-//! Durations, `@ start()` and `@ end()` become numbers here, so the evaluator can take any part of the steps by itself.
+//! Durations, `@ start()` and `@ end()` are resolved to numbers here, so the evaluator can evaluate any subrange of the
+//! steps independently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -11,7 +12,7 @@ use super::{Error, Result, functions, limits};
 use crate::pattern;
 use crate::series::{Matcher, Millis, NAME, Test};
 
-/// The precedence of `^`: the only operator that binds to the right, and tighter than a sign.
+/// The precedence of `^`: the only right-associative operator, and the only one that binds tighter than a sign.
 const POWER: u8 = 6;
 
 const OPERATORS: [(&str, u8, Operator); 16] = [
@@ -33,7 +34,7 @@ const OPERATORS: [(&str, u8, Operator); 16] = [
     ("^", POWER, Operator::Arithmetic(f64::powf)),
 ];
 
-/// Each with the types of its arguments.
+/// Aggregation operators, each with the types of its arguments.
 const AGGREGATORS: [(&str, Aggregator, &[Type]); 12] = [
     ("sum", Aggregator::Sum, &[Type::Vector]),
     ("avg", Aggregator::Avg, &[Type::Vector]),
@@ -52,7 +53,7 @@ const AGGREGATORS: [(&str, Aggregator, &[Type]); 12] = [
 /// Keywords that Prometheus knows only with a feature flag.
 const EXPERIMENTAL: [&str; 5] = ["anchored", "smoothed", "fill", "fill_left", "fill_right"];
 
-/// Parses a query that is asked over `time`. An instant query has a `step` of 0.
+/// Parses a query that is evaluated over `time`. An instant query has a `step` of 0.
 pub(super) fn parse(query: &str, time: RangeInclusive<Millis>, step: Millis) -> Result<Expr> {
     let mut parser = Parser::new(query, time, step)?;
     let expr = parser.expression(0)?;
@@ -100,7 +101,7 @@ impl<'a> Parser<'a> {
         Ok(left)
     }
 
-    /// Takes an operator, and returns it with the lowest precedence within its right operand.
+    /// Consumes an operator, and returns it with the lowest precedence allowed within its right operand.
     fn operator(&mut self, lowest: u8) -> Option<(Operator, u8)> {
         let (_, precedence, operator) = OPERATORS.iter().find(|row| row.1 >= lowest && self.sees(0, row.0))?;
         self.next += 1;
@@ -345,7 +346,7 @@ impl<'a> Parser<'a> {
     fn shift(&mut self, shift: &mut Shift) -> Result<()> {
         let at = self.next;
         let earlier = if self.take("offset") {
-            // `offset 2 ^ 2` is a power of the series: only brackets let an operator into an offset.
+            // `offset 2 ^ 2` is a power of the series: an operator belongs to an offset only inside parentheses.
             let seconds = self.seconds_operand(POWER + 1)?;
             shift.offset.replace(self.millis(at, seconds, limits::DURATION)?)
         } else {
@@ -386,7 +387,7 @@ impl<'a> Parser<'a> {
         Ok(left)
     }
 
-    /// `signed` is the lowest precedence within what follows a sign.
+    /// Parses an operand of a duration. `signed` is the lowest precedence allowed after a sign.
     fn seconds_operand(&mut self, signed: u8) -> Result<f64> {
         if let Some(sign) = self.either(("-", -1.0), ("+", 1.0)) {
             return Ok(sign * self.seconds(signed)?);

@@ -1,6 +1,6 @@
 //! The leaves of the evaluator: selectors and subqueries, which turn samples into the values of steps.
 //!
-//! A range is open on the left and closed on the right. The samples of a series are not kept beyond its turn.
+//! A range is open on the left and closed on the right. The samples of a series are dropped once it has been processed.
 
 use std::ops::{ControlFlow, Range, RangeInclusive};
 
@@ -13,11 +13,11 @@ use super::window::Window;
 use super::{Error, Result, limits, views};
 use crate::series::{Labels, Matcher, Millis, NAME, Sample};
 
-/// Takes the series of a range vector.
+/// Receives the series of a range vector.
 type Each<'e> = &'e mut dyn FnMut(&Labels, &[Sample]) -> Result<()>;
 
 impl Evaluator<'_> {
-    /// Streams an instant selector, with what `value` takes from the sample that stands at each step.
+    /// Streams an instant selector. `value` extracts the value from the latest sample at each step.
     pub fn select(&self, selector: &Selector, steps: Steps, value: fn(Sample) -> f64, sink: Sink<'_>) -> Result<()> {
         let Selector { matchers, shift } = selector;
         if let Some(view) = views::expand(matchers)? {
@@ -43,7 +43,7 @@ impl Evaluator<'_> {
         })
     }
 
-    /// Streams what `reduce` makes of each window of the range vector `expr` that has a sample.
+    /// Streams the result of `reduce` for each non-empty window of the range vector `expr`.
     pub fn windows(
         &self,
         expr: &Expr,
@@ -69,7 +69,8 @@ impl Evaluator<'_> {
         })
     }
 
-    /// Gives each series of the range vector `expr` once, with the samples that any step sees: at least one, none stale.
+    /// Visits each series of the range vector `expr` once, with the samples that any step sees: at least one, none
+    /// stale.
     pub fn ranges(&self, expr: &Expr, steps: Steps, each: Each<'_>) -> Result<()> {
         let (range, shift) = extent(expr)?;
         let time = times(steps, shift, range);
@@ -112,7 +113,7 @@ impl Evaluator<'_> {
 
     fn view(&self, view: &Expr, matchers: &[Matcher], steps: Steps, sink: Sink<'_>) -> Result<()> {
         let name = syntax::metric(matchers).unwrap_or_default();
-        // A rule does not change with the lookback of the query that reads it.
+        // A recording rule does not depend on the lookback delta of the query that reads it.
         Evaluator { lookback: limits::LOOKBACK, ..*self }.stream(view, steps, &mut |mut series| {
             self.budget.spend(matchers.len())?;
             series.labels.set(NAME, name);
@@ -157,7 +158,7 @@ fn reach(samples: &[Sample], steps: Steps, shift: Shift, range: Millis) -> Range
     steps.before(first.at + offset)..steps.before(last.at + offset + range)
 }
 
-/// Whether no series of `expr` can come in pieces, so that a subquery need not hold them.
+/// Whether every series of `expr` is streamed in one piece, so that a subquery need not buffer them.
 fn comes_whole(expr: &Expr) -> bool {
     match expr {
         Expr::Select(selector) => !views::is_view(&selector.matchers),

@@ -1,6 +1,7 @@
-//! A query as a tree, between the parser and the evaluator.
+//! The syntax tree of a query, between the parser and the evaluator.
 //!
-//! A tree from the parser is at most [`super::limits::DEPTH`] high, and every operand has the type that its operator asks for.
+//! A tree from the parser is at most [`super::limits::DEPTH`] high, and every operand has the type that its operator
+//! requires.
 
 use std::collections::BTreeSet;
 
@@ -75,7 +76,7 @@ pub(super) enum Aggregator {
     CountValues,
 }
 
-/// The labels that count: `by` and `on` name them, `without` and `ignoring` name the others.
+/// The grouping or matching labels: `by` and `on` list them, `without` and `ignoring` list the others.
 pub(super) struct Grouping {
     pub names: BTreeSet<String>,
     pub keeps_named: bool,
@@ -140,7 +141,7 @@ impl Expr {
         1 + self.operands().into_iter().map(Self::height).max().unwrap_or(0)
     }
 
-    /// Whether the order in which the series come is one that the query asks for.
+    /// Whether the query specifies the order of its result series.
     pub fn sorts(&self) -> bool {
         match self {
             Self::Call(function, _) if matches!(function.body, Body::Sort { .. }) => true,
@@ -169,7 +170,7 @@ impl Shift {
 }
 
 impl Grouping {
-    /// The labels that count. The name of the metric is among them only if it is asked for.
+    /// The grouping key of `labels`. It includes the metric name only if that is listed.
     pub fn key(&self, labels: &Labels) -> Labels {
         let mut key = labels.clone();
         key.retain(|name| self.names.contains(name) == self.keeps_named && (self.keeps_named || !is_naming(name)));
@@ -177,12 +178,12 @@ impl Grouping {
     }
 }
 
-/// Whether a label says what is measured: the name of the metric, its type or its unit.
+/// Whether a label is the metric's name, type or unit.
 pub(super) fn is_naming(label: &str) -> bool {
     matches!(label, NAME | "__type__" | "__unit__")
 }
 
-/// The value that `matcher` asks for, if it is of the form `name="value"`.
+/// The value that `matcher` requires, if it is of the form `name="value"`.
 pub(super) fn wanted(matcher: &Matcher) -> Option<&str> {
     match &matcher.test {
         Test::Equals(value) if !matcher.is_negated => Some(value),

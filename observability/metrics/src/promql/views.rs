@@ -1,8 +1,10 @@
-//! The series that the dashboards of kube-prometheus expect from recording rules. None is stored: each is an expression, computed when asked.
+//! Views: the recording rules that the dashboards of kube-prometheus expect. None is stored: each is an expression,
+//! evaluated at query time.
 //!
-//! A selector reads a view only if it names it; a pattern for `__name__` finds stored series alone.
-//! In the expressions, `given="namespace pod"` stands for the asker's matchers on those labels. It appears only where the label passes
-//! unchanged into the result and keeps series apart, so it saves reading and changes nothing. All matchers are applied to the result as well.
+//! A selector reads a view only if it names it; a pattern for `__name__` matches only stored series. In the
+//! expressions, `given="namespace pod"` stands for the query's own matchers on those labels. It appears only where the
+//! label passes unchanged into the result and keeps series apart, so this pushdown saves reading and changes no result.
+//! All matchers are applied to the result as well.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +21,7 @@ const OF_CONTAINERS: &str =
 const OF_NODES: &str = r#"job="node-exporter", given="instance node""#;
 const DISKS: &str = r#"device=~"(/dev/)?(dasd|dm-|md|mmcblk.p|nvme|rbd|sd|vd|xvd).+""#;
 
-/// The kinds of owners that the dashboards know by another word. Any other kind is its own word.
+/// Owner kinds and the `workload_type` by which the dashboards know them. Any other kind is used unchanged.
 const WORKLOAD_TYPES: [(&str, &str); 7] = [
     ("Deployment", "deployment"),
     ("ReplicaSet", "replicaset"),
@@ -36,7 +38,8 @@ static VIEWS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
     [of_containers(), of_resources(), of_nodes(), vec![workloads]].into_iter().flatten().collect()
 });
 
-/// Shows each series of `time` as if it had the value 1 now. A view over it has the labels of the true view, and reads no sample.
+/// A source that shows each series of `time` with the value 1 at the query time. A view over it yields the labels of
+/// the real view without reading samples.
 pub(super) struct Timeless<'a> {
     pub source: &'a dyn Source,
     pub time: RangeInclusive<Millis>,
@@ -90,7 +93,7 @@ fn each_selector(expr: &mut Expr, each: &mut dyn FnMut(&mut Vec<Matcher>)) {
     }
 }
 
-/// The series of containers carry their node, so these need no join.
+/// The views over container metrics. These series carry their node, so they need no join.
 fn of_containers() -> Vec<(String, String)> {
     let cpu = [("sum_rate5m", "rate"), ("sum_irate", "irate")].map(|(suffix, rate)| {
         let used = format!("{rate}(container_cpu_usage_seconds_total{{{OF_CONTAINERS}}}[5m])");
@@ -117,7 +120,8 @@ fn of_resources() -> Vec<(String, String)> {
         };
         let each = active("namespace pod container node", "namespace pod");
         views.push((format!("cluster:namespace:pod_{resource}:active:{metric}"), each));
-        // A pod that is bound gets the label `node`, and must not count twice while its older series is in sight.
+        // A pod gets the label `node` when it is bound, and must not count twice while its older series is within the
+        // lookback.
         let sum =
             format!("sum by (namespace) (max by (namespace, pod, container) ({}))", active("namespace", "namespace"));
         views.push((format!("namespace_{resource}:{metric}:sum"), sum));

@@ -3,7 +3,7 @@
 use super::fold::{Fold, Sum};
 use crate::series::{Millis, Sample};
 
-/// What one step sees of one series.
+/// The samples of one series in the range of one step.
 pub(super) struct Window<'a> {
     /// At least one, none stale.
     pub samples: &'a [Sample],
@@ -18,14 +18,14 @@ impl Window<'_> {
         self.samples.iter().map(|sample| sample.value)
     }
 
-    /// The number of neighbours, earlier and later, for which `counts` holds.
+    /// The number of adjacent sample pairs, earlier and later, for which `counts` holds.
     pub fn count_pairs(&self, counts: impl Fn(f64, f64) -> bool) -> f64 {
         self.samples.windows(2).filter(|pair| counts(pair[0].value, pair[1].value)).count() as f64
     }
 
     /// The change over the whole range, extrapolated from the samples, and divided by `per`.
-    // Rule: a gap at an edge below 1.1 mean distances is a missed part of the series. A longer one means that the series
-    // began or ended, half a distance away. A counter was never below zero.
+    // Rule: a gap at an edge of less than 1.1 mean sample intervals is extrapolated in full. A longer one means that
+    // the series began or ended, half an interval away. A counter is never extrapolated below zero.
     pub fn change(&self, is_counter: bool, per: f64) -> Option<f64> {
         let [first, .., last] = self.samples else { return None };
         let mut change = last.value - first.value;
@@ -50,7 +50,7 @@ impl Window<'_> {
         Some(change / seconds(last.at - before.at))
     }
 
-    /// The line of least squares: its slope per second, and its value at `origin`.
+    /// The least-squares regression line: its slope per second, and its value at `origin`.
     pub fn line(&self, origin: Millis) -> Option<(f64, f64)> {
         let [first, _, ..] = self.samples else { return None };
         if first.value.is_finite() && self.values().all(|value| value == first.value) {

@@ -1,8 +1,9 @@
-//! Blocks: series sorted by key, written once and never changed. An export is the same bytes.
+//! Blocks: immutable files of series sorted by key. An export has the same format.
 //!
-//! After the header come pages of samples, each run of them followed by its page of labels; then the [`index`], the
-//! [`Summary`], and the summary's offset in eight bytes. A page of labels holds for each series: the bytes that its key
-//! shares with the one before, the rest of the key, its first and last time roughly, its page of samples, and its length there.
+//! After the header come sample pages, each run of them followed by its label page; then the [`index`], the
+//! [`Summary`], and the summary's offset in eight bytes. A label page holds for each series: the length of the prefix
+//! that its key shares with the one before, the rest of the key, its first and last time at coarse resolution, its
+//! sample page, and its length there.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -16,21 +17,22 @@ use super::{index, key, limits};
 use crate::series::{Matcher, Millis, Sample};
 
 const HEADER: Header = *b"PINTMBL\x01";
-/// Low bits that rough times lack. To about four minutes, most series of a block begin and end alike.
+/// Low bits dropped from coarse times. At a resolution of about four minutes, most series of a block begin and end
+/// alike.
 const ROUGH: u32 = 18;
 
-/// All that stays in memory of a block.
+/// The metadata of a block, which stays in memory.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     /// From the first sample to just after the last.
     pub time: Option<Range<Millis>>,
-    /// When there were scrapes or imports.
+    /// The time ranges in which there were scrapes or imports.
     pub covered: Stretches,
-    /// Samples and bytes of keys.
+    /// Number of samples plus bytes of keys.
     pub work: u64,
-    /// The most samples of one series.
+    /// The largest number of samples in one series.
     pub longest: u64,
-    /// The blocks that were merged into this one, which a crash may have left.
+    /// The blocks that were merged into this one, which a crash may have left behind.
     pub replaces: Vec<u64>,
     pub directory: u64,
     pub bytes: u64,
@@ -72,13 +74,13 @@ impl Summary {
         plan::hull(self.covered.hull(), self.span()).end
     }
 
-    /// What it takes to hand the block over, in bytes.
+    /// The cost of transferring the block, in bytes.
     pub fn weight(&self) -> u64 {
         self.bytes.max(self.work / limits::WORK_A_BYTE)
     }
 }
 
-/// Where a series lies, and roughly when. Pages of labels hold the differences from one series to the next.
+/// The sample page of a series, and its coarse time range. Label pages delta-encode these from one series to the next.
 #[derive(Clone, Copy, Default)]
 struct Place {
     first: i64,
@@ -162,29 +164,30 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Returns the offset of the frame.
+/// Writes a frame, and returns its offset.
 fn write_frame(out: &mut impl Write, length: &mut u64, content: &[u8]) -> io::Result<u64> {
     let frame = frame::pack(content)?;
     out.write_all(&frame)?;
     Ok(std::mem::replace(length, *length + frame.len() as u64))
 }
 
-/// The series of a block that matchers accept. It reads a page of samples only when it is asked for one of them.
+/// A cursor over the series of a block that match. It reads a sample page only when samples of one of them are
+/// requested.
 pub struct BlockCursor<'a> {
     medium: &'a dyn Medium,
     matchers: &'a [Matcher],
     time: Range<Millis>,
     pages: std::vec::IntoIter<u64>,
     labels: Vec<u8>,
-    /// The bytes of `labels` that are read.
+    /// The read offset in `labels`.
     read: usize,
     key: Vec<u8>,
     place: Place,
     chunks: Range<usize>,
-    /// The last page of samples, after its offset.
+    /// The last sample page that was read, with its offset.
     samples: Option<(i64, Vec<u8>)>,
     codec: Codec,
-    /// Bytes that were unpacked.
+    /// Bytes decompressed so far.
     pub unpacked: u64,
 }
 

@@ -1,6 +1,6 @@
-//! Whole numbers of varying length, of which all formats of the storage are made.
+//! Varints, on which all formats of the storage are built.
 //!
-//! Always holds: reading gives an error of the kind `InvalidData` for any bytes that were not written so, and never panics.
+//! Always holds: reading malformed bytes returns an `InvalidData` error, and never panics.
 
 use std::io;
 
@@ -15,12 +15,12 @@ pub fn ensure(holds: bool, otherwise: &'static str) -> io::Result<()> {
     if holds { Ok(()) } else { Err(damaged(otherwise)) }
 }
 
-/// Whether the content of a file is at fault, and not the file system.
+/// Whether the error means corrupt content, rather than a file system failure.
 pub fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-/// Maps numbers near zero to small ones.
+/// Zigzag encoding: maps numbers near zero to small unsigned ones.
 pub fn zigzag(number: i64) -> u64 {
     ((number << 1) ^ (number >> 63)) as u64
 }
@@ -29,7 +29,7 @@ pub fn unzigzag(number: u64) -> i64 {
     (number >> 1) as i64 ^ -((number & 1) as i64)
 }
 
-/// Makes room for `more` items. A long-lived list grows by an eighth, since doubling would waste megabytes.
+/// Reserves capacity for `more` items. A long-lived list grows by an eighth, since doubling would waste megabytes.
 pub fn grow<T>(list: &mut Vec<T>, more: usize) {
     if list.capacity() - list.len() < more {
         list.reserve_exact(more.max(list.len() / 8).max(16));
@@ -58,13 +58,13 @@ impl Put for Vec<u8> {
     }
 }
 
-/// Writes bytes after their length.
+/// Writes a length-prefixed slice.
 pub fn put_slice(out: &mut Vec<u8>, slice: &[u8]) {
     out.number(slice.len() as u64);
     out.extend_from_slice(slice);
 }
 
-/// The bytes that are not read yet.
+/// A reader over the remaining bytes.
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {

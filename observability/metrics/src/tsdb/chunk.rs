@@ -1,8 +1,8 @@
-//! Chunks: the samples of one series as a block holds them. Every value comes back bit for bit.
+//! Chunks: the lossless encoding of one series' samples in a block.
 //!
-//! A chunk is its first time, its span, and a body: count, form, times, values. Values become whole numbers, by a power of
-//! ten or as their bits. Times and values are then each a column: the first number, a common factor of the differences,
-//! and the differences or their differences, whichever is shorter, with runs of zeros counted.
+//! A chunk is its first time, its span, and a body: count, form, times, values. Values become integers, scaled by a
+//! power of ten or as their raw bits. Times and values are then each a column: the first number, a common factor of the
+//! deltas, and the deltas or deltas of deltas, whichever is shorter, with runs of zeros run-length encoded.
 
 use std::io;
 use std::ops::Range;
@@ -12,16 +12,16 @@ use super::limits;
 use crate::series::{Millis, Sample};
 
 const POWERS: [f64; 10] = [1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
-/// The form after the powers: values are taken as their bits.
+/// The form that follows those of [`POWERS`]: values are stored as their raw bits.
 const BITS: usize = POWERS.len();
 
-/// The whole number that gives exactly `value` when it is divided by `power`.
+/// The integer that gives exactly `value` when it is divided by `power`.
 pub fn scaled(value: f64, power: f64) -> Option<i64> {
     let whole = (value * power + 0.5f64.copysign(value)) as i64;
     (whole.unsigned_abs() < 1 << 52 && (whole as f64 / power).to_bits() == value.to_bits()).then_some(whole)
 }
 
-/// Keeps its buffers from one series to the next.
+/// Encodes and decodes chunks, reusing its buffers from one series to the next.
 #[derive(Default)]
 pub struct Codec {
     numbers: Vec<i64>,
@@ -29,10 +29,11 @@ pub struct Codec {
 }
 
 impl Codec {
-    /// Appends the chunks of `samples`, whose times rise.
+    /// Appends the chunks of `samples`, whose times increase.
     pub fn encode(&mut self, samples: &[Sample], out: &mut Vec<u8>) {
         let mut base = 0;
-        // A stale mark ends its chunk and is a flag there: as a value it would force all others into the form of bits.
+        // A staleness marker ends its chunk and is stored as a flag: as a value it would force all others into raw
+        // bits.
         for chunk in samples.split_inclusive(Sample::is_stale).flat_map(|run| run.chunks(limits::CHUNK_SAMPLES)) {
             let (first, last) = (chunk[0], chunk[chunk.len() - 1]);
             let values = &chunk[..chunk.len() - usize::from(last.is_stale())];
@@ -113,7 +114,7 @@ fn whole_numbers(samples: &[Sample], numbers: &mut Vec<i64>) -> usize {
     BITS
 }
 
-/// Writes `numbers`, and spoils them.
+/// Encodes `numbers` as a column, overwriting them in the process.
 fn put_column(numbers: &mut [i64], out: &mut Vec<u8>) {
     let Some((&mut first, steps)) = numbers.split_first_mut() else { return };
     out.signed(first);
@@ -134,7 +135,7 @@ fn put_column(numbers: &mut [i64], out: &mut Vec<u8>) {
     }
     out.signed(factor);
     out.number(u64::from(twice < once));
-    // The token 0 begins a run of zeros, and 1 a number too large to be moved up by two.
+    // The token 0 begins a run of zeros, and 1 escapes a number that would overflow when two is added.
     for run in steps.chunk_by(|a, b| *a == 0 && *b == 0) {
         match (run.len(), zigzag(run[0]).checked_add(2)) {
             (1, Some(token)) => out.number(token),

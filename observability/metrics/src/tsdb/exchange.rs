@@ -1,6 +1,6 @@
-//! How a server fills its gaps from another: that one exports a stretch of time as a block, and this one imports it.
+//! Backfill between servers: one exports a time range as a block, and another imports it to fill a gap.
 //!
-//! Always holds: an import is decoded whole and written anew, so nothing of its index or summary is trusted.
+//! Always holds: an import is fully decoded and rewritten, so nothing of its index or summary is trusted.
 
 use std::io;
 use std::ops::{ControlFlow, Range};
@@ -12,7 +12,7 @@ use super::plan::{self, Stretches};
 use super::{ALL_TIME, Tsdb, frame, key, limits};
 use crate::series::Millis;
 
-/// The samples from the start that was asked for to just before `until`.
+/// The samples from the requested start to just before `until`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Export {
     pub block: Vec<u8>,
@@ -20,7 +20,8 @@ pub struct Export {
 }
 
 impl Tsdb {
-    /// The stretches of more than two minutes without any scrape or import, oldest first, that age and space would keep.
+    /// The time ranges of more than two minutes without any scrape or import, oldest first, that are within the
+    /// retention by age and size.
     pub fn gaps(&self, now: Millis) -> Vec<Range<Millis>> {
         let (now, kept) = (plan::bounded(now), self.kept.read());
         let start = (now - self.policy.age).max(kept.floor.filter(|&floor| floor <= now).unwrap_or(-limits::TIME));
@@ -28,10 +29,10 @@ impl Tsdb {
         Stretches::union(blocks.map(|block| &block.summary.covered).chain([&kept.head.covered])).gaps(start..now)
     }
 
-    /// The samples of `time`, or of a first part of it: at most a day from the first sample, and about 32 MiB.
+    /// Exports the samples of `time`, or of a prefix of it: at most a day from the first sample, and about 32 MiB.
     ///
     /// # Errors
-    /// `InvalidInput` if `time` is empty; else that of the file system.
+    /// `InvalidInput` if `time` is empty; otherwise file system errors.
     pub fn export(&self, time: Range<Millis>) -> io::Result<Export> {
         let (asked_end, time) = (time.end, stretch(time)?);
         let parts: Vec<_> = {
@@ -58,11 +59,12 @@ impl Tsdb {
         Ok(writer.finish(Stretches::of(time), Vec::new())?.0)
     }
 
-    /// Keeps another server's export of `time`, which ends at its `until`. The stretch is no gap afterwards, even if empty.
+    /// Imports another server's export of `time`, which ends at its `until`. The range is no longer a gap afterwards,
+    /// even if it has no samples.
     ///
     /// # Errors
-    /// `InvalidInput` if `time` is empty, `InvalidData` if `block` is damaged or has samples of another time,
-    /// `FileTooLarge` if no export is that large; nothing is kept then. Else that of the file system.
+    /// `InvalidInput` if `time` is empty, `InvalidData` if `block` is corrupt or has samples outside `time`,
+    /// `FileTooLarge` if it is larger than any export; nothing is stored then. Otherwise file system errors.
     pub fn import(&self, time: Range<Millis>, block: &[u8]) -> io::Result<()> {
         let time = stretch(time)?;
         let summary = Summary::read(&block, block.len() as u64)?;
@@ -90,13 +92,13 @@ impl Tsdb {
     }
 }
 
-/// No export unpacks to more, since bytes that pack well count as work.
+/// No export decompresses to more, since highly compressible bytes count towards its weight as work.
 const UNPACKED_BYTES: u64 = limits::IMPORT_WEIGHT * limits::WORK_A_BYTE;
 
 fn stretch(time: Range<Millis>) -> io::Result<Range<Millis>> {
     let time = plan::bounded(time.start)..plan::bounded(time.end);
     if time.is_empty() {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, "the stretch of time is empty"))
+        Err(io::Error::new(io::ErrorKind::InvalidInput, "the time range is empty"))
     } else {
         Ok(time)
     }

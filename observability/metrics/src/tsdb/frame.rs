@@ -1,6 +1,7 @@
-//! Frames: packed and checked runs of bytes. Every file is a header of eight bytes and then frames.
+//! Frames: compressed and checksummed runs of bytes. Every file is a header of eight bytes and then frames.
 //!
-//! A frame is the CRC-32C of its rest, the packed length, the unpacked length (32 bits each, low byte first), and zstd data.
+//! A frame is the CRC-32C of its rest, the compressed length, the uncompressed length (32 bits each, little-endian),
+//! and zstd data.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -15,17 +16,17 @@ pub type Header = [u8; 8];
 pub const FIRST: u64 = size_of::<Header>() as u64;
 
 const HEAD: usize = 12;
-/// Samples hardly repeat, so a longer search finds nothing more.
+/// The zstd level. Samples hardly repeat, so higher levels gain nothing.
 const LEVEL: i32 = 1;
 
-/// What frames are read from.
+/// A file or a byte slice that frames are read from.
 pub trait Medium {
     fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 }
 
 impl Medium for File {
     fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        // The system would call it a wrong argument, which is not taken for damage.
+        // The kernel would return `EINVAL`, which is not treated as corruption.
         ensure(offset < 1 << 62, "an offset is too large")?;
         self.read_exact_at(buffer, offset)
     }
@@ -39,7 +40,7 @@ impl Medium for &[u8] {
     }
 }
 
-/// Opens a file for reading and writing, and creates it for the owner alone if it is not there.
+/// Opens a file for reading and writing, and creates it with mode 0600 if it is missing.
 pub fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }

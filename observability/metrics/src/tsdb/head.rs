@@ -1,6 +1,7 @@
-//! The head: the live series, and all samples that are in no block yet. It is in memory, and the log can restore it.
+//! The head: the live series, and all samples that are not in a block yet. It is in memory, and the write-ahead log can
+//! restore it.
 //!
-//! Always holds: a series keeps its number until the head is emptied, and no series has an allocation of its own.
+//! Always holds: a series keeps its id until the head is emptied, and no series has an allocation of its own.
 
 use std::io;
 use std::ops::Range;
@@ -22,7 +23,7 @@ pub const ENDED: u32 = 0;
 pub struct Head {
     pub names: Names,
     tracks: Vec<Track>,
-    /// For each series, the scrape that had it last.
+    /// For each series, the stamp of the last scrape that contained it.
     stamps: Vec<u32>,
     cells: Cells,
     pub live: usize,
@@ -51,7 +52,7 @@ impl Head {
         self.live = self.live + usize::from(stamp != ENDED) - usize::from(old != ENDED);
     }
 
-    /// Adds a series that is not there yet, as an ended one.
+    /// Adds a new series, initially marked as ended.
     pub fn add(&mut self, key: &[u8]) -> u32 {
         grow(&mut self.tracks, 1);
         self.tracks.push(Track::after(Millis::MIN));
@@ -82,13 +83,13 @@ impl Head {
         self.bytes() < self.usual_bytes() * limits::HEAD_OVERFILL
     }
 
-    /// Whether a new series fits beside the ended ones, if `most` may be live.
+    /// Whether a new series fits beside the ended ones, if at most `most` may be live.
     pub fn has_room_for_series(&self, most: usize) -> bool {
         self.len() < 2 * most + limits::ENDED_LEAST
             && self.names.bytes() < most * limits::LABEL_BYTES_A_SERIES + limits::HEAD_BYTES_LEAST
     }
 
-    /// Whether emptying the head would free memory that is worth it or needed.
+    /// Whether the head should be cut early, because that frees a worthwhile or needed amount of memory.
     pub fn is_large(&self, most: usize) -> bool {
         let ended = self.len() - self.live;
         self.bytes() > self.usual_bytes()
@@ -97,7 +98,7 @@ impl Head {
             || (ended > 0 && !self.has_room_for_series(most))
     }
 
-    /// Gives the key and the samples of each series that has some, sorted by key.
+    /// Visits the key and the samples of each series that has any, sorted by key.
     pub fn each(&self, mut each: impl FnMut(&[u8], &[Sample]) -> io::Result<()>) -> io::Result<()> {
         let Self { names, cells, .. } = self;
         let mut ids: Vec<u32> = (0..self.len() as u32).filter(|&id| self.track(id).count > 0).collect();
@@ -114,7 +115,7 @@ impl Head {
         Ok(())
     }
 
-    /// Drops all samples. Series still refuse what is not newer than their last one, unless `forget_times`.
+    /// Drops all samples. Series still reject samples that are not newer than their last one, unless `forget_times`.
     pub fn drop_samples(&mut self, forget_times: bool) {
         for track in &mut self.tracks {
             *track = Track::after(if forget_times { Millis::MIN } else { track.at });
@@ -122,7 +123,7 @@ impl Head {
         (self.cells, self.time, self.covered, self.samples, self.longest) = Default::default();
     }
 
-    /// Keeps the series `ids` alone, which rise and are live. `names` is [`Names::only`] of them.
+    /// Retains only the series `ids`, which are ascending and live. `names` is [`Names::only`] of them.
     pub fn keep(&mut self, ids: &[u32], names: Names) {
         for (new, &old) in ids.iter().enumerate() {
             (self.tracks[new], self.stamps[new]) = (self.tracks[old as usize], self.stamps[old as usize]);
@@ -134,7 +135,8 @@ impl Head {
         (self.names, self.live) = (names, ids.len());
     }
 
-    /// Copies what a query may need. Patterns can be slow, so they wait until the head is let go.
+    /// Copies the data that a query may need. Regular expressions can be slow, so they are matched after the head's
+    /// lock is released.
     pub fn copy(&self, matchers: &[Matcher], time: &Range<Millis>, with_samples: bool) -> Copied {
         let symbols = Arc::clone(&self.names.symbols);
         let find = |text: &str| symbols.find(&[text.as_bytes(), &[key::END]].concat());
@@ -162,7 +164,7 @@ impl Head {
     }
 }
 
-/// A part of the head that needs no lock.
+/// A copy of part of the head, which needs no lock.
 pub struct Copied {
     symbols: Arc<Symbols>,
     /// For each series, its symbols and its tokens.

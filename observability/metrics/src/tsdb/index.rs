@@ -1,7 +1,9 @@
-//! The index of a block: for each label, the pages of labels that have a series with it. It is read when a query asks.
+//! The inverted index of a block: for each label pair, the label pages that have a series with it. It is read on
+//! demand.
 //!
-//! Its pages hold name and value as in a key, sorted, each with the rising numbers of its pages. The directory holds the
-//! offsets of all pages of labels, then whether there is an index, and the first label and offset of each of its pages.
+//! Its pages hold name and value as in a key, sorted, each with its postings: the ascending numbers of its label pages.
+//! The directory holds the offsets of all label pages, then whether there is an index, and the first label and offset
+//! of each index page.
 
 use std::io;
 
@@ -13,7 +15,7 @@ use crate::series::Matcher;
 
 #[derive(Default)]
 pub struct Builder {
-    /// The offsets of the pages of labels that have ended.
+    /// The offsets of the completed label pages.
     pages: Vec<u64>,
     labels: Symbols,
     /// For each label, the last page that had it.
@@ -24,7 +26,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Notes a series of the page that is being written.
+    /// Indexes a series of the page that is being written.
     pub fn add(&mut self, key: &[u8]) {
         if self.labels.bytes() + size_of_val(self.postings.as_slice()) > limits::INDEX_BYTES {
             *self = Self { pages: std::mem::take(&mut self.pages), is_given_up: true, ..Self::default() };
@@ -48,7 +50,8 @@ impl Builder {
         self.pages.push(offset);
     }
 
-    /// Writes index and directory by `write`, which returns the offset of a frame. Returns that of the directory.
+    /// Writes the index and the directory through `write`, which returns the offset of a frame. Returns the directory's
+    /// offset.
     pub fn finish(mut self, mut write: impl FnMut(&[u8]) -> io::Result<u64>) -> io::Result<u64> {
         let (mut directory, mut page, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
         put_rising(self.pages.iter().copied(), &mut numbers);
@@ -74,7 +77,7 @@ impl Builder {
     }
 }
 
-/// Sets `out` to the differences of `numbers`.
+/// Sets `out` to the delta encoding of `numbers`.
 fn put_rising(numbers: impl Iterator<Item = u64>, out: &mut Vec<u8>) {
     out.clear();
     let mut last = 0;
@@ -115,7 +118,7 @@ pub fn pages(medium: &dyn Medium, directory: u64, matchers: &[Matcher]) -> io::R
     Ok(offsets.into_iter().zip(wanted).filter_map(|(offset, is_wanted)| is_wanted.then_some(offset)).collect())
 }
 
-/// Those of the `wanted` pages that have a label which `matcher` accepts.
+/// The subset of the `wanted` pages that have a label which `matcher` accepts.
 fn narrow(medium: &dyn Medium, index: &[(&[u8], u64)], matcher: &Matcher, wanted: &[bool]) -> io::Result<Vec<bool>> {
     let mut prefix = Vec::new();
     key::put_word(&matcher.name, &mut prefix);

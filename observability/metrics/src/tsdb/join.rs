@@ -1,6 +1,7 @@
-//! Joins the sorted series of blocks and head into one sorted run. Queries, merges and exports all read through it.
+//! A k-way merge of the sorted series of blocks and head. Queries, block merges and exports all read through it.
 //!
-//! Always holds: one series is in memory at a time, and it has one sample for each time, whatever the order of the sources.
+//! Always holds: one series is in memory at a time, and it has one sample for each time, whatever the order of the
+//! sources.
 
 use std::cmp::{Ordering, Reverse};
 use std::io;
@@ -8,16 +9,16 @@ use std::ops::ControlFlow;
 
 use crate::series::Sample;
 
-/// Series in rising order of their keys. A new cursor stands before the first.
+/// A cursor over series in ascending key order. A new cursor is positioned before the first.
 pub trait Cursor {
     /// Goes to the next series; false if there is none.
     fn advance(&mut self) -> io::Result<bool>;
     fn key(&self) -> &[u8];
-    /// Appends the series' samples within the time asked for, which may be none.
+    /// Appends the series' samples within the requested time, which may be none.
     fn samples(&mut self, out: &mut Vec<Sample>) -> io::Result<()>;
 }
 
-/// Gives each series once. `with_samples` leaves out those that have none. Cursors in order of time are the fastest.
+/// Visits each series once. `with_samples` skips series that have no samples. It is fastest with cursors in time order.
 pub fn join(
     cursors: Vec<Box<dyn Cursor + '_>>,
     with_samples: bool,
@@ -51,7 +52,7 @@ pub fn join(
     Ok(())
 }
 
-/// Sets `least` to the cursors that stand at the least key.
+/// Sets `least` to the cursors that are at the smallest key.
 fn find_least(cursors: &[Box<dyn Cursor + '_>], least: &mut Vec<usize>) {
     least.clear();
     for (index, cursor) in cursors.iter().enumerate() {
@@ -64,7 +65,7 @@ fn find_least(cursors: &[Box<dyn Cursor + '_>], least: &mut Vec<usize>) {
     }
 }
 
-/// Leaves one sample for each time: a value before a stale mark, then the one with the greater bits.
+/// Deduplicates samples by time. A value wins over a staleness marker, and then the one with the greater bits.
 fn settle(samples: &mut Vec<Sample>) {
     if !samples.is_sorted_by(|a, b| a.at < b.at) {
         samples.sort_by_key(|sample| (sample.at, sample.is_stale(), Reverse(sample.value.to_bits())));

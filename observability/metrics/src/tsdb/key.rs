@@ -7,7 +7,7 @@ use crate::series::{Labels, Matcher, NAME, Test};
 
 pub const END: u8 = 0xff;
 
-/// Appends the key of `labels`. Appends nothing and returns false if they lack a name or exceed the limits.
+/// Appends the key of `labels`. Appends nothing and returns false if they lack a metric name or exceed the limits.
 pub fn put(labels: &[(&str, &str)], out: &mut Vec<u8>) -> bool {
     let mut order = [0; limits::LABELS];
     let Some(order) = order.get_mut(..labels.len()) else { return false };
@@ -44,18 +44,18 @@ pub fn is_valid(key: &[u8]) -> bool {
     put(&labels, &mut again) && again == key
 }
 
-/// Names and values in turn, each with its end.
+/// Names and values in turn, each with its terminator.
 pub fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     key.split_inclusive(|&byte| byte == END)
 }
 
-/// Each name with its value, both with their ends.
+/// Each name with its value, both with their terminators.
 pub fn pairs(key: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     let mut words = words(key);
     std::iter::from_fn(move || words.next().zip(words.next()))
 }
 
-/// A word without its end; empty if it is no text.
+/// A word without its terminator; empty if it is not UTF-8.
 pub fn text(word: &[u8]) -> &str {
     str::from_utf8(bare(word)).unwrap_or("")
 }

@@ -1,4 +1,4 @@
-//! The bounds of the storage, each with its reason.
+//! The limits of the storage, each with its reason.
 
 use crate::series::Millis;
 
@@ -10,41 +10,43 @@ pub const TIME: Millis = 1 << 53;
 
 /// Labels of a series, its name among them. Exporters have about ten.
 pub const LABELS: usize = 64;
-/// Bytes of all names and values of a series. A path of a control group has some hundred.
+/// Bytes of all names and values of a series. A cgroup path has some hundred.
 pub const KEY_BYTES: usize = 4096;
 /// Live series, whatever the options say. Offsets in the head have 32 bits.
 pub const SERIES: usize = 4_000_000;
-/// Distance of a sample's own time from that of its scrape. Queries look back as far, and a target's clock may be wrong.
+/// Maximum distance of a sample's explicit timestamp from its scrape. Queries look back as far, and a target's clock
+/// may be wrong.
 pub const OWN_TIME: Millis = 5 * MINUTE;
 /// Samples that a scrape adds under one lock. Queries wait a millisecond for them.
 pub const BATCH: usize = 4096;
 
-/// A scrape so much before the newest one means that the clock was set back. Less than this is waited out.
+/// A scrape this long before the newest one means that the clock was set back. A smaller step is waited out.
 pub const JUMP_BACK: Millis = 5 * MINUTE;
-/// A scrape so much after the newest one begins a new block, so that no block reaches across a wrong clock.
+/// A scrape this long after the newest one begins a new block, so that no block spans a clock jump.
 pub const JUMP_FORWARD: Millis = HOUR;
-/// A block that is found so much beyond the age did not get there round by round: the clock may be wrong.
+/// A block this far beyond the retention period did not age gradually, so the clock may be wrong.
 pub const OVERDUE: Millis = HOUR;
-/// Time that a wrong clock gets to be put right before overdue blocks are dropped.
+/// Grace period for a wrong clock to be corrected before overdue blocks are dropped.
 pub const DOUBT: Millis = 6 * HOUR;
-/// The longest stretch without a scrape that is no gap: four rounds.
+/// The longest time without a scrape that does not count as a gap: four scrape intervals.
 pub const GAP: Millis = 2 * MINUTE;
 
-/// Time in the head. Longer takes more memory, shorter more merging.
+/// The time span of the head. A longer one takes more memory, a shorter one more merging.
 pub const HEAD_SPAN: Millis = 30 * MINUTE;
 /// Bytes of samples for each series at which the head is cut early: half an hour, if a third of the series vary.
 pub const HEAD_BYTES_A_SERIES: usize = 56;
-/// Bytes of samples, and of labels, that any head may have. Less is not worth a block.
+/// Bytes of samples, and of labels, that a head may always have. Less is not worth a block.
 pub const HEAD_BYTES_LEAST: usize = 2 << 20;
-/// A head that cannot be cut takes so many times its usual bytes of samples, then refuses.
+/// A head that cannot be cut accepts this multiple of its usual bytes of samples, and then rejects samples.
 pub const HEAD_OVERFILL: usize = 3;
 /// Bytes of labels in the head for each series that the options allow: ten times the usual.
 pub const LABEL_BYTES_A_SERIES: usize = 256;
-/// Ended series that any head may hold, however few the options allow.
+/// Ended series that a head may always hold, however few the options allow.
 pub const ENDED_LEAST: usize = 4096;
-/// Samples of one series in the head. They are counted in 16 bits, and the last is left for the stale mark.
+/// Samples of one series in the head. They are counted in 16 bits, and the last is reserved for the staleness marker.
 pub const HEAD_SAMPLES: u16 = u16::MAX - 1;
-/// Bytes that wait for the log: fifty rounds of a large cluster. Beyond them the next block takes the log's place.
+/// Bytes buffered for the write-ahead log: fifty scrape rounds of a large cluster. Beyond that the log is abandoned
+/// until the next block.
 pub const LOG_WAITING: usize = 16 << 20;
 /// Bytes of samples that a log may restore: more than any head has, and less than 32 bits can count.
 pub const LOG_REPLAY_BYTES: usize = 2 << 30;
@@ -55,22 +57,23 @@ pub const LOG_LABEL_BYTES: usize = 256 << 10;
 pub const CHUNK_SAMPLES: usize = 1024;
 /// Samples of one series in a block, which are in memory at once: a day at three a second.
 pub const BLOCK_SAMPLES: u64 = 1 << 18;
-/// Bytes at which a page of labels ends: some 200 series, which the index does not tell apart.
+/// Size at which a label page ends: some 200 series, which the index does not distinguish.
 pub const LABEL_PAGE: usize = 16 << 10;
-/// Bytes at which a page of samples or of the index ends. Larger ones pack hardly better.
+/// Size at which a sample page or an index page ends. Larger ones compress hardly better.
 pub const PAGE: usize = 32 << 10;
-/// Bytes of any frame, unpacked. It holds [`LOG_WAITING`], and [`BLOCK_SAMPLES`] at their worst.
+/// Maximum uncompressed size of a frame. It holds [`LOG_WAITING`], and [`BLOCK_SAMPLES`] in the worst case.
 pub const FRAME_BYTES: usize = 20 << 20;
 /// Memory for the index of a block that is being written: a million series. A block that needs more has no index.
 pub const INDEX_BYTES: usize = 24 << 20;
 
-/// The windows of time within which blocks are merged. Each sample is written once more for each.
+/// The time windows within which blocks are merged (compaction levels). Each sample is rewritten once for each.
 pub const WINDOWS: [Millis; 2] = [4 * HOUR, 24 * HOUR];
-/// Blocks are dropped whole, so a window is at most this part of the age.
+/// Blocks are dropped whole, so a window is at most one part in this many of the retention period.
 pub const AGE_PARTS: Millis = 8;
-/// The shortest window, however short the age: two rounds.
+/// The shortest window, however short the retention period: two scrape intervals.
 pub const WINDOW_LEAST: Millis = MINUTE;
-/// A merged block, the log, and the room left free for writing are each at most this part of the space.
+/// A merged block, the log, and the space left free for writing are each at most one part in this many of the size
+/// limit.
 pub const SPACE_PARTS: u64 = 16;
 /// Bytes that one merge reads, however much space there is. They take some seconds.
 pub const MERGE_BYTES: u64 = 256 << 20;
@@ -81,5 +84,5 @@ pub const MERGE_BLOCKS: usize = 16;
 pub const EXPORT_WEIGHT: u64 = 32 << 20;
 /// Weight of an import. An export exceeds its own bound only if a single millisecond does.
 pub const IMPORT_WEIGHT: u64 = 4 * EXPORT_WEIGHT;
-/// Samples, or bytes of labels, that weigh as much as a byte of a block. What packs to nothing still takes time.
+/// Samples, or bytes of labels, that weigh as much as one byte of a block. Highly compressible data still takes time.
 pub const WORK_A_BYTE: u64 = 16;

@@ -1,9 +1,9 @@
-//! The write-ahead log: what the head has gained since it was last emptied.
+//! The write-ahead log: everything added to the head since it was last emptied.
 //!
-//! A frame holds either the keys of the next series, or the head's covered time and then samples. A sample is the distance
-//! of its series' number from the last one's, with a flag each for a change of time and of the series' value.
-//! Always holds: the file is a beginning of the head's history. After a failed write the log is broken and takes nothing
-//! until a block has emptied the head, so a full disk costs no memory here.
+//! A frame holds either the keys of the next series, or the head's covered time and then samples. A sample is the delta
+//! of its series' id from the previous one, with a flag each for a change of time and of the series' value. Always
+//! holds: the file is a prefix of the head's history. After a failed write the log is broken and accepts nothing until
+//! a block has emptied the head, so a full disk costs no memory here.
 
 use std::fs::File;
 use std::io;
@@ -29,19 +29,19 @@ const NEW_VALUE: u64 = 2;
 
 pub struct Log {
     file: File,
-    /// The bytes of whole frames. At 0 the file is yet to be emptied and to get its header.
+    /// The bytes of complete frames. At 0 the file still has to be truncated and given its header.
     pub bytes: u64,
-    /// The series that the file has.
+    /// Number of series in the file.
     series: usize,
     waiting: Vec<u8>,
-    /// The series and the time of the last sample that waits.
+    /// The series id and the time of the last buffered sample.
     last: (i64, Millis),
     has_news: bool,
     pub is_broken: bool,
 }
 
 impl Log {
-    /// Restores the head from all whole frames, and cuts off the rest.
+    /// Replays all complete frames into a head, and truncates the rest.
     pub fn open(directory: &Path) -> io::Result<(Self, Head)> {
         let file = frame::create(&directory.join(FILE))?;
         durable::sync_dir(directory)?;
@@ -50,7 +50,7 @@ impl Log {
             bytes = frame::FIRST;
             while bytes < length {
                 let (content, next) = frame::read(&file, bytes)?;
-                // The head may have a part of such a frame, and the file will not.
+                // The head may hold part of a frame that failed, and the truncated file will not.
                 replay(&content, &mut head).inspect_err(|_| is_broken = true)?;
                 bytes = next;
             }
@@ -59,7 +59,7 @@ impl Log {
         match replayed {
             Err(error) if !is_damage(&error) => return Err(error),
             Err(error) if length > 0 => {
-                tracing::warn!(%error, kept = bytes, length, "cutting the end of the log of metrics");
+                tracing::warn!(%error, kept = bytes, length, "truncating the torn end of the metrics write-ahead log");
                 file.set_len(bytes)?;
             }
             _ => (),
@@ -73,7 +73,7 @@ impl Log {
         self.has_news = true;
     }
 
-    /// Notes a sample of the series `id`, whose track ends with `last`.
+    /// Buffers a sample of the series `id`, whose previous value is `last`.
     pub fn note(&mut self, id: u32, last: f64, Sample { at, value }: Sample) {
         if self.waiting.len() > limits::LOG_WAITING {
             (self.is_broken, self.waiting) = (true, Vec::new());
@@ -93,7 +93,7 @@ impl Log {
         self.last = (id.into(), at);
     }
 
-    /// Writes all that was noted. [`Self::sync`] makes it last.
+    /// Writes everything buffered. [`Self::sync`] makes it durable.
     pub fn write(&mut self, head: &Head) -> io::Result<()> {
         if self.is_broken || !self.has_news {
             return Ok(());
@@ -105,7 +105,7 @@ impl Log {
         let waiting = std::mem::take(&mut self.waiting);
         self.last = (0, 0);
         if self.bytes == 0 {
-            // Old frames that outlived a power cut behind new ones would name the wrong series.
+            // Old frames that survived a power cut behind new ones would refer to the wrong series.
             self.file.set_len(0)?;
             self.file.sync_all()?;
             self.append(&HEADER)?;
@@ -140,7 +140,8 @@ impl Log {
         self.file.sync_data().inspect_err(|_| self.is_broken = true)
     }
 
-    /// Begins anew, once the head is in a block and empty. If the old frames stay, they only repeat that block.
+    /// Truncates the log, once the head is in a block and empty. If the old frames survive, they only duplicate that
+    /// block.
     pub fn reset(&mut self) -> io::Result<()> {
         (self.bytes, self.series, self.waiting, self.last, self.has_news, self.is_broken) = Default::default();
         self.file.set_len(0)

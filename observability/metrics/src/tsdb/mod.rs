@@ -1,9 +1,9 @@
-//! The storage of time series: a head in memory with its write-ahead log, and blocks on disk.
+//! The time series database: an in-memory head with its write-ahead log, and immutable blocks on disk.
 //!
-//! Flow: [`Tsdb::scrape`] → `head` and `log` → [`Tsdb::maintain`] → `block` → `join` → [`Source`].
-//! Always holds: memory follows the live series, not what is on disk. A query copies what it needs of the head and holds no
-//! lock while it reads blocks or calls back. Locks are taken in the order upkeep, intake, kept. No content of a file keeps
-//! the storage from opening.
+//! Flow: [`Tsdb::scrape`] → `head` and `log` → [`Tsdb::maintain`] → `block` → `join` → [`Source`]. Always holds: memory
+//! grows with the live series, not with the data on disk. A query copies what it needs of the head, and holds no lock
+//! while it reads blocks or calls back. Lock order: `upkeep`, `intake`, `kept`. No file content prevents the database
+//! from opening.
 
 mod scrape;
 
@@ -54,25 +54,25 @@ const ALL_TIME: Range<Millis> = Millis::MIN..Millis::MAX;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The most that all files take. A sixteenth of it stays free for the block that is being written.
+    /// Maximum size of all files. A sixteenth of it stays free for the block that is being written.
     pub bytes: u64,
-    /// How long samples are kept. Blocks go whole, so some stay up to a day longer.
+    /// The retention period. Blocks are dropped whole, so some samples stay up to a day longer.
     pub age: Duration,
-    /// The most series that are live.
+    /// Maximum number of live series.
     pub series: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Of the blocks and the log.
+    /// Size of the blocks and the write-ahead log.
     pub bytes: u64,
-    /// Those that a target has now.
+    /// Number of live series: those in the last scrape of some target.
     pub series: usize,
     /// The time of the oldest sample.
     pub oldest: Option<Millis>,
 }
 
-/// The time series of one directory, which nobody else may use meanwhile. All calls block.
+/// The time series database in one directory, which nothing else may use meanwhile. All calls block.
 pub struct Tsdb {
     policy: Policy,
     shelf: Shelf,
@@ -81,13 +81,13 @@ pub struct Tsdb {
     kept: RwLock<Kept>,
 }
 
-/// What queries see.
+/// The data that queries read.
 struct Kept {
     head: Head,
-    /// Sorted by their middles.
+    /// Sorted by the midpoints of their time ranges.
     blocks: Vec<Arc<Block>>,
     log_bytes: u64,
-    /// The time before which blocks were dropped for lack of space. Importing them again would be in vain.
+    /// The time before which blocks were dropped for lack of space. Importing that data again would be pointless.
     floor: Option<Millis>,
 }
 
@@ -100,10 +100,11 @@ impl Kept {
 }
 
 impl Tsdb {
-    /// Opens `directory`, and creates it for the owner alone. A torn end of the log is cut, and damaged blocks are removed.
+    /// Opens `directory`, or creates it with mode 0700. A torn end of the log is truncated, and corrupt blocks are
+    /// removed.
     ///
     /// # Errors
-    /// That of the file system.
+    /// File system errors.
     pub fn open(directory: &Path, options: Options) -> io::Result<Self> {
         let age = options.age.as_millis().min(limits::TIME as u128) as Millis;
         let policy = Policy { bytes: options.bytes, age, series: options.series.min(limits::SERIES) };

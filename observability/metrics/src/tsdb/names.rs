@@ -1,4 +1,4 @@
-//! The keys of the head's series, each known by a number. A key is held as the symbols of its words, some 20 bytes.
+//! The keys of the head's series, by series id. A key is held as the interned symbols of its words, some 20 bytes.
 
 use std::cmp::Ordering;
 use std::hash::BuildHasher;
@@ -13,7 +13,7 @@ use super::symbols::Symbols;
 
 #[derive(Default)]
 pub struct Names {
-    /// Shared with the queries that are under way. A new word then copies the set.
+    /// Shared with running queries, and copied on write when a new word is added.
     pub symbols: Arc<Symbols>,
     packed: Vec<u8>,
     ends: Vec<u32>,
@@ -59,7 +59,7 @@ impl Names {
         id
     }
 
-    /// The keys of `ids` alone, numbered anew in that order, without the words of the others.
+    /// A copy with only the keys of `ids`, renumbered in that order, and without the words of the others.
     pub fn only(&self, ids: impl Iterator<Item = u32> + Clone) -> Self {
         let mut names = Self { table: HashTable::with_capacity(ids.clone().count()), ..Self::default() };
         let mut key = Vec::new();
@@ -97,7 +97,7 @@ impl Packed<'_> {
         std::iter::from_fn(|| symbols.next().zip(symbols.next())).any(|pair| pair == label)
     }
 
-    /// The order of the keys. No word begins with another, since each has its end.
+    /// Compares two keys. No word is a prefix of another, since each has its terminator.
     pub fn order(self, other: Self, symbols: &Symbols) -> Ordering {
         match self.symbols().zip(other.symbols()).find(|(a, b)| a != b) {
             Some((a, b)) => symbols.get(a).cmp(symbols.get(b)),

@@ -1,4 +1,5 @@
-//! What to merge, what to drop, and where the gaps are. Pure: summaries and times go in, choices come out.
+//! Plans compaction and retention: which blocks to merge, which to drop, and where the gaps are. Pure: summaries and
+//! times go in, decisions come out.
 
 use std::io;
 use std::ops::Range;
@@ -12,7 +13,7 @@ pub fn hull(a: Option<Range<Millis>>, b: Range<Millis>) -> Range<Millis> {
     a.map_or(b.clone(), |a| a.start.min(b.start)..a.end.max(b.end))
 }
 
-/// The milliseconds that two stretches share.
+/// The milliseconds that two ranges share.
 pub fn overlap(a: &Range<Millis>, b: &Range<Millis>) -> Millis {
     a.end.min(b.end).saturating_sub(a.start.max(b.start)).max(0)
 }
@@ -21,7 +22,7 @@ pub fn bounded(time: Millis) -> Millis {
     time.clamp(-limits::TIME, limits::TIME)
 }
 
-/// Stretches of time, sorted, with a gap between each two.
+/// Sorted time ranges, with a gap between each two.
 #[derive(Clone, Debug, Default)]
 pub struct Stretches(Vec<Range<Millis>>);
 
@@ -71,7 +72,7 @@ impl Stretches {
     }
 }
 
-/// The bounds on what is kept.
+/// The retention limits.
 pub struct Policy {
     pub bytes: u64,
     pub age: Millis,
@@ -79,7 +80,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Shortens a window of time, if the age is short.
+    /// Shortens a time window if the retention period is short.
     pub fn window(&self, usual: Millis) -> Millis {
         usual.min(self.age / limits::AGE_PARTS).max(limits::WINDOW_LEAST)
     }
@@ -89,7 +90,8 @@ impl Policy {
         self.bytes / limits::SPACE_PARTS
     }
 
-    /// The blocks to merge next: neighbours in a window that has passed, or very many. `blocks` are sorted by [`middle`].
+    /// The blocks to merge next: adjacent ones in a window that has passed, or a full batch in any window. `blocks` are
+    /// sorted by [`middle`].
     pub fn merge(&self, blocks: &[&Summary], now: Millis) -> Option<Range<usize>> {
         limits::WINDOWS.iter().find_map(|&usual| {
             let (window, mut start) = (self.window(usual), 0);
@@ -120,9 +122,10 @@ impl Policy {
         blocks.iter().take(limits::MERGE_BLOCKS).take_while(fits).count()
     }
 
-    /// The ends of the blocks that are to go for their age.
+    /// The range of end times of the blocks that have expired.
     ///
-    /// Blocks that are suddenly far beyond the age stay for a while, in case the clock is wrong. `doubt` is since when.
+    /// Blocks that are suddenly far beyond the retention period stay for a while, in case the clock is wrong. `doubt`
+    /// holds the time when that was first seen.
     pub fn expired(&self, blocks: &[&Summary], now: Millis, doubt: &mut Option<Millis>) -> Range<Millis> {
         let horizon = now - self.age;
         let is_overdue = blocks.iter().any(|block| block.end() < horizon - limits::OVERDUE);
@@ -144,7 +147,8 @@ pub fn middle(block: &Summary) -> Millis {
     block.span().start.midpoint(block.span().end)
 }
 
-/// Where an export of `time` should end. `parts` are the time and the weight of all that has samples.
+/// The time at which an export of `time` should end. `parts` are the time range and the weight of each block or head
+/// with samples.
 pub fn export_end(parts: &[(Range<Millis>, u64)], time: &Range<Millis>, window: Millis) -> Millis {
     let starts = parts.iter().filter(|(span, _)| overlap(span, time) > 0).map(|(span, _)| span.start.max(time.start));
     let Some(first) = starts.min() else { return time.end };
@@ -153,7 +157,7 @@ pub fn export_end(parts: &[(Range<Millis>, u64)], time: &Range<Millis>, window: 
         parts.iter().map(|(span, weight)| share(span) * *weight as f64).sum()
     };
     let mut end = time.end.min(first + window);
-    // Weight is not spread evenly, and an export that turns out too large is made again.
+    // Leave a margin: weight is not spread evenly, and an export that turns out too large has to be redone.
     while end - first > 8 && weight(end) > limits::EXPORT_WEIGHT as f64 * 0.75 {
         end -= (end - first) / 8;
     }

@@ -1,7 +1,8 @@
-//! Takes the samples of one target into the head and the log, and ends the series that the target no longer has.
+//! Appends the samples of one scrape to the head and the log, and marks the series that the target no longer has as
+//! stale.
 //!
-//! Always holds: the head is locked for one batch at a time, never while the caller's code runs. A live series bears the
-//! stamp of the scrape that had it last, so a series that moves to another target is not ended by the first.
+//! Always holds: the head is locked for one batch at a time, never while the caller's code runs. A live series carries
+//! the stamp of the last scrape that contained it, so a series that moves to another target is not ended by the first.
 
 use std::collections::HashMap;
 use std::io;
@@ -11,16 +12,16 @@ use super::log::Log;
 use super::{Tsdb, key, limits};
 use crate::series::{Millis, Sample};
 
-/// What came of a scrape. A sample that only repeats its series' last time is in neither count.
+/// The counts of a scrape. A sample that only repeats its series' last timestamp is in neither count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// Samples that were kept, without stale marks.
+    /// Samples that were stored, not counting staleness markers.
     pub added: usize,
-    /// Samples that were not kept, and those whose own time was not.
+    /// Samples that were rejected, and those whose explicit timestamp was replaced.
     pub refused: usize,
 }
 
-/// All that only scrapes and cuts touch. Whoever holds it is the only one to change the head.
+/// The write path's state, used only by scrapes and head cuts. Its lock gives the exclusive right to change the head.
 pub(super) struct Intake {
     pub log: Log,
     pub targets: HashMap<Box<str>, Target>,
@@ -36,13 +37,14 @@ pub(super) struct Target {
 }
 
 impl Tsdb {
-    /// Keeps everything that `target` has now. Series that it had last time and lacks now get [`Sample::STALE`].
+    /// Stores one scrape of `target`. Series that it had last time and lacks now get [`Sample::STALE`].
     ///
-    /// An empty scrape ends the target, and so does a restart, though without stale marks. Scrapes take turns, so `fill`
-    /// must call neither this nor [`Self::maintain`]. The samples last once that has returned.
+    /// An empty scrape ends the target, and so does a restart, though without staleness markers. Scrapes are
+    /// serialized, so `fill` must call neither this nor [`Self::maintain`]. The samples are durable once `maintain` has
+    /// returned.
     ///
     /// # Errors
-    /// If `at` is no time, or if the clock has jumped and the head cannot be written. `fill` is not called then.
+    /// If `at` is out of range, or if the clock has jumped and the head cannot be written. `fill` is not called then.
     pub fn scrape(&self, target: &str, at: Millis, fill: impl FnOnce(&mut Scrape<'_>)) -> io::Result<Told> {
         if at.unsigned_abs() > limits::TIME as u64 / 2 {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the time of the scrape is out of range"));
@@ -69,16 +71,18 @@ pub struct Scrape<'a> {
     intake: &'a mut Intake,
     at: Millis,
     keys: Vec<u8>,
-    /// Each sample after the end of its key in `keys`.
+    /// Each sample, with the end offset of its key in `keys`.
     batch: Vec<(usize, Sample)>,
     series: Vec<u32>,
     told: Told,
 }
 
 impl Scrape<'_> {
-    /// Adds a sample. `labels` have any order and `__name__`; the first of a name counts, and empty values are dropped.
+    /// Adds a sample. `labels` are in any order and include `__name__`; the first occurrence of a name wins, and empty
+    /// values are dropped.
     ///
-    /// `at` is the sample's own time. If that is more than five minutes from the scrape's, the scrape's is taken.
+    /// `at` is the sample's explicit timestamp. If that is more than five minutes from the scrape's time, the scrape's
+    /// is used.
     pub fn add(&mut self, labels: &[(&str, &str)], at: Option<Millis>, value: f64) {
         if !key::put(labels, &mut self.keys) {
             self.told.refused += 1;
@@ -136,7 +140,7 @@ impl Scrape<'_> {
     }
 }
 
-/// The series of `key`, if it is live or may become so.
+/// The id of the series `key`, if it is live or the limits allow it to become live.
 fn admit(head: &mut Head, key: &[u8], most: usize) -> Option<u32> {
     match head.names.find(key) {
         Some(id) => (head.stamp(id) != ENDED || head.live < most).then_some(id),
@@ -147,7 +151,7 @@ fn admit(head: &mut Head, key: &[u8], most: usize) -> Option<u32> {
 fn end(head: &mut Head, log: &mut Log, id: u32, at: Millis) {
     head.set_stamp(id, ENDED);
     let track = head.track(id);
-    // The last sample may have had a time of its own, later than the scrape's.
+    // The last sample may have had an explicit timestamp later than the scrape's.
     let mark = Sample { at: at.max(track.at + 1), value: Sample::STALE };
     if track.can_take(mark.at) && track.value.to_bits() != Sample::STALE.to_bits() {
         log.note(id, track.value, mark);

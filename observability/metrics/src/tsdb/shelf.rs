@@ -1,7 +1,8 @@
-//! The files of the directory other than the log: blocks, named by rising numbers, and the floor.
+//! The block directory: blocks, named by increasing numbers, and the `floor` file.
 //!
-//! Always holds: a block has its name only once it is whole and synced. A query that holds a block can read it to the end,
-//! also when it is removed meanwhile. A block that turns out damaged gives nothing more, and says so to the upkeep.
+//! Always holds: a block gets its final name only once it is complete and synced. A query that holds a block can read
+//! it to the end, even if it is removed meanwhile. A block that turns out corrupt yields nothing more, and is flagged
+//! for removal by the next maintenance.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
@@ -25,7 +26,7 @@ const BLOCK: &str = "block";
 const NEW: &str = "new";
 const FLOOR: &str = "floor";
 const FLOOR_HEADER: Header = *b"PINTMFL\x01";
-/// The most that the floor takes, with the copy that replaces it.
+/// Maximum disk usage of the `floor` file, including the temporary copy that replaces it.
 pub const FLOOR_BYTES: u64 = 128;
 
 pub struct Shelf {
@@ -34,7 +35,7 @@ pub struct Shelf {
 }
 
 impl Shelf {
-    /// Removes what is half written, damaged or replaced, and returns the other blocks.
+    /// Removes partly written, corrupt and superseded blocks, and returns the others.
     pub fn open(directory: &Path) -> io::Result<(Self, Vec<Arc<Block>>)> {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         fs::set_permissions(directory, Permissions::from_mode(0o700))?;
@@ -79,11 +80,11 @@ impl Shelf {
             durable::sync_dir(&self.directory)?;
             Ok(Arc::new(Block { number, summary, path: path.clone(), file, is_damaged: false.into() }))
         })();
-        // At most one of the two is there, and the next start deals with one that stays.
+        // At most one of the two exists, and the next start cleans up one that could not be removed.
         written.inspect_err(|_| drop((fs::remove_file(&new), fs::remove_file(&path))))
     }
 
-    /// The time before which blocks were dropped for lack of space, unless there is more space than then.
+    /// The time before which blocks were dropped for lack of space; `None` if the size limit has been raised since.
     pub fn floor(&self, space: u64) -> Option<Millis> {
         let file = File::open(self.directory.join(FLOOR)).ok()?;
         frame::expect(&file, &FLOOR_HEADER).ok()?;
@@ -140,7 +141,7 @@ impl Block {
         Ok(cursor.map(|cursor| Box::new(Sparing { block: self, cursor }) as _))
     }
 
-    /// Notes damage, so that it fails no query.
+    /// Flags the block on corruption and returns `None`, so that the query does not fail.
     fn spare<T>(&self, result: io::Result<T>) -> io::Result<Option<T>> {
         match result {
             Err(error) if is_damage(&error) => {
@@ -155,10 +156,10 @@ impl Block {
 }
 
 fn warn_of_damage(path: &Path, error: &io::Error) {
-    tracing::warn!(path = %path.display(), %error, "block of metrics is damaged, removing it");
+    tracing::warn!(path = %path.display(), %error, "metrics block is corrupt, removing it");
 }
 
-/// A cursor that ends at damage.
+/// A cursor that ends, instead of failing, at corruption.
 struct Sparing<'a> {
     block: &'a Block,
     cursor: BlockCursor<'a>,

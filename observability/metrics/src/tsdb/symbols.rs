@@ -1,4 +1,5 @@
-//! A set of words, each held once and known by a number. The head names labels by them, and the index pairs.
+//! A symbol table: interned words, each known by a number. The head interns label names and values in it, and the index
+//! label pairs.
 
 use std::hash::BuildHasher;
 
@@ -20,7 +21,7 @@ impl Symbols {
         self.ends.len()
     }
 
-    /// The memory taken, about.
+    /// Approximate memory usage.
     pub fn bytes(&self) -> usize {
         self.text.len() + 12 * self.len()
     }

@@ -1,7 +1,7 @@
-//! Tracks: the samples of one series as the head holds them, in a form that can be added to.
+//! Tracks: the appendable in-memory encoding of one series' samples in the head.
 //!
-//! Samples of one value at even steps are only counted. Whatever else comes is a token in a chain of cells, which all
-//! series take from one pool. The chain begins with the first time and value.
+//! Repeats of one value at a constant interval are only counted. Everything else is a token in a chain of cells, which
+//! all series allocate from one pool. The chain begins with the first time and value.
 
 use std::io;
 
@@ -23,7 +23,7 @@ const CELL: u32 = CELL_DATA + 4;
 const SLAB: u32 = 32 << 10;
 const NONE: u32 = u32::MAX;
 
-/// Writes how `value` differs from `last`.
+/// Encodes `value` as its difference from `last`.
 pub fn put_value(last: f64, value: f64, out: &mut impl Put) {
     for (&(power, factor), unit) in UNITS.iter().zip(0..) {
         if let Some((from, to)) = scaled(last, power).zip(scaled(value, power))
@@ -45,7 +45,7 @@ pub fn read_value(last: f64, token: u64, reader: &mut Reader<'_>) -> io::Result<
     Ok(from.wrapping_add(unzigzag(token >> 2).wrapping_mul(factor)) as f64 / power)
 }
 
-/// The pool. It grows by slabs, so that nothing is ever moved, and is freed whole.
+/// The pool of cells. It grows by slabs, so that nothing is ever moved, and is freed as a whole.
 #[derive(Default)]
 pub struct Cells {
     slabs: Vec<Box<[u8]>>,
@@ -94,12 +94,12 @@ impl Put for Tail<'_> {
 
 #[derive(Clone, Copy)]
 pub struct Track {
-    /// The time of the last sample, also if that is in a block by now.
+    /// The time of the last sample, even if that has moved to a block.
     pub at: Millis,
     /// The last value; 0 while there is none.
     pub value: f64,
     pub count: u16,
-    /// Samples at the end that repeat the one before them and are in no token yet.
+    /// Trailing samples that repeat the one before them and are not encoded in a token yet.
     run: u16,
     step: u32,
     first: u32,
@@ -141,7 +141,7 @@ impl Track {
         (self.first, self.tail, self.run) = (self.first.min(offset), tail.offset, 0);
     }
 
-    /// Writes what is in no token yet.
+    /// Encodes the state that is not in a token yet.
     fn put_rest(&self, out: &mut impl Put) {
         if self.first == NONE {
             out.signed(self.at - Millis::from(self.run) * Millis::from(self.step));
@@ -174,7 +174,7 @@ fn put_step(last: u32, step: u32, out: &mut impl Put) {
     out.number(zigzag(i64::from(step) - i64::from(last)) << 4 | STEP);
 }
 
-/// Gives the samples of what [`Track::copy`] wrote.
+/// Decodes the samples from the output of [`Track::copy`].
 pub fn decode(tokens: &[u8], mut each: impl FnMut(Sample)) -> io::Result<()> {
     let mut reader = Reader(tokens);
     let (mut at, mut step, mut value) = (reader.signed()?, 0, 0.0);

@@ -1,6 +1,7 @@
-//! The work after each round of scrapes: sync the log, cut the head into a block, merge blocks, drop blocks.
+//! Maintenance after each round of scrapes: sync the log, cut the head into a block, merge blocks (compaction), drop
+//! blocks (retention).
 //!
-//! Always holds: a file goes only after what replaces it is synced, and a query sees either, never neither.
+//! Always holds: a file is deleted only after its replacement is synced, and a query always sees one of the two.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -14,27 +15,29 @@ use super::shelf::{Block, FLOOR_BYTES};
 use super::{ALL_TIME, Tsdb, cursors, limits};
 use crate::series::Millis;
 
-/// Whoever holds it is the only one to remove blocks.
+/// The maintenance state. Its lock gives the exclusive right to remove blocks.
 #[derive(Default)]
 pub(super) struct Upkeep {
     /// The time of the last round.
     pub now: Option<Millis>,
-    /// Since when blocks are far beyond the age.
+    /// When blocks were first found far beyond the retention period.
     doubt: Option<Millis>,
 }
 
 impl Tsdb {
-    /// Makes all scrapes so far last, and brings memory and disk within their bounds. It is for after each round of scrapes.
+    /// Makes all scrapes so far durable, and brings memory and disk within their limits. Call it after each round of
+    /// scrapes.
     ///
-    /// A call merges once at most, which can take some seconds and holds up neither scrapes nor queries. Blocks that are
-    /// found more than an hour beyond the age stay for six more hours, in case the clock is wrong.
+    /// A call merges at most once, which can take some seconds and blocks neither scrapes nor queries. Blocks that are
+    /// found more than an hour beyond the retention period stay for six more hours, in case the clock is wrong.
     ///
     /// # Errors
-    /// That of the file system. The next call tries again; until one works, the head grows to its bound and then refuses.
+    /// File system errors. The next call retries; until one succeeds, the head grows to its limit and then rejects
+    /// samples.
     pub fn maintain(&self, now: Millis) -> io::Result<()> {
         let (now, mut upkeep) = (plan::bounded(now), self.upkeep.lock());
         upkeep.now = Some(now);
-        // Dropping goes on after an error, since it may be what a full disk needs.
+        // Retention runs even after an error, since a full disk may need it.
         let saved = self.save(now);
         let dropped = self.drop_old(now, &mut upkeep).and(self.drop_surplus(now));
         saved.and(dropped).and_then(|()| self.merge(now))
@@ -100,7 +103,7 @@ impl Tsdb {
         blocks.iter().try_for_each(|block| self.remove(block))
     }
 
-    /// Drops blocks until all files fit, with room for the next one. The caller holds the [`Upkeep`].
+    /// Drops blocks until all files fit, with space for the next block. The caller holds the [`Upkeep`].
     pub(super) fn drop_surplus(&self, now: Millis) -> io::Result<()> {
         let before = self.kept.read().floor;
         loop {
@@ -135,7 +138,7 @@ impl Tsdb {
         let merged = self.shelf.write(u64::MAX, covered, numbers.clone(), |writer| {
             let add = |key: &[u8], samples: &[_]| writer.add(key, samples).map(ControlFlow::Continue);
             join(cursors(blocks, &[], &ALL_TIME)?, true, add)?;
-            // The merged block would hide the gap that a damaged one leaves.
+            // The merged block would hide the gap that a corrupt one leaves.
             if is_damaged() { Err(io::ErrorKind::InvalidData.into()) } else { Ok(()) }
         });
         if merged.is_err() && is_damaged() {

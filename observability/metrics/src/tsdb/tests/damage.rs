@@ -1,4 +1,4 @@
-//! Files that are changed at every byte, cut at every length, or wrong under a right checksum.
+//! Files that are changed at every byte, truncated at every length, or invalid despite a valid checksum.
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn spoiled(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// The file with each of its frames spoiled in turn, and packed again with a right checksum.
+/// The file with each of its frames corrupted in turn, and packed again with a valid checksum.
 fn forged(file: &[u8], trailer: usize) -> Vec<Vec<u8>> {
     let (mut all, mut offset, end) = (Vec::new(), frame::FIRST as usize, file.len() - trailer);
     while offset < end {
@@ -124,7 +124,7 @@ fn wrong_content_under_a_right_checksum_stops_nothing() {
             let mut store = Store::new(OPTIONS);
             fs::write(store.directory.path().join(path.file_name().expect("name")), &bytes).expect("written");
             store.restart();
-            // Some changes give another block that is right.
+            // Some changes yield another valid block.
             drop(store.tsdb.import(START..START + HOUR, &bytes));
             store.select(&[Matcher::equals(NAME, "b")], START..=START + DAY);
             store.run(START + 9 * MINUTE..START + 10 * MINUTE, MINUTE, 1);

@@ -1,4 +1,4 @@
-//! Age, space, gaps, exchange, wrong clocks and a full disk.
+//! Retention by age and size, gaps, export and import, wrong clocks and a full disk.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What a scrape keeps, refuses and ends, and what queries may do meanwhile.
+//! The samples that a scrape stores or rejects, the series that it ends, and concurrent queries.
 
 use std::os::unix::fs::PermissionsExt;
 
