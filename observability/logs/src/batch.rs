@@ -1,31 +1,31 @@
-//! Lines on their way: grouped into streams, and compressed together. Pure.
+//! The wire format of log lines: batches, grouped into streams and compressed together. Pure.
 //!
-//! Always holds: a line has no line feed and at most [`LINE_BYTES`], and whatever [`Batch::decode`] is given, it takes no more memory than a few times
-//! [`BATCH_BYTES`].
+//! Always holds: a line has no line feed and at most [`LINE_BYTES`], and [`Batch::decode`] uses no more memory than a
+//! few times [`BATCH_BYTES`], whatever its input.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Longer lines are kept as several.
+/// Maximum length of a line. Longer lines are split into several.
 pub const LINE_BYTES: usize = 256 << 10;
-/// The most that a batch holds before it is compressed. Writers end theirs at a quarter of this.
+/// Maximum uncompressed size of a batch. Writers close a batch at a quarter of this.
 pub const BATCH_BYTES: usize = 8 << 20;
-/// Labels of a stream, and bytes of a name or a value.
+/// Maximum number of labels of a stream, and maximum bytes of a label name or value.
 const LABELS: usize = 16;
 const LABEL_BYTES: usize = 512;
-/// Streams of a batch: ten times the containers of a large node.
+/// Maximum number of streams in a batch: ten times the containers of a large node.
 pub const STREAMS: usize = 10_000;
-/// Batches are compressed where the pods run, so it has to be cheap.
+/// The zstd level. Batches are compressed on the nodes, next to the workloads, so it has to be cheap.
 const LEVEL: i32 = 1;
 const VERSION: u8 = 1;
 
 /// Nanoseconds since 1970.
 pub type Nanos = i64;
 
-/// What names a stream.
+/// The label set that identifies a stream.
 pub type Labels = BTreeMap<String, String>;
 
-/// Lines with their times, in the order in which they were written. The times need not rise.
+/// Lines with their timestamps, in the order in which they were written. The timestamps need not increase.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lines {
     times: Vec<Nanos>,
@@ -49,7 +49,7 @@ impl Lines {
         }
     }
 
-    /// `None` unless `text` is one line, with its line feed, for each of `times`.
+    /// Builds lines from their parts; `None` unless `text` has one line, with its line feed, for each of `times`.
     pub fn from_parts(times: Vec<Nanos>, text: Vec<u8>) -> Option<Self> {
         let (mut count, mut begin) = (0, 0);
         for end in memchr::memchr_iter(b'\n', &text) {
@@ -81,7 +81,7 @@ impl Lines {
         self.times.is_empty()
     }
 
-    /// The most that they count towards [`BATCH_BYTES`].
+    /// Upper bound of the bytes that these lines count towards [`BATCH_BYTES`].
     pub fn bytes(&self) -> usize {
         self.text.len() + self.times.len() * MOST_NUMBER_BYTES
     }
@@ -103,7 +103,8 @@ pub struct Batch {
 pub struct DecodeError(pub &'static str);
 
 impl Batch {
-    /// A byte for the version, then one zstd frame: for each stream its labels, the differences of its times, and its text.
+    /// Encodes a version byte, then one zstd frame: for each stream its labels, its delta-encoded timestamps, and its
+    /// text.
     pub fn encode(&self) -> Vec<u8> {
         let mut plain = Vec::with_capacity(self.streams.iter().map(|stream| stream.lines.bytes()).sum());
         for Stream { labels, lines } in &self.streams {
@@ -117,8 +118,10 @@ impl Batch {
         encoded
     }
 
+    /// Decodes a batch.
+    ///
     /// # Errors
-    /// If `encoded` is not what [`Batch::encode`] writes, or beyond a limit.
+    /// If `encoded` is not an output of [`Batch::encode`], or exceeds a limit.
     pub fn decode(encoded: &[u8]) -> Result<Self, DecodeError> {
         let Some((&VERSION, frame)) = encoded.split_first() else { return Err(DecodeError("unknown version")) };
         let size = zstd::zstd_safe::get_frame_content_size(frame).ok().flatten();
@@ -141,7 +144,7 @@ impl Batch {
 
 const MOST_NUMBER_BYTES: usize = 10;
 
-/// Seven bits a byte, the lowest first.
+/// Writes a varint: seven bits a byte, the lowest first.
 pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -155,7 +158,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Each as its difference to the one before, with the sign in the lowest bit.
+/// Writes timestamps as zigzag-encoded deltas.
 pub(crate) fn put_times(out: &mut Vec<u8>, times: &[Nanos]) {
     let mut before = 0;
     for &at in times {
@@ -164,7 +167,7 @@ pub(crate) fn put_times(out: &mut Vec<u8>, times: &[Nanos]) {
     }
 }
 
-/// Labels beyond the limits are left out, so that what is written can be read.
+/// Writes labels. Those beyond the limits are dropped, so that the output can always be decoded.
 pub(crate) fn put_labels(out: &mut Vec<u8>, labels: &Labels) {
     let fitting = || labels.iter().filter(|(name, value)| name.len().max(value.len()) <= LABEL_BYTES).take(LABELS);
     put_number(out, fitting().count() as u64);
@@ -174,7 +177,7 @@ pub(crate) fn put_labels(out: &mut Vec<u8>, labels: &Labels) {
     }
 }
 
-/// Reads what the `put_` functions write.
+/// Decodes the output of the `put_` functions.
 pub(crate) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {

@@ -1,7 +1,7 @@
-//! Lines of logs: how they are collected on a machine, kept on a server, and asked for in the language and by the interface of Loki.
+//! Log collection on nodes, log storage on servers, and queries with Loki's LogQL and HTTP API.
 //!
-//! Flow: files of containers → [`follow`] → [`spool`] → [`batch`]es over the network → [`archive`] → [`search::Source`] → [`logql`] → [`api`].
-//! Nothing here knows the API of Kubernetes or the network, and every call blocks.
+//! Flow: container log files → [`follow`] → [`spool`] → [`batch`]es over the network → [`archive`] → [`search::Source`]
+//! → [`logql`] → [`api`]. This crate knows neither the Kubernetes API nor the network, and every call blocks.
 
 pub mod api;
 pub mod archive;

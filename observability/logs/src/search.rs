@@ -1,4 +1,4 @@
-//! What stands between the archive and the language of queries: which lines are wanted, and the [`Source`] that finds them.
+//! The interface between storage and the query language: a [`Selection`] of lines, and the [`Source`] that finds them.
 
 use std::cmp::Reverse;
 use std::io;
@@ -8,21 +8,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::batch::{Labels, Nanos};
 
-/// The lines that a search looks at.
+/// The streams, time range and substrings that a search selects.
 pub struct Selection<'a> {
     pub streams: &'a (dyn Fn(&Labels) -> bool + Sync),
     pub time: Range<Nanos>,
-    /// Every wanted line contains each of these. A source leaves out lines that lack one where that saves it work; callers still judge what they get.
+    /// Substrings that every matching line contains. A source may skip lines that lack one where that saves work;
+    /// callers still filter the lines they get.
     pub needles: &'a [Needle],
-    /// Asked between two pieces of work. If it says so, the search ends with [`SearchError::GivenUp`].
+    /// Polled between units of work. If it returns true, the search ends with [`SearchError::GivenUp`].
     pub is_given_up: &'a (dyn Fn() -> bool + Sync),
 }
 
-/// A part of a line, not necessarily a whole word.
+/// A substring of a line, not necessarily a whole word.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Needle {
     pub text: Vec<u8>,
-    /// Letters of ASCII may be capital or small.
+    /// Whether ASCII letters match case-insensitively.
     pub ignores_case: bool,
 }
 
@@ -42,33 +43,33 @@ pub struct Entry {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SearchError {
-    #[error("the search was given up")]
+    #[error("the search was cancelled or timed out")]
     GivenUp,
     /// The lines that [`Source::first`] would return take more than [`FOUND_BYTES`].
-    #[error("the lines that were found are too large for one answer; ask for fewer")]
+    #[error("the matching lines are too large for one response; request fewer")]
     TooLarge,
-    #[error("read kept logs")]
+    #[error("read the stored logs")]
     Read(#[from] io::Error),
 }
 
-/// Bytes of the lines of one answer.
+/// Maximum bytes of the lines in one result.
 pub const FOUND_BYTES: usize = 32 << 20;
 
-/// Whether a line of a stream is wanted.
+/// A predicate over a stream's labels and one of its lines.
 pub type Keep<'a> = &'a (dyn Fn(&Labels, &[u8]) -> bool + Sync);
-/// Takes some lines of one stream.
+/// A callback that receives some lines of one stream.
 pub type Each<'a> = &'a (dyn Fn(&Arc<Labels>, &mut dyn Iterator<Item = (Nanos, &[u8])>) -> ControlFlow<()> + Sync);
 
-/// Where queries find lines. A source may call back from several threads at once.
+/// The storage that queries read lines from. A source may call back from several threads at once.
 pub trait Source: Sync {
-    /// The selected streams that have lines at about that time, each once.
+    /// The selected streams that have lines in or near the time range, each once.
     ///
     /// # Errors
     /// See [`SearchError`].
     fn streams(&self, selection: &Selection<'_>) -> Result<Vec<Arc<Labels>>, SearchError>;
 
-    /// The first `limit` lines in `direction` that `keep` accepts, in that order. Lines of one stream with one time keep the order in which they were
-    /// written, backward its reverse.
+    /// The first `limit` lines in `direction` that `keep` accepts, in that order. Lines of one stream with equal
+    /// timestamps come in write order, or in its reverse for a backward search.
     ///
     /// # Errors
     /// See [`SearchError`].
@@ -80,14 +81,15 @@ pub trait Source: Sync {
         keep: Keep<'_>,
     ) -> Result<Vec<Entry>, SearchError>;
 
-    /// All selected lines, piece by piece and in no order, until `each` breaks. Without `needs_text` and needles the lines may be empty, which is faster.
+    /// Visits all selected lines, in chunks and in no order, until `each` breaks. Without `needs_text` and needles the
+    /// lines may be passed as empty, which is faster.
     ///
     /// # Errors
     /// See [`SearchError`].
     fn scan(&self, selection: &Selection<'_>, needs_text: bool, each: Each<'_>) -> Result<(), SearchError>;
 }
 
-/// Sources that have no stream in common, as one.
+/// The union of sources that have no stream in common.
 pub struct Several<'a>(pub Vec<&'a dyn Source>);
 
 impl Source for Several<'_> {

@@ -1,7 +1,8 @@
-//! The read interface of Loki, as Grafana and logcli call it: a request in, an answer out. Knows nothing of HTTP but its codes.
+//! Loki's HTTP query API, as Grafana and logcli call it: a request in, a response out. Of HTTP it knows only the status
+//! codes.
 //!
-//! Flow: [`answer`] → [`parameters`] → [`crate::logql`] → [`write`].
-//! Always holds: no answer, and no error, shows anything of a stream that [`Request::may_see`] refuses.
+//! Flow: [`respond`] → [`parameters`] → [`crate::logql`] → [`write`]. Always holds: no response, and no error, reveals
+//! anything about a stream that [`Request::may_see`] rejects.
 
 mod parameters;
 #[cfg(test)]
@@ -25,21 +26,22 @@ use crate::logql::pipeline::Pipeline;
 use crate::logql::{QueryError, SECOND, Search, refuse};
 use crate::search::{Direction, SearchError, Source};
 
-/// How far back a request without a start looks.
+/// Default lookback of a request without `start`.
 const QUERIES_SINCE: Nanos = 3_600 * SECOND;
 const LABELS_SINCE: Nanos = 6 * QUERIES_SINCE;
-/// The version of Loki whose interface this follows. Clients choose by it what to ask.
+/// The Loki version whose API this implements. Clients choose their requests by it.
 const LOKI_VERSION: &str = "3.0.0";
 
 pub struct Request<'a> {
-    /// Below `/loki/api/v1/`, such as `query_range` or `label/pod/values`.
+    /// The path below `/loki/api/v1/`, such as `query_range` or `label/pod/values`.
     pub path: &'a str,
-    /// The query and the form, decoded. A name may come more than once.
+    /// The decoded query string and form body. A name may occur more than once.
     pub parameters: &'a [(String, String)],
     pub now: Nanos,
-    /// The user's rights. It is given the labels of a stream as they are kept, never labels that a query made.
+    /// Authorizes the user for a stream. It receives the stored labels, never labels that a query produced.
     pub may_see: &'a (dyn Fn(&Labels) -> bool + Sync),
-    /// Asked as often as once a line, so it has to be cheap. Once it says so it has to stay so, and the answer has the code 504.
+    /// Reports cancellation. It is polled as often as once a line, so it has to be cheap. Once it returns true it must
+    /// keep doing so, and the response has status 504.
     pub is_given_up: &'a (dyn Fn() -> bool + Sync),
 }
 
@@ -50,7 +52,7 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-/// Answers one request, and blocks while `source` searches. An error is plain text, as in Loki.
+/// Handles one request, and blocks while `source` searches. An error is plain text, as in Loki.
 pub fn answer(source: &dyn Source, request: &Request<'_>) -> Answer {
     let search = Search { source, may_see: request.may_see, is_given_up: request.is_given_up };
     let body = match request.path.splitn(4, '/').collect::<Vec<_>>()[..] {
@@ -68,8 +70,8 @@ pub fn answer(source: &dyn Source, request: &Request<'_>) -> Answer {
         Err(error @ (QueryError::Refused(_) | QueryError::Search(SearchError::TooLarge))) => failure(400, error),
         Err(error @ QueryError::Search(SearchError::GivenUp)) => failure(504, error),
         Err(QueryError::Search(error)) => {
-            tracing::warn!(error = %Chain(&error), "a query of logs failed");
-            failure(500, "kept logs cannot be read; the log of the server says why")
+            tracing::warn!(error = %Chain(&error), "log query failed");
+            failure(500, "cannot read the stored logs; see the server's log for the cause")
         }
     }
 }
@@ -97,13 +99,13 @@ fn query_range(search: &Search<'_>, request: &Request<'_>) -> Result<String, Que
 fn query(search: &Search<'_>, request: &Request<'_>) -> Result<String, QueryError> {
     let at = request.time("time")?.unwrap_or(request.now);
     match parse::query(request.get("query").unwrap_or_default())? {
-        Query::Lines(_) => refuse("log queries are not supported as an instant query type; ask query_range"),
+        Query::Lines(_) => refuse("log queries are not supported as an instant query type; use query_range"),
         Query::Metric(Expression::Number(value)) => Ok(write::scalar(at, value)),
         Query::Metric(expression) => Ok(write::vector(&expression.evaluate(search, Steps::new(at, at, SECOND)?)?, at)),
     }
 }
 
-/// The values of the label `name`, or else the names of all labels.
+/// Lists the values of the label `name`, or without one the names of all labels.
 fn labels(search: &Search<'_>, request: &Request<'_>, name: Option<&str>) -> Result<String, QueryError> {
     let streams = streams(search, &selector(request.get("query"))?, request.time_range(LABELS_SINCE)?)?;
     let found: BTreeSet<&String> = match name {
@@ -126,7 +128,8 @@ fn series(search: &Search<'_>, request: &Request<'_>) -> Result<String, QueryErr
     Ok(write::data(&found))
 }
 
-/// Grafana asks for this while the user types. So no text is scanned, and the bytes are an estimate from the newest lines.
+/// Serves `index/stats`. Grafana calls it while the user types, so no text is scanned, and the bytes are estimated from
+/// the newest lines.
 fn statistics(search: &Search<'_>, request: &Request<'_>) -> Result<String, QueryError> {
     let (chunks, entries) = (AtomicUsize::new(0), AtomicUsize::new(0));
     search.select(&selector(request.get("query"))?, request.time_range(QUERIES_SINCE)?, |selection| {
@@ -149,7 +152,7 @@ fn build() -> String {
     json!({"version": LOKI_VERSION, "revision": revision, "branch": "", "buildUser": "", "buildDate": "", "goVersion": ""}).to_string()
 }
 
-/// The stream selector of a query for lines. No query selects all streams.
+/// Parses the stream selector of a log query. A missing query selects all streams.
 fn selector(text: Option<&str>) -> Result<Pipeline, QueryError> {
     match text.map(parse::query).transpose()? {
         Some(Query::Lines(pipeline)) => Ok(pipeline.without_stages()),

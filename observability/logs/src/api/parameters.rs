@@ -1,6 +1,6 @@
-//! The parameters of a request, in Loki's forms and with its defaults. Pure.
+//! Parses request parameters, in Loki's formats and with its defaults. Pure.
 //!
-//! Always holds: an empty parameter is a missing one, and of one that comes twice the first counts.
+//! Always holds: an empty parameter counts as missing, and the first occurrence of a repeated one wins.
 
 use std::ops::Range;
 
@@ -11,9 +11,9 @@ use crate::logql::{self, QueryError, SECOND, refuse, scaled};
 use crate::search::Direction;
 
 const DEFAULT_LINES: usize = 100;
-/// A range without a step gets about so many.
+/// Approximate number of steps of a range query without `step`.
 const DEFAULT_STEPS: i64 = 250;
-/// A whole number of more digits is nanoseconds.
+/// An integer timestamp with more digits than this is in nanoseconds.
 const DIGITS_OF_SECONDS: usize = 10;
 
 impl Request<'_> {
@@ -32,7 +32,7 @@ impl Request<'_> {
         self.get(name).map(|text| read(text).ok_or_else(|| refusal(text))).transpose()
     }
 
-    /// Nanoseconds, seconds with or without a fraction, or RFC 3339.
+    /// Parses a timestamp: nanoseconds, seconds with or without a fraction, or RFC 3339.
     pub(super) fn time(&self, name: &str) -> Result<Option<Nanos>, QueryError> {
         self.read(name, "a time between the years 1678 and 2261", |text| match text.parse::<i64>() {
             Ok(seconds) if text.len() <= DIGITS_OF_SECONDS => seconds.checked_mul(SECOND),
@@ -43,7 +43,7 @@ impl Request<'_> {
         })
     }
 
-    /// With units, or in seconds.
+    /// Parses a duration, with units or in seconds.
     pub(super) fn duration(&self, name: &str) -> Result<Option<Nanos>, QueryError> {
         self.read(name, "a duration", |text| scaled(text, SECOND).or_else(|| logql::duration(text)))
     }

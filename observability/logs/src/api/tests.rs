@@ -1,4 +1,4 @@
-//! Requests as Grafana and logcli send them, and the exact answers.
+//! Requests as Grafana and logcli send them, and the exact responses.
 
 use super::*;
 use crate::logql::tests::Memory;
@@ -157,7 +157,7 @@ fn wrong_and_hostile_parameters_are_refused() {
     check(&format!("query_range?{rate}&start=0&end={most}&step=290y"), "matrix", "[]");
     check(&format!("query_range?query={{}}&start={least}&end={most}&limit=1"), "streams", TWO);
     assert_eq!(ask("tail"), "404 404 page not found");
-    assert_eq!(ask_of(&source(), "query_range?query={}", true), "504 the search was given up");
+    assert_eq!(ask_of(&source(), "query_range?query={}", true), "504 the search was cancelled or timed out");
 }
 
 #[test]

@@ -1,6 +1,7 @@
-//! Results as the JSON that Loki answers with. Pure.
+//! Serializes results as Loki's JSON. Pure.
 //!
-//! Always holds: the type comes before the result and labels before their values, because clients read the members in order.
+//! Always holds: the type comes before the result and labels before their values, because clients read the fields in
+//! order.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +46,7 @@ fn result(kind: &str, result: &str) -> String {
     [r#"{"status":"success","data":{"resultType":""#, kind, r#"","result":"#, result, r#","stats":{}}}"#].concat()
 }
 
-/// Seconds to the millisecond, and the value as a string.
+/// Formats a point: seconds with millisecond precision, and the value as a string.
 fn point(at: Nanos, value: f64) -> String {
     let seconds = at.div_euclid(1_000_000) as f64 / 1000.0;
     match value.abs() {

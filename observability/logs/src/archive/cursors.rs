@@ -1,4 +1,4 @@
-//! How far each source has been read. Pure. Every log begins with all cursors, and its records move them.
+//! The read position of each source. Pure. Every write-ahead log begins with all cursors, and its records advance them.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) struct Cursors {
 }
 
 impl Cursors {
-    /// Counts as a use.
+    /// The cursor of `source`, which is marked as used.
     pub(super) fn get(&mut self, source: &str) -> &str {
         self.all.get_mut(source).map_or("", |(cursor, used)| {
             *used = UNSTAMPED;
@@ -28,7 +28,7 @@ impl Cursors {
         self.all.insert(source.to_owned(), (cursor.to_owned(), used));
     }
 
-    /// The most that all take in a file once this one is set.
+    /// Upper bound of the encoded size of all cursors once this one is set.
     pub(super) fn bytes_with(&self, source: &str, cursor: &str) -> u64 {
         self.bytes + bytes(source, cursor) - self.all.get(source).map_or(0, |(old, _)| bytes(source, old))
     }
@@ -37,7 +37,7 @@ impl Cursors {
         self.bytes
     }
 
-    /// Gives the latest uses their time, and forgets the cursors that were last used before `oldest`.
+    /// Timestamps the latest uses with `now`, and drops the cursors that were last used before `oldest`.
     pub(super) fn age(&mut self, now: Nanos, oldest: Nanos) {
         self.all.retain(|source, (cursor, used)| {
             if *used == UNSTAMPED {
@@ -49,7 +49,7 @@ impl Cursors {
         });
     }
 
-    /// Uses that have no time yet are written with `now`.
+    /// Encodes all cursors. Uses without a timestamp yet are written with `now`.
     pub(super) fn encode(&self, now: Nanos, out: &mut Vec<u8>) {
         for (source, (cursor, used)) in &self.all {
             put_bytes(out, source.as_bytes());

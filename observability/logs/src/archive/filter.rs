@@ -1,23 +1,25 @@
-//! The filter of a segment, which tells the chunks that cannot contain a needle. Pure.
+//! The n-gram Bloom filter of a segment, which rules out chunks that cannot contain a needle. Pure.
 //!
-//! A gram is a few adjacent bytes of a line, with capitals made small. Each chunk has a Bloom filter of the grams that [`RULES`] take. The filters of a
-//! segment are the columns of one table, so one row answers for all chunks, and a search reads a page for each row that it asks.
-//! Always holds: a rule looks at nothing but the gram, so every gram that is taken of a needle is taken of each line that contains the needle.
+//! A gram is a few adjacent bytes of a line, lowercased. Each chunk has a Bloom filter of the grams that [`RULES`]
+//! select. The filters of a segment are the columns of one table, so one row covers all chunks, and a search reads one
+//! page for each row that it probes. Always holds: a rule looks at nothing but the gram, so every gram selected from a
+//! needle is also selected from each line that contains the needle.
 
 use super::limits::{FILTER_SHARE, PAGE_BYTES, PROBES, ROWS_PER_BIT};
 
-/// Which grams of one length are taken. Masks have a bit for each byte of the gram, the lowest for the last.
+/// Selects grams of one length. Masks have a bit for each byte of the gram, the lowest for the last.
 struct Rule {
     length: u32,
     not_digits: u8,
     of_names: u8,
-    /// One of these, if there are any, is a letter that no hexadecimal number has.
+    /// If non-zero, one of these bytes must be a letter that is not a hexadecimal digit.
     late_letter: u8,
     /// Bits that a gram sets. Rare kinds of grams can afford more.
     bits: u32,
 }
 
-/// Short grams of numbers are left out: every chunk has nearly all of them. The rules are a part of the file format.
+/// Short numeric grams are not indexed, because every chunk has nearly all of them. The rules are part of the file
+/// format.
 const RULES: [Rule; 5] = [
     // Ids, addresses and paths. They are most of the filter; an id of 16 bytes has nine such grams.
     Rule { length: 8, not_digits: 0, of_names: 0xff, late_letter: 0, bits: 1 },
@@ -30,7 +32,7 @@ const RULES: [Rule; 5] = [
     Rule { length: 3, not_digits: 0, of_names: 0, late_letter: 0x07, bits: 3 },
 ];
 
-/// The kinds of a byte. Each has eight bits, for the last eight bytes.
+/// Byte classes. Each takes eight bits of the state, one for each of the last eight bytes.
 const DIGIT: u32 = 1;
 const NOT_OF_NAMES: u32 = 1 << 8;
 const LINE_END: u32 = 1 << 16;
@@ -53,7 +55,7 @@ const KINDS: [u32; 256] = {
 /// Bits of a gram's hash, which is scaled to the rows of a filter.
 const HASH_BITS: u32 = 20;
 const HASHES: usize = 1 << HASH_BITS;
-/// Further chunks share columns.
+/// Maximum number of columns. Further chunks share columns.
 const COLUMNS: usize = 64;
 const PAGE_BITS: usize = (PAGE_BYTES - 4) * 8;
 
@@ -65,7 +67,8 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// The chunks that may have all `probes`. `page` reads a page by its number; one that is missing or damaged excludes nothing.
+    /// The chunks that may contain all `probes`. `page` reads a page by its number; a missing or corrupt page excludes
+    /// nothing.
     pub(super) fn candidates(
         self,
         probes: &[u32],
@@ -99,7 +102,7 @@ impl Shape {
     }
 }
 
-/// Seeded with the number, so that a page in the wrong place or one of zeros does not pass.
+/// The checksum of a page, seeded with its number, so that a misplaced or zeroed page fails.
 fn checksum(number: usize, bits: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(number as u32, bits).to_le_bytes()
 }
@@ -166,7 +169,7 @@ impl Builder {
     }
 }
 
-/// The hashes that a chunk has if it contains all `needles`, those of the most telling rule first.
+/// The hashes that a chunk has if it contains all `needles`, those of the most selective rule first.
 pub(super) fn probes<'a>(needles: impl Iterator<Item = &'a [u8]>) -> Vec<u32> {
     let mut probes = Vec::new();
     for needle in needles {
@@ -179,7 +182,7 @@ pub(super) fn probes<'a>(needles: impl Iterator<Item = &'a [u8]>) -> Vec<u32> {
     probes.into_iter().map(|(_, hash)| hash).collect()
 }
 
-/// Calls `each` with the rule's index and each hash of each gram that is taken.
+/// Calls `each` with the rule's index and each hash of each selected gram.
 fn hashes(text: &[u8], mut each: impl FnMut(usize, u32)) {
     let (mut window, mut kinds) = (0u64, LINE_END * 0xff);
     for &byte in text {

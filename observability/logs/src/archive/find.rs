@@ -1,6 +1,7 @@
 //! The three searches of a [`Source`], each a sink of the [`walk`].
 //!
-//! Always holds: [`First`] has every line that it was given with a rank before its cut, and never more than one answer may have.
+//! Always holds: [`First`] holds every line it received that ranks before its cutoff, and never more than fits in one
+//! result.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -48,7 +49,7 @@ impl Source for Archive {
     }
 }
 
-/// The streams by their encoded labels, and the bytes of those.
+/// The streams by their encoded labels, and the total size of those labels.
 #[derive(Default)]
 struct Streams(RwLock<(HashMap<Box<[u8]>, Arc<Labels>, RandomState>, usize)>);
 
@@ -77,7 +78,8 @@ struct First<'a> {
 struct Best {
     entries: BTreeMap<Rank, Entry>,
     bytes: usize,
-    /// Lines from this rank on are beyond the limit, or make the answer too large. Better lines may yet fill the limit before it.
+    /// The cutoff: lines from this rank on exceed the limit, or make the result too large. Better lines may still fill
+    /// the limit before it.
     cut: Option<Rank>,
 }
 
@@ -88,7 +90,7 @@ impl Sink for First<'_> {
 
     fn take(&self, found: &Found<'_>) -> Result<(), Stop> {
         let (count, mut cut) = (found.lines.len(), self.best.lock().cut);
-        // The likely best come first, so that the cut spares the rest.
+        // Visit the likely best lines first, so that the cutoff skips the rest.
         for index in (0..count).map(|step| if self.direction == Direction::Forward { step } else { count - 1 - step }) {
             let (at, line) = &found.lines[index];
             let rank = rank(self.direction, *at, found.file, found.place + index as u64);
@@ -103,7 +105,7 @@ impl Sink for First<'_> {
 }
 
 impl Best {
-    /// Returns the cut.
+    /// Adds a line, and returns the cutoff.
     fn add(&mut self, rank: Rank, entry: Entry, limit: usize) -> Option<Rank> {
         if self.cut.is_some_and(|cut| rank >= cut) {
             return self.cut;

@@ -1,7 +1,9 @@
-//! The write-ahead log, which has the lines that are in no segment yet. Searches and seals read them from the file, so they take no memory.
+//! The write-ahead log, which holds the lines that are not in a segment yet. Searches and seals read them from the
+//! file, so they take no memory.
 //!
-//! Format: magic and version; a frame with the number of the segment that the log will become, the time of its beginning and all cursors; then records.
-//! Always holds: bytes below [`Log::bytes`] never change, so a copy of a `Log` is read without a lock, also after the file was replaced.
+//! Format: magic and version; a frame with the number of the segment that the log will become, its start time and all
+//! cursors; then records. Always holds: bytes below [`Log::bytes`] never change, so a clone of a `Log` is read without
+//! a lock, even after the file was replaced.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -18,7 +20,7 @@ use super::{Times, create, damaged, is_damage};
 use crate::batch::{DecodeError, Nanos, Reader, put_number};
 
 pub(super) const NAME: &str = "head.log";
-/// The next log while it is written.
+/// Temporary name of the next log while it is written.
 pub(super) const NEW_NAME: &str = "head.log.new";
 const MAGIC: &[u8; 8] = b"PNTLLOG\x01";
 
@@ -44,7 +46,7 @@ pub(super) struct Span {
 }
 
 impl Log {
-    /// What a log begins with.
+    /// Encodes the header of a log.
     pub(super) fn header(number: u64, now: Nanos, cursors: &Cursors) -> Vec<u8> {
         let mut body = Vec::new();
         put_number(&mut body, number);
@@ -53,7 +55,7 @@ impl Log {
         [&MAGIC[..], &frame(&body)].concat()
     }
 
-    /// Puts a log without records in the place of the present one, which stays if that fails. The caller syncs the directory.
+    /// Replaces the current log with an empty one; on an error the current one stays. The caller syncs the directory.
     pub(super) fn replace(directory: &Path, header: &[u8]) -> io::Result<Self> {
         let (number, begun, _) = take_header(&mut &*header).map_err(|error| damaged(error.0))?;
         let new = directory.join(NEW_NAME);
@@ -62,7 +64,8 @@ impl Log {
         Ok(Self::empty(file, number, begun, header.len()))
     }
 
-    /// Reads the log, and cuts it before the first record that is not whole. `None` if it is missing or its header is damaged.
+    /// Reads the log, and truncates it before the first incomplete record. `None` if it is missing or its header is
+    /// corrupt.
     pub(super) fn open(directory: &Path) -> io::Result<Option<(Self, Cursors)>> {
         let path = directory.join(NAME);
         let file = match File::options().read(true).write(true).open(&path) {
@@ -70,14 +73,14 @@ impl Log {
             file => file?,
         };
         let (length, mut content) = (file.metadata()?.len(), Vec::new());
-        // What was read before a bad block is used, like the beginning of a torn log.
+        // Data read before a bad block is still used, like the start of a torn log.
         match (&file).take(LOG_BYTES + 2 * CURSORS_BYTES).read_to_end(&mut content) {
             Err(error) if !is_damage(&error) => return Err(error),
             _ => (),
         }
         let mut rest = &content[..];
         let Ok((number, begun, mut cursors)) = take_header(&mut rest) else {
-            tracing::warn!(path = %path.display(), "log of kept lines is damaged, sources are read from their beginning");
+            tracing::warn!(path = %path.display(), "write-ahead log of the log archive is corrupt, sources are read again from their beginning");
             return Ok(None);
         };
         let mut log = Self::empty(file, number, begun, content.len() - rest.len());
@@ -88,7 +91,7 @@ impl Log {
             log.note((content.len() - rest.len()) as u64, lines, times, record.arrived);
         }
         if log.bytes < length {
-            tracing::warn!(path = %path.display(), bytes = length - log.bytes, "cutting the torn end of a log of kept lines");
+            tracing::warn!(path = %path.display(), bytes = length - log.bytes, "truncating the torn end of the log archive's write-ahead log");
             log.file.set_len(log.bytes)?;
             // Otherwise a power cut could bring back old records behind new ones.
             log.file.sync_data()?;
@@ -101,7 +104,7 @@ impl Log {
         Self { file, number, bytes, lines: 0, spans: Vec::new(), begun, arrived: begun, has_warned }
     }
 
-    /// Takes in a record that was written at the end.
+    /// Accounts for a record that was appended to the file.
     pub(super) fn add(&mut self, draft: &Draft, arrived: Nanos) {
         self.note(self.bytes + draft.bytes().len() as u64, draft.lines, draft.times, arrived);
     }

@@ -1,6 +1,6 @@
 //! Finds the lines of a text that contain all needles. Pure.
 //!
-//! The longest needle is looked for in the whole text, and only the lines that have it are looked at.
+//! The longest needle is searched in the whole text, and only the lines that contain it are checked for the others.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -11,12 +11,12 @@ use super::filter;
 use crate::search::Needle;
 
 pub(super) struct Matcher {
-    /// The longest first, each with whether it ignores case. Then it has small letters.
+    /// The needles, longest first, each with whether it ignores case. Such a needle is lowercased.
     finders: Vec<(Finder<'static>, bool)>,
     pub probes: Vec<u32>,
 }
 
-/// A text as it is, and with small letters if a needle ignores case.
+/// A text, together with its lowercased form if a needle ignores case.
 #[derive(Clone, Copy)]
 pub(super) struct Text<'a> {
     pub exact: &'a [u8],
@@ -34,7 +34,7 @@ impl Text<'_> {
 }
 
 impl Matcher {
-    /// `None` if no line can match.
+    /// Creates a matcher; `None` if no line can match.
     pub(super) fn new(needles: &[Needle]) -> Option<Self> {
         let mut finders = Vec::new();
         for Needle { text, ignores_case } in needles.iter().filter(|needle| !needle.text.is_empty()) {
@@ -61,7 +61,7 @@ impl Matcher {
         Text { exact, small: scratch }
     }
 
-    /// Calls `each` with the index and the place of each matching line, without its line feed.
+    /// Calls `each` with the index and the byte range of each matching line, without its line feed.
     pub(super) fn lines(&self, text: Text<'_>, mut each: impl FnMut(usize, Range<usize>)) {
         let (mut index, mut begin) = (0, 0);
         let Some(((leader, ignores_case), others)) = self.finders.split_first() else {

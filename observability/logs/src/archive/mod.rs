@@ -1,8 +1,9 @@
-//! Where a server keeps log lines, within a bound on disk and on age.
+//! The log storage of a server, with retention by size and by age.
 //!
-//! Flow: [`Archive::append`] → `record` → `log` → a seal in `store` → `segment` with its `filter`. A search goes `find` → `walk` → `matcher`.
-//! Always holds: the lines of an append and its cursor are kept together or not at all; the files never take more than [`Options::bytes`];
-//! damage costs the lines that it touches and no search; memory has no lines and no index, only a summary of each file.
+//! Flow: [`Archive::append`] → `record` → the write-ahead `log` → a seal in `store` → `segment` with its Bloom
+//! `filter`. A search goes `find` → `walk` → `matcher`. Always holds: the lines of an append and its cursor are stored
+//! atomically; the files never exceed [`Options::bytes`]; corruption loses only the lines it touches and fails no
+//! search; memory holds neither lines nor an index, only a summary of each file.
 
 mod cursors;
 mod filter;
@@ -32,59 +33,64 @@ use crate::batch::{Batch, Nanos};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The most that all files take, at least [`LEAST_BYTES`].
+    /// Maximum size of all files, at least [`LEAST_BYTES`].
     pub bytes: u64,
-    /// How long lines are kept after they arrived.
+    /// How long lines are retained after they arrived.
     pub age: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Of all files, each in whole blocks.
+    /// Size of all files, each rounded up to whole blocks.
     pub bytes: u64,
     pub lines: u64,
-    /// The earliest time that a line has.
+    /// The earliest timestamp of any line.
     pub oldest: Option<Nanos>,
 }
 
-/// The kept lines. It is searched as a [`Source`](crate::search::Source).
+/// The retained log lines. It is searched as a [`Source`](crate::search::Source).
 pub struct Archive {
     store: Store,
 }
 
 impl Archive {
-    /// Opens or creates the archive in `directory`, which only one may have open. Damaged files are left out with a warning.
+    /// Opens or creates the archive in `directory`, which must not be open elsewhere. Corrupt files are skipped with a
+    /// warning.
     ///
     /// # Errors
-    /// That of the file system, or `InvalidInput` for a bound below [`LEAST_BYTES`].
+    /// File system errors, or `InvalidInput` for a size limit below [`LEAST_BYTES`].
     pub fn open(directory: &Path, options: Options) -> io::Result<Self> {
         if options.bytes < LEAST_BYTES {
-            let message = format!("kept logs need at least {LEAST_BYTES} bytes, not {}", options.bytes);
+            let message = format!("the log archive needs at least {LEAST_BYTES} bytes, not {}", options.bytes);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         Ok(Self { store: Store::open(directory, options)? })
     }
 
-    /// What was last stored for `source`, or nothing. Asking counts as a use.
+    /// The cursor last stored for `source`, or an empty string. Reading it counts as a use, which keeps it from
+    /// expiring.
     pub fn cursor(&self, source: &str) -> String {
         self.store.cursor(source)
     }
 
-    /// Keeps the lines and the cursor, both or neither. They are searchable at once, and synced by the next [`Archive::maintain`].
+    /// Stores the lines and the cursor atomically. They are searchable at once, and synced by the next
+    /// [`Archive::maintain`].
     ///
-    /// The batches are taken before any lock, and held in memory together. The append that fills the log seals it, and others wait for that.
+    /// The batches are collected before any lock is taken, and held in memory together. The append that fills the log
+    /// seals it, and other appends wait for that.
     /// # Errors
-    /// That of the file system; `InvalidInput` beyond [`APPEND_BYTES`]; `QuotaExceeded` if the cursors of all sources are too large. Nothing is kept then.
-    /// A seal that failed is tried again after the next [`Archive::maintain`].
+    /// File system errors; `InvalidInput` beyond [`APPEND_BYTES`]; `QuotaExceeded` if the cursors of all sources are
+    /// too large. Nothing is stored then. A failed seal is retried after the next [`Archive::maintain`].
     pub fn append(&self, source: &str, cursor: &str, batches: &mut dyn Iterator<Item = Batch>) -> io::Result<()> {
         self.store.append(source, cursor, Draft::new(source, cursor, batches)?)
     }
 
-    /// Syncs, seals an old log, and drops lines and cursors that are too old. It is to be called every few seconds.
+    /// Syncs, seals an old log, and drops expired lines and cursors. Call it every few seconds.
     ///
-    /// `now` is the archive's only clock: lines count as having arrived at the last call before them, or else at the first call after them.
+    /// `now` is the archive's only clock: lines count as having arrived at the last call before them, or else at the
+    /// first call after them.
     /// # Errors
-    /// The first of the file system. The other steps are done all the same.
+    /// The first file system error. The other steps still run.
     pub fn maintain(&self, now: Nanos) -> io::Result<()> {
         self.store.maintain(now)
     }
@@ -94,7 +100,7 @@ impl Archive {
     }
 }
 
-/// Stands for a time of arrival or use until the next [`Archive::maintain`] tells the time.
+/// Placeholder for a time of arrival or use, until the next [`Archive::maintain`] supplies the time.
 const UNSTAMPED: Nanos = Nanos::MAX;
 
 /// The earliest and the latest time of some lines.
@@ -115,14 +121,14 @@ impl Times {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
 
-    /// The part that is in `range`.
+    /// The intersection with `range`.
     fn within(self, range: &Range<Nanos>) -> Option<Self> {
         let part = Self { min: self.min.max(range.start), max: self.max.min(range.end.checked_sub(1)?) };
         (part.min <= part.max).then_some(part)
     }
 }
 
-/// Writes and syncs a file for its owner alone, or leaves none.
+/// Writes and syncs a file with mode 0600. On an error no file is left.
 fn create(path: &Path, content: &[u8]) -> io::Result<File> {
     let mut file = File::options().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)?;
     file.write_all(content).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(path)))?;
@@ -133,19 +139,20 @@ fn damaged(what: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// Whether the file is at fault. A lack of memory or of descriptors passes, and must not make an answer silently short.
+/// Whether the error means corruption. Running out of memory or file descriptors is transient, and must not silently
+/// truncate a result.
 fn is_damage(error: &io::Error) -> bool {
     const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
     error.kind() != io::ErrorKind::OutOfMemory
         && !error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code))
 }
 
-/// Turns damage into `None`, with one warning for each file.
+/// Turns corruption into `None`, with one warning for each file.
 fn unless_damaged<T>(result: io::Result<T>, number: u64, has_warned: &AtomicBool) -> io::Result<Option<T>> {
     match result {
         Err(error) if is_damage(&error) => {
             if !has_warned.swap(true, Ordering::Relaxed) {
-                tracing::warn!(segment = number, %error, "leaving out damaged log lines");
+                tracing::warn!(segment = number, %error, "skipping corrupt log lines");
             }
             Ok(None)
         }

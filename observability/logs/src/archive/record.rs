@@ -11,7 +11,7 @@ use crate::batch::{Batch, DecodeError, Nanos, Reader, put_bytes, put_labels, put
 const FRAME_BYTES: usize = 8;
 const ARRIVED: std::ops::Range<usize> = FRAME_BYTES..FRAME_BYTES + 8;
 
-/// A record that is being made.
+/// An encoded record that is not written yet.
 pub(super) struct Draft {
     bytes: Vec<u8>,
     pub lines: u64,
@@ -54,7 +54,7 @@ impl Draft {
     }
 }
 
-/// `body` with its length and checksum before it.
+/// Prefixes `body` with its length and checksum.
 pub(super) fn frame(body: &[u8]) -> Vec<u8> {
     let mut framed = [&[0; FRAME_BYTES], body].concat();
     close_frame(&mut framed);
@@ -67,7 +67,7 @@ fn close_frame(framed: &mut [u8]) {
     head[4..].copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
 }
 
-/// Takes the body of a frame off `bytes`, if the frame is whole. No body is empty, so zeros are no frame.
+/// Splits the body of a frame off `bytes`, if the frame is intact. No body is empty, so a run of zeros is not a frame.
 pub(super) fn take_frame<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (sum, rest) = rest.split_first_chunk()?;
@@ -88,7 +88,7 @@ pub(super) fn take_text<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeEr
     std::str::from_utf8(reader.bytes()?).map_err(|_| DecodeError("a cursor is no text"))
 }
 
-/// A record that was read.
+/// A decoded record.
 pub(super) struct Record<'a> {
     pub arrived: Nanos,
     pub source: &'a str,
@@ -98,15 +98,15 @@ pub(super) struct Record<'a> {
 
 /// Adjacent lines of one stream.
 pub(super) struct Run<'a> {
-    /// As `put_labels` writes them.
+    /// The labels, encoded by `put_labels`.
     pub labels: &'a [u8],
     pub times: Vec<Nanos>,
-    /// A line with its line feed for each time.
+    /// One line, with its line feed, for each timestamp.
     pub text: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    /// Takes a record off `bytes`, which stay as they are if it is torn or damaged.
+    /// Splits a record off `bytes`, which stay unchanged if it is torn or corrupt.
     pub(super) fn take(bytes: &mut &'a [u8]) -> io::Result<Self> {
         let mut rest = *bytes;
         let body = take_frame(&mut rest).ok_or_else(|| damaged("a record is torn or has a wrong checksum"))?;
@@ -130,7 +130,8 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The fewest whole lines at the beginning of `text` that have `bytes`, or all: their bytes and their number.
+/// The shortest prefix of whole lines of `text` that has at least `bytes`, or all of `text`: its length and its number
+/// of lines.
 pub(super) fn whole_lines(text: &[u8], bytes: usize) -> (usize, usize) {
     let last = bytes.saturating_sub(1).min(text.len());
     let end = memchr::memchr(b'\n', &text[last..]).map_or(text.len(), |found| last + found + 1);

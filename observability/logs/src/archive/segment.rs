@@ -1,8 +1,9 @@
-//! A segment: the lines of one log, grouped by stream, compressed, in a file that never changes.
+//! A segment: the lines of one log, grouped by stream and compressed, in an immutable file.
 //!
-//! Format: magic, version and the [`Summary`]; for each chunk its times and its text; the table of contents; the pages of the [`filter`].
-//! Times, text and contents are each a zstd frame with a length and a CRC-32C. A chunk has pieces of many small streams, or a piece of a large one.
-//! Always holds: the lines of a stream are in the order in which they arrived, and nothing is used before its checksum was checked.
+//! Format: magic, version and the [`Summary`]; for each chunk its timestamps and its text; the table of contents; the
+//! pages of the [`filter`]. Timestamps, text and contents are each a zstd frame with a length and a CRC-32C. A chunk
+//! has pieces of many small streams, or one piece of a large stream. Always holds: the lines of a stream are in arrival
+//! order, and no data is used before its checksum was verified.
 
 use std::fs::File;
 use std::io;
@@ -20,10 +21,10 @@ use crate::batch::{DecodeError, Nanos, Reader, put_bytes, put_number, put_times}
 
 const MAGIC: &[u8; 8] = b"PNTLSEG\x01";
 const HEADER_BYTES: usize = MAGIC.len() + 8 + 8 * 8;
-/// A time takes up to ten bytes.
+/// A timestamp takes up to ten bytes.
 const MOST_TIMES_BYTES: usize = 10 * MOST_CHUNK_BYTES;
 
-/// What is kept in memory of a segment.
+/// The part of a segment that stays in memory.
 #[derive(Clone, Copy)]
 pub(super) struct Summary {
     pub lines: u64,
@@ -36,7 +37,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Stands for a segment whose header is damaged.
+    /// A placeholder for a segment whose header is corrupt.
     pub(super) fn unreadable(arrived: Nanos) -> Self {
         Self { lines: 0, times: Times::NONE, arrived, contents_at: 0, filter_at: 0, shape: Shape::default() }
     }
@@ -70,11 +71,11 @@ impl Summary {
     }
 }
 
-/// Makes the content of a segment's file. `runs` are in the order of their arrival.
+/// Builds the content of a segment file. `runs` are in arrival order.
 pub(super) fn build(runs: &[Run<'_>], arrived: Nanos) -> io::Result<(Summary, Vec<u8>)> {
     let mut sorted: Vec<&Run<'_>> = runs.iter().collect();
     sorted.sort_by_key(|run| run.labels);
-    // Chunks have one size, because their filters have.
+    // Chunks get equal sizes, because their filters all have the same size.
     let total: usize = runs.iter().map(|run| run.text.len()).sum();
     let chunk_bytes = total.div_ceil(total.div_ceil(CHUNK_BYTES).max(1));
 
@@ -176,16 +177,16 @@ pub(super) struct Chunk<'a> {
     pub pieces: Vec<Piece<'a>>,
 }
 
-/// The lines that a chunk has of one stream.
+/// The lines of one stream within a chunk.
 pub(super) struct Piece<'a> {
     pub labels: &'a [u8],
-    /// Its places in the times and in the text of the chunk.
+    /// The piece's ranges within the timestamps and within the text of the chunk.
     pub lines: Range<usize>,
     pub text: Range<usize>,
     pub times: Times,
 }
 
-/// What a thread needs to read frames, kept from one segment to the next.
+/// A thread's decompressor and buffer, reused from one segment to the next.
 #[derive(Default)]
 pub(super) struct Unpacker {
     decompressor: Decompressor<'static>,
@@ -216,7 +217,7 @@ impl SegmentFile {
         decode_contents(Reader(plain)).map_err(|error| damaged(error.0))
     }
 
-    /// Has a time for each line of the chunk's pieces.
+    /// Reads the timestamps of all lines of the chunk.
     pub(super) fn times(&self, chunk: &Chunk<'_>, unpacker: &mut Unpacker) -> io::Result<Vec<Nanos>> {
         let mut plain = Vec::new();
         self.unpack(&chunk.times_at, MOST_TIMES_BYTES, unpacker, &mut plain)?;
@@ -224,7 +225,7 @@ impl SegmentFile {
         Reader(&plain).times(count as u64).map_err(|error| damaged(error.0))
     }
 
-    /// Fills `text` with that of all the chunk's pieces.
+    /// Reads the text of all the chunk's pieces into `text`.
     pub(super) fn text(&self, chunk: &Chunk<'_>, unpacker: &mut Unpacker, text: &mut Vec<u8>) -> io::Result<()> {
         self.unpack(&chunk.text_at, MOST_CHUNK_BYTES, unpacker, text)?;
         let is_whole = text.len() == chunk.pieces.last().map_or(0, |piece| piece.text.end);
@@ -244,7 +245,7 @@ impl SegmentFile {
 }
 
 fn decode_contents(mut reader: Reader<'_>) -> Result<Vec<Chunk<'_>>, DecodeError> {
-    // The next `length` after `end`, which moves there.
+    // Returns the range of `length` that starts at `end`, and advances `end` past it.
     let advance = |end: &mut usize, length: u64, most: usize| {
         let new = usize::try_from(length).ok().and_then(|length| end.checked_add(length));
         let new = new.filter(|new| (*end + 1..=most).contains(new)).ok_or(DecodeError("a length is out of bounds"))?;

@@ -1,8 +1,9 @@
-//! The files of an archive: appends to the log, seals, and what is dropped.
+//! The files of an archive: appending to the log, sealing it into segments, and retention.
 //!
-//! A seal writes the segment with the log's number, and then replaces the log by one with the next number. That rename commits it: a segment with the
-//! number of the log is left of a seal that did not end. The append that does not fit into the log goes straight into the segment.
-//! Always holds: room is made before a byte is written; `writer` is taken before `state`, and `state` is never held during I/O.
+//! A seal writes the segment with the log's number, and then replaces the log by one with the next number. That rename
+//! commits it: a segment with the same number as the log is left over from an interrupted seal. An append that does not
+//! fit into the log goes straight into the segment. Always holds: space is freed before a byte is written; `writer` is
+//! locked before `state`, and `state` is never held during I/O.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, Permissions};
@@ -28,13 +29,13 @@ use crate::batch::Nanos;
 pub(super) struct Store {
     directory: PathBuf,
     options: Options,
-    /// Held by whoever changes a file.
+    /// Held while any file is modified.
     writer: Mutex<Writer>,
     state: Mutex<State>,
 }
 
 struct Writer {
-    /// What `maintain` was last told.
+    /// The time passed to the last `maintain`.
     now: Nanos,
     is_synced: bool,
     /// A failed write may have left bytes behind the log's end.
@@ -66,7 +67,7 @@ impl Store {
         remove(&directory.join(log::NEW_NAME))?;
         let mut segments = read_segments(directory)?;
         let next = segments.back().map_or(0, |last| last.number + 1);
-        // A log that is older than a sealed segment has lines which that segment has too.
+        // A log that is older than a sealed segment only duplicates lines of that segment.
         let (log, cursors) = match Log::open(directory)?
             .filter(|(log, _)| (next.saturating_sub(1)..LAST_NUMBER).contains(&log.number))
         {
@@ -78,7 +79,7 @@ impl Store {
         }
         sync_dir(directory)?;
 
-        // Lines arrived no later than those after them.
+        // A segment without an arrival time takes that of its successor, since it cannot have arrived later.
         let mut later = log.begun;
         for Segment { summary, .. } in segments.iter_mut().rev() {
             stamp(&mut summary.arrived, later);
@@ -99,10 +100,10 @@ impl Store {
         Ok(store)
     }
 
-    /// Seals a log that was written under a larger bound.
+    /// Seals a log that was written under a larger size limit.
     fn shrink_log(&self) {
         if let Err(error) = self.seal(&mut self.writer.lock(), None) {
-            tracing::warn!(%error, "sealing the log of kept lines failed, will retry");
+            tracing::warn!(%error, "sealing the log archive's write-ahead log failed, will retry");
         }
     }
 
@@ -118,7 +119,7 @@ impl Store {
         Usage { bytes: state.segment_bytes + blocks(state.log.bytes), lines, oldest: (lines > 0).then_some(times.min) }
     }
 
-    /// The log, and the segments that have lines in `time`, at one moment.
+    /// A consistent snapshot of the log and of the segments that have lines in `time`.
     pub(super) fn snapshot(&self, time: &Range<Nanos>) -> (Log, Vec<Segment>) {
         let state = self.state.lock();
         let segments = state.segments.iter().filter(|segment| segment.summary.times.within(time).is_some());
@@ -149,7 +150,7 @@ impl Store {
             if let Some(kind) = writer.failed_seal {
                 return Err(io::Error::new(
                     kind,
-                    format!("the log of kept lines is full, and sealing it failed: {kind}"),
+                    format!("the log archive's write-ahead log is full, and sealing it failed: {kind}"),
                 ));
             }
             return self
@@ -181,12 +182,13 @@ impl Store {
         state.segments.iter_mut().for_each(|segment| stamp(&mut segment.summary.arrived, now));
         stamp(&mut state.log.begun, now);
         stamp(&mut state.log.arrived, now);
-        // A log without lines is renewed too, which saves when its cursors were used. A clock that was set back must not hold a log open.
+        // An empty log is rotated too, which persists when its cursors were last used. A clock that was set back must
+        // not keep a log open.
         let is_due = state.log.begun <= before(LOG_AGE.min(self.options.age / AGE_SHARE))
             || state.log.begun > now.saturating_add(LOG_AGE.as_nanos() as Nanos);
         drop(state);
 
-        // Dropping comes first, since a full disk needs it to seal.
+        // Drop old segments first, since sealing needs the space on a full disk.
         let is_old = |state: &State| state.segments.iter().position(|segment| segment.summary.arrived < oldest);
         let mut result = self.drop_segments(is_old);
         if is_due {
@@ -201,7 +203,7 @@ impl Store {
         result.and(synced.inspect_err(|_| self.writer.lock().is_synced = false))
     }
 
-    /// Makes a segment of the log and of one more record. On an error the log stays as it was.
+    /// Seals the log, plus one optional record, into a segment. On an error the log stays unchanged.
     fn seal(&self, writer: &mut Writer, more: Option<&[u8]>) -> io::Result<()> {
         let state = self.state.lock();
         let (log, mut cursors) = (state.log.clone(), state.cursors.clone());
@@ -212,11 +214,13 @@ impl Store {
         moved.inspect(|(source, cursor)| cursors.set(source, cursor, UNSTAMPED));
         let header = Log::header(log.number + 1, writer.now, &cursors);
 
-        // Only a log from under a larger bound takes more than half, and that is exceeded until the log is gone.
+        // Only a log written under a larger size limit takes more than half, and the limit stays exceeded until that
+        // log is gone.
         let logs = (blocks(log.bytes) + blocks(header.len() as u64)).min(self.options.bytes / 2);
         let (built, is_whole) = build(&log, more, arrived, self.options.bytes - logs)?;
         let bytes = built.as_ref().map_or(0, |(_, content)| blocks(content.len() as u64));
-        // No line outlives one that arrived after it.
+        // If the oldest of these lines were dropped, all segments go too: no line may outlive one that arrived after
+        // it.
         self.make_room(if is_whole { logs + bytes } else { self.options.bytes })?;
         let path = segment_path(&self.directory, log.number);
         let written = match &built {
@@ -225,7 +229,7 @@ impl Store {
         };
         let next = written.and_then(|()| Log::replace(&self.directory, &header));
         let next = next.inspect_err(|_| drop(fs::remove_file(&path)))?;
-        // The seal is done even if this fails. `maintain` tries again, and tells.
+        // The seal is complete even if this sync fails. `maintain` retries it and reports the error.
         (writer.is_synced, writer.is_torn) = (sync_dir(&self.directory).is_ok(), false);
 
         let mut state = self.state.lock();
@@ -238,7 +242,7 @@ impl Store {
         Ok(())
     }
 
-    /// Drops the oldest segments until the rest leaves `bytes` of the bound.
+    /// Drops the oldest segments until `bytes` are free within the size limit.
     fn make_room(&self, bytes: u64) -> io::Result<()> {
         self.drop_segments(|state| (state.segment_bytes + bytes > self.options.bytes).then_some(0))
     }
@@ -250,7 +254,7 @@ impl Store {
             let chosen = choose(&state).and_then(|index| Some((index, state.segments.get(index)?.clone())));
             drop(state);
             let Some((index, segment)) = chosen else { return Ok(()) };
-            // A search that misses the file has found no damage.
+            // A concurrent search that finds the file missing must not report corruption.
             segment.has_warned.store(true, Ordering::Relaxed);
             remove(&self.path(&segment))?;
             let mut state = self.state.lock();
@@ -264,7 +268,8 @@ fn segment_path(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{number:012}.segment"))
 }
 
-/// A damaged segment stays, without lines, so that it counts towards the bound and is dropped in its turn.
+/// Lists the segments. A corrupt one stays listed, without lines, so that it counts towards the size limit and is
+/// dropped in its turn.
 fn read_segments(directory: &Path) -> io::Result<VecDeque<Segment>> {
     let mut segments = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -286,7 +291,8 @@ fn read_segments(directory: &Path) -> io::Result<VecDeque<Segment>> {
     Ok(segments.into())
 }
 
-/// The segment of a log and one more record, if they have lines, and whether it has them all: the first are left out until it fits into `room`.
+/// Builds the segment of a log and one optional record, if they have lines, and returns whether it holds all of them:
+/// the oldest are dropped until it fits into `room`.
 fn build(
     log: &Log,
     more: Option<Record<'_>>,
@@ -313,7 +319,7 @@ fn build(
         if blocks(content.len() as u64) <= room {
             return Ok((Some((summary, content)), is_whole));
         }
-        tracing::warn!(bytes = content.len(), room, "log lines that arrived together exceed the bound, dropping half");
+        tracing::warn!(bytes = content.len(), room, "log lines that arrived together exceed the size limit, dropping half");
         drop_first_half(&mut runs);
         is_whole = false;
     }

@@ -111,7 +111,7 @@ fn contains(line: &[u8], Needle { text, ignores_case }: &Needle) -> bool {
     text.is_empty() || line.windows(text.len()).any(is_needle)
 }
 
-/// Compares each kind of search, with a random selection, to what `model` has.
+/// Compares each kind of search, with a random selection, to the model.
 #[track_caller]
 fn check_searches(archive: &Archive, model: &[Line]) {
     let sample = model.get(below(model.len() as u64) as usize).map_or(&b"absent"[..], |line| &line.2);
@@ -153,7 +153,7 @@ fn searches_agree_with_a_list_through_seals_restarts_and_crashes() {
         rng::seed(seed);
         let (directory, mut archive) = fresh(LEAST_BYTES);
         let log = directory.path().join(log::NAME);
-        // For each append that is kept: its source, and the lines that there were after it.
+        // For each surviving append: its source, and the number of lines after it.
         let (mut model, mut appends, mut now) = (Vec::new(), Vec::<(String, usize)>::new(), 0);
         let mut sealed = 0;
         for step in 0..50 {
@@ -168,7 +168,7 @@ fn searches_agree_with_a_list_through_seals_restarts_and_crashes() {
                     let file = File::options().write(true).open(&log).expect("the log");
                     file.set_len(state.bytes - below(state.record_bytes() + 1)).expect("cut");
                     archive = open(&directory, LEAST_BYTES);
-                    // The cursors alone say what is left.
+                    // The cursors alone show which appends survived.
                     appends.truncate(
                         ["a", "b"]
                             .map(|source| archive.cursor(source).parse().unwrap_or(0))

@@ -1,7 +1,7 @@
-//! The way of a search through the files: it skips by time, filter and labels, and hands the lines that are left to a [`Sink`].
+//! Walks the files for a search: skips by time, Bloom filter and labels, and passes the remaining lines to a [`Sink`].
 //!
-//! Threads take files in the order of time, and the chunks of a file likewise.
-//! Always holds: a search sees the archive as it was at one moment, less what is dropped meanwhile; a thread holds one table of contents and one chunk.
+//! Threads take files in time order, and likewise the chunks of a file. Always holds: a search sees a snapshot of the
+//! archive, minus segments that are dropped meanwhile; a thread holds one table of contents and one chunk.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -30,7 +30,8 @@ pub(super) enum Depth {
     Text,
 }
 
-/// The place of a line in an answer: its time, its file and its place there, all inverted for a backward search.
+/// The sort key of a line in a result: its timestamp, its file and its position there, all inverted for a backward
+/// search.
 pub(super) type Rank = (Nanos, u64, u64);
 
 pub(super) fn rank(direction: Direction, at: Nanos, file: u64, place: u64) -> Rank {
@@ -45,15 +46,15 @@ pub(super) struct Found<'a> {
     pub labels: &'a Arc<Labels>,
     pub encoded_labels: &'a [u8],
     pub file: u64,
-    /// Rises with each line of the stream in the file, if the line's index is added.
+    /// Position of the first line. With a line's index added, it increases with each line of the stream in the file.
     pub place: u64,
     pub text: &'a [u8],
-    /// Each with its place in `text`. There are none at [`Depth::Labels`].
+    /// The timestamp of each line, and its range in `text`. Empty at [`Depth::Labels`].
     pub lines: &'a [(Nanos, Range<usize>)],
 }
 
 pub(super) trait Sink: Sync {
-    /// Whether a line of this rank could still matter. Once it could not, no later one can.
+    /// Whether a line of this rank could still enter the result. If not, no later one can.
     fn wants(&self, _rank: Rank) -> bool {
         true
     }
@@ -90,7 +91,7 @@ pub(super) fn walk(
     let sealed = segments.iter().map(|segment| (segment.summary.times, segment.number, Some(segment)));
     let files = walk.in_order(sealed.chain([(log.times(), log.number, None)]));
     let next = AtomicUsize::new(0);
-    // Says whether files may be left.
+    // Searches up to `most` files, and returns whether more may be left.
     let work = |most: usize, buffers: &mut Buffers| {
         (0..most).all(|_| {
             let file = files.get(next.fetch_add(1, Ordering::Relaxed)).filter(|(best, _)| sink.wants(*best));
@@ -108,7 +109,7 @@ pub(super) fn walk(
         thread::scope(|scope| {
             for _ in 1..threads.min(files.len() - FILES_ALONE) {
                 let helper = thread::Builder::new().name("logs-search".to_owned());
-                // The others do the work of a thread that cannot be started.
+                // If a thread cannot be spawned, the others do its work.
                 drop(helper.spawn_scoped(scope, || work(usize::MAX, &mut Buffers::default())));
             }
             work(usize::MAX, &mut buffers);
@@ -131,7 +132,7 @@ struct Walk<'a> {
     stop: OnceLock<Stop>,
 }
 
-/// Labels by their encoding, `None` if they are not selected. Most streams are in many files.
+/// Caches parsed label sets by their encoding, `None` if they are not selected. Most streams are in many files.
 #[derive(Default)]
 struct Judged {
     labels: HashMap<Box<[u8]>, Option<Arc<Labels>>, RandomState>,
@@ -149,7 +150,8 @@ struct Buffers {
 }
 
 impl Walk<'_> {
-    /// Those of `parts`, each with its times and its file, that reach into the selected time, by the best rank that a line of theirs can have.
+    /// Keeps the `parts`, each with its time span and its file, that overlap the selected time, and sorts them by the
+    /// best rank that a line of theirs can have.
     fn in_order<T>(&self, parts: impl Iterator<Item = (Times, u64, T)>) -> Vec<(Rank, T)> {
         let mut ranked: Vec<_> =
             parts.filter_map(|(times, file, part)| Some((self.best(times, file)?, part))).collect();
@@ -287,7 +289,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Gives the sink those of `hits`, or without text of all lines, that are in the selected time.
+    /// Passes the sink the `hits` that are in the selected time; all such lines if no text is needed.
     fn hand_over(
         &self,
         found: Found<'_>,

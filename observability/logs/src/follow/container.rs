@@ -1,7 +1,7 @@
-//! The log files of one container, through its attempts and their rotations, read as one text in turns of bounded size.
+//! The log files of one container, across restarts and rotations, read as one text in turns of bounded size.
 //!
-//! Always holds: a file is known by its inode and its head, never by its name; and the positions move by exactly the lines that a turn
-//! returns.
+//! Always holds: a file is identified by its inode and its first bytes, never by its name; and the positions advance by
+//! exactly the lines that a turn returns.
 
 use std::collections::BTreeMap;
 use std::fs::FileType;
@@ -17,21 +17,21 @@ use super::limits::{HANDOVER, HEAD_BYTES, LISTINGS, SILENCE};
 use super::position::{Key, Position, Positions};
 use crate::batch::Lines;
 
-/// Stands for the time of rotation of a file that is not rotated, and so sorts it last.
+/// The rotation time of a file that is not rotated, so that it sorts last.
 const LIVE: u64 = u64::MAX;
 
 pub(super) struct Container {
     directory: PathBuf,
-    /// The first half of its files' keys.
+    /// Checksum of the pod and container directory names: the first half of each file's [`Key`].
     sum: u32,
     watch: Watch,
     /// In the order in which they were written.
     files: Vec<LogFile>,
     /// A file was renamed or created a moment ago, so the runtime may still write to the one before.
     is_rotating: bool,
-    /// The last look has failed, so `files` is only good for its positions.
+    /// The last scan failed, so only the positions in `files` are valid.
     is_stale: bool,
-    /// The unfinished line of each stream, and the bytes after the last line feed.
+    /// Idle timers for the partial line of each stream, and for the bytes after the last line feed.
     waits: ([Wait; 2], Wait),
 }
 
@@ -42,18 +42,18 @@ struct LogFile {
     /// As of the last listing. No turn reads beyond this size, so that every pass has an end.
     stamp: Stamp,
     watch: Watch,
-    /// It may have become another file since its head was compared.
+    /// The file may have been replaced since its first bytes were compared.
     is_suspect: bool,
     position: Position,
 }
 
-/// What the caller of a turn knows.
+/// The parameters of a turn.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     pub now: Instant,
     /// This attempt and the earlier ones write no more.
     pub ended: Option<u64>,
-    /// There is no later pass that could read what waits for a rotation.
+    /// No later pass will follow, so the turn must not wait for a rotation to settle.
     pub is_urgent: bool,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Turn {
     pub has_more: io::Result<bool>,
 }
 
-/// What a turn has taken from one file.
+/// The part of one file that a turn has read.
 struct Piece {
     index: usize,
     place: usize,
@@ -84,7 +84,7 @@ impl Container {
         }
     }
 
-    /// Learns which files there are and how long they are. Files from before a restart take their positions out of `restored`.
+    /// Refreshes the list of files and their sizes. Files from before a restart take their positions out of `restored`.
     pub fn look(&mut self, restored: &mut Positions, now: Now) -> io::Result<()> {
         self.is_stale = true;
         let stamp = Stamp::read(&self.directory)?;
@@ -122,7 +122,7 @@ impl Container {
             .reduce(u64::saturating_add)
     }
 
-    /// The last attempt whose files go when `leaving` does: a directory above them, or `<attempt>.log`.
+    /// The last attempt whose files are removed with `leaving`, which is a parent directory or an `<attempt>.log`.
     pub fn ended_by(&self, leaving: &Path) -> Option<u64> {
         if self.directory.starts_with(leaving) {
             return Some(u64::MAX);
@@ -135,7 +135,7 @@ impl Container {
         self.files.iter().map(|file| ((self.sum, file.stamp.inode), file.position))
     }
 
-    /// Reads on, as much as `buffer` holds.
+    /// Reads the next lines, as many as fit into `buffer`.
     pub fn turn(&mut self, buffer: &mut [u8], terms: Terms) -> Turn {
         let (mut joiner, mut pieces) = (Joiner::default(), Vec::new());
         let has_more = self.read_files(buffer, terms, &mut joiner, &mut pieces);
@@ -145,7 +145,7 @@ impl Container {
                 continue;
             };
             let is_given_up = match has_more {
-                // The next turn begins at this line, and would get no further than this one.
+                // The next turn would begin at this line, and get no further than this one.
                 Ok(true) => line.place < buffer.len() / 2,
                 Ok(false) => wait.is_over((line.at as u64, line.text.len()), terms.now),
                 Err(_) => false,
@@ -206,7 +206,7 @@ impl Container {
             if must_finish {
                 (0..2).for_each(|stream| joiner.finish(stream));
             }
-            // Who waits for an attempt that has ended does not wait for a later one.
+            // A caller that waits for an ended attempt need not wait for a later one.
             if must_wait || (has_ended && next.is_some_and(|next| terms.ended < Some(next.attempt))) {
                 break;
             }
@@ -214,7 +214,8 @@ impl Container {
         Ok(false)
     }
 
-    /// Asks the disk only about the newest file of each attempt: the others do not grow once they have been quiet.
+    /// Whether no file has changed. Only the newest file of each attempt is checked on disk: the others do not grow
+    /// once they have been idle.
     fn are_files_quiet(&self) -> bool {
         self.files.iter().all(|file| file.watch.is_quiet(file.stamp))
             && self.files.chunk_by(|one, other| one.attempt == other.attempt).all(|attempt| {
@@ -232,7 +233,7 @@ impl LogFile {
         self.stamp.size.saturating_sub(self.position.begin())
     }
 
-    /// Checks the position, and returns the file's head and what follows the position.
+    /// Validates the position, and returns the file's first bytes and the data after the position.
     fn read<'a>(&mut self, buffer: &'a mut [u8]) -> io::Result<(Vec<u8>, &'a [u8])> {
         let (file, size) = disk::open(&self.path, self.stamp)?;
         let (mut head, mut again) = ([0; HEAD_BYTES], [0; HEAD_BYTES]);
@@ -249,7 +250,7 @@ impl LogFile {
     }
 }
 
-/// Tells how long something unfinished has stayed the same.
+/// Measures how long a partial line has stayed unchanged.
 #[derive(Default)]
 struct Wait(Option<((u64, usize), Instant)>);
 
@@ -261,7 +262,8 @@ impl Wait {
     }
 }
 
-/// The log files of a directory as they were at one moment. A file that a renaming hid would lose its position.
+/// A consistent listing of the log files in a directory. It retries, because a file missed during a rename would lose
+/// its position.
 fn list(directory: &Path) -> io::Result<Vec<LogFile>> {
     for _ in 0..LISTINGS {
         let names = disk::names(directory, FileType::is_file)?;

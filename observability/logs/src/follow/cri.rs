@@ -1,7 +1,7 @@
-//! Records of the runtime's log files: `<RFC 3339 time> stdout|stderr F|P <text>`. Pure.
+//! Parses the CRI log format: `<RFC 3339 time> stdout|stderr F|P <text>`. Pure.
 //!
-//! Every line of every container comes through here. Always holds: nothing is allocated, and the calendar is asked only when the
-//! minute changes.
+//! Every line of every container passes through here. Always holds: nothing is allocated, and the date is converted
+//! only when the minute changes.
 
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -11,14 +11,14 @@ use crate::batch::Nanos;
 /// The values of the label `stream`. An index into this table names a stream.
 pub(super) const STREAM_NAMES: [&str; 2] = ["stdout", "stderr"];
 
-/// What a fraction with this many digits is multiplied by.
+/// The factor that turns a fraction with this many digits into nanoseconds.
 const SCALES: [i64; 10] = [0, 100_000_000, 10_000_000, 1_000_000, 100_000, 10_000, 1000, 100, 10, 1];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record<'a> {
     pub at: Nanos,
     pub stream: usize,
-    /// The line goes on in the next record of this stream.
+    /// The line continues in the next record of this stream.
     pub is_partial: bool,
     pub text: &'a [u8],
 }
@@ -35,7 +35,7 @@ impl Default for Parser {
 }
 
 impl Parser {
-    /// Parses a line without its line feed; `None` if it is no record.
+    /// Parses a line without its line feed; `None` if it is not a CRI record.
     pub fn record<'a>(&mut self, line: &'a [u8]) -> Option<Record<'a>> {
         let (at, rest) = self.time(line)?;
         let (stream, rest) = match rest.split_first_chunk()? {
@@ -79,7 +79,7 @@ fn seconds_at(minute: &[u8; 16]) -> Option<i64> {
     Some(Offset::UTC.to_timestamp(civil).ok()?.as_second())
 }
 
-/// Nanoseconds. Go leaves out zeros at the end, and the point if all are zeros.
+/// Parses a fraction of a second into nanoseconds. Go omits trailing zeros, and the point if all are zeros.
 fn fraction(text: &[u8]) -> Option<(i64, &[u8])> {
     let [b'.', digits @ ..] = text else { return Some((0, text)) };
     let (mut value, mut count) = (0, 0);
@@ -89,7 +89,7 @@ fn fraction(text: &[u8]) -> Option<(i64, &[u8])> {
     (count > 0).then(|| (value * SCALES[count], &digits[count..]))
 }
 
-/// Seconds ahead of UTC. containerd writes the machine's local time.
+/// Parses the UTC offset into seconds. containerd writes the node's local time.
 fn zone(text: &[u8]) -> Option<(i64, &[u8])> {
     match text {
         [b'Z', rest @ ..] => Some((0, rest)),

@@ -1,4 +1,4 @@
-//! Looks at directories and files, and tells cheaply that they have not changed.
+//! File system access, with cheap detection of unchanged directories and files.
 //!
 //! Always holds: nothing is read through a symbolic link or from a special file.
 
@@ -12,10 +12,10 @@ use pintle_base::clock::{self, Instant};
 use super::limits::{ENTRIES, TIME_STEP};
 use crate::batch::Nanos;
 
-/// Linux's `O_NONBLOCK`: a pipe that has just taken a file's place must not stop the thread.
+/// Linux's `O_NONBLOCK`: a FIFO that has just replaced a file must not block the thread.
 const NONBLOCK: i32 = 0o4000;
 
-/// The time of a pass by both clocks. Files carry that of the wall.
+/// The time of a pass by the monotonic clock and by the wall clock, which file timestamps use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Now {
     pub instant: Instant,
@@ -28,7 +28,7 @@ impl Now {
     }
 }
 
-/// What changes when a file or a directory does.
+/// The metadata that changes when a file or a directory does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub device: u64,
@@ -38,7 +38,7 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    /// Does not follow a link.
+    /// Reads the stamp without following a symbolic link.
     pub fn read(path: &Path) -> io::Result<Self> {
         fs::symlink_metadata(path).map(|about| Self::of(&about))
     }
@@ -49,7 +49,7 @@ impl Stamp {
     }
 }
 
-/// Remembers a stamp. It is trusted once two looks, a step of the file system's clock apart, have found it.
+/// Detects changes by a stamp. A stamp is trusted once two scans, one file system timestamp step apart, have found it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Watch {
     first_seen: Option<(Stamp, Instant)>,
@@ -57,19 +57,19 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Whether nothing has changed since the last look.
+    /// Whether nothing has changed since the last scan.
     pub fn is_quiet(&self, stamp: Stamp) -> bool {
         self.is_trusted && self.first_seen.is_some_and(|(seen, _)| seen == stamp)
     }
 
-    /// Notes a look at the content, which began after `stamp` was read.
+    /// Records a scan of the content, which began after `stamp` was read.
     pub fn looked(&mut self, stamp: Stamp, now: Instant) {
         let since = self.first_seen.filter(|(seen, _)| *seen == stamp).map_or(now, |(_, since)| since);
         *self = Self { first_seen: Some((stamp, since)), is_trusted: now >= since + TIME_STEP };
     }
 }
 
-/// The sorted names of the entries of one kind. A link has no entries.
+/// The sorted names of the entries of one file type. A symbolic link has no entries.
 pub(super) fn names(directory: &Path, is_wanted: fn(&FileType) -> bool) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     if fs::symlink_metadata(directory)?.is_dir() {

@@ -1,27 +1,27 @@
-//! Turns the bytes of one turn into lines, and joins the parts of long ones. Pure.
+//! Turns the bytes of one turn into lines, and joins CRI partial records. Pure.
 //!
-//! A joiner lives for one turn. A line that is unfinished at its end is forgotten, and the next turn reads it from the file again: so
-//! such lines cost no memory, and a restart is a turn like any other. Always holds: where a record ends does not depend on where a
-//! turn began.
+//! A joiner lives for one turn. A line that is unfinished at its end is discarded, and the next turn reads it from the
+//! file again: so such lines cost no memory, and a restart is a turn like any other. Always holds: where a record ends
+//! does not depend on where a turn began.
 
 use super::cri::{Parser, Record};
 use crate::batch::{LINE_BYTES, Lines, Nanos};
 
-/// Where some bytes are from.
+/// The origin of the bytes that are fed to a [`Joiner`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
-    /// Bytes that the turn has read before them.
+    /// Their offset within the turn.
     pub place: usize,
     /// For each stream, how many of them are in the spool already.
     pub known: [usize; 2],
-    /// When their file was written.
+    /// The modification time of their file.
     pub written: Nanos,
 }
 
-/// The parts so far of a line.
+/// The parts of a line that were read so far.
 #[derive(Debug)]
 pub(super) struct Unfinished {
-    /// Bytes that the turn has read before its first part.
+    /// The offset of its first part within the turn.
     pub place: usize,
     pub at: Nanos,
     pub text: Vec<u8>,
@@ -32,12 +32,14 @@ pub(super) struct Joiner {
     pub lines: [Lines; 2],
     pub unfinished: [Option<Unfinished>; 2],
     parser: Parser,
-    /// That of the last record. A line that is no record gets it too, and so stays beside its neighbours.
+    /// The timestamp of the last record. A line that is not a CRI record gets it too, and so stays beside its
+    /// neighbours.
     time: Option<Nanos>,
 }
 
 impl Joiner {
-    /// Takes the records of `bytes` and returns how many bytes they had. The rest lacks a line feed, and is taken only if `is_all`.
+    /// Consumes the records in `bytes` and returns their length. The rest lacks a line feed, and is consumed only if
+    /// `is_all`.
     pub fn feed(&mut self, bytes: &[u8], origin: Origin, is_all: bool) -> usize {
         let mut begin = 0;
         let last = (!bytes.ends_with(b"\n")).then_some(bytes.len());
@@ -54,7 +56,7 @@ impl Joiner {
         begin
     }
 
-    /// Keeps the unfinished line of a stream as it is.
+    /// Emits the unfinished line of a stream as it is.
     pub fn finish(&mut self, stream: usize) {
         if let Some(line) = self.unfinished[stream].take() {
             self.lines[stream].push(line.at, &line.text);

@@ -1,7 +1,9 @@
-//! Reads the log files of a node's containers into its spool.
+//! Tails the log files of a node's containers into its spool.
 //!
-//! Flow: `<logs>/<namespace>_<pod>_<uid>/<container>/<attempt>.log` → `tree` → `container` → `join` → `pass` → [`Spool`].
-//! Always holds: lines and the positions after them are one append, so each line is kept once and in order, however the agent ends.
+//! Flow:
+//! `<logs>/<namespace>_<pod>_<uid>/<container>/<attempt>.log` → `tree` → `container` → `join` → `pass` → [`Spool`].
+//! Always holds: lines and the file positions after them are one atomic append, so each line is collected exactly once
+//! and in order, even if the agent crashes.
 
 mod container;
 mod cri;
@@ -29,18 +31,19 @@ use self::pass::{Collector, Outcome, Purpose};
 use crate::batch::Labels;
 use crate::spool::Spool;
 
-/// Gives further labels for a pod's streams by its namespace, name and uid. The first 12 count, and the follower's own win.
+/// Returns extra labels for a pod's streams, given its namespace, name and uid. Only the first 12 are used, and the
+/// follower's own labels take precedence.
 pub type Describe = Box<dyn Fn(&str, &str, &str) -> Labels + Send>;
 
-/// What a follower has put into the spool since it started.
+/// Totals that a follower has appended to the spool since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub lines: u64,
-    /// Of the lines' text, with a line feed for each.
+    /// Bytes of the lines, including a line feed for each.
     pub bytes: u64,
 }
 
-/// Owns the thread that reads. Dropping it blocks for a last flush of about 5 s at most.
+/// Owns the tailing thread. Dropping it blocks for a final flush of about 5 s at most.
 #[derive(Debug)]
 pub struct Follower {
     /// `None` only while it is dropped.
@@ -55,9 +58,10 @@ struct Request {
 }
 
 impl Follower {
-    /// Goes on where the note of `spool` says; nobody else may append to it. `logs` need not exist yet.
+    /// Resumes from the positions in the note of `spool`; nothing else may append to that spool. `logs` need not exist
+    /// yet.
     ///
-    /// `describe` is asked once for a pod, on the follower's thread, when its directory is first seen.
+    /// `describe` is called once per pod, on the follower's thread, when its directory is first seen.
     /// # Errors
     /// If the thread cannot be started.
     pub fn start(logs: PathBuf, spool: Arc<Spool>, describe: Describe) -> io::Result<Self> {
@@ -67,10 +71,11 @@ impl Follower {
         Ok(Self { running: Some((requests, thread)), counts })
     }
 
-    /// Blocks until all that `leaving` holds is in the spool, unfinished lines included. False if that fails or takes more than 5 s.
+    /// Blocks until all logs under `leaving` are in the spool, partial lines included. Returns false if that fails or
+    /// takes more than 5 s.
     ///
-    /// `leaving` begins with the `logs` given at the start. It is that directory, a pod's, a container's, or an `<attempt>.log`, which
-    /// stands for its rotated files too. Callers that come together share a pass.
+    /// `leaving` begins with the `logs` given at the start. It is that directory, a pod's, a container's, or an
+    /// `<attempt>.log`, which includes its rotated files. Concurrent callers share a pass.
     pub fn catch_up(&self, leaving: &Path) -> bool {
         let (reply, answer) = mpsc::sync_channel(1);
         let request = Request { leaving: leaving.to_owned(), deadline: clock::now() + CATCH_UP_TIME, reply };
@@ -88,7 +93,7 @@ impl Drop for Follower {
         if let Some((requests, thread)) = self.running.take() {
             drop(requests);
             if thread.join().is_err() {
-                tracing::error!("follower of logs has panicked");
+                tracing::error!("log follower panicked");
             }
         }
     }
@@ -116,7 +121,7 @@ fn run(mut collector: Collector, mailbox: &Receiver<Request>) {
     while collector.pass(Purpose::Last, Now::read()) == Outcome::More && clock::now() < deadline {}
 }
 
-/// Makes one pass for those who wait, and answers them unless they need another.
+/// Runs one pass for the waiting callers, and replies to them unless they need another.
 fn serve(collector: &mut Collector, waiting: &mut Vec<Request>) {
     let now = Now::read();
     waiting.retain(|request| now.instant < request.deadline);

@@ -1,6 +1,7 @@
-//! One pass: looks at the files, gives the containers turns, and appends their lines and the new positions to the spool.
+//! One collection pass: scans the files, gives the containers turns, and appends their lines and the new positions to
+//! the spool.
 //!
-//! Always holds: a pass appends once at most; and while lines wait for a spool that refuses them, no more are read.
+//! Always holds: a pass appends at most once; and while the spool rejects pending lines, no more are read.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,23 +19,23 @@ use super::{Counts, Describe};
 use crate::batch::{Batch, Labels, Lines, Stream};
 use crate::spool::Spool;
 
-/// What a pass is for.
+/// The reason for a pass.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose<'a> {
     Regular,
     /// These files and directories are about to be removed. No others are read.
     Leaving(&'a [PathBuf]),
-    /// The follower ends. The next one finishes the unfinished lines.
+    /// The follower is stopping. Its successor completes the unfinished lines.
     Last,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// All that the pass was for is in the spool.
+    /// Everything that the pass had to read is in the spool.
     Done,
     /// Another pass would get further.
     More,
-    /// A file or the spool has failed. All else is done.
+    /// A file or the spool has failed. Everything else is done.
     Failed,
 }
 
@@ -45,7 +46,7 @@ pub(super) struct Collector {
     buffer: Vec<u8>,
     waiting: Waiting,
     turns: u64,
-    /// A failure is logged when it begins, not in every pass.
+    /// A failure is logged once when it begins, not in every pass.
     is_failing: bool,
 }
 
@@ -71,7 +72,7 @@ impl Collector {
         let has_more = has_more && appended.is_ok();
         let result = appended.and(read);
         match &result {
-            Err(error) if !self.is_failing => tracing::warn!(%error, "lines of containers not collected, will retry"),
+            Err(error) if !self.is_failing => tracing::warn!(%error, "failed to collect container logs, will retry"),
             _ => (),
         }
         self.is_failing = result.is_err();

@@ -1,8 +1,8 @@
-//! How far files are read, and the note in which the spool keeps that. Pure.
+//! Read positions of files, and their encoding in the spool's note (its checkpoint). Pure.
 //!
-//! A note is a byte for the version and 32 bytes for each file: a CRC-32C of the names of its pod's and its container's directory (4),
-//! one of its head (4), its inode (8) and an offset for each stream (8 each). Always holds: entries have one width and one order,
-//! so that a note differs little from the one before.
+//! A note is a version byte and 32 bytes for each file: a CRC-32C of the names of its pod's and its container's
+//! directory (4), one of its first bytes (4), its inode (8) and an offset for each stream (8 each). Always holds:
+//! entries have a fixed width and order, so that a note differs little from the one before.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +12,22 @@ use crate::spool::NOTE_BYTES;
 const VERSION: u8 = 1;
 const ENTRY_BYTES: usize = 32;
 
-/// Names a file through its renamings: the checksum of its directory, and its inode.
+/// Identifies a file across renames: the checksum of its directory, and its inode.
 pub(super) type Key = (u32, u64);
 
 pub(super) type Positions = BTreeMap<Key, Position>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
-    /// For each stream, the offset before which all its records are kept. They differ while one stream has an unfinished line.
+    /// For each stream, the offset before which all its records are in the spool. They differ while one stream has an
+    /// unfinished line.
     pub kept: [u64; 2],
-    /// The checksum of what was read of the file's head.
+    /// The checksum of the file's first bytes, as far as they were read.
     head: u32,
 }
 
 impl Position {
-    /// Where reading goes on.
+    /// The offset at which reading resumes.
     pub fn begin(&self) -> u64 {
         self.kept[0].min(self.kept[1])
     }
@@ -35,9 +36,10 @@ impl Position {
         self.kept[0].max(self.kept[1])
     }
 
-    /// The position in a file that now has this head and size.
+    /// The position in a file that now has these first bytes and this size.
     ///
-    /// Another head means another file, or one that was emptied. A file that has only lost its end, as by a power cut, is not read again.
+    /// Different first bytes mean another file, or one that was emptied. A file that has only lost its end, as in a
+    /// power cut, is not read again.
     pub fn checked(self, head: &[u8], size: u64) -> Self {
         if self.head_sum(head) != Some(self.head) {
             return Self::default();
@@ -64,7 +66,7 @@ pub(super) fn encode(positions: impl Iterator<Item = (Key, Position)>) -> Vec<u8
     note
 }
 
-/// A note of another version has no positions.
+/// Decodes a note. One of another version yields no positions.
 pub(super) fn decode(note: &[u8]) -> Positions {
     let entries = note.strip_prefix(&[VERSION]).unwrap_or_default().as_chunks::<ENTRY_BYTES>().0;
     let decode = |entry: &[u8; ENTRY_BYTES]| {

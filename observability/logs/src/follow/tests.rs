@@ -62,7 +62,7 @@ impl Node {
         fs::rename(self.path(from), self.path(to)).expect("renamed");
     }
 
-    /// Says when the last rotation of [`LOG`] was.
+    /// Sets the time of the last rotation of [`LOG`].
     fn rotated(&self, ago: Duration) {
         File::open(self.path("ns_p_u/c"))
             .expect("directory")
@@ -70,7 +70,7 @@ impl Node {
             .expect("set");
     }
 
-    /// As after `kill -9`.
+    /// Restarts the follower as after `kill -9`.
     fn restart(&mut self) {
         self.collector = None;
         self.spool = Arc::new(Spool::open(&self.root.path().join("spool"), self.spool.capacity()).expect("spool"));

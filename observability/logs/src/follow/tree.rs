@@ -1,7 +1,7 @@
-//! The directories of pods and containers below the logs, and the labels of their streams.
+//! The tree of pod and container log directories, and the labels of their streams.
 //!
-//! Always holds: a directory is listed only if it may have changed, so a quiet one costs one `stat` a pass; and positions are forgotten
-//! only when a listing shows that their files are gone, never for an error.
+//! Always holds: a directory is listed only if it may have changed, so an idle one costs one `stat` a pass; and
+//! positions are dropped only when a listing shows that their files are gone, never because of an error.
 
 use std::collections::BTreeMap;
 use std::fs::FileType;
@@ -21,7 +21,7 @@ use crate::batch::Labels;
 
 pub(super) struct Tree {
     pods: Directory<Pod>,
-    /// Those of the spool's note whose files have not been seen yet.
+    /// Positions from the spool's note whose files have not been seen yet.
     restored: Positions,
     describe: Describe,
 }
@@ -37,10 +37,10 @@ struct Pod {
     labels: Labels,
 }
 
-/// A container, with what a pass needs to know of it.
+/// A container, with its labels and scheduling state.
 pub(super) struct Source {
     pub container: Container,
-    /// One for each stream.
+    /// The labels of stdout and of stderr.
     pub labels: [Arc<Labels>; 2],
     /// The number of its last turn, among those of all containers.
     pub last_turn: u64,
@@ -48,11 +48,12 @@ pub(super) struct Source {
 
 impl Tree {
     pub fn new(logs: &Path, note: &[u8], describe: Describe) -> Self {
-        // The last slash lets `logs` itself be a link.
+        // The trailing slash lets `logs` itself be a symbolic link.
         Self { pods: Directory::new(logs.join("")), restored: position::decode(note), describe }
     }
 
-    /// Looks at all pods, or only at those that have to do with one of `leaving`. An error in one directory does not hide the others.
+    /// Scans all pods, or only those related to a path in `leaving`. An error in one directory does not hide the
+    /// others.
     pub fn look(&mut self, leaving: Option<&[PathBuf]>, now: Now) -> io::Result<()> {
         let mut result = gone_is_fine(self.pods.look(now.instant, |name, path| Pod::new(name, path, &self.describe)));
         for (pod_name, Pod { containers, labels }) in &mut self.pods.entries {
@@ -89,7 +90,7 @@ impl<T> Directory<T> {
         Self { path, watch: Watch::default(), entries: BTreeMap::new() }
     }
 
-    /// Makes `entries` agree with the directories in this one.
+    /// Synchronizes `entries` with the subdirectories on disk.
     fn look(&mut self, now: Instant, create: impl Fn(&str, PathBuf) -> Option<T>) -> io::Result<()> {
         let stamp = Stamp::read(&self.path)?;
         if self.watch.is_quiet(stamp) {
@@ -110,7 +111,7 @@ impl<T> Directory<T> {
 }
 
 impl Pod {
-    /// `None` unless `name` is `<namespace>_<pod>_<uid>`.
+    /// Creates a pod; `None` unless `name` is `<namespace>_<pod>_<uid>`.
     fn new(name: &str, path: PathBuf, describe: &Describe) -> Option<Self> {
         let (namespace, rest) = name.split_once('_')?;
         let (pod, uid) = rest.split_once('_')?;
@@ -131,7 +132,7 @@ impl Source {
     }
 }
 
-/// Pods are removed while they are looked at.
+/// Ignores `NotFound`, because pods may be removed during a scan.
 fn gone_is_fine(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

@@ -1,6 +1,7 @@
-//! Functions over a range of time, such as `count_over_time`: lines are counted into buckets while the source scans them.
+//! Range aggregations such as `count_over_time`: lines are counted into buckets while the source scans them.
 //!
-//! Always holds: no line is kept, and the work for a line does not grow with how many steps its range covers. The step at `t` has the lines of `(t - range, t]`.
+//! Always holds: no line is buffered, and the work for a line does not grow with how many steps its range covers. The
+//! step at `t` has the lines of `(t - range, t]`.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -25,7 +26,7 @@ impl Steps {
     pub(crate) fn new(start: Nanos, end: Nanos, step: Nanos) -> Result<Self, QueryError> {
         match end.checked_sub(start).and_then(|span| span.checked_div(step)) {
             Some(later @ 0..=STEPS) if step > 0 => Ok(Self { start, step, count: later as usize + 1 }),
-            _ => refuse("exceeded maximum resolution of 11,000 points per time series; ask for a larger step"),
+            _ => refuse("exceeded maximum resolution of 11,000 points per time series; use a larger step"),
         }
     }
 
@@ -34,7 +35,7 @@ impl Steps {
     }
 }
 
-/// What all functions of one query have taken of its limits.
+/// Usage of the query's limits, summed over all its range aggregations.
 #[derive(Default)]
 pub(super) struct Taken {
     series: usize,
@@ -135,14 +136,15 @@ impl Window {
         Ok(if self.measure == Measure::Absence { vec![self.absence(series.first(), steps)] } else { series })
     }
 
-    /// The times of the lines that any step may have. `None` unless its length is a number too.
+    /// The time range of the lines that any step may cover. `None` if it or its length overflows.
     fn time(&self, steps: Steps) -> Option<Range<Nanos>> {
         let start = steps.start.checked_sub(self.offset)?.checked_sub(self.range - 1)?;
         let end = steps.at(steps.count - 1).checked_sub(self.offset)?.checked_add(1)?;
         end.checked_sub(start).map(|_| start..end)
     }
 
-    /// Counts some lines of one stream. Neighbours of one series and the same steps are folded before the lock is taken.
+    /// Counts some lines of one stream. Adjacent lines of the same series and steps are folded before the lock is
+    /// taken.
     fn count<'a>(
         &self,
         stream: &Labels,
@@ -196,7 +198,8 @@ impl Window {
         ))
     }
 
-    /// A series with 1 wherever `present` has nothing, and with the labels that the selector fixes.
+    /// The result of `absent_over_time`: 1 wherever `present` has no value, with the labels of the selector's equality
+    /// matchers.
     fn absence(&self, present: Option<&Series>, steps: Steps) -> Series {
         let fixed = self.pipeline.matchers.iter().filter_map(|matcher| match &matcher.value {
             Value::Text(text) if !matcher.is_negated && !text.is_empty() => Some((matcher.name.clone(), text.clone())),
@@ -214,7 +217,8 @@ struct Counts<'a> {
     fold: Fold,
     taken: &'a mut Taken,
     places: BTreeMap<Labels, usize>,
-    /// A segment tree for each series: the second half has the steps, and what is in bucket `n` counts for `2n` and `2n + 1` too.
+    /// A segment tree for each series: the second half holds the steps, and the contents of bucket `n` also count for
+    /// `2n` and `2n + 1`.
     trees: Vec<Vec<Bucket>>,
 }
 
@@ -227,7 +231,7 @@ impl Counts<'_> {
         (self.taken.series, self.taken.bytes) = (self.taken.series + 1, self.taken.bytes + bytes_of(&labels));
         if self.taken.series > most {
             return refuse(format!(
-                "maximum of series ({most}) reached for a single query; sum by fewer labels, or ask for a larger step"
+                "maximum of series ({most}) reached for a single query; sum by fewer labels, or use a larger step"
             ));
         }
         if self.taken.bytes > SERIES_BYTES {

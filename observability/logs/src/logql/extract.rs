@@ -1,6 +1,7 @@
-//! The stages that find labels in a line: `json`, `logfmt`, `regexp` and `pattern`. Pure.
+//! The parser stages, which extract labels from a line: `json`, `logfmt`, `regexp` and `pattern`. Pure.
 //!
-//! Always holds: a line that cannot be read goes on, with the label `__error__` where Loki sets it. An empty value makes no label unless asked to.
+//! Always holds: a line that cannot be parsed stays in the pipeline, with the label `__error__` where Loki sets it. An
+//! empty value makes no label unless the query requests that.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use super::words::{split_name, split_where, unquote};
 type Object<'a> = BTreeMap<String, &'a RawValue>;
 
 pub(super) enum Parser {
-    /// Labels with the paths of their values. Without any, every member outside arrays becomes a label.
+    /// Labels with the paths of their values. If there are none, every field outside arrays becomes a label.
     Json(Vec<(String, Vec<Step>)>),
     /// `keys` are labels with the keys of their values. Without any, every key becomes a label.
     Logfmt {
@@ -57,7 +58,7 @@ impl Parser {
     pub(super) fn extract(&self, line: &str, row: &mut Row<'_>) {
         match self {
             Self::Json(paths) => match serde_json::from_str::<Object<'_>>(line) {
-                // serde quotes a string that stands in place of the object, however long it is.
+                // serde's message would quote a top-level string in full, however long it is.
                 Err(error) if error.is_data() => row.fail("JSONParserErr", "the line is not an object"),
                 Err(error) => row.fail("JSONParserErr", error),
                 Ok(object) if paths.is_empty() => flatten(object, "", 0, row),
@@ -113,7 +114,7 @@ fn add(row: &mut Row<'_>, name: &str, value: &str) {
     }
 }
 
-/// `key` below `prefix`, with an underscore for each letter that the name of a label cannot have.
+/// Joins `prefix` and `key` into a label name, replacing invalid characters with underscores.
 fn label_name(prefix: &str, key: &str) -> String {
     let mut name = String::with_capacity(prefix.len() + 1 + key.len());
     name += prefix;
@@ -180,7 +181,7 @@ fn text_of(value: &RawValue) -> String {
     }
 }
 
-/// Splits off the key and value of logfmt that `text` begins with, or else the malformed word.
+/// Splits off the logfmt pair that `text` begins with, or else the malformed word.
 fn split_pair(text: &str) -> (Option<(&str, String)>, &str) {
     let (key, rest) = split_where(text, |letter| letter == '=' || letter.is_whitespace());
     let value = rest.strip_prefix('=').unwrap_or(rest);

@@ -1,6 +1,6 @@
-//! Aggregations and operators over the series that [`super::buckets`] counted. Pure.
+//! Aggregations and binary operators over the series that [`super::buckets`] counted. Pure.
 //!
-//! Always holds: a series has a value or a gap for each step, and no operation makes more series than it is given.
+//! Always holds: a series has a value or a gap for each step, and no operation outputs more series than it receives.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub(crate) enum Expression {
     Vector(f64),
     Window(Box<Window>),
     Aggregate(Aggregation, Grouping, Box<Expression>),
-    /// The grouping names the labels by which series of both sides find each other.
+    /// The grouping holds the labels of vector matching (`on`, `ignoring`).
     Binary(Box<Expression>, Operator, Grouping, Box<Expression>),
 }
 
@@ -74,7 +74,8 @@ impl Grouping {
 }
 
 impl Expression {
-    /// A sum of sums, like a least of the least, is counted into its groups at once: the series below it may be too many.
+    /// Pushes a sum of sums, min of mins or max of maxes down into the range aggregation, because the inner series may
+    /// be too many.
     pub(super) fn aggregate(aggregation: Aggregation, grouping: Grouping, inner: Self) -> Self {
         match (aggregation, inner) {
             (Aggregation::Fold(fold @ (Fold::Sum | Fold::Min | Fold::Max)), Self::Window(mut window))
@@ -87,7 +88,7 @@ impl Expression {
         }
     }
 
-    /// Two numbers become one, so whatever is not a [`Self::Number`] has series.
+    /// Folds two constants into one, so every expression other than [`Self::Number`] yields series.
     pub(super) fn binary(
         left: Self,
         operator: Operator,
@@ -105,7 +106,7 @@ impl Expression {
         }
     }
 
-    /// The series that have a value at any step.
+    /// Evaluates the expression, and returns the series that have a value at any step.
     pub(crate) fn evaluate(&self, search: &Search<'_>, steps: Steps) -> Result<Vec<Series>, QueryError> {
         let mut all = self.series(search, steps, &mut Taken::default())?;
         all.retain(|series| series.values.iter().any(Option::is_some));
@@ -145,7 +146,7 @@ impl Operator {
         matches!(self, Self::And | Self::Or | Self::Unless)
     }
 
-    /// `kept` is the result of a comparison that holds.
+    /// Applies the operator to two values. `kept` is the result of a comparison that holds.
     fn apply(self, left: f64, right: f64, kept: f64) -> Option<f64> {
         match self {
             Self::Arithmetic(calculate) => Some(calculate(left, right)),
@@ -155,7 +156,7 @@ impl Operator {
         }
     }
 
-    /// Applies the operator to the series that find each other, one to one.
+    /// Applies the operator with one-to-one vector matching.
     fn pair(self, left: Vec<Series>, matching: &Grouping, right: Vec<Series>) -> Result<Vec<Series>, QueryError> {
         let (mut right, mut pairs) = (matching.split(right), Vec::new());
         for (labels, left) in matching.split(left) {
@@ -166,7 +167,8 @@ impl Operator {
         Ok(pairs)
     }
 
-    /// `and`, `unless` and `or`: the values of one side stay or go by whether the other side has any.
+    /// The set operators `and`, `unless` and `or`: values of one side are kept or dropped by whether the other side has
+    /// any.
     fn select(self, left: Vec<Series>, matching: &Grouping, right: Vec<Series>) -> Result<Vec<Series>, QueryError> {
         let (mut judged, judges) = if matches!(self, Self::Or) { (right, left) } else { (left, right) };
         let mut present = BTreeMap::new();
@@ -215,7 +217,7 @@ fn folded(labels: Labels, group: &[Series], fold: Fold) -> Series {
     Series { labels, values: (0..group[0].values.len()).map(at).collect() }
 }
 
-/// Leaves the first `count` values of each step, and orders the series by their last step.
+/// Keeps the first `count` values of each step, and orders the series by their last step.
 fn first(mut group: Vec<Series>, count: usize, is_descending: bool) -> Vec<Series> {
     let order = |left: Option<f64>, right: Option<f64>| -> Ordering {
         let number = |value: Option<f64>| value.filter(|value| !value.is_nan());

@@ -1,7 +1,8 @@
-//! The language in which kept lines are asked for: a subset of Loki's LogQL. Pure, above a [`Source`].
+//! A subset of Loki's LogQL. Pure, on top of a [`Source`].
 //!
 //! Flow: text → [`parse`] → a [`pipeline`] for each stream selector → [`Search::lines`], or [`buckets`] → [`metric`].
-//! Always holds: every selection that reaches the source is made by [`Search::select`], and so has only streams that the user may see.
+//! Always holds: every selection that reaches the source is built by [`Search::select`], and so has only streams that
+//! the user may see.
 
 pub(crate) mod buckets;
 mod extract;
@@ -27,7 +28,7 @@ use crate::search::{Direction, FOUND_BYTES, SearchError, Selection, Source};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueryError {
-    /// The user has to ask in another way.
+    /// The query is invalid, unsupported or over a limit; the user has to change it.
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
@@ -46,7 +47,7 @@ pub(crate) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Lets `ask` put a question about the lines of `pipeline` to the source.
+    /// Builds the selection for `pipeline`, restricted to the user's streams, and passes it to `ask`.
     pub(crate) fn select<T>(
         &self,
         pipeline: &Pipeline,
@@ -78,7 +79,7 @@ impl Search<'_> {
                 Vec::new()
             });
             lines.push((entry.at, String::from_utf8_lossy(&row.line).into_owned()));
-            // Parsers and formatters make lines larger than the source knows.
+            // Parsers and formatters enlarge lines after the source has applied its own limit.
             bytes += row.line.len();
             if bytes > FOUND_BYTES {
                 return Err(SearchError::TooLarge);

@@ -1,6 +1,6 @@
-//! The grammar: text to a [`Query`] that is ready to run. Pure.
+//! The LogQL parser: text to a [`Query`] that is ready to run. Pure.
 //!
-//! Always holds: what LogQL has and this subset has not is refused by name, with its line and column.
+//! Always holds: a LogQL feature that this subset lacks is rejected by name, with its line and column.
 
 use memchr::memmem::Finder;
 
@@ -11,7 +11,7 @@ use super::pipeline::{Comparison, Condition, LineFilter, Matcher, Piece, Pipelin
 use super::scanner::{Parsed, Scanner};
 use super::words::{self, Conversion};
 
-/// Each with whether it is negated, and whether a regular expression follows.
+/// Line filter operators, each with whether it is negated and whether it takes a regular expression.
 const LINE_FILTERS: [(&str, (bool, bool)); 4] =
     [("|=", (false, false)), ("!=", (true, false)), ("|~", (false, true)), ("!~", (true, true))];
 const MATCHERS: [(&str, (bool, bool)); 4] =
@@ -20,7 +20,7 @@ const COMPARISONS: [(&str, Comparison); 6] =
     [("==", f64::eq), ("!=", f64::ne), (">=", f64::ge), ("<=", f64::le), (">", f64::gt), ("<", f64::lt)];
 const CONVERSIONS: [(&str, Conversion); 3] =
     [("duration", words::seconds), ("duration_seconds", words::seconds), ("bytes", words::size)];
-/// Each with how tightly it binds. Comparisons come between `unless` and `+`.
+/// Binary operators with their precedence. Comparisons come between `unless` and `+`.
 const OPERATORS: [(&str, (u8, Operator)); 9] = [
     ("or", (1, Operator::Or)),
     ("and", (2, Operator::And)),
@@ -35,7 +35,8 @@ const OPERATORS: [(&str, (u8, Operator)); 9] = [
 const TIMES: Operator = Operator::Arithmetic(|left, right| left * right);
 const COMPARISON_BINDING: u8 = 3;
 const POWER_BINDING: u8 = 6;
-/// Each with what it measures of a line, how it joins the measures, and whether it divides by the range.
+/// Range aggregations, each with what it measures of a line, how it folds the measures, and whether it divides by the
+/// range.
 const WINDOWS: [(&str, (Measure, Fold, bool)); 9] = [
     ("count_over_time", (Measure::Lines, Fold::Sum, false)),
     ("rate", (Measure::Lines, Fold::Sum, true)),
@@ -76,7 +77,7 @@ impl Scanner<'_> {
         self.rest.trim_start_matches(|letter: char| letter == '(' || letter.is_whitespace()).starts_with('{')
     }
 
-    /// `is_unwrapped` is `None` outside a metric query.
+    /// Parses a stream selector and its stages. `is_unwrapped` is `None` outside a metric query.
     fn pipeline(&mut self, is_unwrapped: &mut Option<bool>) -> Parsed<Pipeline> {
         let mut pipeline = Pipeline::default();
         if self.is_at("(") {
@@ -160,7 +161,8 @@ impl Scanner<'_> {
         })
     }
 
-    /// The labels after `json` or `logfmt`, each with where its value is: `read` from a string, or else made of its name.
+    /// Parses the labels after `json` or `logfmt`, each with the location of its value: `read` from a string, or else
+    /// derived from its name.
     fn wanted<T>(&mut self, read: fn(String) -> Result<T, String>, bare: fn(String) -> T) -> Parsed<Vec<(String, T)>> {
         if self.word().is_empty() {
             return Ok(Vec::new());
@@ -190,7 +192,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// A comma or a space means `and`, which binds tighter than `or`.
+    /// Parses a label filter. A comma or a space means `and`, which binds tighter than `or`.
     fn condition(&mut self) -> Parsed<Condition> {
         let mut any = Vec::new();
         while any.is_empty() || self.take("or") {
@@ -223,7 +225,7 @@ impl Scanner<'_> {
         Ok(Condition::Amount { name, convert, compare, with })
     }
 
-    /// Operands, and the operators between them that bind at least as tightly as `least`.
+    /// Parses an expression whose operators have at least the precedence `least`.
     fn expression(&mut self, least: u8) -> Parsed<Expression> {
         let mut left = self.operand()?;
         loop {

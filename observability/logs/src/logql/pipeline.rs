@@ -1,6 +1,7 @@
-//! A stream selector with its stages, and what they do to one line. Pure.
+//! The log pipeline: a stream selector with its stages, and their effect on one line. Pure.
 //!
-//! Always holds: in a pipeline without parsers and formatters, labels are judged once for a stream, and judging a line allocates nothing.
+//! Always holds: in a pipeline without parsers and formatters, labels are evaluated once per stream, and filtering a
+//! line allocates nothing.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -73,7 +74,7 @@ impl Pipeline {
         needles
     }
 
-    /// Whether one line may take so long that a search has to ask before each whether it is given up.
+    /// Whether one line may take so long that a search has to check for cancellation before each.
     pub(super) fn may_be_slow(&self) -> bool {
         let mut sought = self.filters.iter().flat_map(|filter| &filter.any);
         self.stages_read_line || sought.any(|sought| matches!(sought, Sought::Regexp(_)))
@@ -92,7 +93,7 @@ impl Pipeline {
         self.filters.iter().all(|filter| filter.accepts(line))
     }
 
-    /// What the stages make of a line that has passed the filters.
+    /// Runs the stages on a line that has passed the filters; `None` if a stage drops it.
     pub(super) fn run<'a>(&'a self, stream: &'a Labels, line: &'a [u8]) -> Option<Row<'a>> {
         let labels = stream.iter().map(|(name, value)| (name.into(), value.into())).collect();
         let mut row = Row { stream, labels, line: line.into(), unwrapped: None, room: ROW_BYTES };
@@ -106,7 +107,7 @@ pub(super) struct Row<'a> {
     labels: BTreeMap<Cow<'a, str>, Cow<'a, str>>,
     pub line: Cow<'a, [u8]>,
     pub unwrapped: Option<f64>,
-    /// What is left of [`ROW_BYTES`].
+    /// The remaining budget of [`ROW_BYTES`].
     room: usize,
 }
 
@@ -121,7 +122,7 @@ impl Row<'_> {
         wanted.map(|(name, value)| (name.to_string(), value.to_string())).collect()
     }
 
-    /// Adds a label that a parser found. It never replaces one, so a line cannot pose as that of another stream.
+    /// Adds an extracted label. It never replaces one, so a line cannot pose as one of another stream.
     pub(super) fn add(&mut self, mut name: String, value: String) {
         if self.stream.contains_key(&name) {
             name += "_extracted";
@@ -156,13 +157,13 @@ pub(super) enum Stage {
     Keep(Vec<Matcher>),
     Decolorize,
     LineFormat(Template),
-    /// Each label with its new value, and with the label that it takes the place of.
+    /// Each label with its new value, and with the label that it renames.
     LabelFormat(Vec<(String, Template, Option<String>)>),
     Unwrap(String, Conversion),
 }
 
 impl Stage {
-    /// Whether the line goes on.
+    /// Applies the stage, and returns whether the line is kept.
     fn apply<'a>(&'a self, row: &mut Row<'a>) -> bool {
         let names = |matchers: &[Matcher], name: &str, value: &str| {
             matchers.iter().any(|matcher| matcher.name == name && matcher.accepts(value))
@@ -277,7 +278,7 @@ impl Condition {
             Self::Amount { name, .. } if row.get(name).is_empty() => false,
             Self::Amount { name, convert, compare, with } => match convert(row.get(name)) {
                 Some(amount) => compare(&amount, with),
-                // The line stays, so that the user sees why it could not be judged.
+                // The line stays, so that the user sees why the filter could not be evaluated.
                 None => {
                     row.fail("LabelFilterErr", format_args!("the value of {name} cannot be converted"));
                     true
@@ -316,7 +317,7 @@ impl Template {
         Ok(Self(pieces))
     }
 
-    /// `None` if the row has no room for it.
+    /// Renders the template; `None` if that exceeds the row's budget.
     fn render(&self, row: &mut Row<'_>) -> Option<Vec<u8>> {
         let bytes = self.pieces(row).map(<[u8]>::len).sum();
         row.reserve(bytes).then(|| self.pieces(row).collect::<Vec<_>>().concat())

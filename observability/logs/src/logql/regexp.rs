@@ -1,6 +1,7 @@
-//! Regular expressions as Go writes them, and the needles that they require. Pure.
+//! Regular expressions in Go's RE2 syntax, and the needles that they require. Pure.
 //!
-//! Always holds: text that an expression matches contains each of its needles, because both are made of the same translation.
+//! Always holds: text that an expression matches contains each of its needles, because both are derived from the same
+//! translation.
 
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::hir::{Class, Hir, HirKind};
@@ -8,7 +9,7 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 use super::limits::{CAPTURES_OF_A_PART, DEPTH, REGEXP_PART_BYTES};
 use crate::search::Needle;
 
-/// Classes that are of ASCII in Go, and of Unicode in the crate `regex`.
+/// Classes that are ASCII-only in Go, but Unicode-aware in the `regex` crate.
 const CLASSES: [(char, &str); 6] = [
     ('d', "[0-9]"),
     ('D', "[^0-9]"),
@@ -24,7 +25,8 @@ pub(super) struct Regexp {
 }
 
 impl Regexp {
-    /// An anchored expression has to match all of a text. `parts_left` is what the query has left of [`super::limits::REGEXP_PARTS`].
+    /// Compiles an expression. An anchored one has to match the whole text. `parts_left` is the query's remaining
+    /// budget of [`super::limits::REGEXP_PARTS`].
     pub(super) fn new(text: &str, is_anchored: bool, parts_left: &mut usize) -> Result<Self, String> {
         let (mut translated, classes) = translate(text, text.contains("(?"));
         spend(parts_left, classes.max(possible_classes(text)))?;
@@ -38,7 +40,7 @@ impl Regexp {
         if is_anchored {
             translated = format!("^(?s:{translated})$");
         }
-        // Matching takes memory by the size of the expression times its captures.
+        // The memory for matching grows with the size of the expression times its captures.
         let (mut size, weight) = (1, 1 + hir.properties().explicit_captures_len() / CAPTURES_OF_A_PART);
         let regex = loop {
             spend(parts_left, size * weight)?;
@@ -62,8 +64,8 @@ fn spend(parts_left: &mut usize, parts: usize) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Counts by characters alone what can be expensive to parse. [`translate`] copies some stretches unread, such as that
-/// after `[:`, and the crate `regex` may find classes in them.
+/// Estimates the expensive classes from the characters alone. [`translate`] copies some spans unparsed, such as the one
+/// after `[:`, and the `regex` crate may find classes in them.
 fn possible_classes(text: &str) -> usize {
     let count = |part: &str| text.matches(part).count();
     // Under `(?i)`, the case of each bracket and of each operand of `--` within one may be folded.
@@ -83,7 +85,7 @@ fn translate(text: &str, has_flags: bool) -> (String, usize) {
     while let Some(letter) = rest.chars().next() {
         let after = &rest[letter.len_utf8()..];
         let through = |ends: &[char]| rest.find(ends).map_or(rest.len(), |end| end + 1);
-        // How much is read, and what is written for it if not the same.
+        // The length consumed, and its replacement if it is not copied verbatim.
         let (length, written) = match (letter, after.chars().next()) {
             ('\\', Some('Q')) if !is_in_class => {
                 let literal = rest[2..].split("\\E").next().unwrap_or_default();
@@ -115,9 +117,9 @@ fn translate(text: &str, has_flags: bool) -> (String, usize) {
             ('(', Some('?')) => (through(&[':', ')', '>']), None),
             ('(', _) => (1, Some("(?:".to_owned())),
             ('{', _) if !begins_with_counts(after) => (1, Some("\\{".to_owned())),
-            // Also passes over bytes that are not UTF-8.
+            // Also matches bytes that are not UTF-8.
             ('.', Some('*')) => (1, Some("(?-u:.)".to_owned())),
-            // Without the Kelvin sign and the long s as partners in case, these can be part of a needle.
+            // Without the Kelvin sign and the long s as case variants, these letters can be part of a needle.
             ('k' | 'K' | 's' | 'S', _) if has_flags => (1, Some(format!("(?-u:{letter})"))),
             _ => (letter.len_utf8(), None),
         };
@@ -133,7 +135,8 @@ fn begins_with_counts(text: &str) -> bool {
     text.starts_with(is_digit) && text.trim_start_matches(|letter| is_digit(letter) || letter == ',').starts_with('}')
 }
 
-/// Lengthens the last of `needles` by what `hir` requires, and begins another wherever unknown text may lie between.
+/// Extends the last of `needles` by the text that `hir` requires, and begins a new needle wherever unknown text may lie
+/// between.
 fn collect_needles(hir: &Hir, needles: &mut Vec<Needle>) {
     let last = needles.len() - 1;
     match hir.kind() {

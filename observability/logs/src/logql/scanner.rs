@@ -1,6 +1,6 @@
-//! The position of the parser in a query, and what is left of the query's limits. Pure.
+//! The parser's position in a query, and the query's remaining limits. Pure.
 //!
-//! Always holds: `rest` begins with neither space nor a comment, so an error names the place of the token that caused it.
+//! Always holds: `rest` begins with neither whitespace nor a comment, so an error points at the token that caused it.
 
 use super::limits::{DEPTH, PARTS, QUERY_BYTES, REGEXP_PARTS};
 use super::regexp::Regexp;
@@ -45,7 +45,7 @@ impl<'a> Scanner<'a> {
         self.fail(&format!("syntax error: unexpected {found}, expecting {wanted}"))
     }
 
-    /// Fails if one of `tokens` comes next: LogQL has them, and this subset has not.
+    /// Fails if one of `tokens` comes next: they are valid LogQL, but unsupported here.
     pub(super) fn refuse_any(&self, tokens: &[&str]) -> Parsed<()> {
         let found = tokens.iter().find(|token| self.is_at(token));
         found.map_or(Ok(()), |token| self.fail(&format!("{token} is not supported")))
@@ -91,7 +91,7 @@ impl<'a> Scanner<'a> {
         self.rest.starts_with(['"', '`'])
     }
 
-    /// Takes a string and has `read` make something of it, or say why not.
+    /// Consumes a string literal and converts it with `read`, whose error becomes a parse error.
     pub(super) fn string<T>(&mut self, read: impl FnOnce(String) -> Result<T, String>) -> Parsed<T> {
         self.count_part()?;
         self.refuse_any(&["ip"])?;
@@ -111,7 +111,7 @@ impl<'a> Scanner<'a> {
         regexp
     }
 
-    /// Takes what begins like a number, with its unit, if `read` understands it.
+    /// Consumes a numeric token with its unit, if `read` can parse it.
     pub(super) fn amount<T>(&mut self, wanted: &str, read: impl FnOnce(&str) -> Option<T>) -> Parsed<T> {
         let is_end = |&(at, letter): &(usize, char)| match letter {
             '-' | '+' => at > 0 && !self.rest[..at].ends_with(['e', 'E']),

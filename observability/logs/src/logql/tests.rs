@@ -1,4 +1,4 @@
-//! Queries against a source in memory, which leaves out all that the contract lets it.
+//! Queries against an in-memory source, which omits everything that the contract of `Source` allows it to.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -438,7 +438,7 @@ fn hostile_lines_and_templates_stay_bounded() {
     assert!(marked(&"a=\"\"".repeat(60_000), "| logfmt --keep-empty").starts_with("{__error__=TooLargeErr}"));
     let doubling = "| line_format `{{__line__}}{{__line__}}`".repeat(100);
     assert!(marked("x", &doubling).starts_with("{__error__=TooLargeErr}"));
-    assert!(of_pod(&["x"; 100], &doubling).contains("too large for one answer"));
+    assert!(of_pod(&["x"; 100], &doubling).contains("too large for one response"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Strings, durations and sizes, as queries and lines write them. Pure.
+//! Parses and quotes LogQL literals: strings, durations and byte sizes. Pure.
 
 use crate::batch::Nanos;
 
@@ -17,11 +17,11 @@ const TIME_UNITS: [(&str, Nanos); 11] = [
     ("w", 7 * DAY),
     ("y", 365 * DAY),
 ];
-/// The letter after a backslash, and the byte that both stand for.
+/// Escape sequences: the character after the backslash, and the byte it stands for.
 const ESCAPES: [(char, u8); 9] =
     [('"', b'"'), ('\\', b'\\'), ('n', 10), ('r', 13), ('t', 9), ('a', 7), ('b', 8), ('f', 12), ('v', 11)];
 
-/// Writes `text` as a string of LogQL.
+/// Quotes `text` as a LogQL string.
 pub fn quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for letter in text.chars() {
@@ -34,7 +34,8 @@ pub fn quote(text: &str) -> String {
     quoted + "\""
 }
 
-/// Reads the string that `text` begins with, in quotes with the escapes of Go or in backticks, and returns it with what follows it.
+/// Parses the string that `text` begins with, in quotes with Go's escapes or in backticks, and returns it with the rest
+/// of `text`.
 pub(super) fn unquote(text: &str) -> Option<(String, &str)> {
     if let Some(raw) = text.strip_prefix('`') {
         return raw.split_once('`').map(|(string, rest)| (string.to_owned(), rest));
@@ -86,7 +87,7 @@ pub fn duration(text: &str) -> Option<Nanos> {
     }
 }
 
-/// A decimal number without a sign, times `unit`. A float would lose the nanoseconds of a time.
+/// An unsigned decimal number times `unit`, in integers: a float would lose the nanoseconds of a timestamp.
 pub(crate) fn scaled(number: &str, unit: Nanos) -> Option<Nanos> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = || whole.bytes().chain(fraction.bytes());
@@ -98,7 +99,7 @@ pub(crate) fn scaled(number: &str, unit: Nanos) -> Option<Nanos> {
     whole.checked_mul(unit)?.checked_add(part)
 }
 
-/// How the value of a label becomes a number.
+/// Converts the value of a label to a number.
 pub(super) type Conversion = fn(&str) -> Option<f64>;
 
 pub(super) fn number(text: &str) -> Option<f64> {

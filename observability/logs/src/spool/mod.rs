@@ -1,8 +1,9 @@
-//! A ring of files with batches of lines, from which each server pulls with a cursor of its own.
+//! The on-disk log buffer: a ring of files with batches of lines, from which each server pulls with its own cursor.
 //!
-//! Flow: [`crate::follow`] or the audit log → [`Spool::append`] → `record`s in files `<id>-<serial>.spool` → [`Spool::read`] → [`Page`].
-//! Always holds: readers see an append only when it is synced; a crash leaves an append whole, with its note, or not at all; and a
-//! place that a cursor names never gets another batch.
+//! Flow: [`crate::follow`] or the audit log → [`Spool::append`] → `record`s in files `<id>-<serial>.spool` →
+//! [`Spool::read`] → [`Page`]. The *note* is an opaque checkpoint that the writer stores with each append. Always
+//! holds: readers see an append only when it is synced; an append and its note survive a crash together or not at all;
+//! and a position that a cursor names is never reused for another batch.
 
 mod limits;
 mod page;
@@ -24,16 +25,16 @@ pub use self::page::Page;
 use self::record::Record;
 use crate::batch::{Batch, STREAMS};
 
-/// Only one process may have a directory open as a spool.
+/// An open spool. Only one process may have a directory open as a spool.
 #[derive(Debug)]
 pub struct Spool {
     directory: PathBuf,
     bytes: u64,
-    /// Random, and in the name of each file, so that it goes when they go.
+    /// A random id. It is stored only in the file names, so it changes when the files are deleted.
     id: u64,
     /// Locked for a whole append.
     writer: Mutex<Writer>,
-    /// Oldest first, never empty. Never locked while the disk is used, so that readers wait for no sync.
+    /// The files, oldest first; never empty. Never locked during I/O, so that readers do not wait for a sync.
     parts: Mutex<VecDeque<Part>>,
 }
 
@@ -43,15 +44,15 @@ struct Writer {
     note: Vec<u8>,
 }
 
-/// One file of the ring. One without bytes need not exist.
+/// One file of the ring. An empty one need not exist on disk.
 #[derive(Clone, Copy, Debug)]
 struct Part {
     serial: u64,
-    /// Those that are synced.
+    /// The synced length.
     bytes: u64,
 }
 
-/// Where a reader goes on, and the number of the batch that it expects there.
+/// The position at which a reader resumes, and the number of the batch that it expects there.
 #[derive(Clone, Copy, Debug, Default)]
 struct Cursor {
     serial: u64,
@@ -60,11 +61,11 @@ struct Cursor {
 }
 
 impl Spool {
-    /// Opens or creates a spool of at most `bytes`, or 1 MiB if that is more. Torn and damaged records are cut.
+    /// Opens or creates a spool of at most `bytes`, or 1 MiB if that is more. Torn and corrupt records are truncated.
     ///
-    /// The newest append is kept even if it alone is larger.
+    /// The newest append is retained even if it alone is larger.
     /// # Errors
-    /// That of the file system.
+    /// File system errors.
     pub fn open(directory: &Path, bytes: u64) -> io::Result<Self> {
         create_directory(directory)?;
         fs::set_permissions(directory, Permissions::from_mode(0o700))?;
@@ -76,11 +77,11 @@ impl Spool {
         Ok(spool)
     }
 
-    /// Adds a batch and syncs it. `note` is stored with it: after a crash there are both or neither.
+    /// Appends a batch and syncs it. `note` is stored atomically with it.
     ///
     /// # Errors
-    /// That of the file system, such as a full disk; `InvalidInput` for a batch or note beyond its limits. Nothing is added then, and
-    /// later calls may succeed.
+    /// File system errors, such as a full disk; `InvalidInput` for a batch or note beyond its limits. Nothing is added
+    /// then, and later calls may succeed.
     pub fn append(&self, batch: &Batch, note: &[u8]) -> io::Result<()> {
         if batch.streams.len() > STREAMS {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a batch of log lines has too many streams"));
@@ -95,9 +96,9 @@ impl Spool {
 
     /// An encoded [`Page`] of the batches after `cursor`: about 1 MiB, and at least one batch if there is one.
     ///
-    /// A cursor that is empty, malformed or of another spool reads from the oldest batch.
+    /// A cursor that is empty, malformed or from another spool reads from the oldest batch.
     /// # Errors
-    /// That of the file system.
+    /// File system errors.
     pub fn read(&self, cursor: &str) -> io::Result<Vec<u8>> {
         let (mut at, mut page) = (self.parse_cursor(cursor).unwrap_or_default(), Page::default());
         let parts: Vec<Part> = self.parts.lock().iter().filter(|part| part.serial >= at.serial).copied().collect();
@@ -114,12 +115,12 @@ impl Spool {
         Ok(page.encode())
     }
 
-    /// The most that it keeps.
+    /// The size limit in bytes.
     pub fn capacity(&self) -> u64 {
         self.bytes
     }
 
-    /// What its files hold now.
+    /// The current size of its files in bytes.
     pub fn bytes(&self) -> u64 {
         self.parts.lock().iter().map(|part| part.bytes).sum()
     }
@@ -137,7 +138,7 @@ impl Spool {
             Record { number: writer.next_number + index as u64, batch, note }
         });
         let end = write_synced(&file, part.bytes, records).inspect_err(|_| {
-            // If this fails too, the next append cuts the rest.
+            // If this fails too, the next append truncates the rest.
             file.set_len(part.bytes).ok();
         })?;
         *writer = Writer { next_number: writer.next_number + batches.len() as u64, note: note.to_vec() };
@@ -146,7 +147,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Finds the last whole append, and cuts what follows it.
+    /// Finds the last complete append, and truncates everything after it.
     fn recover(&self) -> io::Result<()> {
         let mut parts = self.parts.lock().clone();
         let mut next = Some(Part { serial: self.newest().serial + 1, bytes: 0 });
@@ -155,8 +156,9 @@ impl Spool {
             let file = OpenOptions::new().read(true).write(true).open(self.path(part.serial))?;
             let (sound, writer) = last_append(&file, part.bytes)?;
             if sound < part.bytes {
-                tracing::warn!(path = %self.path(part.serial).display(), bytes = part.bytes - sound, "end of a spool file cut");
-                // Readers may have been beyond the cut, so appends go on in another file. A full disk only puts off its creation.
+                tracing::warn!(path = %self.path(part.serial).display(), bytes = part.bytes - sound, "truncating the torn end of a spool file");
+                // Readers may have read beyond the truncation point, so appends continue in a new file. A full disk
+                // only delays its creation.
                 if let Some(next) = next.take() {
                     self.open_part(next).ok();
                     added = Some(next);
@@ -164,7 +166,7 @@ impl Spool {
                 file.set_len(sound)?;
                 part.bytes = sound;
             }
-            // A process that was killed may have written what it did not sync.
+            // A killed process may have left data that it had not synced.
             file.sync_data()?;
             if sound > 0 {
                 *self.writer.lock() = writer;
@@ -176,7 +178,7 @@ impl Spool {
         Ok(())
     }
 
-    /// The newest file, which is a new one if the last has no room for `bytes`.
+    /// Opens the newest file, or starts a new one if `bytes` do not fit into it.
     fn file_with_room(&self, bytes: u64) -> io::Result<(File, Part)> {
         let part = self.newest();
         let file = self.open_part(part)?;
@@ -186,7 +188,7 @@ impl Spool {
             file.sync_data()?;
         }
         let has_room = part.bytes + bytes <= (self.bytes / limits::FILES).min(limits::FILE_BYTES);
-        // A file is shorter than expected if somebody has removed or cut it.
+        // A file is shorter than expected if it was removed or truncated externally.
         if part.bytes == 0 || (has_room && found >= part.bytes) {
             return Ok((file, part));
         }
@@ -216,14 +218,15 @@ impl Spool {
             }
             match fs::remove_file(self.path(oldest.serial)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return tracing::warn!(path = %self.path(oldest.serial).display(), %error, "old spool file not removed");
+                    return tracing::warn!(path = %self.path(oldest.serial).display(), %error, "failed to remove an old spool file");
                 }
                 _ => self.parts.lock().pop_front(),
             };
         }
     }
 
-    /// Adds the batches of a file to `page` until it is full, and moves `at` past them. What follows damage is passed over.
+    /// Adds the batches of a file to `page` until it is full, and moves `at` past them. After a corrupt record the rest
+    /// of the file is skipped.
     fn read_part(&self, part: Part, at: &mut Cursor, page: &mut Page) -> io::Result<()> {
         if at.offset >= part.bytes {
             return Ok(());
@@ -236,7 +239,7 @@ impl Spool {
         while at.offset < part.bytes {
             let record = Record::read(&file, at.offset, part.bytes, &mut buffer)?;
             let Some((plain_bytes, record)) = record.and_then(|one| Some((page::plain_bytes(one.batch)?, one))) else {
-                tracing::warn!(path = %self.path(part.serial).display(), offset = at.offset, "rest of a spool file passed over");
+                tracing::warn!(path = %self.path(part.serial).display(), offset = at.offset, "skipping the rest of a corrupt spool file");
                 at.offset = part.bytes;
                 break;
             };
@@ -250,7 +253,7 @@ impl Spool {
         Ok(())
     }
 
-    /// `None` unless this spool can have given it out.
+    /// Parses a cursor; `None` unless this spool can have issued it.
     fn parse_cursor(&self, text: &str) -> Option<Cursor> {
         let [id, serial, offset, number] = hexadecimals(text)?;
         let newest = self.newest();
@@ -278,7 +281,8 @@ fn create_directory(directory: &Path) -> io::Result<()> {
     durable::sync_dir(&directory.join(".."))
 }
 
-/// The id and the files of the spool in `directory`. Files with another id than that of the last one written are removed.
+/// The id and the files of the spool in `directory`. Files whose id differs from that of the last written file are
+/// removed.
 fn list(directory: &Path) -> io::Result<(u64, VecDeque<Part>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -303,7 +307,7 @@ fn list(directory: &Path) -> io::Result<(u64, VecDeque<Part>)> {
     Ok((id, found.into_iter().map(|(.., part)| part).collect()))
 }
 
-/// Returns where the records end.
+/// Writes and syncs `records`, and returns their end offset.
 fn write_synced<'a>(file: &File, mut offset: u64, records: impl Iterator<Item = Record<'a>>) -> io::Result<u64> {
     let mut buffer = Vec::new();
     for record in records {
@@ -316,7 +320,7 @@ fn write_synced<'a>(file: &File, mut offset: u64, records: impl Iterator<Item = 
     Ok(offset)
 }
 
-/// Where the last whole append of a file ends, and what the writer knew then.
+/// The end offset of the last complete append in a file, and the writer's state at that point.
 fn last_append(file: &File, end: u64) -> io::Result<(u64, Writer)> {
     let (mut offset, mut sound, mut writer, mut buffer) = (0, 0, Writer::default(), Vec::new());
     while let Some(record) = Record::read(file, offset, end, &mut buffer)? {

@@ -1,19 +1,19 @@
-//! Pages: what a spool answers a reader, on the way over the network. Pure.
+//! Pages: the wire format of a spool's response to a reader. Pure.
 //!
-//! A page is a byte for the version, the cursor, `has_more`, `missed`, and then encoded batches, each after its length.
-//! Always holds: whatever [`Page::decode`] accepts costs its reader bounded time, and the memory of one batch at a time.
+//! A page is a version byte, the cursor, `has_more`, `missed`, and then length-prefixed encoded batches. Always holds:
+//! any page that [`Page::decode`] accepts costs its reader bounded time, and the memory of one batch at a time.
 
 use super::limits::{CURSOR_BYTES, PACKED_BYTES, PAGE_BATCHES, PAGE_BYTES, PAGE_GOAL_BYTES, PAGE_PLAIN_BYTES};
 use crate::batch::{BATCH_BYTES, Batch, DecodeError, Reader, put_bytes, put_number};
 
 const VERSION: u8 = 1;
 
-/// Batches that follow each other in a spool.
+/// Consecutive batches of a spool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// Asks for what follows this page. It has only letters, digits and `-`.
+    /// The cursor for the next page. It has only letters, digits and `-`.
     pub cursor: String,
-    /// The spool has more already.
+    /// Whether the spool already has further batches.
     pub has_more: bool,
     /// Batches that were dropped or damaged before this reader got them. A reader without a cursor missed all that were ever dropped.
     pub missed: u64,
@@ -23,8 +23,10 @@ pub struct Page {
 }
 
 impl Page {
+    /// Decodes a page.
+    ///
     /// # Errors
-    /// If `encoded` is not what [`super::Spool::read`] returns, or beyond a limit.
+    /// If `encoded` is not an output of [`super::Spool::read`], or exceeds a limit.
     pub fn decode(encoded: &[u8]) -> Result<Self, DecodeError> {
         if encoded.len() > PAGE_BYTES {
             return Err(DecodeError("its page is too large"));
@@ -57,7 +59,7 @@ impl Page {
         self.count == 0
     }
 
-    /// False if the page is too full for this batch. An empty page takes any.
+    /// Adds a batch; false if the page is too full for it. An empty page accepts any batch.
     pub(super) fn add(&mut self, batch: &[u8], plain_bytes: u64) -> bool {
         let is_full = self.body.len() + batch.len() > PAGE_GOAL_BYTES
             || self.count == PAGE_BATCHES
@@ -81,7 +83,7 @@ impl Page {
     }
 }
 
-/// What an encoded batch says that it holds; `None` if [`Batch::decode`] would refuse it for its size.
+/// The decompressed size that an encoded batch declares; `None` if [`Batch::decode`] would reject it for its size.
 pub(super) fn plain_bytes(batch: &[u8]) -> Option<u64> {
     let size = zstd::zstd_safe::get_frame_content_size(batch.get(1..)?).ok()??;
     (size <= BATCH_BYTES as u64 && batch.len() <= PACKED_BYTES).then_some(size)

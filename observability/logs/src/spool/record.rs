@@ -1,7 +1,7 @@
-//! Records, of which the files of a spool consist. Each holds one batch, and the last one of an append also holds the note.
+//! The records in a spool's files. Each holds one batch, and the last one of an append also holds the note.
 //!
-//! A record is a CRC-32C of its rest (4 bytes), the lengths of batch and note (4 each), the batch's number (8), the batch and the note.
-//! Numbers have their lowest byte first. Always holds: a record that is returned is as it was written.
+//! A record is a CRC-32C of its rest (4 bytes), the lengths of batch and note (4 each), the batch's number (8), the
+//! batch and the note. Numbers are little-endian. Always holds: a record is returned only if it is intact.
 
 use std::fs::File;
 use std::io;
@@ -14,10 +14,10 @@ const HEAD_BYTES: usize = 20;
 const EIO: i32 = 5;
 
 pub(super) struct Record<'a> {
-    /// How many batches the spool has taken before this one.
+    /// The sequence number: how many batches were appended before this one.
     pub number: u64,
     pub batch: &'a [u8],
-    /// From [`pack_note`], or empty if the append goes on in the next record.
+    /// The output of [`pack_note`], or empty if the append continues in the next record.
     pub note: &'a [u8],
 }
 
@@ -36,7 +36,7 @@ impl<'a> Record<'a> {
         out[begin..begin + 4].copy_from_slice(&sum.to_le_bytes());
     }
 
-    /// The record at `offset`; `None` unless a sound one begins there and ends at `end` or before.
+    /// Reads the record at `offset`; `None` unless an intact one begins there and ends at or before `end`.
     pub fn read(file: &File, offset: u64, end: u64, buffer: &'a mut Vec<u8>) -> io::Result<Option<Self>> {
         let mut head = [0; HEAD_BYTES];
         let Some(room) = end.saturating_sub(offset).checked_sub(HEAD_BYTES as u64) else { return Ok(None) };
@@ -56,7 +56,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// False if the file ends early, or the disk has lost these bytes.
+/// Fills `buffer`; false if the file ends early or the sectors are unreadable.
 fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
     match file.read_exact_at(buffer, offset) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || error.raw_os_error() == Some(EIO) => Ok(false),
@@ -64,7 +64,7 @@ fn fill(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
     }
 }
 
-/// Compresses how `note` differs from the one `before` it in the same file.
+/// Compresses the XOR of `note` and the one `before` it in the same file.
 ///
 /// Notes are long and change in few places. Whole ones would fill the spool of a quiet node faster than its lines do.
 pub(super) fn pack_note(note: &[u8], before: &[u8]) -> io::Result<Vec<u8>> {
