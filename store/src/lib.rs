@@ -8,7 +8,7 @@
 //! - I7: the revision in a response header is the one at which the response was read.
 //! - I8: see [`watch`].
 
-mod about;
+mod cluster_info;
 mod apply;
 mod audit;
 pub mod auth;
@@ -36,7 +36,7 @@ mod planted;
 mod quota;
 mod readers;
 mod recipe;
-mod room;
+mod budget;
 mod shared;
 pub mod snapshot;
 mod store;

@@ -14,7 +14,7 @@ use pintle_base::task;
 use pintle_proto::store_v1::StateRecord;
 use tokio::sync::{Semaphore, watch};
 
-use crate::about::About;
+use crate::cluster_info::About;
 use crate::apply::{Plan, Policies};
 use crate::audit::AuditLog;
 use crate::auth::{AuthState, Passwords, Tokens};
@@ -34,7 +34,7 @@ use crate::options::StoreOptions;
 use crate::quota::Quotas;
 use crate::quota::rates::Rates;
 use crate::readers::Readers;
-use crate::room::Room;
+use crate::budget::Room;
 use crate::top::Top;
 use crate::version::{CLUSTER_VERSION, VERSION};
 use crate::watch::{Revision, Watches};

@@ -23,7 +23,7 @@ use crate::mvcc::key::Interval;
 use crate::mvcc::range;
 use crate::mvcc::record::Row;
 use crate::mvcc::view::Source;
-use crate::quota::judge;
+use crate::quota::enforce;
 
 /// The branches that a tree of transactions takes, in the order in which the transactions are visited.
 struct Path {
@@ -170,7 +170,7 @@ fn check(overlay: &Overlay<'_>, request: &TxnRequest, path: &mut Path) -> Applie
         Request::RequestDeleteRange(delete) => deletes.push(Interval::new(&delete.key, &delete.range_end)),
         _ => (),
     });
-    judge::together(overlay.quotas(), overlay, &puts, &deletes)
+    enforce::together(overlay.quotas(), overlay, &puts, &deletes)
 }
 
 /// Visits the operations of the branches taken.

@@ -17,9 +17,9 @@ use tower::util::{MapResponse, MapResponseLayer};
 use tower::{Layer, Service};
 
 use super::browser;
-use super::gate::{Gate, GateLayer};
+use super::interceptor::{Gate, GateLayer};
 use super::kv::Kv;
-use super::meter::{Meter, MeterLayer};
+use super::instrument::{Meter, MeterLayer};
 use super::pieces::unpacked;
 use crate::limits;
 use crate::store::Store;

@@ -13,7 +13,7 @@ use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use super::answers;
+use super::responses;
 use super::{acting, leader, require_voter};
 use crate::apply;
 use crate::mvcc::pieces::RangeAnswer;
@@ -48,7 +48,7 @@ impl KvService for Kv {
         let request = request.into_inner();
         let make = || store.range_encoded(request.clone());
         let (_, answer, mut extensions) =
-            answers::respond(&self.store, client, RangeAnswer::bytes, make).await?.into_parts();
+            responses::respond(&self.store, client, RangeAnswer::bytes, make).await?.into_parts();
         let answer = match answer {
             RangeAnswer::Whole(answer) => answer,
             RangeAnswer::Pieces(pieces) => {
@@ -98,7 +98,7 @@ impl KvService for Kv {
         let request = request.into_inner();
         if apply::is_read_only(&request) {
             let make = || store.txn(request.clone(), None);
-            return answers::respond(&self.store, client, Message::encoded_len, make).await;
+            return responses::respond(&self.store, client, Message::encoded_len, make).await;
         }
         Ok(Response::new(store.txn(request, None).await?))
     }

@@ -11,7 +11,7 @@ use pintle_proto::etcdserverpb::{
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{acting, answers, leader, require_voter};
+use super::{acting, responses, leader, require_voter};
 use crate::store::Store;
 
 pub(super) struct Lease {
@@ -71,7 +71,7 @@ impl LeaseService for Lease {
         let (store, client) = (acting(&self.store, &request), request.extensions().get().cloned());
         let request = request.into_inner();
         let make = || store.lease_time_to_live(request);
-        answers::respond(&self.store, client, Message::encoded_len, make).await
+        responses::respond(&self.store, client, Message::encoded_len, make).await
     }
 
     async fn lease_leases(

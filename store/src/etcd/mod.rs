@@ -3,7 +3,7 @@
 //! Each service has a file. Unknown methods and services return `Unimplemented`. The store builds the header of every
 //! response (I7).
 
-pub(crate) mod answers;
+pub(crate) mod responses;
 mod auth;
 mod browser;
 mod chunks;
@@ -12,7 +12,7 @@ mod election;
 mod flood;
 mod frames;
 mod front;
-mod gate;
+mod interceptor;
 mod gateway;
 mod health;
 mod http;
@@ -21,14 +21,14 @@ mod leader;
 mod lease;
 mod lock;
 mod maintenance;
-mod meter;
+mod instrument;
 mod opening;
 mod operations;
 mod oversized;
 mod pieces;
 mod serve;
 mod streams;
-mod toll;
+mod rate_limit;
 mod watch;
 
 use pintle_proto::etcdserverpb::auth_server::AuthServer;
@@ -117,9 +117,9 @@ fn grpc(store: &Store) -> axum::Router {
         .add_service(sized!(LockServer::new(lock::Lock::new(store.clone()))))
         .add_service(sized!(ElectionServer::new(election::Election::new(store.clone()))))
         .add_service(sized!(OperationsServer::new(operations::Operations::new(store.clone()))));
-    let meter = meter::MeterLayer { store: store.clone() };
+    let meter = instrument::MeterLayer { store: store.clone() };
     let calls = health::add(routes).into_axum_router().reset_fallback().layer(MapResponseLayer::new(pieces::unpacked));
-    calls.layer(gate::GateLayer { store: store.clone() }).layer(meter)
+    calls.layer(interceptor::GateLayer { store: store.clone() }).layer(meter)
 }
 
 /// The store with the permissions of the request's caller.

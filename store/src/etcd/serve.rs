@@ -29,10 +29,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::answers::Client;
+use super::responses::Client;
 use super::browser::OverTls;
 use super::front::Front;
-use super::gate::CommonName;
+use super::interceptor::CommonName;
 use super::gateway::Unreadable;
 use super::opening::{Opening, Pace};
 use super::streams::{Served, Streams};

@@ -8,7 +8,7 @@
 //! leader counts in the background what existed at the quota's revision, and the result comes through the log. The
 //! quota is not enforced before that.
 
-pub(crate) mod judge;
+pub(crate) mod enforce;
 pub(crate) mod rates;
 mod state;
 

@@ -14,13 +14,13 @@ mod track;
 
 mod exchange;
 mod plan;
-mod upkeep;
+mod maintenance;
 
 mod block;
 mod chunk;
 mod index;
 mod join;
-mod shelf;
+mod block_dir;
 
 mod bytes;
 mod frame;
@@ -46,8 +46,8 @@ use self::log::Log;
 use self::plan::Policy;
 use self::scrape::Intake;
 pub use self::scrape::{Scrape, Told};
-use self::shelf::{Block, Shelf};
-use self::upkeep::Upkeep;
+use self::block_dir::{Block, Shelf};
+use self::maintenance::Upkeep;
 use crate::series::{Labels, Matcher, Millis, Sample, Source};
 
 const ALL_TIME: Range<Millis> = Millis::MIN..Millis::MAX;

@@ -33,7 +33,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use self::frames::{Answers, frame};
-use super::answers::Client;
+use super::responses::Client;
 use crate::auth::Peer;
 use crate::limits;
 

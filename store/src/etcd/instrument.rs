@@ -15,7 +15,7 @@ use pintle_base::clock::{self, Instant};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::answers::Reserved;
+use super::responses::Reserved;
 use super::frames::{Tally, bytes_of, told};
 use super::oversized;
 use crate::metrics::Call;

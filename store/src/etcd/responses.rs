@@ -20,7 +20,7 @@ use tonic::{Extensions, Response, Status};
 
 use crate::error::StoreError;
 use crate::limits;
-use crate::room::Room;
+use crate::budget::Room;
 use crate::store::Store;
 
 /// A client's connection, with its share of the memory.

@@ -14,7 +14,7 @@ use pintle_proto::store_v1::Caller;
 use tonic::Status;
 use tower::{Layer, Service};
 
-use super::toll::{self, Paying};
+use super::rate_limit::{self, Paying};
 
 use crate::audit::Description;
 use crate::auth::{Actor, Grant};
@@ -112,7 +112,7 @@ where
             match account {
                 Ok(None) => (),
                 Ok(Some(account)) => {
-                    let answer = self.inner.call(toll::paid(request, &account));
+                    let answer = self.inner.call(rate_limit::paid(request, &account));
                     return Either::Left(Either::Right(Paying::new(answer, account)));
                 }
                 Err(error) => return Either::Right(ready(Ok(Status::from(error).into_http()))),

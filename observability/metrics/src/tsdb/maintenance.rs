@@ -11,7 +11,7 @@ use super::block::Summary;
 use super::join::join;
 use super::plan::{self, Stretches};
 use super::scrape::Intake;
-use super::shelf::{Block, FLOOR_BYTES};
+use super::block_dir::{Block, FLOOR_BYTES};
 use super::{ALL_TIME, Tsdb, cursors, limits};
 use crate::series::Millis;
 
