@@ -10,12 +10,12 @@ const PIECE: usize = 1 << 10;
 
 /// A budget of bytes, of all connections or of one. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Room {
+pub(crate) struct MemoryBudget {
     pieces: Arc<Semaphore>,
     waiting: Arc<AtomicUsize>,
 }
 
-impl Room {
+impl MemoryBudget {
     pub fn new(bytes: usize) -> Self {
         Self { pieces: Arc::new(Semaphore::new(bytes / PIECE)), waiting: Arc::default() }
     }
@@ -30,7 +30,7 @@ impl Room {
     }
 
     /// Whether any caller is waiting for memory.
-    pub fn is_wanted(&self) -> bool {
+    pub fn has_waiters(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 }

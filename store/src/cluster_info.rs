@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pintle_proto::store_v1::{Alarm, MemberAttributes};
 
 #[derive(Default)]
-pub(crate) struct About {
+pub(crate) struct ClusterInfo {
     known: Mutex<ClusterState>,
     /// Database size in bytes, refreshed periodically.
     size: AtomicU64,
@@ -23,7 +23,7 @@ struct ClusterState {
     expected: BTreeSet<u64>,
 }
 
-impl About {
+impl ClusterInfo {
     /// Replaces everything with the contents of a state that was just opened or installed.
     pub fn load(&self, alarms: &[Alarm], members: Vec<MemberAttributes>, expected: BTreeSet<u64>) {
         let members = members.into_iter().map(|member| (member.id, member)).collect();

@@ -35,7 +35,10 @@ impl Corruption {
     pub fn compared(&self, with: &Comparison, before: Option<Fingerprint>, now: Option<Fingerprint>) {
         let differs = before.is_some_and(|own| differs(&own, with));
         if differs {
-            tracing::error!(leader = format!("{:x}", with.member), "corruption check failed: this member's data differs from the leader's");
+            tracing::error!(
+                leader = format!("{:x}", with.member),
+                "corruption check failed: this member's data differs from the leader's"
+            );
         }
         self.0.send_replace(ComparisonResult { fingerprint: now, differs_from: differs.then_some(with.member) });
     }

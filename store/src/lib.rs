@@ -8,17 +8,19 @@
 //! - I7: the revision in a response header is the one at which the response was read.
 //! - I8: see [`watch`].
 
-mod cluster_info;
 mod apply;
 mod audit;
 pub mod auth;
 mod background;
 pub mod bolt;
+mod budget;
 mod cache;
 mod calls;
 mod census;
 mod check;
+mod cluster_info;
 mod compaction;
+mod compat;
 mod consensus;
 mod corruption;
 mod engine;
@@ -36,7 +38,6 @@ mod planted;
 mod quota;
 mod readers;
 mod recipe;
-mod budget;
 mod shared;
 pub mod snapshot;
 mod store;

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::limits::*;
+
 /// Largest request a client may send, in encoded bytes: etcd's default, which clients size their batches by.
 pub const REQUEST_BYTES: usize = 1_572_864;
 /// Bytes above [`REQUEST_BYTES`] that the transport still accepts, so that the rejection carries etcd's own text.
@@ -70,8 +73,8 @@ pub const CACHED_PART_BYTES: usize = 256 << 10;
 pub const CACHED_PART_CHANGES: usize = 32;
 pub const CACHED_PART_CHANGES_MOST: usize = 512;
 /// Number and bytes of changes kept for reads that began before them. Results of slower reads are not cached.
-pub const CACHE_TOLD: usize = 4096;
-pub const CACHE_TOLD_BYTES: usize = 8 << 20;
+pub const CACHE_RECENT_CHANGES: usize = 4096;
+pub const CACHE_RECENT_BYTES: usize = 8 << 20;
 /// How often caches evict entries unused since the previous tick, so that memory is freed some minutes after a load
 /// peak.
 pub const CACHE_TICK: Duration = Duration::from_secs(120);
@@ -98,15 +101,13 @@ pub const WATCH_BATCH_REVISIONS: usize = 1000;
 /// Bytes after which a history read or a response ends, at the end of a revision.
 pub const WATCH_BATCH_BYTES: usize = 1 << 20;
 /// Bytes of events that a stream encodes ahead.
-pub const WATCH_ANSWERS_BYTES: usize = 64 << 10;
+pub const WATCH_RESPONSES_BYTES: usize = 64 << 10;
 /// Watchers of one etcd stream. A kube-apiserver opens hundreds.
 pub const WATCHERS_PER_STREAM: usize = 10_000;
 /// Watchers of one member. Each costs about 1 KiB.
 pub const WATCHERS: usize = 200_000;
 /// Concurrent history reads. Each occupies a blocking thread and the disk.
 pub const HISTORY_READERS: usize = 4;
-/// Responses queued on one stream.
-pub const STREAM_ANSWERS: usize = 16;
 /// Concurrent large reads. Each holds a view of the state and part of its response in memory; they are time-sliced.
 pub const RANGE_READERS: usize = 8;
 /// Concurrent large reads of one flow (a user, or an unauthenticated connection), so that permits remain for other
@@ -166,18 +167,18 @@ pub const SCRUB_REST: u32 = 3;
 pub const SCRUB_PAUSE: Duration = Duration::from_millis(5);
 pub const SCRUB_PAUSE_MOST: Duration = Duration::from_millis(500);
 /// Bytes of responses that clients have not read yet: a few hundred lists of 500 pods, or 8 of the largest lists.
-pub const ANSWERS_BYTES: usize = 256 << 20;
+pub const RESPONSES_BYTES: usize = 256 << 20;
 /// Unread response bytes of one connection. A kube-apiserver has several connections.
-pub const ANSWERS_BYTES_OF_ONE: usize = 64 << 20;
+pub const RESPONSES_BYTES_PER_CONNECTION: usize = 64 << 20;
 /// Smaller responses are not counted: the number of clients and connections bounds them.
-pub const ANSWER_SMALL: usize = 64 << 10;
+pub const SMALL_RESPONSE_BYTES: usize = 64 << 10;
 /// Time for a client to read a response, and additional time per MiB: 64 KiB a second.
-pub const ANSWER_STALL: Duration = Duration::from_secs(60);
-pub const ANSWER_MEBIBYTE: Duration = Duration::from_secs(16);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+pub const RESPONSE_TIMEOUT_PER_MIB: Duration = Duration::from_secs(16);
 /// Longest that a client may stop reading its response while other requests wait for memory.
-pub const ANSWER_IDLE: Duration = Duration::from_secs(2);
+pub const RESPONSE_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval of the check for slow clients.
-pub const ANSWER_LOOK: Duration = Duration::from_millis(500);
+pub const RESPONSE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Keys in the first message of a range stream; later ones grow towards [`STREAM_CHUNK_BYTES`].
 pub const STREAM_FIRST_KEYS: i64 = 10;
 /// Maximum keys in a message of a range stream.
@@ -219,7 +220,7 @@ pub const AUDIT_LINES: usize = 8192;
 /// Bytes of waiting lines.
 pub const AUDIT_BYTES: usize = 16 << 20;
 /// Time between two reports of dropped lines.
-pub const AUDIT_TELL: Duration = Duration::from_secs(1);
+pub const AUDIT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Writes of one transaction listed in its line; further ones are only counted. By default a branch has at most half as many.
 pub const AUDIT_WRITES: usize = 256;
 /// Bytes of a key shown in a line.
@@ -292,7 +293,7 @@ pub const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Bytes read ahead while a database is verified from end to end.
 pub const VERIFY_READ_AHEAD: usize = 1 << 20;
 /// Rows between two progress reports of `verify`.
-pub const VERIFY_TELL: u64 = 10_000;
+pub const VERIFY_PROGRESS_ROWS: u64 = 10_000;
 /// Findings listed of one kind: further ones add nothing.
 pub const VERIFY_FINDINGS: usize = 10;
 /// Bytes shown of a key in a finding.
@@ -306,4 +307,4 @@ pub const COMPACTION_NICENESS: i32 = 5;
 pub const SLOW_APPLY: Duration = Duration::from_millis(100);
 pub const SLOW_REQUEST: Duration = Duration::from_millis(300);
 /// Slow operations logged per second.
-pub const SLOW_TOLD: u32 = 10;
+pub const SLOW_LOG_LINES: u32 = 10;

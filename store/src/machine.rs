@@ -55,8 +55,8 @@ impl StoreMachine {
         let comparison = plan.comparison.as_ref();
         let fingerprint = corruption::advance(self.fingerprint, &plan.changes, comparison, (at.index, plan.revision));
         let (batch, began) = (batch(&generation, &plan, at, fingerprint, None)?, metrics::begin());
-        self.shared.census.tell(&plan.changes);
-        self.shared.cache.tell(&plan.changes);
+        self.shared.census.record(&plan.changes);
+        self.shared.cache.record(&plan.changes);
         self.shared.writes(plan.revision);
         generation.write(batch)?;
         self.shared.metrics.wrote(began);

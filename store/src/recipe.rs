@@ -67,12 +67,12 @@ impl Session {
     async fn keep(&self) {
         loop {
             let pause = match self.store.lease_keep_alive(self.lease).await {
-                Ok(answer) if answer.ttl <= 0 => return,
+                Ok(response) if response.ttl <= 0 => return,
                 Err(StoreError::Auth(error)) => {
                     tracing::debug!(%error, lease = self.lease, "lease of a contender may not be renewed any more");
                     return;
                 }
-                Ok(answer) => Duration::from_secs(answer.ttl.unsigned_abs()) / 3,
+                Ok(response) => Duration::from_secs(response.ttl.unsigned_abs()) / 3,
                 Err(error) => {
                     tracing::debug!(%error, lease = self.lease, "lease of a contender was not renewed, will retry");
                     limits::LEASE_TICK
@@ -84,7 +84,7 @@ impl Session {
 }
 
 /// A contender for a lock or an election, identified by its key.
-pub(crate) struct Claim {
+pub(crate) struct Contender {
     session: Session,
     prefix: Bytes,
     pub key: Bytes,
@@ -94,7 +94,7 @@ pub(crate) struct Claim {
     found: Option<Bytes>,
 }
 
-impl Claim {
+impl Contender {
     /// Creates the key `NAME/LEASE`, unless it exists.
     pub async fn enter(store: &Store, name: &[u8], lease: i64, value: Bytes) -> Result<Self, StoreError> {
         let session = Session::open(store, lease).await?;
@@ -106,9 +106,9 @@ impl Claim {
             success: vec![op(Request::RequestPut(put))],
             failure: vec![op(Request::RequestRange(RangeRequest { key: key.clone(), ..RangeRequest::default() }))],
         };
-        let answer = store.txn(request, None).await?;
-        let found = if answer.succeeded { None } else { first_kv(&answer) };
-        let created = found.as_ref().map_or_else(|| revision(answer.header), |kv| kv.create_revision);
+        let response = store.txn(request, None).await?;
+        let found = if response.succeeded { None } else { first_kv(&response) };
+        let created = found.as_ref().map_or_else(|| revision(response.header), |kv| kv.create_revision);
         let found = found.map(|kv| kv.value);
         Ok(Self { session, prefix, key, created, found })
     }
@@ -147,11 +147,11 @@ impl Claim {
                 keys_only: true,
                 ..of_prefix(&self.prefix)
             };
-            let answer = self.store().range(older).await?;
-            let Some(before) = answer.kvs.first() else {
-                return Ok(answer.header);
+            let response = self.store().range(older).await?;
+            let Some(before) = response.kvs.first() else {
+                return Ok(response.header);
             };
-            wait_until_deleted(self.store(), before.key.clone(), revision(answer.header)).await?;
+            wait_until_deleted(self.store(), before.key.clone(), revision(response.header)).await?;
         }
     }
 
@@ -205,8 +205,8 @@ pub(crate) async fn proclaim(
 ) -> Result<Option<ResponseHeader>, RecipeError> {
     let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
     let success = vec![op(Request::RequestPut(put))];
-    let answer = store.txn(if_created_at(key, created, success), None).await?;
-    if answer.succeeded { Ok(answer.header) } else { Err(RecipeError::NotLeader) }
+    let response = store.txn(if_created_at(key, created, success), None).await?;
+    if response.succeeded { Ok(response.header) } else { Err(RecipeError::NotLeader) }
 }
 
 /// Deletes a contender's key, if it is still the same one.
@@ -227,8 +227,8 @@ pub(crate) async fn oldest(
         sort_target: SortTarget::Create.into(),
         ..of_prefix(&prefix(name))
     };
-    let answer = store.range(request).await?;
-    Ok((answer.header, answer.kvs.into_iter().next()))
+    let response = store.range(request).await?;
+    Ok((response.header, response.kvs.into_iter().next()))
 }
 
 /// Follows the leader of a name and its values.
@@ -330,8 +330,8 @@ fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-fn first_kv(answer: &TxnResponse) -> Option<KeyValue> {
-    match &answer.responses.first()?.response {
+fn first_kv(response: &TxnResponse) -> Option<KeyValue> {
+    match &response.responses.first()?.response {
         Some(Response::ResponseRange(range)) => range.kvs.first().cloned(),
         _ => None,
     }

@@ -14,12 +14,13 @@ use pintle_base::task;
 use pintle_proto::store_v1::StateRecord;
 use tokio::sync::{Semaphore, watch};
 
-use crate::cluster_info::About;
 use crate::apply::{Plan, Policies};
 use crate::audit::AuditLog;
 use crate::auth::{AuthState, Passwords, Tokens};
+use crate::budget::MemoryBudget;
 use crate::cache::RangeCache;
 use crate::census::Census;
+use crate::cluster_info::ClusterInfo;
 use crate::consensus::Consensus;
 use crate::corruption::Corruption;
 use crate::engine::Engine;
@@ -34,7 +35,6 @@ use crate::options::StoreOptions;
 use crate::quota::Quotas;
 use crate::quota::rates::Rates;
 use crate::readers::Readers;
-use crate::budget::Room;
 use crate::top::Top;
 use crate::version::{CLUSTER_VERSION, VERSION};
 use crate::watch::{Revision, Watches};
@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     pub engine: Arc<Engine>,
     pub watches: Arc<Watches>,
     pub leases: LeaseTimes,
-    pub about: About,
+    pub cluster_info: ClusterInfo,
     pub corruption: Corruption,
     pub metrics: Metrics,
     pub auth: ArcSwap<AuthState>,
@@ -78,7 +78,7 @@ pub(crate) struct Shared {
     pub readers: Arc<Readers>,
     pub audit: Option<AuditLog>,
     /// Memory for responses that wait to be sent.
-    pub answers: Room,
+    pub responses: MemoryBudget,
     /// Limits the snapshots that are sent at once.
     pub snapshots: Arc<Semaphore>,
 }
@@ -110,7 +110,7 @@ impl Shared {
             watches: Arc::new(Watches::new(Arc::clone(&engine), state.revision, state.compact_revision)),
             engine,
             leases: LeaseTimes::default(),
-            about: About::default(),
+            cluster_info: ClusterInfo::default(),
             corruption: Corruption::new(&state),
             metrics,
             audit,
@@ -133,7 +133,7 @@ impl Shared {
             consensus: OnceLock::new(),
             group: OnceLock::new(),
             readers,
-            answers: Room::new(limits::ANSWERS_BYTES),
+            responses: MemoryBudget::new(limits::RESPONSES_BYTES),
             snapshots: Arc::new(Semaphore::new(limits::SNAPSHOTS)),
         });
         shared.reload().map_err(failed)?;
@@ -171,7 +171,7 @@ impl Shared {
                 self.metrics.granted(record.ttl_seconds);
             }
         }
-        self.about.applied(&plan.alarms, &plan.published, &plan.expected);
+        self.cluster_info.applied(&plan.alarms, &plan.published, &plan.expected);
         if !plan.auth_rows.is_empty() {
             self.auth.store(Arc::clone(&plan.auth));
         }
@@ -199,7 +199,7 @@ impl Shared {
         self.census.reset(view.revision());
         self.cache.open();
         self.leases.load(view.leases()?);
-        self.about.load(view.alarms(), view.members()?, view.expected_voters()?);
+        self.cluster_info.load(view.alarms(), view.members()?, view.expected_voters()?);
         self.revision.store(view.revision(), Ordering::Release);
         self.writing.store(view.revision(), Ordering::Release);
         self.compacted.store(view.compacted(), Ordering::Release);

@@ -103,18 +103,18 @@ impl Store {
     pub async fn put(&self, request: PutRequest) -> Result<PutResponse, StoreError> {
         check::put(&request)?;
         self.check_space(check::PUT_COST + request.key.len() + request.value.len())?;
-        let (mut answer, revision): (PutResponse, _) =
+        let (mut response, revision): (PutResponse, _) =
             self.write(Operation::Put(Bytes::from(request.encode_to_vec())), None).await?;
-        answer.header = self.header(revision);
-        Ok(answer)
+        response.header = self.header(revision);
+        Ok(response)
     }
 
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, StoreError> {
         check::delete_range(&request)?;
-        let (mut answer, revision): (DeleteRangeResponse, _) =
+        let (mut response, revision): (DeleteRangeResponse, _) =
             self.write(Operation::DeleteRange(Bytes::from(request.encode_to_vec())), None).await?;
-        answer.header = self.header(revision);
-        Ok(answer)
+        response.header = self.header(revision);
+        Ok(response)
     }
 
     /// Compares and writes atomically. With a fence, the write is rejected in any other term (I9).
@@ -125,16 +125,16 @@ impl Store {
             return self.read_txn(request).await;
         }
         self.check_space(check::cost(&request))?;
-        let (mut answer, revision): (TxnResponse, _) =
+        let (mut response, revision): (TxnResponse, _) =
             self.write(Operation::Txn(Bytes::from(request.encode_to_vec())), fence).await?;
-        answer.header = self.header(revision);
-        Ok(answer)
+        response.header = self.header(revision);
+        Ok(response)
     }
 
     /// Rejects a write that would exceed the space quota, by the last measured size.
     pub(crate) fn check_space(&self, cost: usize) -> Result<(), StoreError> {
         let Some(quota) = self.shared.options.quota_bytes.filter(|_| cost > 0) else { return Ok(()) };
-        match self.shared.about.size().saturating_add(cost as u64) > quota {
+        match self.shared.cluster_info.size().saturating_add(cost as u64) > quota {
             true => Err(StoreError::NoSpace),
             false => Ok(()),
         }
@@ -142,7 +142,7 @@ impl Store {
 
     /// Makes history before `revision` unreadable. With `physical` it also waits until this member has removed it from disk.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, StoreError> {
-        let (mut answer, revision): (CompactionResponse, _) =
+        let (mut response, revision): (CompactionResponse, _) =
             self.write(Operation::Compact(request.revision), None).await?;
         if request.physical {
             let mut progress = self.shared.scrub.progress();
@@ -150,8 +150,8 @@ impl Store {
             // The compaction is complete even if removing history takes longer.
             let _ = clock::timeout(self.shared.options.request_timeout, done).await;
         }
-        answer.header = self.header(revision);
-        Ok(answer)
+        response.header = self.header(revision);
+        Ok(response)
     }
 
     /// Opens a watch.
@@ -280,8 +280,8 @@ impl Store {
         fence: Option<u64>,
     ) -> Result<(A, i64), StoreError> {
         match self.propose(operation, fence).await? {
-            (Outcome::Answer(answer), revision) => {
-                A::decode(answer).map(|answer| (answer, revision)).map_err(|_| StoreError::Malformed)
+            (Outcome::Answer(response), revision) => {
+                A::decode(response).map(|response| (response, revision)).map_err(|_| StoreError::Malformed)
             }
             _ => Err(StoreError::Malformed),
         }
@@ -302,14 +302,14 @@ impl Store {
     /// could apply the write twice (I6).
     pub(crate) async fn propose(&self, operation: Operation, fence: Option<u64>) -> Result<(Outcome, i64), StoreError> {
         let entry = self.audit(|| audit::describe(&operation));
-        let answer = self.propose_for_actor(operation, fence).await;
+        let response = self.propose_for_actor(operation, fence).await;
         if let Some(mut entry) = entry {
-            match &answer {
+            match &response {
                 Ok((outcome, revision)) => entry.done(*revision, Some(outcome)),
                 Err(error) => entry.failed(error),
             }
         }
-        answer
+        response
     }
 
     async fn propose_for_actor(&self, operation: Operation, fence: Option<u64>) -> Result<(Outcome, i64), StoreError> {
@@ -328,11 +328,11 @@ impl Store {
             return Err(StoreError::TooLarge);
         }
         let _pending = InFlight::new(&self.metrics().pending);
-        let answer = self.propose_until_answered(lane, command).await;
-        if answer.as_ref().is_err_and(|error| error.code() == tonic::Code::Unavailable) {
+        let response = self.propose_with_retry(lane, command).await;
+        if response.as_ref().is_err_and(|error| error.code() == tonic::Code::Unavailable) {
             self.metrics().counters.proposals_failed.inc();
         }
-        answer
+        response
     }
 
     /// The lane of an operation. Leases, membership and other small entries that keep the cluster alive never wait behind data.
@@ -357,7 +357,7 @@ impl Store {
         }
     }
 
-    async fn propose_until_answered(&self, lane: Lane, command: Bytes) -> Result<(Outcome, i64), StoreError> {
+    async fn propose_with_retry(&self, lane: Lane, command: Bytes) -> Result<(Outcome, i64), StoreError> {
         let consensus = self.shared.consensus()?;
         let deadline = clock::now() + self.shared.options.request_timeout;
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));

@@ -33,7 +33,7 @@ impl Store {
         expire_leases(self, group);
         compact_automatically(self, group);
         watch_space(self, group);
-        give_back(self, group);
+        reclaim_after_compaction(self, group);
         age_caches(self, group);
         publish(self, group);
         promote_members(self, group);
@@ -136,7 +136,7 @@ pub(crate) fn watch_space(store: &Store, group: &task::Group) {
                 reclaim(&store, &stop).await;
             }
             let size = store.shared().engine.current().size().0;
-            store.shared().about.set_size(size);
+            store.shared().cluster_info.set_size(size);
             let raised = store.alarms().contains(&Alarm { member: me, kind: NO_SPACE });
             let wanted = if raised { size >= quota / 10 * 9 } else { size > quota };
             over = wanted;
@@ -145,7 +145,11 @@ pub(crate) fn watch_space(store: &Store, group: &task::Group) {
             }
             match store.set_alarm(me, NO_SPACE, wanted).await {
                 Ok(_) if wanted => {
-                    tracing::warn!(size, quota, "space quota exceeded: raised the NOSPACE alarm, writes are rejected until space is freed")
+                    tracing::warn!(
+                        size,
+                        quota,
+                        "space quota exceeded: raised the NOSPACE alarm, writes are rejected until space is freed"
+                    )
                 }
                 Ok(_) => tracing::info!(size, quota, "below the space quota again: cleared the NOSPACE alarm"),
                 Err(error) => tracing::debug!(%error, "failed to update the NOSPACE alarm, will retry"),
@@ -156,18 +160,18 @@ pub(crate) fn watch_space(store: &Store, group: &task::Group) {
 
 /// Reclaims disk space after enough history was removed: half as much as is left, and at least [`limits::RECLAIM_ROWS`] versions. First the
 /// tables are compacted, then a new checkpoint replaces the one that still holds the old tables.
-pub(crate) fn give_back(store: &Store, group: &task::Group) {
+pub(crate) fn reclaim_after_compaction(store: &Store, group: &task::Group) {
     let (store, stop) = (store.clone(), group.token());
     group.spawn_until_stopped("store-give-back", async move {
         let mut scrubbed = store.shared().scrub.progress();
-        let mut given_back = 0;
+        let mut reclaimed = 0;
         while scrubbed.changed().await.is_ok() {
             let removed = store.shared().scrub.removed();
             let left = store.shared().engine.current().rows();
-            if removed - given_back < (left / 2).max(limits::RECLAIM_ROWS) {
+            if removed - reclaimed < (left / 2).max(limits::RECLAIM_ROWS) {
                 continue;
             }
-            given_back = removed;
+            reclaimed = removed;
             reclaim(&store, &stop).await;
             if let Ok(consensus) = store.shared().consensus() {
                 consensus.snapshot();
@@ -213,11 +217,16 @@ pub(crate) fn promote_members(store: &Store, group: &task::Group) {
             if !store.standing().leading {
                 continue;
             }
-            let about = &store.shared().about;
-            let waiting = store.members().into_iter().filter(|one| one.learner && about.is_expected_to_vote(one.id));
+            let cluster_info = &store.shared().cluster_info;
+            let waiting =
+                store.members().into_iter().filter(|one| one.learner && cluster_info.is_expected_to_vote(one.id));
             for member in waiting {
                 match store.promote(member.id).await {
-                    Ok(()) => tracing::info!(id = member.id, name = member.name, "learner has caught up and was promoted to a voter"),
+                    Ok(()) => tracing::info!(
+                        id = member.id,
+                        name = member.name,
+                        "learner has caught up and was promoted to a voter"
+                    ),
                     Err(error) => tracing::debug!(%error, id = member.id, "learner cannot be promoted yet"),
                 }
             }
@@ -329,7 +338,7 @@ pub(crate) fn publish(store: &Store, group: &task::Group) {
     }
     group.spawn_until_stopped("store-publish", async move {
         let mut leadership = store.leadership();
-        while store.shared().about.member(own.id).as_ref() != Some(&own) {
+        while store.shared().cluster_info.member(own.id).as_ref() != Some(&own) {
             if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
                 return;
             }

@@ -27,6 +27,9 @@ use crate::mvcc::record::{Row, corrupt, decode_change, encoded_size};
 use crate::mvcc::view::{Source, View, parse_attachment};
 use crate::snapshot::{RAFT_DIR, STATE_DIR};
 
+#[doc(hidden)]
+pub use crate::compat::verify::*;
+
 /// The findings, and the amount of data checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
@@ -62,14 +65,14 @@ impl Verified {
 }
 
 /// Progress callback: receives the name of the phase and the number of items checked.
-pub type Tell<'a> = dyn FnMut(&'static str, u64) + 'a;
+pub type Progress<'a> = dyn FnMut(&'static str, u64) + 'a;
 
 /// Verifies `data_dir`, which no process may be using. Blocks.
 ///
 /// # Errors
 /// There is no member. Damage is reported as a finding, not as an error.
-pub fn verify(data_dir: &Path, tell: &mut Tell<'_>) -> Result<Verified, OfflineError> {
-    tell("log entries", 0);
+pub fn verify(data_dir: &Path, progress: &mut Progress<'_>) -> Result<Verified, OfflineError> {
+    progress("log entries", 0);
     let (raft_dir, state_dir) = (data_dir.join(RAFT_DIR), data_dir.join(STATE_DIR));
     let mut log = match inspect(&raft_dir) {
         Err(OfflineError::NoMember { .. }) if state_dir.exists() => {
@@ -89,10 +92,10 @@ pub fn verify(data_dir: &Path, tell: &mut Tell<'_>) -> Result<Verified, OfflineE
         findings: std::mem::take(&mut log.findings),
         ..Verified::default()
     };
-    let membership = look_at_state(&state_dir, &log, &mut found, tell);
+    let membership = check_state(&state_dir, &log, &mut found, progress);
     found.members = log.members(&membership);
     for (id, files) in &log.snapshots {
-        if let Err(error) = look_at_snapshot(*id, files, &mut found.bytes, tell) {
+        if let Err(error) = check_snapshot(*id, files, &mut found.bytes, progress) {
             found.findings.push(Finding::damage(format!("the snapshot {}: {error}", files.display())));
         }
     }
@@ -100,7 +103,7 @@ pub fn verify(data_dir: &Path, tell: &mut Tell<'_>) -> Result<Verified, OfflineE
 }
 
 /// Checks the state, and returns the membership recorded in it.
-fn look_at_state(root: &Path, log: &Inspection, found: &mut Verified, tell: &mut Tell<'_>) -> Bytes {
+fn check_state(root: &Path, log: &Inspection, found: &mut Verified, progress: &mut Progress<'_>) -> Bytes {
     let damage = |error: &io::Error, file: &Path| Finding::damage(format!("{}: {error}", file.display()));
     let dir = match current_dir(root) {
         Ok(Some((_, dir))) if dir.exists() => dir,
@@ -119,7 +122,7 @@ fn look_at_state(root: &Path, log: &Inspection, found: &mut Verified, tell: &mut
         }
     };
     let opened = Generation::inspect(&dir, &EngineOptions::default());
-    let read = opened.and_then(|generation| read_everything(&generation, tell).map(|bytes| (generation, bytes)));
+    let read = opened.and_then(|generation| read_everything(&generation, progress).map(|bytes| (generation, bytes)));
     let generation = match read {
         Ok((generation, bytes)) => {
             found.bytes += bytes;
@@ -133,7 +136,7 @@ fn look_at_state(root: &Path, log: &Inspection, found: &mut Verified, tell: &mut
     if let Ok(Some(files)) = dbfiles::check(&dir) {
         found.findings.extend(files.unfinished.iter().map(unfinished));
     }
-    let checked = Check::begin(&generation, &dir).and_then(|check| check.run(found, tell));
+    let checked = Check::begin(&generation, &dir).and_then(|check| check.run(found, progress));
     let (applied, membership) = match checked {
         Ok(position) => position,
         Err(error) => {
@@ -147,7 +150,7 @@ fn look_at_state(root: &Path, log: &Inspection, found: &mut Verified, tell: &mut
 }
 
 /// Reads every block of every table, which checks its checksum. Returns the bytes of all rows.
-fn read_everything(generation: &Generation, tell: &mut Tell<'_>) -> io::Result<u64> {
+fn read_everything(generation: &Generation, progress: &mut Progress<'_>) -> io::Result<u64> {
     let (mut rows, mut bytes) = (0, 0);
     for name in FAMILIES {
         let mut options = ReadOptions::default();
@@ -159,8 +162,8 @@ fn read_everything(generation: &Generation, tell: &mut Tell<'_>) -> io::Result<u
         iterator.seek_to_first();
         while let Some((key, value)) = iterator.item() {
             (rows, bytes) = (rows + 1, bytes + (key.len() + value.len()) as u64);
-            if rows % limits::VERIFY_TELL == 0 {
-                tell("rows with their checksums", rows);
+            if rows % limits::VERIFY_PROGRESS_ROWS == 0 {
+                progress("rows with their checksums", rows);
             }
             iterator.next();
         }
@@ -170,9 +173,9 @@ fn read_everything(generation: &Generation, tell: &mut Tell<'_>) -> io::Result<u
 }
 
 /// Checks a snapshot, which is a state of its own and must end at the entry that its name says.
-fn look_at_snapshot(id: LogId, files: &Path, bytes: &mut u64, tell: &mut Tell<'_>) -> io::Result<()> {
+fn check_snapshot(id: LogId, files: &Path, bytes: &mut u64, progress: &mut Progress<'_>) -> io::Result<()> {
     let generation = Generation::inspect(files, &EngineOptions::default())?;
-    *bytes += read_everything(&generation, tell)?;
+    *bytes += read_everything(&generation, progress)?;
     let state = generation.state()?;
     let ends = LogId { term: state.applied_term, index: state.applied_index };
     if !state.has_applied || ends != id {
@@ -204,32 +207,32 @@ impl<'a> Check<'a> {
     }
 
     /// Adds a finding, up to a bound per kind.
-    fn say(&mut self, what: impl FnOnce() -> String) {
+    fn add_finding(&mut self, what: impl FnOnce() -> String) {
         if self.findings.len() < limits::VERIFY_FINDINGS {
             self.findings.push(Finding::damage(format!("{}: {}", self.dir.display(), what())));
         }
     }
 
     /// Runs all checks. Returns the last applied entry and the membership recorded in the state.
-    fn run(mut self, found: &mut Verified, tell: &mut Tell<'_>) -> io::Result<(Option<LogId>, Bytes)> {
+    fn run(mut self, found: &mut Verified, progress: &mut Progress<'_>) -> io::Result<(Option<LogId>, Bytes)> {
         let state = self.view.state.clone();
         (found.revision, found.compact_revision) = (state.revision, state.compact_revision);
         self.counters()?;
-        found.changes = self.changes(tell)?;
+        found.changes = self.changes(progress)?;
         self.view.quotas()?;
         let leases: BTreeMap<i64, LeaseRecord> = self.view.leases()?.into_iter().collect();
         found.leases = leases.len() as u64;
-        let (versions, keys, leased) = self.versions(&leases, tell)?;
+        let (versions, keys, leased) = self.versions(&leases, progress)?;
         found.keys = keys;
         if i64::try_from(keys) != Ok(state.keys) {
-            self.say(|| format!("{keys} keys live, but {} were counted", state.keys));
+            self.add_finding(|| format!("{keys} keys live, but {} were counted", state.keys));
         }
         if versions != found.changes {
             let changes = found.changes;
-            self.say(|| format!("it holds {versions} versions of keys, but {changes} changes"));
+            self.add_finding(|| format!("it holds {versions} versions of keys, but {changes} changes"));
         }
         self.leases(&leases, leased)?;
-        tell("hash", 0);
+        progress("hash", 0);
         found.hash = Some(hash::hash_kv(&self.view, state.revision, |_| ControlFlow::Continue(()))?);
         let membership = self.view.meta(MEMBERSHIP_KEY)?.map(Bytes::from).unwrap_or_default();
         found.findings.append(&mut self.findings);
@@ -240,12 +243,14 @@ impl<'a> Check<'a> {
     fn counters(&mut self) -> io::Result<()> {
         let (revision, compacted) = (self.view.revision(), self.view.compacted());
         if revision < 1 || !(0..=revision).contains(&compacted) {
-            self.say(|| format!("revision {revision} and compact revision {compacted} cannot be"));
+            self.add_finding(|| format!("revision {revision} and compact revision {compacted} cannot be"));
         }
         if let Some(raw) = self.view.meta(SCRUBBED_KEY)? {
             let scrubbed = raw.try_into().map(i64::from_be_bytes).map_err(|_| corrupt("scrub progress"))?;
             if scrubbed > compacted {
-                self.say(|| format!("history was removed up to {scrubbed}, but compacted only up to {compacted}"));
+                self.add_finding(|| {
+                    format!("history was removed up to {scrubbed}, but compacted only up to {compacted}")
+                });
             }
         }
         // Decodes each as the next start does.
@@ -256,7 +261,7 @@ impl<'a> Check<'a> {
     }
 
     /// Checks that each change has its version. Returns the number of changes.
-    fn changes(&mut self, tell: &mut Tell<'_>) -> io::Result<u64> {
+    fn changes(&mut self, progress: &mut Progress<'_>) -> io::Result<u64> {
         let mut problems = Vec::new();
         let (mut count, mut last) = (0, (0, -1));
         let mut iterator = self.view.changes(0)?;
@@ -279,20 +284,24 @@ impl<'a> Check<'a> {
                 }
             }
             (count, last) = (count + 1, (main, sub));
-            if count % limits::VERIFY_TELL == 0 {
-                tell("changes", count);
+            if count % limits::VERIFY_PROGRESS_ROWS == 0 {
+                progress("changes", count);
             }
             iterator.next();
         }
         iterator.status().map_err(io::Error::other)?;
         drop(iterator);
-        problems.into_iter().for_each(|problem| self.say(|| problem));
+        problems.into_iter().for_each(|problem| self.add_finding(|| problem));
         Ok(count)
     }
 
     /// Checks that the versions of each key follow each other. Returns the number of versions, of live keys, and of live keys with an
     /// existing lease.
-    fn versions(&mut self, leases: &BTreeMap<i64, LeaseRecord>, tell: &mut Tell<'_>) -> io::Result<(u64, u64, u64)> {
+    fn versions(
+        &mut self,
+        leases: &BTreeMap<i64, LeaseRecord>,
+        progress: &mut Progress<'_>,
+    ) -> io::Result<(u64, u64, u64)> {
         let (revision, compacted) = (self.view.revision(), self.view.compacted());
         let view = Rc::clone(&self.view);
         let mut iterator = view.every_version(&[])?;
@@ -311,13 +320,15 @@ impl<'a> Check<'a> {
             let bounds = modified <= revision && (!row.live || (1..=modified).contains(&row.created));
             let follows = newer.is_none_or(|newer| newer.modified <= compacted || newer.follows(&row));
             if !bounds || !follows || (row.live && row.version < 1) {
-                self.say(|| format!("the version {modified} of the key {} does not fit the others", shown(&own)));
+                self.add_finding(|| {
+                    format!("the version {modified} of the key {} does not fit the others", shown(&own))
+                });
             }
             newer = Some(Newer { modified, live: row.live, created: row.created, version: row.version });
             std::mem::swap(&mut own, &mut before);
             versions += 1;
-            if versions % limits::VERIFY_TELL == 0 {
-                tell("versions of keys", versions);
+            if versions % limits::VERIFY_PROGRESS_ROWS == 0 {
+                progress("versions of keys", versions);
             }
             iterator.next();
         }
@@ -330,7 +341,7 @@ impl<'a> Check<'a> {
     fn oldest(&mut self, oldest: Option<Newer>, own: &[u8], compacted: i64) {
         let Some(oldest) = oldest.filter(|oldest| oldest.modified > compacted) else { return };
         if !oldest.live || oldest.version != 1 || oldest.created != oldest.modified {
-            self.say(|| format!("versions of the key {} before {} are missing", shown(own), oldest.modified));
+            self.add_finding(|| format!("versions of the key {} before {} are missing", shown(own), oldest.modified));
         }
     }
 
@@ -338,7 +349,7 @@ impl<'a> Check<'a> {
     fn leases(&mut self, leases: &BTreeMap<i64, LeaseRecord>, leased: u64) -> io::Result<()> {
         let stamp = self.view.lease_stamp();
         if let Some((id, _)) = leases.iter().find(|(_, lease)| lease.stamp > stamp) {
-            self.say(|| format!("the lease {id:x} is newer than the newest"));
+            self.add_finding(|| format!("the lease {id:x} is newer than the newest"));
         }
         let mut iterator = self.generation.db().raw_iterator_cf(self.generation.family(LEASE)?);
         iterator.seek_to_first();
@@ -357,9 +368,9 @@ impl<'a> Check<'a> {
         iterator.status().map_err(io::Error::other)?;
         drop(iterator);
         let missing = attached < leased;
-        wrong.into_iter().for_each(|wrong| self.say(|| wrong));
+        wrong.into_iter().for_each(|wrong| self.add_finding(|| wrong));
         if missing {
-            self.say(|| format!("{leased} keys name a lease, but only {attached} are attached to theirs"));
+            self.add_finding(|| format!("{leased} keys name a lease, but only {attached} are attached to theirs"));
         }
         Ok(())
     }

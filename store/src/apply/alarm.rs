@@ -62,25 +62,25 @@ fn puts(request: &TxnRequest) -> bool {
 pub(super) fn set(overlay: &mut Overlay<'_>, set: &SetAlarm) -> Outcome {
     let alarm = set.alarm.unwrap_or_default();
     let known = AlarmType::try_from(alarm.kind).is_ok_and(|kind| kind != AlarmType::None);
-    let place = overlay.alarms().binary_search_by_key(&order(&alarm), order);
-    let named = match (set.active, place) {
+    let index = overlay.alarms().binary_search_by_key(&order(&alarm), order);
+    let named = match (set.active, index) {
         _ if !known => false,
         (true, Ok(_)) => true,
-        (true, Err(place)) => {
-            overlay.change_alarms(|alarms| alarms.insert(place, alarm));
+        (true, Err(index)) => {
+            overlay.change_alarms(|alarms| alarms.insert(index, alarm));
             true
         }
-        (false, Ok(place)) => {
+        (false, Ok(index)) => {
             overlay.change_alarms(|alarms| {
-                alarms.remove(place);
+                alarms.remove(index);
             });
             true
         }
         (false, Err(_)) => false,
     };
     let alarms = if named { vec![member(&alarm)] } else { Vec::new() };
-    let answer = AlarmResponse { header: header(overlay.revision()), alarms };
-    Outcome::Answer(Bytes::from(answer.encode_to_vec()))
+    let response = AlarmResponse { header: header(overlay.revision()), alarms };
+    Outcome::Answer(Bytes::from(response.encode_to_vec()))
 }
 
 fn order(alarm: &Alarm) -> (i32, u64) {

@@ -76,7 +76,7 @@ pub(crate) struct Policies {
 }
 
 /// Called after each command with its name and whether it succeeded. Compacting what is compacted already counts as success, as in etcd.
-pub(crate) type Tell<'a> = dyn FnMut(&'static str, bool) + 'a;
+pub(crate) type OnApplied<'a> = dyn FnMut(&'static str, bool) + 'a;
 
 /// Plans every command of one entry of `term`, each on top of those before it.
 pub(crate) fn apply(
@@ -84,7 +84,7 @@ pub(crate) fn apply(
     policies: Policies,
     term: u64,
     commands: &[Bytes],
-    tell: &mut Tell<'_>,
+    on_applied: &mut OnApplied<'_>,
 ) -> io::Result<Plan> {
     let mut overlay = Overlay::new(base, policies.auth, policies.quotas);
     let mut replies = Vec::with_capacity(commands.len());
@@ -93,7 +93,7 @@ pub(crate) fn apply(
         let command = Command::decode(command.clone()).unwrap_or_default(); // a command without an operation is rejected
         let name = command.operation.as_ref().map_or("unknown", operation::name);
         let outcome = run(&mut overlay, term, command)?;
-        tell(name, outcome.as_ref().err().is_none_or(|refusal| refusal.reason == Reason::Compacted));
+        on_applied(name, outcome.as_ref().err().is_none_or(|refusal| refusal.reason == Reason::Compacted));
         let outcome = outcome.unwrap_or_else(|refusal| Outcome::Failure(refusal.into()));
         let reply = Reply { revision: overlay.revision(), outcome: Some(outcome) };
         replies.push(Bytes::from(reply.encode_to_vec()));
@@ -107,7 +107,7 @@ fn run(overlay: &mut Overlay<'_>, term: u64, command: Command) -> Applied<Outcom
     }
     let Some(operation) = command.operation else { return Ok(Err(Reason::Malformed.into())) };
     if let Some(caller) = &command.caller
-        && let Err(refused) = auth::access::judge(overlay.auth(), caller, &operation, overlay)?
+        && let Err(refused) = auth::access::authorize(overlay.auth(), caller, &operation, overlay)?
     {
         return Ok(Err(refused.0.into()));
     }
@@ -164,13 +164,13 @@ fn change_auth(overlay: &mut Overlay<'_>, change: &AuthChange) -> Result<Outcome
 
 fn decoded<Q: Message + Default, A: Message>(raw: Bytes, run: impl FnOnce(Q) -> Applied<A>) -> Applied<Outcome> {
     match Q::decode(raw) {
-        Ok(request) => answered(run(request)?),
+        Ok(request) => encode_outcome(run(request)?),
         Err(_) => Ok(Err(Reason::Malformed.into())),
     }
 }
 
-fn answered<A: Message>(outcome: Result<A, Refusal>) -> Applied<Outcome> {
-    Ok(outcome.map(|answer| Outcome::Answer(Bytes::from(answer.encode_to_vec()))))
+fn encode_outcome<A: Message>(outcome: Result<A, Refusal>) -> Applied<Outcome> {
+    Ok(outcome.map(|response| Outcome::Answer(Bytes::from(response.encode_to_vec()))))
 }
 
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
@@ -225,7 +225,7 @@ fn delete_range(overlay: &mut Overlay<'_>, request: &DeleteRangeRequest) -> Appl
 }
 
 fn do_delete_range(overlay: &mut Overlay<'_>, request: &DeleteRangeRequest) -> io::Result<DeleteRangeResponse> {
-    let found = overlay.living(&Interval::new(&request.key, &request.range_end))?;
+    let found = overlay.live_keys(&Interval::new(&request.key, &request.range_end))?;
     let deleted = i64::try_from(found.len()).unwrap_or(i64::MAX);
     for kv in &found {
         overlay.delete(kv.clone());
@@ -244,7 +244,7 @@ fn compact(overlay: &mut Overlay<'_>, revision: i64) -> Applied<Outcome> {
         return Ok(Err(Reason::FutureRevision.into()));
     }
     overlay.compact(revision);
-    answered(Ok(CompactionResponse { header: header(overlay.revision()) }))
+    encode_outcome(Ok(CompactionResponse { header: header(overlay.revision()) }))
 }
 
 fn lease_grant(overlay: &mut Overlay<'_>, grant: LeaseGrant) -> Applied<Outcome> {
@@ -259,7 +259,7 @@ fn lease_grant(overlay: &mut Overlay<'_>, grant: LeaseGrant) -> Applied<Outcome>
     }
     overlay.set_lease(grant.id, grant.ttl_seconds);
     let (id, ttl) = (grant.id, grant.ttl_seconds);
-    answered(Ok(LeaseGrantResponse { header: header(overlay.revision()), id, ttl, error: String::new() }))
+    encode_outcome(Ok(LeaseGrantResponse { header: header(overlay.revision()), id, ttl, error: String::new() }))
 }
 
 fn lease_revoke(overlay: &mut Overlay<'_>, id: i64) -> Applied<Outcome> {
@@ -267,7 +267,7 @@ fn lease_revoke(overlay: &mut Overlay<'_>, id: i64) -> Applied<Outcome> {
         return Ok(Err(Reason::LeaseNotFound.into()));
     }
     end_lease(overlay, id)?;
-    answered(Ok(LeaseRevokeResponse { header: header(overlay.revision()) }))
+    encode_outcome(Ok(LeaseRevokeResponse { header: header(overlay.revision()) }))
 }
 
 /// Revokes a lease that the leader found expired, unless it was renewed or granted again since. Both change its stamp,
@@ -276,7 +276,7 @@ fn lease_expire(overlay: &mut Overlay<'_>, expire: LeaseExpire) -> Applied<Outco
     match overlay.lease(expire.id)? {
         Some(LeaseRecord { stamp, .. }) if stamp == expire.stamp => {
             end_lease(overlay, expire.id)?;
-            answered(Ok(LeaseRevokeResponse { header: header(overlay.revision()) }))
+            encode_outcome(Ok(LeaseRevokeResponse { header: header(overlay.revision()) }))
         }
         _ => Ok(Err(Reason::LeaseNotFound.into())),
     }

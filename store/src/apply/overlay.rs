@@ -183,7 +183,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Live keys of `interval`, in key order.
-    pub fn living(&self, interval: &Interval) -> io::Result<Vec<KeyValue>> {
+    pub fn live_keys(&self, interval: &Interval) -> io::Result<Vec<KeyValue>> {
         let mut found = Vec::new();
         self.scan(interval, i64::MAX, &mut |row| {
             found.push(row.to_kv());

@@ -39,10 +39,10 @@ impl Description {
     pub fn add_outcome(&mut self, outcome: Option<&Outcome>) {
         let (name, value) = match (&*self.method, outcome) {
             ("Txn", Some(Outcome::Answer(raw))) => {
-                ("succeeded", TxnResponse::decode(raw.clone()).is_ok_and(|answer| answer.succeeded).into())
+                ("succeeded", TxnResponse::decode(raw.clone()).is_ok_and(|response| response.succeeded).into())
             }
             ("DeleteRange", Some(Outcome::Answer(raw))) => {
-                ("deleted", DeleteRangeResponse::decode(raw.clone()).map_or(0, |answer| answer.deleted).into())
+                ("deleted", DeleteRangeResponse::decode(raw.clone()).map_or(0, |response| response.deleted).into())
             }
             _ => return,
         };
@@ -67,8 +67,8 @@ pub(crate) fn describe(operation: &Operation) -> Option<Description> {
             described("DeleteRange", json!({ "writes": [delete(&request)] }))
         }
         Operation::Txn(raw) => {
-            let mut room = limits::AUDIT_WRITES;
-            described("Txn", txn(&TxnRequest::decode(raw.clone()).unwrap_or_default(), &mut room))
+            let mut budget = limits::AUDIT_WRITES;
+            described("Txn", txn(&TxnRequest::decode(raw.clone()).unwrap_or_default(), &mut budget))
         }
         Operation::Compact(revision) => described("Compact", json!({ "compact_revision": revision })),
         Operation::LeaseGrant(grant) => {
@@ -159,22 +159,22 @@ fn delete(request: &DeleteRangeRequest) -> Value {
     json!({ "delete": range(&request.key, &request.range_end) })
 }
 
-/// Describes the writes of both branches; the reply says which one was taken. Writes beyond `room` are only counted.
-fn txn(request: &TxnRequest, room: &mut usize) -> Value {
+/// Describes the writes of both branches; the reply says which one was taken. Writes beyond `budget` are only counted.
+fn txn(request: &TxnRequest, budget: &mut usize) -> Value {
     let mut branch = |operations: &[RequestOp]| -> Vec<Value> {
         let (mut shown, mut more) = (Vec::new(), 0);
         for operation in operations {
             let write = match &operation.request {
                 Some(Request::RequestRange(_)) | None => continue,
-                Some(_) if *room == 0 => {
+                Some(_) if *budget == 0 => {
                     more += 1;
                     continue;
                 }
                 Some(Request::RequestPut(request)) => put(request),
                 Some(Request::RequestDeleteRange(request)) => delete(request),
-                Some(Request::RequestTxn(nested)) => json!({ "txn": txn(nested, room) }),
+                Some(Request::RequestTxn(nested)) => json!({ "txn": txn(nested, budget) }),
             };
-            *room = room.saturating_sub(1);
+            *budget = budget.saturating_sub(1);
             shown.push(write);
         }
         if more > 0 {

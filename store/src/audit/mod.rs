@@ -49,7 +49,7 @@ struct State {
     /// Bytes in the queue.
     bytes: AtomicUsize,
     /// Dropped lines that the log does not mention yet.
-    untold: AtomicU64,
+    unreported: AtomicU64,
     dropped: IntCounter,
 }
 
@@ -61,8 +61,8 @@ impl AuditLog {
 
     fn with(sink: impl Sink + Send + 'static, dropped: IntCounter) -> io::Result<Self> {
         let (queue, lines) = sync_channel(limits::AUDIT_LINES);
-        let state = Arc::new(State { bytes: AtomicUsize::new(0), untold: AtomicU64::new(0), dropped });
-        let writer = Writer { lines, state: Arc::clone(&state), sink, told: None, failing: false };
+        let state = Arc::new(State { bytes: AtomicUsize::new(0), unreported: AtomicU64::new(0), dropped });
+        let writer = Writer { lines, state: Arc::clone(&state), sink, reported_at: None, failing: false };
         let thread = std::thread::Builder::new().name("store-audit".to_owned()).spawn(move || writer.run())?;
         Ok(Self { queue: Some(queue), state, thread: Some(thread) })
     }
@@ -72,7 +72,7 @@ impl AuditLog {
         AuditLine { log: self, actor, peer, description, revision: None, code: None, error: None }
     }
 
-    fn hand_in(&self, line: String) {
+    fn enqueue(&self, line: String) {
         let bytes = line.len();
         let before = self.state.bytes.fetch_add(bytes, Ordering::Relaxed);
         let taken =
@@ -87,7 +87,7 @@ impl AuditLog {
 impl State {
     fn lost(&self, lines: u64) {
         self.dropped.inc_by(lines);
-        self.untold.fetch_add(lines, Ordering::Relaxed);
+        self.unreported.fetch_add(lines, Ordering::Relaxed);
     }
 }
 
@@ -143,7 +143,7 @@ impl Drop for AuditLine<'_> {
         if let Some(error) = self.error.take() {
             line.insert("error".to_owned(), error.into());
         }
-        self.log.hand_in(format!("{}\n", Value::Object(line)));
+        self.log.enqueue(format!("{}\n", Value::Object(line)));
     }
 }
 
@@ -158,14 +158,14 @@ struct Writer<S> {
     state: Arc<State>,
     sink: S,
     /// When dropped lines were last mentioned.
-    told: Option<Instant>,
+    reported_at: Option<Instant>,
     failing: bool,
 }
 
 impl<S: Sink> Writer<S> {
     fn run(mut self) {
         loop {
-            match self.lines.recv_timeout(limits::AUDIT_TELL) {
+            match self.lines.recv_timeout(limits::AUDIT_REPORT_INTERVAL) {
                 Ok(line) => self.write(&line),
                 Err(RecvTimeoutError::Timeout) => (),
                 Err(RecvTimeoutError::Disconnected) => break,
@@ -173,11 +173,11 @@ impl<S: Sink> Writer<S> {
             while let Ok(line) = self.lines.try_recv() {
                 self.write(&line);
             }
-            if self.told.is_none_or(|told| told.elapsed() >= limits::AUDIT_TELL) {
-                self.tell_dropped();
+            if self.reported_at.is_none_or(|reported_at| reported_at.elapsed() >= limits::AUDIT_REPORT_INTERVAL) {
+                self.report_dropped();
             }
         }
-        self.tell_dropped();
+        self.report_dropped();
     }
 
     fn write(&mut self, line: &str) {
@@ -194,17 +194,17 @@ impl<S: Sink> Writer<S> {
         }
     }
 
-    fn tell_dropped(&mut self) {
-        let dropped = self.state.untold.swap(0, Ordering::Relaxed);
+    fn report_dropped(&mut self) {
+        let dropped = self.state.unreported.swap(0, Ordering::Relaxed);
         if dropped == 0 {
             return;
         }
-        self.told = Some(clock::now());
+        self.reported_at = Some(clock::now());
         tracing::warn!(dropped, "lines of the audit log were dropped");
         let line = json!({ "time": time(), "dropped": dropped });
         if self.sink.write(format!("{line}\n").as_bytes()).is_err() {
             // The count is written as soon as the file is writable again.
-            self.state.untold.fetch_add(dropped, Ordering::Relaxed);
+            self.state.unreported.fetch_add(dropped, Ordering::Relaxed);
         }
     }
 }

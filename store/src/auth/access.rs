@@ -17,7 +17,7 @@ use crate::mvcc::key::Interval;
 use crate::mvcc::view::Source;
 
 /// An authorization decision inside an I/O result, because the check reads the keys of a lease.
-type Verdict = io::Result<Result<(), AuthError>>;
+type Decision = io::Result<Result<(), AuthError>>;
 
 /// One access that a request needs.
 enum Access {
@@ -29,7 +29,7 @@ enum Access {
 
 /// Authorizes a command before it is applied. A command that cannot be decoded passes, and is rejected later as
 /// malformed.
-pub(crate) fn judge(state: &AuthState, caller: &Caller, operation: &Operation, source: &dyn Source) -> Verdict {
+pub(crate) fn authorize(state: &AuthState, caller: &Caller, operation: &Operation, source: &dyn Source) -> Decision {
     if !state.enabled {
         return Ok(Ok(()));
     }
@@ -78,12 +78,12 @@ pub(crate) fn is_of_nothing(request: &TxnRequest) -> bool {
 }
 
 /// Authorizes a range request.
-pub(crate) fn judge_range(grant: &Grant, request: &RangeRequest) -> Result<(), AuthError> {
+pub(crate) fn authorize_range(grant: &Grant, request: &RangeRequest) -> Result<(), AuthError> {
     grant.read(&Interval::new(&request.key, &request.range_end))
 }
 
 /// Authorizes a read-only transaction, which bypasses the log. It writes nothing, so leases do not matter.
-pub(crate) fn judge_read_txn(grant: &Grant, request: &TxnRequest) -> Result<(), AuthError> {
+pub(crate) fn authorize_read_txn(grant: &Grant, request: &TxnRequest) -> Result<(), AuthError> {
     let mut all = Vec::new();
     txn(request, &mut all);
     all.iter().try_for_each(|access| match access {
@@ -93,12 +93,12 @@ pub(crate) fn judge_read_txn(grant: &Grant, request: &TxnRequest) -> Result<(), 
     })
 }
 
-fn allowed(grant: &Grant, all: &[Access], source: &dyn Source) -> Verdict {
+fn allowed(grant: &Grant, all: &[Access], source: &dyn Source) -> Decision {
     if grant.administer().is_ok() {
         return Ok(Ok(())); // administrators may do everything: their requests need no visit
     }
     for access in all {
-        let verdict = match access {
+        let decision = match access {
             Access::Read(interval) => grant.read(interval),
             Access::Write(interval) => grant.write(interval),
             Access::WriteLease(id) => {
@@ -106,8 +106,8 @@ fn allowed(grant: &Grant, all: &[Access], source: &dyn Source) -> Verdict {
                 keys.try_for_each(|key| grant.write(&Interval::Key(key)))
             }
         };
-        if verdict.is_err() {
-            return Ok(verdict);
+        if decision.is_err() {
+            return Ok(decision);
         }
     }
     Ok(Ok(()))

@@ -66,10 +66,10 @@ impl FromIterator<Interval> for IntervalSet {
 impl IntervalSet {
     /// Whether every key that can lie in `interval` is in the set. An empty interval is never covered.
     pub fn covers(&self, interval: &Interval) -> bool {
-        let Some(asked) = Span::of(interval) else { return false };
-        let after = self.spans.partition_point(|span| span.start <= asked.start);
+        let Some(requested) = Span::of(interval) else { return false };
+        let after = self.spans.partition_point(|span| span.start <= requested.start);
         let Some(span) = after.checked_sub(1).and_then(|at| self.spans.get(at)) else { return false };
-        asked.ends_within(span)
+        requested.ends_within(span)
     }
 }
 
@@ -111,14 +111,14 @@ mod tests {
         #[test]
         fn covered_is_exactly_what_lies_in_some_interval(
             granted in proptest::collection::vec(interval(), 0..6),
-            asked in interval(),
+            requested in interval(),
         ) {
             let set: IntervalSet = granted.iter().cloned().collect();
-            let within = keys().iter().filter(|key| asked.contains(key)).all(|key| granted.iter().any(|one| one.contains(key)));
-            let covered = set.covers(&asked);
-            prop_assert!(!covered || within, "{granted:?} does not hold all of {asked:?}");
+            let within = keys().iter().filter(|key| requested.contains(key)).all(|key| granted.iter().any(|one| one.contains(key)));
+            let covered = set.covers(&requested);
+            prop_assert!(!covered || within, "{granted:?} does not hold all of {requested:?}");
             // An interval without keys is rejected. So may be one that ends between two keys of the sample.
-            if let Interval::Key(_) = asked {
+            if let Interval::Key(_) = requested {
                 prop_assert_eq!(covered, within);
             }
         }

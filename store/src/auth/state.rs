@@ -240,8 +240,8 @@ impl AuthState {
         if request.role != ROOT && !self.roles.contains_key(&request.role) {
             return Err(AuthFailure::RoleNotFound);
         }
-        let Err(place) = record.roles.binary_search(&request.role) else { return Ok(Rows::new()) };
-        record.roles.insert(place, request.role.clone());
+        let Err(index) = record.roles.binary_search(&request.role) else { return Ok(Rows::new()) };
+        record.roles.insert(index, request.role.clone());
         self.set_user(&request.user, record);
         Ok(self.changed(&[&request.user], &[]))
     }
@@ -251,8 +251,8 @@ impl AuthState {
             return Err(AuthFailure::InvalidChange);
         }
         let mut record = self.user(&request.name).ok_or(AuthFailure::UserNotFound)?.clone();
-        let place = record.roles.binary_search(&request.role).map_err(|_| AuthFailure::RoleNotGranted)?;
-        record.roles.remove(place);
+        let index = record.roles.binary_search(&request.role).map_err(|_| AuthFailure::RoleNotGranted)?;
+        record.roles.remove(index);
         self.set_user(&request.name, record);
         Ok(self.changed(&[&request.name], &[]))
     }
@@ -296,8 +296,8 @@ impl AuthState {
         let mut role = self.role(name).ok_or(AuthFailure::RoleNotFound)?.clone();
         let order = |permission: &Permission| (permission.key.clone(), permission.range_end.clone());
         match role.key_permission.binary_search_by_key(&order(&permission), order) {
-            Ok(place) => role.key_permission[place] = permission,
-            Err(place) => role.key_permission.insert(place, permission),
+            Ok(index) => role.key_permission[index] = permission,
+            Err(index) => role.key_permission.insert(index, permission),
         }
         self.set_role(name, role);
         Ok(self.changed(&[], &[name]))
@@ -308,8 +308,8 @@ impl AuthState {
         let mut role = self.role(name).ok_or(AuthFailure::RoleNotFound)?.clone();
         let named =
             |permission: &Permission| permission.key == request.key && permission.range_end == request.range_end;
-        let place = role.key_permission.iter().position(named).ok_or(AuthFailure::PermissionNotGranted)?;
-        role.key_permission.remove(place);
+        let index = role.key_permission.iter().position(named).ok_or(AuthFailure::PermissionNotGranted)?;
+        role.key_permission.remove(index);
         self.set_role(name, role);
         Ok(self.changed(&[], &[name]))
     }

@@ -82,7 +82,7 @@ impl Meta {
 
 /// Writes valid magic numbers and checksums into both meta pages, which a fuzzer would not find.
 #[cfg(any(test, debug_assertions))]
-pub(crate) fn mend(raw: &mut [u8]) {
+pub(crate) fn repair(raw: &mut [u8]) {
     for at in [0, super::format::PAGE] {
         let Some(page) = raw.get_mut(at..at + HEADER + META) else { continue };
         page[8..10].copy_from_slice(&KIND_META.to_le_bytes());

@@ -25,7 +25,7 @@ pub use read::{Bolt, BoltError};
 pub use write::Emitter;
 
 #[cfg(any(test, debug_assertions))]
-pub(crate) use meta::mend as mend_metas;
+pub(crate) use meta::repair as repair_metas;
 
 #[cfg(test)]
 mod tests;

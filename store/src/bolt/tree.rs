@@ -85,9 +85,9 @@ impl<K: Key> Tree<K> {
     /// Whether the open leaf ends before an item of `next` bytes. Without this rule, items of about one page each would leave half of the
     /// file empty.
     fn is_full(&self, next: usize) -> bool {
-        let room = usize::try_from(span(self.leaf_bytes)).unwrap_or(usize::MAX).saturating_mul(PAGE);
-        let (empty, after) = (room.saturating_sub(self.leaf_bytes), self.leaf_bytes.saturating_add(next));
-        after > room && (empty <= room / LEAF_EMPTY || span(after) > LEAF_PAGES)
+        let capacity = usize::try_from(span(self.leaf_bytes)).unwrap_or(usize::MAX).saturating_mul(PAGE);
+        let (empty, after) = (capacity.saturating_sub(self.leaf_bytes), self.leaf_bytes.saturating_add(next));
+        after > capacity && (empty <= capacity / LEAF_EMPTY || span(after) > LEAF_PAGES)
     }
 
     /// Completes the tree and returns its root page; `None` if there were no items.

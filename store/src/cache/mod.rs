@@ -42,8 +42,8 @@ struct Sizes {
     changes: usize,
     changes_most: usize,
     /// Number and bytes of recent changes kept for reads under way.
-    told: usize,
-    told_bytes: usize,
+    recent: usize,
+    recent_bytes: usize,
 }
 
 struct Inner {
@@ -52,9 +52,9 @@ struct Inner {
     bytes: usize,
     /// Recent changes: all since the oldest running read began, and at least the latest batch, which may not be written
     /// yet.
-    told: VecDeque<Changed>,
-    told_bytes: usize,
-    /// Sequence numbers of the first change in `told`, and of the first change of the latest batch.
+    recent: VecDeque<Changed>,
+    recent_bytes: usize,
+    /// Sequence numbers of the first change in `recent`, and of the first change of the latest batch.
     first: u64,
     last: u64,
     /// Reads under way, by the number of the first change that each may miss.
@@ -82,8 +82,8 @@ impl RangeCache {
             part_bytes: limits::CACHED_PART_BYTES,
             changes: limits::CACHED_PART_CHANGES,
             changes_most: limits::CACHED_PART_CHANGES_MOST,
-            told: limits::CACHE_TOLD,
-            told_bytes: limits::CACHE_TOLD_BYTES,
+            recent: limits::CACHE_RECENT_CHANGES,
+            recent_bytes: limits::CACHE_RECENT_BYTES,
         })
     }
 
@@ -91,8 +91,8 @@ impl RangeCache {
         let inner = Inner {
             parts: BTreeMap::new(),
             bytes: 0,
-            told: VecDeque::new(),
-            told_bytes: 0,
+            recent: VecDeque::new(),
+            recent_bytes: 0,
             first: 0,
             last: 0,
             reading: BTreeMap::new(),
@@ -109,10 +109,10 @@ impl RangeCache {
         let mut inner = self.inner.lock();
         inner.parts.clear();
         inner.bytes = 0;
-        inner.first += inner.told.len() as u64;
+        inner.first += inner.recent.len() as u64;
         inner.last = inner.first;
-        inner.told.clear();
-        inner.told_bytes = 0;
+        inner.recent.clear();
+        inner.recent_bytes = 0;
         inner.epoch = None;
     }
 
@@ -125,14 +125,14 @@ impl RangeCache {
 
     /// Records changes that are about to be written, before any reader can see them. All earlier batches are written by
     /// now.
-    pub fn tell(&self, changes: &[Change]) {
+    pub fn record(&self, changes: &[Change]) {
         let mut inner = self.inner.lock();
-        inner.last = inner.first + inner.told.len() as u64;
+        inner.last = inner.first + inner.recent.len() as u64;
         for change in changes {
             let changed = Changed { key: change.key.clone(), version: change.version.clone() };
             inner.change(&changed, self.sizes, |_| true);
-            inner.told_bytes += changed.bytes();
-            inner.told.push_back(changed);
+            inner.recent_bytes += changed.bytes();
+            inner.recent.push_back(changed);
         }
         inner.trim(self.sizes);
         inner.shrink(self.sizes);
@@ -163,11 +163,11 @@ impl Inner {
     fn trim(&mut self, sizes: Sizes) {
         let needed = self.reading.keys().next().map_or(self.last, |first| self.last.min(*first));
         while self.first < self.last {
-            if self.first >= needed && self.told.len() <= sizes.told && self.told_bytes <= sizes.told_bytes {
+            if self.first >= needed && self.recent.len() <= sizes.recent && self.recent_bytes <= sizes.recent_bytes {
                 break;
             }
-            let Some(changed) = self.told.pop_front() else { break };
-            self.told_bytes -= changed.bytes();
+            let Some(changed) = self.recent.pop_front() else { break };
+            self.recent_bytes -= changed.bytes();
             self.first += 1;
         }
     }
@@ -218,11 +218,11 @@ impl Inner {
             self.bytes += part.bytes();
             self.parts.insert(part.span.from.clone(), CachedPart { part, used: clock });
         }
-        let told = std::mem::take(&mut self.told);
-        for changed in told.iter().filter(|changed| changed.version.modified > at) {
+        let recent = std::mem::take(&mut self.recent);
+        for changed in recent.iter().filter(|changed| changed.version.modified > at) {
             self.change(changed, sizes, |held| held.used == clock);
         }
-        self.told = told;
+        self.recent = recent;
         self.shrink(sizes);
     }
 

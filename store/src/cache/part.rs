@@ -47,7 +47,7 @@ pub(super) struct Part {
 
 impl Part {
     pub fn bytes(&self) -> usize {
-        OVERHEAD * 2 + self.rows.bytes.len() + self.rows.places.len() * OVERHEAD + self.changed_bytes
+        OVERHEAD * 2 + self.rows.bytes.len() + self.rows.positions.len() * OVERHEAD + self.changed_bytes
     }
 
     pub fn changes(&self) -> usize {
@@ -70,18 +70,18 @@ impl Part {
             self.changes.iter().filter(|one| one.version.modified <= at && within.has(&one.key)).collect();
         changes.sort_by(|a, b| a.key.cmp(&b.key)); // the sort is stable, so the newest change of a key comes last
         let mut changes = changes.into_iter().peekable();
-        let mut places = self.rows.places[self.rows.position(&within.from)..].iter().peekable();
+        let mut positions = self.rows.positions[self.rows.position(&within.from)..].iter().peekable();
         loop {
-            let row = places.peek().map(|place| self.rows.row(place)).filter(|row| within.has(row.key));
+            let row = positions.peek().map(|position| self.rows.row(position)).filter(|row| within.has(row.key));
             let changed = changes.peek().filter(|one| row.is_none_or(|row| one.key[..] <= *row.key));
             let Some(&Changed { key, .. }) = changed else {
                 let Some(row) = row else { return ControlFlow::Continue(()) };
                 visit(row)?;
-                places.next();
+                positions.next();
                 continue;
             };
             if row.is_some_and(|row| row.key == key) {
-                places.next();
+                positions.next();
             }
             let mut newest = None;
             while let Some(one) = changes.next_if(|one| one.key == *key) {
@@ -98,7 +98,7 @@ impl Part {
 #[derive(Default)]
 struct Rows {
     bytes: Vec<u8>,
-    places: Vec<RowPosition>,
+    positions: Vec<RowPosition>,
 }
 
 /// Position of a row in the block: its key, directly followed by its value; and the row's numbers.
@@ -115,7 +115,7 @@ struct RowPosition {
 
 impl Rows {
     fn push(&mut self, row: &Row<'_>) {
-        self.places.push(RowPosition {
+        self.positions.push(RowPosition {
             at: self.bytes.len(),
             key: row.key.len(),
             value: row.value.len(),
@@ -129,23 +129,23 @@ impl Rows {
         self.bytes.extend_from_slice(row.value);
     }
 
-    fn row(&self, place: &RowPosition) -> Row<'_> {
-        let (key, value) = self.bytes[place.at..place.at + place.key + place.value].split_at(place.key);
+    fn row(&self, position: &RowPosition) -> Row<'_> {
+        let (key, value) = self.bytes[position.at..position.at + position.key + position.value].split_at(position.key);
         Row {
             key,
-            modified: place.modified,
-            sub: place.sub,
+            modified: position.modified,
+            sub: position.sub,
             live: true,
-            created: place.created,
-            version: place.version,
-            lease: place.lease,
+            created: position.created,
+            version: position.version,
+            lease: position.lease,
             value,
         }
     }
 
     /// Index of the first row whose key is not below `key`.
     fn position(&self, key: &[u8]) -> usize {
-        self.places.partition_point(|place| self.bytes[place.at..place.at + place.key] < *key)
+        self.positions.partition_point(|position| self.bytes[position.at..position.at + position.key] < *key)
     }
 }
 
@@ -175,7 +175,7 @@ impl Draft {
         if self.from.is_none() {
             return;
         }
-        if self.rows.places.len() >= self.sizes.rows || self.rows.bytes.len() >= self.sizes.part_bytes {
+        if self.rows.positions.len() >= self.sizes.rows || self.rows.bytes.len() >= self.sizes.part_bytes {
             let next = Bytes::copy_from_slice(row.key);
             self.end(Some(next.clone()), at);
             self.from = Some(next).filter(|_| !self.is_full());
@@ -194,19 +194,19 @@ impl Draft {
     pub fn end(&mut self, to: Option<Bytes>, since: i64) {
         let Some(from) = self.from.take() else { return };
         let mut rows = std::mem::take(&mut self.rows);
-        if rows.places.len() < self.sizes.rows_least && rows.bytes.len() < self.sizes.part_bytes {
+        if rows.positions.len() < self.sizes.rows_least && rows.bytes.len() < self.sizes.part_bytes {
             // Reading a few small rows is as fast as finding them here. They are cached only if they extend the part before.
             let Some(before) = self.parts.last_mut().filter(|part| part.span.to.as_ref() == Some(&from)) else {
                 return;
             };
             let Some(before_rows) = Arc::get_mut(&mut before.rows) else { return };
-            rows.places.iter().for_each(|place| before_rows.push(&rows.row(place)));
+            rows.positions.iter().for_each(|position| before_rows.push(&rows.row(position)));
             before.span.to = to;
-            self.bytes += rows.bytes.len() + rows.places.len() * OVERHEAD;
+            self.bytes += rows.bytes.len() + rows.positions.len() * OVERHEAD;
             return;
         }
         rows.bytes.shrink_to_fit();
-        rows.places.shrink_to_fit();
+        rows.positions.shrink_to_fit();
         let part = Part { span: Span { from, to }, since, rows: Arc::new(rows), changes: Vec::new(), changed_bytes: 0 };
         self.bytes += part.bytes();
         self.parts.push(part);

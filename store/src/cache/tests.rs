@@ -20,8 +20,8 @@ const SMALL: Sizes = Sizes {
     part_bytes: 400,
     changes: 3,
     changes_most: 6,
-    told: 12,
-    told_bytes: 2000,
+    recent: 12,
+    recent_bytes: 2000,
 };
 
 /// The state at one revision, and the number of reads that reached it.
@@ -89,7 +89,7 @@ impl World {
         let revision = self.written + 1;
         let (changes, now) =
             history::change(&self.history, revision, keys.iter().map(|(number, put)| (key(*number), *put)));
-        self.cache.tell(&changes);
+        self.cache.record(&changes);
         if begin_meanwhile {
             self.begin();
         }
@@ -180,7 +180,7 @@ proptest! {
             let inner = world.cache.inner.lock();
             prop_assert!(inner.bytes <= SMALL.bytes, "{} bytes", inner.bytes);
             prop_assert_eq!(inner.bytes, inner.parts.values().map(|held| held.part.bytes()).sum::<usize>());
-            prop_assert_eq!(inner.told_bytes, inner.told.iter().map(Changed::bytes).sum::<usize>());
+            prop_assert_eq!(inner.recent_bytes, inner.recent.iter().map(Changed::bytes).sum::<usize>());
             let mut ends = inner.parts.values().map(|held| &held.part.span).peekable();
             while let Some(span) = ends.next() {
                 prop_assert!(ends.peek().is_none_or(|next| span.to.as_ref().is_some_and(|to| *to <= next.from)));
@@ -217,5 +217,5 @@ fn what_is_written_and_not_read_is_dropped() {
         world.change(&(0..40).map(|number| (number, true)).collect::<Vec<_>>(), false);
     }
     let inner = world.cache.inner.lock();
-    assert_eq!((inner.parts.len(), inner.bytes, inner.told.len()), (0, 0, 40));
+    assert_eq!((inner.parts.len(), inner.bytes, inner.recent.len()), (0, 0, 40));
 }

@@ -20,7 +20,7 @@ impl Store {
         let mut members = self.shared().consensus().map(|consensus| consensus.members()).unwrap_or_default();
         members.sort_by_key(|member| member.id);
         for member in &mut members {
-            let said = self.shared().about.member(member.id).unwrap_or_default();
+            let said = self.shared().cluster_info.member(member.id).unwrap_or_default();
             member.client_urls = said.client_urls;
             if !said.name.is_empty() {
                 member.name = said.name;
@@ -42,9 +42,9 @@ impl Store {
         if members.iter().any(|member| share_address(&member.peer_addr, &peer_addr)) {
             return Err(StoreError::PeerUrlExists);
         }
-        let about = &self.shared().about;
+        let cluster_info = &self.shared().cluster_info;
         let only_learn =
-            members.iter().filter(|member| member.learner && !about.is_expected_to_vote(member.id)).count();
+            members.iter().filter(|member| member.learner && !cluster_info.is_expected_to_vote(member.id)).count();
         let learning = members.iter().filter(|member| member.learner).count();
         if (learner && only_learn >= self.options().max_learners) || learning >= limits::LEARNERS {
             return Err(StoreError::TooManyLearners);
@@ -133,14 +133,14 @@ impl Store {
     /// Activates or disarms an alarm of a member. The response lists it if it is active now, or was until this call.
     pub async fn set_alarm(&self, member: u64, kind: i32, active: bool) -> Result<AlarmResponse, StoreError> {
         let set = SetAlarm { alarm: Some(Alarm { member, kind }), active };
-        let (mut answer, revision): (AlarmResponse, _) = self.write(Operation::SetAlarm(set), None).await?;
-        answer.header = self.header(revision);
-        Ok(answer)
+        let (mut response, revision): (AlarmResponse, _) = self.write(Operation::SetAlarm(set), None).await?;
+        response.header = self.header(revision);
+        Ok(response)
     }
 
     /// All raised alarms.
     pub fn alarms(&self) -> Vec<Alarm> {
-        self.shared().about.alarms()
+        self.shared().cluster_info.alarms()
     }
 
     /// Name and client URLs of this member.

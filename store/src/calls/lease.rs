@@ -30,20 +30,20 @@ impl Store {
             // The id is chosen here, because applying has no randomness (I4).
             let id = if request.id == 0 { (rng::u64() >> 1).cast_signed().max(1) } else { request.id };
             let granted = self.write(Operation::LeaseGrant(LeaseGrant { id, ttl_seconds }), None).await;
-            let (mut answer, revision): (LeaseGrantResponse, _) = match granted {
+            let (mut response, revision): (LeaseGrantResponse, _) = match granted {
                 Err(StoreError::LeaseExists) if request.id == 0 => continue,
                 other => other?,
             };
-            answer.header = self.header(revision);
-            return Ok(answer);
+            response.header = self.header(revision);
+            return Ok(response);
         }
     }
 
     /// Ends a lease and deletes its keys, in one revision.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, StoreError> {
-        let (mut answer, revision): (LeaseRevokeResponse, _) = self.write(Operation::LeaseRevoke(id), None).await?;
-        answer.header = self.header(revision);
-        Ok(answer)
+        let (mut response, revision): (LeaseRevokeResponse, _) = self.write(Operation::LeaseRevoke(id), None).await?;
+        response.header = self.header(revision);
+        Ok(response)
     }
 
     /// Renews a lease to its full time. A TTL of 0 says that there is no such lease.

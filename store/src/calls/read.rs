@@ -19,10 +19,10 @@ use crate::auth::{self, Actor};
 use crate::census::Census;
 use crate::error::StoreError;
 use crate::mvcc::key::Interval;
-use crate::mvcc::pieces::{Draft, Pieces, RangeAnswer, is_large};
+use crate::mvcc::pieces::{Draft, Pieces, RangeOutput, is_large};
 use crate::mvcc::view::Source;
 use crate::mvcc::{hash, range};
-use crate::readers::{Large, Reading};
+use crate::readers::{LargeReadPermit, Reading};
 use crate::store::Store;
 use crate::{apply, check, limits, metrics};
 
@@ -40,38 +40,38 @@ pub(crate) enum Extent {
 impl Store {
     /// Reads keys. The read is linearizable unless the request is `serializable`.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, StoreError> {
-        let mut answer = self.range_with(request, |answer| answer, read_range).await?;
-        self.fill(&mut answer.header);
-        Ok(answer)
+        let mut response = self.range_with(request, |response| response, read_range).await?;
+        self.fill(&mut response.header);
+        Ok(response)
     }
 
     /// Reads the first keys of an interval, up to the limit. The remaining keys are not counted, since that takes a
     /// scan at old revisions: `count` is the number of keys in the response. A caller that paginates a large interval
     /// thus reads it only once.
     pub async fn page(&self, request: RangeRequest) -> Result<RangeResponse, StoreError> {
-        let mut answer = self.range_with(request, |answer| answer, read_page).await?;
-        self.fill(&mut answer.header);
-        Ok(answer)
+        let mut response = self.range_with(request, |response| response, read_page).await?;
+        self.fill(&mut response.header);
+        Ok(response)
     }
 
     /// Like [`Self::range`], for responses that go to the network: a large one is returned already encoded.
-    pub(crate) async fn range_encoded(&self, request: RangeRequest) -> Result<RangeAnswer, StoreError> {
+    pub(crate) async fn range_encoded(&self, request: RangeRequest) -> Result<RangeOutput, StoreError> {
         let store = self.clone();
         let in_pieces = !request.range_end.is_empty() && range::is_plain(&request);
-        let encoded = move |mut answer: RangeResponse, spend: &mut dyn FnMut(usize) -> ControlFlow<()>| {
-            store.fill(&mut answer.header);
-            match is_large(&answer) {
-                false => RangeAnswer::Whole(answer),
-                true => RangeAnswer::Pieces(Pieces::of(answer, spend)),
+        let encoded = move |mut response: RangeResponse, spend: &mut dyn FnMut(usize) -> ControlFlow<()>| {
+            store.fill(&mut response.header);
+            match is_large(&response) {
+                false => RangeOutput::Whole(response),
+                true => RangeOutput::Pieces(Pieces::of(response, spend)),
             }
         };
         let (store, of_one) = (self.clone(), encoded.clone());
         self.range_with(
             request,
-            move |answer| of_one(answer, &mut |_| ControlFlow::Continue(())),
+            move |response| of_one(response, &mut |_| ControlFlow::Continue(())),
             move |view, census, request| {
                 if in_pieces {
-                    return encode_range(&store, view, census, request).map(RangeAnswer::Pieces);
+                    return encode_range(&store, view, census, request).map(RangeOutput::Pieces);
                 }
                 Ok(encoded(read_range(view, census, request)?, &mut |bytes| view.spend(bytes)))
             },
@@ -95,24 +95,24 @@ impl Store {
         if !request.serializable {
             self.barrier().await?;
         }
-        let (judged, asked) = (self.auth(), Interval::new(&request.key, &request.range_end));
-        self.permitted(|grant| grant.read(&asked))?;
+        let (auth_before, requested) = (self.auth(), Interval::new(&request.key, &request.range_end));
+        self.permitted(|grant| grant.read(&requested))?;
         self.metrics().counters.ranges.inc();
         self.shared().top.read(&request.key, &request.range_end);
         let (short, began) = (request.range_end.is_empty(), metrics::begin());
         let extent = if short { Extent::Few } else { Extent::Unknown };
         let shared = Arc::clone(self.shared());
-        let answer = match short && request.revision <= 0 {
+        let response = match short && request.revision <= 0 {
             true => self.noted(self.read_newest(&request)).map(one),
             false => self.read(extent, move |view| read(view, &shared.census, &request)).await,
         };
-        self.metrics().read(began, answer.is_ok());
-        let answer = answer?;
-        if !Arc::ptr_eq(&judged, &self.auth()) {
+        self.metrics().read(began, response.is_ok());
+        let response = response?;
+        if !Arc::ptr_eq(&auth_before, &self.auth()) {
             // Permissions changed during the read, so the data may be newer than the first check.
-            self.permitted(|grant| grant.read(&asked))?;
+            self.permitted(|grant| grant.read(&requested))?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Reads the newest version of one key, from memory if it is there.
@@ -158,15 +158,15 @@ impl Store {
         }
         let anybody = matches!(self.actor(), Actor::Anonymous) && auth::access::is_of_nothing(&request);
         if !anybody {
-            self.permitted(|grant| auth::access::judge_read_txn(grant, &request))?;
+            self.permitted(|grant| auth::access::authorize_read_txn(grant, &request))?;
         }
         let mut operations = request.success.iter().chain(&request.failure);
         let short = request.compare.iter().all(|compare| compare.range_end.is_empty())
             && operations.all(|operation| operation.encoded_len() < 512 && !has_end(operation));
         let extent = if short { Extent::Few } else { Extent::Unknown };
-        let mut answer = self.read(extent, move |view| run_read_txn(view, &request)).await?;
-        self.fill(&mut answer.header);
-        Ok(answer)
+        let mut response = self.read(extent, move |view| run_read_txn(view, &request)).await?;
+        self.fill(&mut response.header);
+        Ok(response)
     }
 
     /// Runs `read` on a consistent view: at once if it is short, otherwise in turns on another thread. `read` may be run again from the
@@ -205,8 +205,8 @@ impl Store {
         T: Send + 'static,
         F: Fn(&Reading<'_>) -> Result<T, StoreError> + Send + 'static,
     {
-        let place = self.shared().readers.large(self.flow()).await?;
-        let found = self.read_in_turns(Some(place), read).await;
+        let permit = self.shared().readers.large(self.flow()).await?;
+        let found = self.read_in_turns(Some(permit), read).await;
         self.noted(found)
     }
 
@@ -229,26 +229,26 @@ impl Store {
         Ok(found)
     }
 
-    async fn read_in_turns<T, F>(&self, mut place: Option<Large>, mut read: F) -> Result<T, StoreError>
+    async fn read_in_turns<T, F>(&self, mut permit: Option<LargeReadPermit>, mut read: F) -> Result<T, StoreError>
     where
         T: Send + 'static,
         F: Fn(&Reading<'_>) -> Result<T, StoreError> + Send + 'static,
     {
-        let (readers, flow, asker) = (&self.shared().readers, self.flow(), Arc::new(()));
+        let (readers, flow, waiter_guard) = (&self.shared().readers, self.flow(), Arc::new(()));
         loop {
             let shared = Arc::clone(self.shared());
             let run = move |turn| {
                 let session = shared.cache.begin();
                 let generation = shared.engine.current();
-                let answer = whole(generation.view().map(|view| Reading::long(view, session, turn)), &read);
-                answer.map(|answer| (answer, read))
+                let response = whole(generation.view().map(|view| Reading::long(view, session, turn)), &read);
+                response.map(|response| (response, read))
             };
-            let (answer, again) = readers.run(flow, place, &asker, run).await??;
-            if let Some(answer) = answer {
-                return Ok(answer);
+            let (response, again) = readers.run(flow, permit, &waiter_guard, run).await??;
+            if let Some(response) = response {
+                return Ok(response);
             }
             read = again;
-            place = Some(readers.large(flow).await?);
+            permit = Some(readers.large(flow).await?);
         }
     }
 
@@ -265,13 +265,13 @@ fn whole<T>(
     read: &impl Fn(&Reading<'_>) -> Result<T, StoreError>,
 ) -> Result<Option<T>, StoreError> {
     let reading = reading.map_err(StoreError::storage)?;
-    let answer = read(&reading);
-    if reading.is_broken_off() { Ok(None) } else { answer.map(Some) }
+    let response = read(&reading);
+    if reading.is_interrupted() { Ok(None) } else { response.map(Some) }
 }
 
 fn read_range(view: &Reading<'_>, census: &Census, request: &RangeRequest) -> Result<RangeResponse, StoreError> {
     let at = readable(view, request.revision)?;
-    let mut counted = |interval: &Interval| census.count(view, &|| view.is_broken_off(), interval, at);
+    let mut counted = |interval: &Interval| census.count(view, &|| view.is_interrupted(), interval, at);
     let mut response = range::read_counted(view, request, at, &mut counted).map_err(StoreError::storage)?;
     response.header = apply::header(view.revision());
     Ok(response)
@@ -292,7 +292,7 @@ fn encode_range(
     request: &RangeRequest,
 ) -> Result<Pieces, StoreError> {
     let at = readable(view, request.revision)?;
-    let mut counted = |interval: &Interval| census.count(view, &|| view.is_broken_off(), interval, at);
+    let mut counted = |interval: &Interval| census.count(view, &|| view.is_interrupted(), interval, at);
     let draft = Draft::new(store.header(view.revision()).as_ref());
     range::encode(view, request, at, &mut counted, draft).map_err(StoreError::storage)
 }

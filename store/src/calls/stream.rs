@@ -45,7 +45,7 @@ impl Store {
         if !request.serializable {
             self.barrier().await?;
         }
-        self.permitted(|grant| access::judge_range(grant, &request))?;
+        self.permitted(|grant| access::authorize_range(grant, &request))?;
         Ok(parts(self.clone(), request))
     }
 }

@@ -25,8 +25,8 @@ impl Store {
         }
         let depth = if request.depth == 0 { 2 } else { request.depth.min(limits::TOP_DEPTH) };
         let limit = if request.limit == 0 { limits::TOP_ROWS } else { request.limit.min(limits::TOP_ROWS) };
-        let answer = self.shared().top.answer(depth as usize, limit as usize);
-        Ok(TopResponse { revision: self.revision(), member_id: self.options().member_id, ..answer })
+        let response = self.shared().top.report(depth as usize, limit as usize);
+        Ok(TopResponse { revision: self.revision(), member_id: self.options().member_id, ..response })
     }
 
     /// Counts keys and bytes in a task, which ends when [`Store::top`] has not been called for a while.

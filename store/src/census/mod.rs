@@ -41,13 +41,13 @@ struct Inner {
     /// Keys of a new bucket now.
     size: i64,
     /// All created and deleted keys after `since`, in order.
-    recent: VecDeque<Happened>,
+    recent: VecDeque<KeyDelta>,
     since: i64,
     /// Changes whenever the census was emptied.
     epoch: u64,
 }
 
-struct Happened {
+struct KeyDelta {
     revision: i64,
     /// A copy, since the key of a change is a part of its whole log entry and would keep that in memory.
     key: Box<[u8]>,
@@ -97,7 +97,7 @@ impl Census {
     }
 
     /// Reports changes that are about to be written, before anybody can read them.
-    pub fn tell(&self, changes: &[Change]) {
+    pub fn record(&self, changes: &[Change]) {
         let mut inner = self.inner.lock();
         for change in changes {
             let by = match (&change.version.live, &change.previous) {
@@ -105,7 +105,7 @@ impl Census {
                 (None, Some(_)) => -1,
                 _ => continue,
             };
-            inner.happened(Happened { revision: change.version.modified, key: change.key[..].into(), by });
+            inner.happened(KeyDelta { revision: change.version.modified, key: change.key[..].into(), by });
         }
         while inner.recent.len() > self.sizes.recent {
             if let Some(first) = inner.recent.pop_front() {
@@ -119,7 +119,7 @@ impl Census {
     pub fn count(
         &self,
         source: &dyn Source,
-        is_broken_off: &dyn Fn() -> bool,
+        is_interrupted: &dyn Fn() -> bool,
         interval: &Interval,
         at: i64,
     ) -> io::Result<Option<i64>> {
@@ -132,12 +132,12 @@ impl Census {
             count += known;
             let Some(unread) = unread else { return Ok(Some(count)) };
             let (keys, end) = match unread.fresh {
-                true => self.read_fresh(source, is_broken_off, &unread, moment)?,
+                true => self.read_fresh(source, is_interrupted, &unread, moment)?,
                 false => (keys_of(source, &unread.span, at)?, unread.span.to),
             };
             count += keys;
             match end {
-                _ if is_broken_off() => return Ok(None),
+                _ if is_interrupted() => return Ok(None),
                 Some(end) if rest.has(&end) => rest.from = end,
                 _ => return Ok(Some(count)),
             }
@@ -149,7 +149,7 @@ impl Census {
     fn read_fresh(
         &self,
         source: &dyn Source,
-        is_broken_off: &dyn Fn() -> bool,
+        is_interrupted: &dyn Fn() -> bool,
         unread: &Unread,
         moment: Moment,
     ) -> io::Result<(i64, Option<Bytes>)> {
@@ -159,25 +159,25 @@ impl Census {
         let (mut from, mut end) = (bucket.from.clone(), None);
         let (mut count, mut in_piece, mut beyond) = (0, 0, 0);
         source.scan_once(&bucket.interval(), moment.at, &mut |row| {
-            let asked = unread.span.has(row.key);
+            let requested = unread.span.has(row.key);
             // A small piece would be looked up as often as it is read. Large values are not worth reading on for.
             if in_piece >= size || beyond >= limits::CENSUS_BEYOND_BYTES {
                 let to = Bytes::copy_from_slice(row.key);
                 let go_on = learn(&Span { from: from.clone(), to: Some(to.clone()) }, in_piece);
                 (from, in_piece) = (to, 0);
-                if !go_on || !asked {
+                if !go_on || !requested {
                     end = Some(from.clone());
                     return ControlFlow::Break(());
                 }
             }
             in_piece += 1;
-            match asked {
+            match requested {
                 true => count += 1,
                 false => beyond += row.key.len() + row.value.len(),
             }
             ControlFlow::Continue(())
         })?;
-        if end.is_none() && !is_broken_off() {
+        if end.is_none() && !is_interrupted() {
             learn(&Span { from, to: bucket.to.clone() }, in_piece);
             end = bucket.to;
         }
@@ -199,7 +199,7 @@ impl Inner {
         self.buckets = BTreeMap::from([(Bytes::new(), None)]);
     }
 
-    fn happened(&mut self, happened: Happened) {
+    fn happened(&mut self, happened: KeyDelta) {
         if let Some((first, Some(count))) = self.buckets.range_mut::<[u8], _>(up_to(&happened.key)).next_back() {
             *count += happened.by;
             if *count == 0 && !first.is_empty() {

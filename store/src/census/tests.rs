@@ -28,7 +28,7 @@ impl World {
         self.revision += 1;
         let (changes, now) =
             change(&self.history, self.revision, keys.iter().map(|(number, put)| (key(*number), *put)));
-        self.census.tell(&changes);
+        self.census.record(&changes);
         self.history.0.insert(self.revision, now);
     }
 
@@ -74,7 +74,7 @@ fn reported_changes_keep_no_log_entry_in_memory() {
     let (changes, _) = change(&history, 2, [(entry.slice(10..12), true)]);
     let census = Census::with(Sizes { bucket: 3, buckets: 12, recent: 20 });
     census.reset(1);
-    census.tell(&changes);
+    census.record(&changes);
     drop(changes);
     assert_eq!(census.inner.lock().recent.len(), 1);
     assert!(entry.is_unique());
@@ -130,8 +130,8 @@ fn a_read_that_is_broken_off_leaves_what_it_has_counted() {
     let mut world = World::new();
     (0..30).for_each(|number| world.change(&[(number, true)]));
     let all = Interval::From(Bytes::new());
-    let broken_off = world.census.count(&world.history, &|| true, &all, world.revision).expect("no error");
-    assert_eq!(broken_off, None);
+    let interrupted = world.census.count(&world.history, &|| true, &all, world.revision).expect("no error");
+    assert_eq!(interrupted, None);
     assert_eq!(world.buckets().last(), Some(&(key(27), None)), "the last piece may lack keys");
     assert_eq!(world.count_in(&History::default(), &all, world.revision), Some(27), "only the last is read");
 }

@@ -27,7 +27,7 @@ const CORS: [(HeaderName, &str); 2] = [
 /// Adds CORS headers for allowed origins, and rejects hosts that are not in the host whitelist.
 pub(super) async fn guard(State(store): State<Store>, request: Request, next: Next) -> Response {
     let options = store.options();
-    if request.extensions().get::<OverTls>().is_none() && !answers_for(&options.hosts, request.headers()) {
+    if request.extensions().get::<OverTls>().is_none() && !is_allowed_host(&options.hosts, request.headers()) {
         return (StatusCode::MISDIRECTED_REQUEST, "host is not one of --host-whitelist\n").into_response();
     }
     let origin = request.headers().get(header::ORIGIN).cloned();
@@ -67,10 +67,10 @@ fn is_listed(origins: &[String], origin: &HeaderValue) -> bool {
 /// with.
 fn is_own<B>(options: &StoreOptions, origin: &HeaderValue, request: &axum::http::Request<B>) -> bool {
     let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()?.parse().ok());
-    let Some(asked) = request.uri().authority().cloned().or(header) else { return false };
+    let Some(requested) = request.uri().authority().cloned().or(header) else { return false };
     let page = origin.to_str().ok().and_then(|origin| origin.split_once("://")?.1.parse::<Authority>().ok());
-    page.is_some_and(|page| page == asked)
-        && (request.extensions().get::<OverTls>().is_some() || is_certain(options, asked.host()))
+    page.is_some_and(|page| page == requested)
+        && (request.extensions().get::<OverTls>().is_some() || is_certain(options, requested.host()))
 }
 
 fn is_certain(options: &StoreOptions, host: &str) -> bool {
@@ -84,13 +84,13 @@ fn is_certain(options: &StoreOptions, host: &str) -> bool {
 
 /// Whether the requested host is in the whitelist. An empty list allows all. A request without a host does not come
 /// from a browser.
-fn answers_for(hosts: &[String], headers: &HeaderMap) -> bool {
+fn is_allowed_host(hosts: &[String], headers: &HeaderMap) -> bool {
     if hosts.is_empty() || hosts.iter().any(|host| host == "*") {
         return true;
     }
-    let Some(asked) = headers.get(header::HOST) else { return true };
-    let asked = asked.to_str().ok().and_then(|text| text.parse::<Authority>().ok());
-    asked.is_some_and(|asked| hosts.iter().any(|host| host.eq_ignore_ascii_case(asked.host())))
+    let Some(requested) = headers.get(header::HOST) else { return true };
+    let requested = requested.to_str().ok().and_then(|text| text.parse::<Authority>().ok());
+    requested.is_some_and(|requested| hosts.iter().any(|host| host.eq_ignore_ascii_case(requested.host())))
 }
 
 #[cfg(test)]
@@ -98,13 +98,13 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(hosts: &[&str], asked: Option<&str>, want: bool) {
+    fn check(hosts: &[&str], requested: Option<&str>, want: bool) {
         let mut headers = HeaderMap::new();
-        if let Some(asked) = asked {
-            headers.insert(header::HOST, asked.parse().unwrap());
+        if let Some(requested) = requested {
+            headers.insert(header::HOST, requested.parse().unwrap());
         }
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-        assert_eq!(answers_for(&hosts, &headers), want, "{hosts:?} {asked:?}");
+        assert_eq!(is_allowed_host(&hosts, &headers), want, "{hosts:?} {requested:?}");
     }
 
     #[test]

@@ -11,9 +11,9 @@ use pintle_proto::v3electionpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::lock::{Header, attended, status};
+use super::lock::{Header, contend, status};
 use super::{acting, leader, require_voter};
-use crate::recipe::{self, Claim, Observer, RecipeError};
+use crate::recipe::{self, Contender, Observer, RecipeError};
 use crate::store::Store;
 
 pub(super) struct Election {
@@ -37,10 +37,10 @@ fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown(r#""leader" field must be provided"#))
 }
 
-async fn campaign(claim: &Claim, value: Bytes) -> Result<(Header, Bytes, i64, i64), RecipeError> {
-    claim.proclaim_found(&value).await?;
-    let header = claim.win().await?;
-    Ok((header, claim.key.clone(), claim.created, claim.lease()))
+async fn campaign(contender: &Contender, value: Bytes) -> Result<(Header, Bytes, i64, i64), RecipeError> {
+    contender.proclaim_found(&value).await?;
+    let header = contender.win().await?;
+    Ok((header, contender.key.clone(), contender.created, contender.lease()))
 }
 
 #[tonic::async_trait]
@@ -48,9 +48,9 @@ impl ElectionService for Election {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
         let (store, CampaignRequest { name, lease, value }) = self.admit(request)?;
         let (of, first) = (name.clone(), value.clone());
-        let entering = async move { Claim::enter(&store, &of, lease, first).await };
+        let entering = async move { Contender::enter(&store, &of, lease, first).await };
         let (header, key, rev, lease) =
-            attended(self.store.group(), entering, |claim| campaign(claim, value).boxed()).await?;
+            contend(self.store.group(), entering, |contender| campaign(contender, value).boxed()).await?;
         Ok(Response::new(CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) }))
     }
 
@@ -80,8 +80,8 @@ impl ElectionService for Election {
                 let mut observer = observer?;
                 match observer.next().await {
                     Ok((revision, kv)) => {
-                        let answer = LeaderResponse { header: store.header(revision), kv: Some(kv) };
-                        Some((Ok(answer), Some(observer)))
+                        let response = LeaderResponse { header: store.header(revision), kv: Some(kv) };
+                        Some((Ok(response), Some(observer)))
                     }
                     Err(error) => Some((Err(status(error)), None)),
                 }

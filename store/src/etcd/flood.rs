@@ -42,14 +42,14 @@ impl Flood {
             }
         });
         if asked > 0 {
-            self.make_up();
+            self.refill();
         }
         let within = self.left >= asked;
         self.left = self.left.saturating_sub(asked);
         within
     }
 
-    fn make_up(&mut self) {
+    fn refill(&mut self) {
         let passed = self.since.elapsed().as_nanos() / limits::CONTROL_FRAME_TIME.as_nanos();
         if passed > 0 {
             self.since = clock::now();
@@ -80,8 +80,8 @@ struct Frames {
 }
 
 impl Frames {
-    /// Calls `tell` with type and flags of each frame that begins in `bytes`.
-    fn pass(&mut self, mut bytes: &[u8], mut tell: impl FnMut(u8, u8)) {
+    /// Calls `on_frame` with type and flags of each frame that begins in `bytes`.
+    fn pass(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(u8, u8)) {
         while !bytes.is_empty() {
             let payload = self.rest.min(bytes.len());
             self.rest -= payload;
@@ -94,7 +94,7 @@ impl Frames {
                 let [high, middle, low, kind, flags, ..] = self.header;
                 self.rest = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
                 self.have = 0;
-                tell(kind, flags);
+                on_frame(kind, flags);
             }
         }
     }
@@ -114,9 +114,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn as_many_pings_as_answers_are_taken_however_they_are_cut_up() {
         let mut flood = Flood::new();
-        let (ping, answer) = (frame(PING, 0, 8), frame(DATA, 0, 70_000));
+        let (ping, response) = (frame(PING, 0, 8), frame(DATA, 0, 70_000));
         for size in (1..40).cycle().take(5 * limits::CONTROL_FRAMES as usize) {
-            answer.chunks(size * 100).for_each(|piece| flood.sent(piece));
+            response.chunks(size * 100).for_each(|piece| flood.sent(piece));
             assert!(ping.chunks(size).all(|piece| flood.received(piece)));
         }
         assert_eq!(flood.left, limits::CONTROL_FRAMES - 1);

@@ -9,13 +9,13 @@ use pin_project_lite::pin_project;
 
 use super::chunks::HEAD;
 
-/// Wraps `body` so that `tell` is called with each frame. `tell` is dropped with the body: after the last frame, or when the client has
+/// Wraps `body` so that `on_frame` is called with each frame. `on_frame` is dropped with the body: after the last frame, or when the client has
 /// gone.
-pub(super) fn told<F>(body: Body, tell: F) -> Body
+pub(super) fn inspect_frames<F>(body: Body, on_frame: F) -> Body
 where
     F: FnMut(&Frame<Bytes>) + Send + 'static,
 {
-    Body::new(Reported { body, tell })
+    Body::new(Reported { body, on_frame })
 }
 
 /// Counts gRPC messages by the length prefixes in a stream of bytes.
@@ -60,7 +60,7 @@ pin_project! {
     struct Reported<F> {
         #[pin]
         body: Body,
-        tell: F,
+        on_frame: F,
     }
 }
 
@@ -72,7 +72,7 @@ impl<F: FnMut(&Frame<Bytes>)> http_body::Body for Reported<F> {
         let this = self.project();
         let frame = ready!(this.body.poll_frame(context));
         if let Some(Ok(frame)) = &frame {
-            (this.tell)(frame);
+            (this.on_frame)(frame);
         }
         Poll::Ready(frame)
     }

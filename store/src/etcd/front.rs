@@ -17,16 +17,16 @@ use tower::util::{MapResponse, MapResponseLayer};
 use tower::{Layer, Service};
 
 use super::browser;
-use super::interceptor::{Gate, GateLayer};
+use super::instrument::{Instrumented, MetricsLayer};
+use super::interceptor::{AuthInterceptor, AuthLayer};
 use super::kv::Kv;
-use super::instrument::{Meter, MeterLayer};
 use super::pieces::unpacked;
 use crate::limits;
 use crate::store::Store;
 
 type AxumBody = fn(Response<tonic::body::Body>) -> Response<Body>;
 type Refused = Ready<Result<Response<Body>, Infallible>>;
-type Direct = Meter<Gate<MapResponse<KvServer<Kv>, AxumBody>>>;
+type Direct = Instrumented<AuthInterceptor<MapResponse<KvServer<Kv>, AxumBody>>>;
 
 /// Serves a port. Cheap to clone.
 #[derive(Clone)]
@@ -81,8 +81,8 @@ impl Front {
         // Encoded responses replace the empty ones here, within the layers that count bytes.
         let body: AxumBody = |response| unpacked(response.map(Body::new));
         let kv = MapResponseLayer::new(body).layer(kv);
-        let kv = GateLayer { store: store.clone() }.layer(kv);
-        let kv = MeterLayer { store: store.clone() }.layer(kv);
+        let kv = AuthLayer { store: store.clone() }.layer(kv);
+        let kv = MetricsLayer { store: store.clone() }.layer(kv);
         PortService { store: Some(store.clone()), kv: Some(kv), others }.into()
     }
 

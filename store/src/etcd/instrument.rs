@@ -15,38 +15,38 @@ use pintle_base::clock::{self, Instant};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::responses::Reserved;
-use super::frames::{Tally, bytes_of, told};
+use super::frames::{Tally, bytes_of, inspect_frames};
 use super::oversized;
+use super::responses::Reserved;
 use crate::metrics::Call;
 use crate::store::Store;
 
 #[derive(Clone)]
-pub(super) struct MeterLayer {
+pub(super) struct MetricsLayer {
     pub store: Store,
 }
 
 #[derive(Clone)]
-pub(super) struct Meter<S> {
+pub(super) struct Instrumented<S> {
     store: Store,
     inner: S,
 }
 
-impl<S> Layer<S> for MeterLayer {
-    type Service = Meter<S>;
+impl<S> Layer<S> for MetricsLayer {
+    type Service = Instrumented<S>;
 
-    fn layer(&self, inner: S) -> Meter<S> {
-        Meter { store: self.store.clone(), inner }
+    fn layer(&self, inner: S) -> Instrumented<S> {
+        Instrumented { store: self.store.clone(), inner }
     }
 }
 
-impl<S> Service<Request<Body>> for Meter<S>
+impl<S> Service<Request<Body>> for Instrumented<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Either<Answering<S::Future>, Ready<Result<Response<Body>, Infallible>>>;
+    type Future = Either<ResponseFuture<S::Future>, Ready<Result<Response<Body>, Infallible>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
@@ -54,7 +54,7 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let Some(call) = Call::of(request.uri().path()) else {
-            return Either::Left(Answering { inner: self.inner.call(request), ending: None });
+            return Either::Left(ResponseFuture { inner: self.inner.call(request), recorder: None });
         };
         let version = request
             .headers()
@@ -71,52 +71,52 @@ where
             metrics.counters.received.inc_by(bytes_of(frame) as u64);
             metrics.calls.received(call, frame.data_ref().map_or(0, |data| tally.count(data)));
         };
-        let request = request.map(|body| told(body, received));
+        let request = request.map(|body| inspect_frames(body, received));
         let began = call.is_quick().then(clock::now);
-        let ending = Some(Ending { store: self.store.clone(), call, began, told: false });
-        Either::Left(Answering { inner: self.inner.call(request), ending })
+        let recorder = Some(CallRecorder { store: self.store.clone(), call, began, recorded: false });
+        Either::Left(ResponseFuture { inner: self.inner.call(request), recorder })
     }
 }
 
 /// Counts the result of a call exactly once: its status, or "cancelled" if the client went away.
-struct Ending {
+struct CallRecorder {
     store: Store,
     call: Call,
     /// Start of the call; `None` for streams and other calls that may take long.
     began: Option<Instant>,
-    told: bool,
+    recorded: bool,
 }
 
-impl Ending {
-    fn tell(&mut self, headers: &HeaderMap) {
-        let Some(status) = headers.get("grpc-status").filter(|_| !self.told) else { return };
-        self.told = true;
+impl CallRecorder {
+    fn record(&mut self, headers: &HeaderMap) {
+        let Some(status) = headers.get("grpc-status").filter(|_| !self.recorded) else { return };
+        self.recorded = true;
         let code = Code::from_bytes(status.as_bytes());
         self.store.metrics().calls.handled(self.call, code);
         let Some(took) = self.began.map(|began| began.elapsed()) else { return };
-        self.store.metrics().slow_requests.judge(took, |limit, untold| {
+        self.store.metrics().slow_requests.observe(took, |limit, untold| {
             tracing::warn!(method = self.call.name(), ?code, ?took, ?limit, untold, "request took too long");
         });
     }
 }
 
-impl Drop for Ending {
+impl Drop for CallRecorder {
     fn drop(&mut self) {
-        if !self.told {
+        if !self.recorded {
             self.store.metrics().calls.handled(self.call, Code::Cancelled);
         }
     }
 }
 
 pin_project! {
-    pub(super) struct Answering<F> {
+    pub(super) struct ResponseFuture<F> {
         #[pin]
         inner: F,
-        ending: Option<Ending>,
+        recorder: Option<CallRecorder>,
     }
 }
 
-impl<F> Future for Answering<F>
+impl<F> Future for ResponseFuture<F>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {
@@ -126,18 +126,18 @@ where
         let this = self.project();
         let Ok(response) = task::ready!(this.inner.poll(context));
         let mut response = oversized::reworded(response);
-        let Some(mut ending) = this.ending.take() else { return Poll::Ready(Ok(response)) };
-        ending.tell(response.headers()); // a call that was rejected without a body has its status in the headers
+        let Some(mut recorder) = this.recorder.take() else { return Poll::Ready(Ok(response)) };
+        recorder.record(response.headers()); // a call that was rejected without a body has its status in the headers
         let (held, mut tally) = (response.extensions_mut().remove::<Reserved>(), Tally::default());
         let sent = move |frame: &Frame<Bytes>| {
-            held.iter().for_each(Reserved::went_on); // also keeps the response's memory reserved until everything is sent
-            let metrics = ending.store.metrics();
+            held.iter().for_each(Reserved::record_progress); // also keeps the response's memory reserved until everything is sent
+            let metrics = recorder.store.metrics();
             metrics.counters.sent.inc_by(bytes_of(frame) as u64);
-            metrics.calls.sent(ending.call, frame.data_ref().map_or(0, |data| tally.count(data)));
+            metrics.calls.sent(recorder.call, frame.data_ref().map_or(0, |data| tally.count(data)));
             if let Some(trailers) = frame.trailers_ref() {
-                ending.tell(trailers);
+                recorder.record(trailers);
             }
         };
-        Poll::Ready(Ok(response.map(|body| told(body, sent))))
+        Poll::Ready(Ok(response.map(|body| inspect_frames(body, sent))))
     }
 }

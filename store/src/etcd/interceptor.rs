@@ -14,7 +14,7 @@ use pintle_proto::store_v1::Caller;
 use tonic::Status;
 use tower::{Layer, Service};
 
-use super::rate_limit::{self, Paying};
+use super::rate_limit::{self, Charged};
 
 use crate::audit::Description;
 use crate::auth::{Actor, Grant};
@@ -64,33 +64,33 @@ pub(super) fn rule(path: &str) -> Rule {
     named.map_or(Rule::Root, |(_, _, rule)| *rule)
 }
 
-/// Puts a [`Gate`] in front of gRPC services.
+/// Puts a [`AuthInterceptor`] in front of gRPC services.
 #[derive(Clone)]
-pub(super) struct GateLayer {
+pub(super) struct AuthLayer {
     pub store: Store,
 }
 
 #[derive(Clone)]
-pub(super) struct Gate<S> {
+pub(super) struct AuthInterceptor<S> {
     store: Store,
     inner: S,
 }
 
-impl<S> Layer<S> for GateLayer {
-    type Service = Gate<S>;
+impl<S> Layer<S> for AuthLayer {
+    type Service = AuthInterceptor<S>;
 
-    fn layer(&self, inner: S) -> Gate<S> {
-        Gate { store: self.store.clone(), inner }
+    fn layer(&self, inner: S) -> AuthInterceptor<S> {
+        AuthInterceptor { store: self.store.clone(), inner }
     }
 }
 
-impl<S> Service<Request<Body>> for Gate<S>
+impl<S> Service<Request<Body>> for AuthInterceptor<S>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Either<Either<S::Future, Paying<S::Future>>, Ready<Result<Response<Body>, Infallible>>>;
+    type Future = Either<Either<S::Future, Charged<S::Future>>, Ready<Result<Response<Body>, Infallible>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
@@ -112,8 +112,8 @@ where
             match account {
                 Ok(None) => (),
                 Ok(Some(account)) => {
-                    let answer = self.inner.call(rate_limit::paid(request, &account));
-                    return Either::Left(Either::Right(Paying::new(answer, account)));
+                    let response = self.inner.call(rate_limit::charged(request, &account));
+                    return Either::Left(Either::Right(Charged::new(response, account)));
                 }
                 Err(error) => return Either::Right(ready(Ok(Status::from(error).into_http()))),
             }
@@ -127,7 +127,7 @@ const READS: [&str; 9] =
     ["Status", "Hash", "HashKV", "Snapshot", "AuthStatus", "UserList", "RoleList", "QuotaList", "Top"];
 
 /// Services whose permissions the store checks itself.
-const JUDGED_LATER: [&str; 4] =
+const AUTHORIZED_BY_STORE: [&str; 4] =
     ["/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3lockpb.Lock/", "/v3electionpb.Election/"];
 
 /// Calls that are exempt from a user's rate limit: without them it would lose its leases or its login.
@@ -150,7 +150,7 @@ fn admit(store: &Store, path: &str) -> Result<(), StoreError> {
     match rule(path) {
         Rule::Open => Ok(()),
         // The store rejects in etcd's order: first invalid requests, then forbidden ones.
-        Rule::User if JUDGED_LATER.iter().any(|service| path.starts_with(service)) => Ok(()),
+        Rule::User if AUTHORIZED_BY_STORE.iter().any(|service| path.starts_with(service)) => Ok(()),
         Rule::User => store.permitted(|_| Ok(())),
         Rule::Root => store.permitted(Grant::administer),
     }

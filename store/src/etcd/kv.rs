@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::responses;
 use super::{acting, leader, require_voter};
 use crate::apply;
-use crate::mvcc::pieces::RangeAnswer;
+use crate::mvcc::pieces::RangeOutput;
 use crate::mvcc::range::has_filters;
 use crate::store::Store;
 
@@ -47,16 +47,16 @@ impl KvService for Kv {
         let (store, client) = (acting(&self.store, &request), request.extensions().get().cloned());
         let request = request.into_inner();
         let make = || store.range_encoded(request.clone());
-        let (_, answer, mut extensions) =
-            responses::respond(&self.store, client, RangeAnswer::bytes, make).await?.into_parts();
-        let answer = match answer {
-            RangeAnswer::Whole(answer) => answer,
-            RangeAnswer::Pieces(pieces) => {
+        let (_, response, mut extensions) =
+            responses::respond(&self.store, client, RangeOutput::bytes, make).await?.into_parts();
+        let response = match response {
+            RangeOutput::Whole(response) => response,
+            RangeOutput::Pieces(pieces) => {
                 extensions.insert(pieces); // the encoded response replaces the empty one on its way out
                 RangeResponse::default()
             }
         };
-        Ok(Response::from_parts(MetadataMap::new(), answer, extensions))
+        Ok(Response::from_parts(MetadataMap::new(), response, extensions))
     }
 
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;

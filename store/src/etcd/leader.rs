@@ -31,22 +31,22 @@ pub(super) fn lost(store: &Store, metadata: &MetadataMap) -> BoxFuture<'static, 
     }
 }
 
-/// Passes `answers` on until the leader is `lost`, then ends them with an error, so that the client tries another member.
+/// Passes `responses` on until the leader is `lost`, then ends them with an error, so that the client tries another member.
 pub(super) fn until_lost<T: Send + 'static>(
-    answers: impl Stream<Item = Result<T, Status>> + Send + 'static,
+    responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
     lost: BoxFuture<'static, ()>,
 ) -> impl Stream<Item = Result<T, Status>> + Send {
-    let answers = answers.map(Some).chain(stream::once(ready(None)));
+    let responses = responses.map(Some).chain(stream::once(ready(None)));
     let lost = stream::once(lost.map(|()| Some(Err(none()))));
-    stream::select(answers, lost).take_while(|answer| ready(answer.is_some())).filter_map(ready)
+    stream::select(responses, lost).take_while(|response| ready(response.is_some())).filter_map(ready)
 }
 
-async fn gone_for(mut leadership: Receiver<Leadership>, patience: std::time::Duration) {
+async fn gone_for(mut leadership: Receiver<Leadership>, timeout: std::time::Duration) {
     loop {
         if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
             return;
         }
-        if clock::timeout(patience, leadership.wait_for(|now| now.leader.is_some())).await.is_err() {
+        if clock::timeout(timeout, leadership.wait_for(|now| now.leader.is_some())).await.is_err() {
             return;
         }
     }
@@ -58,10 +58,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_ends_with_its_last_answer_or_when_the_leader_is_lost() {
-        let answers = || stream::iter([Ok(1), Ok(2)]);
-        let all: Vec<_> = until_lost(answers(), future::pending().boxed()).map(Result::ok).collect().await;
+        let responses = || stream::iter([Ok(1), Ok(2)]);
+        let all: Vec<_> = until_lost(responses(), future::pending().boxed()).map(Result::ok).collect().await;
         assert_eq!(all, [Some(1), Some(2)]);
-        let waiting = answers().chain(stream::pending());
+        let waiting = responses().chain(stream::pending());
         let mut told = until_lost(waiting, async { tokio::task::yield_now().await }.boxed()).boxed();
         let error = loop {
             if let Err(error) = told.next().await.expect("it does not end") {

@@ -11,7 +11,7 @@ use pintle_proto::etcdserverpb::{
 use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{acting, responses, leader, require_voter};
+use super::{acting, leader, require_voter, responses};
 use crate::store::Store;
 
 pub(super) struct Lease {
@@ -53,14 +53,14 @@ impl LeaseService for Lease {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         self.admit(&request)?;
         let (store, lost) = (acting(&self.store, &request), leader::lost(&self.store, request.metadata()));
-        let answers = request.into_inner().then(move |request| {
+        let responses = request.into_inner().then(move |request| {
             let store = store.clone();
             async move {
                 let request = request.inspect_err(|status| store.metrics().stream_broke("lease-keepalive", status))?;
                 Ok(store.lease_keep_alive(request.id).await?)
             }
         });
-        Ok(Response::new(Box::pin(leader::until_lost(answers, lost))))
+        Ok(Response::new(Box::pin(leader::until_lost(responses, lost))))
     }
 
     async fn lease_time_to_live(

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::{acting, leader, require_voter};
 use crate::error::StoreError;
-use crate::recipe::{Claim, RecipeError};
+use crate::recipe::{Contender, RecipeError};
 use crate::store::Store;
 
 pub(super) struct Lock {
@@ -36,9 +36,9 @@ impl LockService for Lock {
         require_voter(&self.store)?;
         let store = acting(&self.store, &request);
         let LockRequest { name, lease } = request.into_inner();
-        let entering = async move { Claim::enter(&store, &name, lease, Bytes::new()).await };
-        let (header, key) = attended(self.store.group(), entering, |claim| {
-            async { Ok((claim.win().await?, claim.key.clone())) }.boxed()
+        let entering = async move { Contender::enter(&store, &name, lease, Bytes::new()).await };
+        let (header, key) = contend(self.store.group(), entering, |contender| {
+            async { Ok((contender.win().await?, contender.key.clone())) }.boxed()
         })
         .await?;
         Ok(Response::new(LockResponse { header, key }))
@@ -49,37 +49,37 @@ impl LockService for Lock {
         require_voter(&self.store)?;
         let store = acting(&self.store, &request);
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..DeleteRangeRequest::default() };
-        let answer = store.delete_range(delete).await.map_err(|error| status(error.into()))?;
-        Ok(Response::new(UnlockResponse { header: answer.header }))
+        let reply = store.delete_range(delete).await.map_err(|error| status(error.into()))?;
+        Ok(Response::new(UnlockResponse { header: reply.header }))
     }
 }
 
 /// Waits for a lock or an election in a separate task, which deletes the caller's key if the caller goes away or fails.
-pub(super) async fn attended<T>(
+pub(super) async fn contend<T>(
     group: &task::Group,
-    entering: impl Future<Output = Result<Claim, StoreError>> + Send + 'static,
-    winning: impl for<'a> FnOnce(&'a Claim) -> BoxFuture<'a, Result<T, RecipeError>> + Send + 'static,
+    entering: impl Future<Output = Result<Contender, StoreError>> + Send + 'static,
+    winning: impl for<'a> FnOnce(&'a Contender) -> BoxFuture<'a, Result<T, RecipeError>> + Send + 'static,
 ) -> Result<T, Status>
 where
     T: Send + 'static,
 {
-    let (mut answer, answered) = oneshot::channel();
+    let (mut reply, receiver) = oneshot::channel();
     group.spawn_until_stopped("etcd-contender", async move {
-        let claim = match entering.await {
-            Ok(claim) => claim,
-            Err(error) => return drop(answer.send(Err(RecipeError::from(error)))),
+        let contender = match entering.await {
+            Ok(contender) => contender,
+            Err(error) => return drop(reply.send(Err(RecipeError::from(error)))),
         };
         let won = tokio::select! {
             biased;
-            () = answer.closed() => return claim.withdraw().await,
-            won = winning(&claim) => won,
+            () = reply.closed() => return contender.withdraw().await,
+            won = winning(&contender) => won,
         };
         let kept = won.is_ok();
-        if answer.send(won).is_err() || !kept {
-            claim.withdraw().await;
+        if reply.send(won).is_err() || !kept {
+            contender.withdraw().await;
         }
     });
-    answered.await.unwrap_or(Err(RecipeError::Store(StoreError::Stopped))).map_err(status)
+    receiver.await.unwrap_or(Err(RecipeError::Store(StoreError::Stopped))).map_err(status)
 }
 
 /// The status of a failed lock or election. As in etcd's recipes, errors of the store get the code `Unknown`, except those that clients may

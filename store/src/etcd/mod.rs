@@ -3,7 +3,6 @@
 //! Each service has a file. Unknown methods and services return `Unimplemented`. The store builds the header of every
 //! response (I7).
 
-pub(crate) mod responses;
 mod auth;
 mod browser;
 mod chunks;
@@ -12,23 +11,24 @@ mod election;
 mod flood;
 mod frames;
 mod front;
-mod interceptor;
 mod gateway;
 mod health;
 mod http;
+mod instrument;
+mod interceptor;
 mod kv;
 mod leader;
 mod lease;
 mod lock;
 mod maintenance;
-mod instrument;
 mod opening;
 mod operations;
 mod oversized;
 mod pieces;
+mod rate_limit;
+pub(crate) mod responses;
 mod serve;
 mod streams;
-mod rate_limit;
 mod watch;
 
 use pintle_proto::etcdserverpb::auth_server::AuthServer;
@@ -117,9 +117,9 @@ fn grpc(store: &Store) -> axum::Router {
         .add_service(sized!(LockServer::new(lock::Lock::new(store.clone()))))
         .add_service(sized!(ElectionServer::new(election::Election::new(store.clone()))))
         .add_service(sized!(OperationsServer::new(operations::Operations::new(store.clone()))));
-    let meter = instrument::MeterLayer { store: store.clone() };
+    let metrics_layer = instrument::MetricsLayer { store: store.clone() };
     let calls = health::add(routes).into_axum_router().reset_fallback().layer(MapResponseLayer::new(pieces::unpacked));
-    calls.layer(interceptor::GateLayer { store: store.clone() }).layer(meter)
+    calls.layer(interceptor::AuthLayer { store: store.clone() }).layer(metrics_layer)
 }
 
 /// The store with the permissions of the request's caller.

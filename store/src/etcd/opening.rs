@@ -23,7 +23,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// A stream whose reads fail if the protocol is not known in time, or if the client floods.
 pub(super) struct Opening<S> {
     stream: S,
-    spoken: Spoken,
+    protocol: Protocol,
     pace: Pace,
     /// Delays the next read.
     pause: Option<BoxFuture<'static, ()>>,
@@ -54,7 +54,7 @@ impl Pace {
     }
 
     /// Records a completed request. A client that mostly sends undecodable requests is throttled.
-    pub fn answered(&self, readable: bool) {
+    pub fn record_request(&self, readable: bool) {
         let unreadable = &self.0.unreadable;
         let count = unreadable.load(Ordering::Relaxed);
         let after = if readable { count.saturating_sub(1) } else { (count + 1).min(2 * limits::UNREADABLE) };
@@ -63,14 +63,14 @@ impl Pace {
         }
     }
 
-    fn has_deserved_none(&self) -> bool {
+    fn is_throttled(&self) -> bool {
         self.0.unreadable.load(Ordering::Relaxed) > limits::UNREADABLE
     }
 }
 
-enum Spoken {
+enum Protocol {
     /// The protocol is not known yet: the number of bytes received, and the deadline.
-    NotTold(usize, BoxFuture<'static, ()>),
+    Undetected(usize, BoxFuture<'static, ()>),
     Http1,
     Http2(Flood),
 }
@@ -78,23 +78,23 @@ enum Spoken {
 impl<S> Opening<S> {
     /// Wraps `stream`. The caller must call [`Pace::begin`] at the start of each turn of the connection.
     pub fn new(stream: S, pace: Pace) -> Self {
-        let spoken = Spoken::NotTold(0, clock::sleep(limits::HEADERS).boxed());
-        Self { stream, spoken, pace, pause: None }
+        let protocol = Protocol::Undetected(0, clock::sleep(limits::HEADERS).boxed());
+        Self { stream, protocol, pace, pause: None }
     }
 
-    fn came(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        if let Spoken::NotTold(read, _) = &mut self.spoken {
+    fn on_read(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        if let Protocol::Undetected(read, _) = &mut self.protocol {
             let rest = &PREFACE[*read..];
             let (begun, after) = bytes.split_at(rest.len().min(bytes.len()));
             *read += begun.len();
             if !rest.starts_with(begun) {
-                self.spoken = Spoken::Http1;
+                self.protocol = Protocol::Http1;
             } else if *read == PREFACE.len() {
                 bytes = after;
-                self.spoken = Spoken::Http2(Flood::new());
+                self.protocol = Protocol::Http2(Flood::new());
             }
         }
-        if let Spoken::Http2(flood) = &mut self.spoken
+        if let Protocol::Http2(flood) = &mut self.protocol
             && !flood.received(bytes)
         {
             tracing::debug!("a client that floods its connection is cut off");
@@ -103,8 +103,8 @@ impl<S> Opening<S> {
         Ok(())
     }
 
-    fn went(&mut self, bytes: &[u8]) {
-        if let Spoken::Http2(flood) = &mut self.spoken {
+    fn on_write(&mut self, bytes: &[u8]) {
+        if let Protocol::Http2(flood) = &mut self.protocol {
             flood.sent(bytes);
         }
     }
@@ -127,19 +127,19 @@ impl<S: AsyncRead + Unpin> AsyncRead for Opening<S> {
         let before = buffer.filled().len();
         match Pin::new(&mut this.stream).poll_read(context, buffer)? {
             Poll::Ready(()) => {
-                let came = &buffer.filled()[before..];
-                this.pace.0.left.store(left.saturating_sub(came.len()), Ordering::Relaxed);
-                if this.pace.has_deserved_none() {
+                let received = &buffer.filled()[before..];
+                this.pace.0.left.store(left.saturating_sub(received.len()), Ordering::Relaxed);
+                if this.pace.is_throttled() {
                     this.pause = Some(clock::sleep(limits::UNREADABLE_PAUSE).boxed());
                 }
                 // A read either fails or returns data, never both.
-                Poll::Ready(this.came(came).inspect_err(|_| buffer.set_filled(before)))
+                Poll::Ready(this.on_read(received).inspect_err(|_| buffer.set_filled(before)))
             }
-            Poll::Pending => match &mut this.spoken {
-                Spoken::NotTold(_, deadline) => {
+            Poll::Pending => match &mut this.protocol {
+                Protocol::Undetected(_, deadline) => {
                     deadline.poll_unpin(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
                 }
-                Spoken::Http1 | Spoken::Http2(_) => Poll::Pending,
+                Protocol::Http1 | Protocol::Http2(_) => Poll::Pending,
             },
         }
     }
@@ -150,7 +150,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Opening<S> {
         let this = self.get_mut();
         let written = Pin::new(&mut this.stream).poll_write(context, bytes);
         if let Poll::Ready(Ok(written)) = written {
-            this.went(&bytes[..written]);
+            this.on_write(&bytes[..written]);
         }
         written
     }
@@ -165,7 +165,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Opening<S> {
         if let Poll::Ready(Ok(mut left)) = written {
             for slice in slices {
                 let of_it = left.min(slice.len());
-                this.went(&slice[..of_it]);
+                this.on_write(&slice[..of_it]);
                 left -= of_it;
             }
         }
@@ -232,13 +232,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn whoever_sends_what_nobody_can_read_is_read_slowly_until_it_sends_something_else() {
         let (mut opening, mut client, pace) = opening();
-        (0..=limits::UNREADABLE).for_each(|_| pace.answered(false));
+        (0..=limits::UNREADABLE).for_each(|_| pace.record_request(false));
         client.write_all(&[b'x'; 3000]).await.unwrap();
         assert_eq!(read_now(&mut opening).await, 1024, "one read");
         clock::sleep(limits::UNREADABLE_PAUSE).await;
         assert_eq!(read_now(&mut opening).await, 1024);
-        (0..1_000_000).for_each(|_| pace.answered(false));
-        (0..2 * limits::UNREADABLE).for_each(|_| pace.answered(true));
+        (0..1_000_000).for_each(|_| pace.record_request(false));
+        (0..2 * limits::UNREADABLE).for_each(|_| pace.record_request(true));
         clock::sleep(limits::UNREADABLE_PAUSE).await;
         pace.begin();
         client.write_all(&[b'x'; 3000 - 952]).await.unwrap();

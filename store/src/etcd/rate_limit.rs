@@ -10,34 +10,34 @@ use axum::body::Body;
 use axum::http::{Request, Response};
 use pin_project_lite::pin_project;
 
-use super::frames::{bytes_of, told};
+use super::frames::{bytes_of, inspect_frames};
 use crate::quota::rates::Account;
 
 /// Wraps a request so that its bytes are charged to `account`.
-pub(super) fn paid(request: Request<Body>, account: &Arc<Account>) -> Request<Body> {
+pub(super) fn charged(request: Request<Body>, account: &Arc<Account>) -> Request<Body> {
     request.map(|body| counted(body, Arc::clone(account)))
 }
 
 fn counted(body: Body, account: Arc<Account>) -> Body {
-    told(body, move |frame| account.take(bytes_of(frame)))
+    inspect_frames(body, move |frame| account.take(bytes_of(frame)))
 }
 
 pin_project! {
     /// A response whose bytes are charged.
-    pub(super) struct Paying<F> {
+    pub(super) struct Charged<F> {
         #[pin]
         inner: F,
         account: Arc<Account>,
     }
 }
 
-impl<F> Paying<F> {
+impl<F> Charged<F> {
     pub fn new(inner: F, account: Arc<Account>) -> Self {
         Self { inner, account }
     }
 }
 
-impl<F> Future for Paying<F>
+impl<F> Future for Charged<F>
 where
     F: Future<Output = Result<Response<Body>, Infallible>>,
 {

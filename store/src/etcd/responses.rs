@@ -1,8 +1,8 @@
 //! Memory accounting for large responses. A response stays in memory until its client has read it, so a client that
 //! requests much and reads nothing could exhaust a member's memory.
 //!
-//! Always holds: all unsent responses together take at most [`limits::ANSWERS_BYTES`], those of one connection at most
-//! [`limits::ANSWERS_BYTES_OF_ONE`]; a response that was rebuilt after a wait may be slightly larger. A request that
+//! Always holds: all unsent responses together take at most [`limits::RESPONSES_BYTES`], those of one connection at most
+//! [`limits::RESPONSES_BYTES_PER_CONNECTION`]; a response that was rebuilt after a wait may be slightly larger. A request that
 //! needs more waits, without holding its response, and is rejected if no memory is free in time. A connection that does
 //! not read its response in time is closed, much earlier if it reads nothing while others wait.
 
@@ -18,15 +18,15 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Response, Status};
 
+use crate::budget::MemoryBudget;
 use crate::error::StoreError;
 use crate::limits;
-use crate::budget::Room;
 use crate::store::Store;
 
 /// A client's connection, with its share of the memory.
 #[derive(Clone)]
 pub(super) struct Client {
-    room: Room,
+    budget: MemoryBudget,
     /// Cancelled to close the connection.
     pub stalled: CancellationToken,
     /// Counts against the limit of connections, also after an upgrade to a websocket.
@@ -35,21 +35,21 @@ pub(super) struct Client {
 
 impl Client {
     pub fn new(slot: OwnedSemaphorePermit) -> Self {
-        let room = Room::new(limits::ANSWERS_BYTES_OF_ONE);
-        Self { room, stalled: CancellationToken::new(), _slot: Arc::new(slot) }
+        let budget = MemoryBudget::new(limits::RESPONSES_BYTES_PER_CONNECTION);
+        Self { budget, stalled: CancellationToken::new(), _slot: Arc::new(slot) }
     }
 }
 
 /// The memory of one response, free again once all clones are dropped.
 #[derive(Clone)]
 pub(super) struct Reserved {
-    _room: Arc<(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>, DropGuard)>,
+    _permits: Arc<(OwnedSemaphorePermit, Option<OwnedSemaphorePermit>, DropGuard)>,
     taken: LastTaken,
 }
 
 impl Reserved {
     /// Records that the client read a part of the response.
-    pub fn went_on(&self) {
+    pub fn record_progress(&self) {
         self.taken.now();
     }
 }
@@ -84,61 +84,67 @@ pub(super) async fn respond<T, F>(
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let (room, patience) = (&store.shared().answers, store.options().request_timeout);
-    let (answer, extensions) = make(room, client, patience, bytes, make_one).await?;
-    Ok(Response::from_parts(MetadataMap::new(), answer, extensions))
+    let (budget, timeout) = (&store.shared().responses, store.options().request_timeout);
+    let (response, extensions) = make(budget, client, timeout, bytes, make_one).await?;
+    Ok(Response::from_parts(MetadataMap::new(), response, extensions))
 }
 
 /// Builds a response and reserves its memory, of `bytes`. The returned extensions hold the reservation. `make` may be called twice and must
 /// not change anything.
 async fn make<T, F>(
-    all: &Room,
+    all: &MemoryBudget,
     client: Option<Client>,
-    patience: Duration,
+    timeout: Duration,
     bytes: fn(&T) -> usize,
     make: impl Fn() -> F,
 ) -> Result<(T, Extensions), StoreError>
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    let answer = make().await?;
-    let bytes = bytes(&answer);
+    let response = make().await?;
+    let bytes = bytes(&response);
     let mut extensions = Extensions::new();
-    if bytes < limits::ANSWER_SMALL {
-        return Ok((answer, extensions));
+    if bytes < limits::SMALL_RESPONSE_BYTES {
+        return Ok((response, extensions));
     }
     let mut held = Box::pin(hold(all, client, bytes));
-    let (held, answer) = match futures::poll!(&mut held) {
-        Poll::Ready(held) => (held, answer),
+    let (held, response) = match futures::poll!(&mut held) {
+        Poll::Ready(held) => (held, response),
         Poll::Pending => {
-            drop(answer); // otherwise waiting requests would hold memory outside the budget
-            let held = clock::timeout(patience, held).await.map_err(|_| StoreError::Overloaded)?;
+            drop(response); // otherwise waiting requests would hold memory outside the budget
+            let held = clock::timeout(timeout, held).await.map_err(|_| StoreError::Overloaded)?;
             (held, make().await?)
         }
     };
     extensions.insert(held.ok_or(StoreError::Stopped)?);
-    Ok((answer, extensions))
+    Ok((response, extensions))
 }
 
-async fn hold(all: &Room, client: Option<Client>, bytes: usize) -> Option<Reserved> {
+async fn hold(all: &MemoryBudget, client: Option<Client>, bytes: usize) -> Option<Reserved> {
     // The connection's own budget comes first, because waiting for it blocks no other connection.
     let own = match &client {
-        Some(client) => Some(client.room.take(bytes, limits::ANSWERS_BYTES_OF_ONE).await?),
+        Some(client) => Some(client.budget.take(bytes, limits::RESPONSES_BYTES_PER_CONNECTION).await?),
         None => None,
     };
-    let shared = all.take(bytes, limits::ANSWERS_BYTES).await?;
+    let shared = all.take(bytes, limits::RESPONSES_BYTES).await?;
     let (sent, taken) = (CancellationToken::new(), LastTaken::new());
     if let Some(client) = client {
         tokio::spawn(cut_off_if_stalled(all.clone(), client, bytes, sent.clone(), taken.clone()));
     }
-    Some(Reserved { _room: Arc::new((shared, own, sent.drop_guard())), taken })
+    Some(Reserved { _permits: Arc::new((shared, own, sent.drop_guard())), taken })
 }
 
 /// Waits until a response is sent, and closes the connection of a client that does not read it.
-async fn cut_off_if_stalled(all: Room, client: Client, bytes: usize, sent: CancellationToken, taken: LastTaken) {
-    let deadline = clock::now() + limits::ANSWER_STALL + limits::ANSWER_MEBIBYTE * mebibytes(bytes);
-    while clock::timeout(limits::ANSWER_LOOK, sent.cancelled()).await.is_err() {
-        let in_the_way = all.is_wanted() && taken.ago() >= limits::ANSWER_IDLE;
+async fn cut_off_if_stalled(
+    all: MemoryBudget,
+    client: Client,
+    bytes: usize,
+    sent: CancellationToken,
+    taken: LastTaken,
+) {
+    let deadline = clock::now() + limits::RESPONSE_TIMEOUT + limits::RESPONSE_TIMEOUT_PER_MIB * mebibytes(bytes);
+    while clock::timeout(limits::RESPONSE_CHECK_INTERVAL, sent.cancelled()).await.is_err() {
+        let in_the_way = all.has_waiters() && taken.ago() >= limits::RESPONSE_IDLE_TIMEOUT;
         if in_the_way || clock::now() >= deadline {
             tracing::debug!(bytes, "closing the connection of a client that does not read its response");
             return client.stalled.cancel();
@@ -164,7 +170,12 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(7);
 
-    async fn answer(all: &Room, client: &Client, bytes: usize, made: &AtomicU32) -> Result<Extensions, StoreError> {
+    async fn response(
+        all: &MemoryBudget,
+        client: &Client,
+        bytes: usize,
+        made: &AtomicU32,
+    ) -> Result<Extensions, StoreError> {
         let made = || {
             made.fetch_add(1, Ordering::Relaxed);
             async move { Ok(bytes) }
@@ -174,32 +185,34 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_finds_no_room_waits_without_an_answer_and_is_refused_in_the_end() {
-        let (all, made) = (Room::new(10 << 20), AtomicU32::new(0));
+        let (all, made) = (MemoryBudget::new(10 << 20), AtomicU32::new(0));
         let (first, second) = (client(), client());
-        let held = answer(&all, &first, 9 << 20, &made).await.unwrap();
-        assert!(answer(&all, &second, limits::ANSWER_SMALL - 1, &made).await.unwrap().get::<Reserved>().is_none());
+        let held = response(&all, &first, 9 << 20, &made).await.unwrap();
+        assert!(
+            response(&all, &second, limits::SMALL_RESPONSE_BYTES - 1, &made).await.unwrap().get::<Reserved>().is_none()
+        );
         let taking = tokio::spawn(async move {
             // The client takes its response slowly.
             for _ in 0..20 {
                 clock::sleep(Duration::from_secs(1)).await;
-                held.get::<Reserved>().unwrap().went_on();
+                held.get::<Reserved>().unwrap().record_progress();
             }
         });
         let began = clock::now();
-        let refused = answer(&all, &second, 2 << 20, &made).await;
+        let refused = response(&all, &second, 2 << 20, &made).await;
         assert!(matches!(refused, Err(StoreError::Overloaded)), "{:?}", refused.err());
         assert_eq!((began.elapsed(), made.load(Ordering::Relaxed)), (PATIENCE, 3));
         taking.await.unwrap();
         assert!(!first.stalled.is_cancelled());
-        assert!(answer(&all, &second, 2 << 20, &made).await.is_ok(), "there is room again");
+        assert!(response(&all, &second, 2 << 20, &made).await.is_ok(), "there is room again");
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_takes_nothing_is_cut_off_at_once_if_others_wait_and_else_in_time() {
-        let (all, made) = (Room::new(10 << 20), AtomicU32::new(0));
+        let (all, made) = (MemoryBudget::new(10 << 20), AtomicU32::new(0));
         let (idle, other) = (client(), client());
-        let held = answer(&all, &idle, 9 << 20, &made).await.unwrap();
-        clock::sleep(limits::ANSWER_STALL).await;
+        let held = response(&all, &idle, 9 << 20, &made).await.unwrap();
+        clock::sleep(limits::RESPONSE_TIMEOUT).await;
         assert!(!idle.stalled.is_cancelled(), "it is in nobody's way");
         let cut = {
             let stalled = idle.stalled.clone();
@@ -208,11 +221,11 @@ mod tests {
                 drop(held); // closing the connection drops its responses
             })
         };
-        assert!(answer(&all, &other, 2 << 20, &made).await.is_ok());
+        assert!(response(&all, &other, 2 << 20, &made).await.is_ok());
         cut.await.unwrap();
         let late = client();
-        let _held = answer(&all, &late, 1 << 20, &made).await.unwrap();
-        clock::sleep(limits::ANSWER_STALL + 2 * limits::ANSWER_MEBIBYTE).await;
+        let _held = response(&all, &late, 1 << 20, &made).await.unwrap();
+        clock::sleep(limits::RESPONSE_TIMEOUT + 2 * limits::RESPONSE_TIMEOUT_PER_MIB).await;
         assert!(late.stalled.is_cancelled());
     }
 }

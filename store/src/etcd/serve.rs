@@ -29,12 +29,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use super::responses::Client;
 use super::browser::OverTls;
 use super::front::Front;
-use super::interceptor::CommonName;
 use super::gateway::Unreadable;
+use super::interceptor::CommonName;
 use super::opening::{Opening, Pace};
+use super::responses::Client;
 use super::streams::{Served, Streams};
 use crate::auth::Peer;
 use crate::limits;
@@ -205,7 +205,7 @@ struct ConnectionInfo {
 }
 
 impl ConnectionInfo {
-    fn tell(&self, request: &mut Extensions) {
+    fn attach(&self, request: &mut Extensions) {
         request.insert(self.peer);
         request.insert(self.client.clone());
         if self.over_tls {
@@ -226,13 +226,13 @@ where
     let Front { entry, http2 } = front;
     let service = entry.map_request(move |request: hyper::Request<Incoming>| {
         let mut request = request.map(Body::new);
-        known.tell(request.extensions_mut());
+        known.attach(request.extensions_mut());
         request
     });
     let pace = Pace::default();
-    let judged = pace.clone();
+    let service_pace = pace.clone();
     let service = service.map_response(move |response: Response<Body>| {
-        judged.answered(is_readable(&response));
+        service_pace.record_request(is_readable(&response));
         response
     });
     let streams = Streams::default();

@@ -99,12 +99,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_of_a_connection_go_on_beside_each_other_and_end_with_it() {
         let (streams, (end, ended)) = (Streams::default(), oneshot::channel::<()>());
-        let (answer, answered) = oneshot::channel();
+        let (response, answered) = oneshot::channel();
         let (gone, held) = oneshot::channel::<()>();
         streams.execute(async { panic!("a request that panics") });
         streams.execute(async move {
             clock::sleep(Duration::from_secs(1)).await;
-            answer.send(7).unwrap();
+            response.send(7).unwrap();
         });
         streams.execute(async move {
             pending::<()>().await;

@@ -77,9 +77,9 @@ struct Session {
     ids: BTreeMap<i64, u64>,
     next_id: i64,
     progress: Interval,
-    answers: Messages,
-    /// Number of events in `answers`.
-    told: u64,
+    responses: Messages,
+    /// Number of events in `responses`.
+    pending_events: u64,
     /// Progress notifications to send: revision and watch. Each follows the events it covers; nothing else happens until then.
     reports: VecDeque<(i64, i64)>,
     /// The client sends no more requests. Its watches go on.
@@ -115,8 +115,8 @@ impl Session {
             next_id: 0,
             // Jitter, so that streams opened together do not report together.
             progress: clock::ticker(rng::jitter(interval, 0.1)),
-            answers: Messages::default(),
-            told: 0,
+            responses: Messages::default(),
+            pending_events: 0,
             reports: VecDeque::new(),
             half_closed: false,
             failure: None,
@@ -127,9 +127,9 @@ impl Session {
     /// The next responses; `None` once the client closed the stream.
     async fn next(&mut self, requests: &mut Streaming<WatchRequest>) -> Option<Result<Bytes, Status>> {
         loop {
-            if !self.answers.is_empty() {
-                self.store.metrics().counters.events.inc_by(std::mem::take(&mut self.told));
-                return Some(Ok(self.answers.take()));
+            if !self.responses.is_empty() {
+                self.store.metrics().counters.events.inc_by(std::mem::take(&mut self.pending_events));
+                return Some(Ok(self.responses.take()));
             }
             if self.over {
                 return None;
@@ -207,7 +207,7 @@ impl Session {
         self.slots.insert(feed_id, slot);
         self.ids.insert(watch_id, feed_id);
         let header = self.store.header(created);
-        self.answer(&WatchResponse { header, watch_id, created: true, ..WatchResponse::default() });
+        self.push_response(&WatchResponse { header, watch_id, created: true, ..WatchResponse::default() });
     }
 
     /// Watching needs permission to read. The rejection has the text of a printed gRPC status, as in etcd.
@@ -217,7 +217,7 @@ impl Session {
     }
 
     fn refuse(&mut self, cancel_reason: String) {
-        self.answer(&WatchResponse {
+        self.push_response(&WatchResponse {
             header: self.store.header(self.store.revision()),
             watch_id: NO_WATCH,
             created: true,
@@ -243,7 +243,7 @@ impl Session {
             self.slots.remove(&feed_id);
             self.feed.remove(feed_id);
             let header = self.store.header(self.store.revision());
-            self.answer(&WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() });
+            self.push_response(&WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() });
         }
     }
 
@@ -258,7 +258,7 @@ impl Session {
                 self.failure = Some(status);
                 return;
             }
-            next = if bytes < limits::WATCH_ANSWERS_BYTES { self.feed.next_now() } else { None };
+            next = if bytes < limits::WATCH_RESPONSES_BYTES { self.feed.next_now() } else { None };
         }
     }
 
@@ -269,16 +269,16 @@ impl Session {
             Ok(batch) => {
                 slot.quiet = false;
                 let fragment = slot.fragment;
-                self.told += batch.events.len() as u64;
+                self.pending_events += batch.events.len() as u64;
                 self.send(watch_id, fragment, &batch);
                 Ok(())
             }
             // The slot stays until the client cancels the watch. The stream reports no progress until then.
             Err(WatchError::Compacted { compact_revision }) => {
                 let header = self.store.header(0);
-                let answer =
+                let response =
                     WatchResponse { header, watch_id, canceled: true, compact_revision, ..WatchResponse::default() };
-                self.answer(&answer);
+                self.push_response(&response);
                 Ok(())
             }
             Err(WatchError::Stopped) => Err(StoreError::Stopped.into()),
@@ -292,27 +292,27 @@ impl Session {
         if fragment {
             while let Some(at) = split(events, self.store.options().request_bytes) {
                 let head = WatchResponse { header, watch_id, fragment: true, ..WatchResponse::default() };
-                self.answers.push(&head, |out| encode(&events[..at], out));
+                self.responses.push(&head, |out| encode(&events[..at], out));
                 events = &events[at..];
             }
         }
         let head = WatchResponse { header, watch_id, ..WatchResponse::default() };
-        self.answers.push(&head, |out| encode(events, out));
+        self.responses.push(&head, |out| encode(events, out));
     }
 
-    fn answer(&mut self, answer: &WatchResponse) {
-        self.answers.push(answer, |_| ());
+    fn push_response(&mut self, response: &WatchResponse) {
+        self.responses.push(response, |_| ());
     }
 
     /// Prepares the next progress notification: first all events up to its revision are sent.
     fn report(&mut self, revision: i64, watch_id: i64) {
         let mut bytes = 0;
-        while bytes < limits::WATCH_ANSWERS_BYTES {
+        while bytes < limits::WATCH_RESPONSES_BYTES {
             let Some((feed_id, batch)) = self.feed.next_within(revision) else {
                 self.reports.pop_front();
                 if watch_id == NO_WATCH || self.ids.contains_key(&watch_id) {
                     let header = self.store.header(revision);
-                    self.answer(&WatchResponse { header, watch_id, ..WatchResponse::default() });
+                    self.push_response(&WatchResponse { header, watch_id, ..WatchResponse::default() });
                 }
                 return;
             };

@@ -145,10 +145,10 @@ fn state_record() -> StateRecord {
 /// A bbolt file as it is, and with correct checksums in its metas.
 fn bolt(data: &[u8]) {
     let path = scratch("bolt");
-    for mended in [false, true] {
+    for repaired in [false, true] {
         let mut raw = data.to_vec();
-        if mended {
-            crate::bolt::mend_metas(&mut raw);
+        if repaired {
+            crate::bolt::repair_metas(&mut raw);
         }
         std::fs::write(&path, &raw).expect("write a file");
         let Ok(file) = Bolt::open(&path) else { continue };

@@ -166,13 +166,13 @@ impl Model {
     fn execute(&self, txn: &TxnRequest, before: &State, now: &mut State) -> String {
         let mut text = if holds(txn, before) { "yes".to_owned() } else { "no".to_owned() };
         for operation in taken(txn, before) {
-            let answer = match operation.request.as_ref().expect("an operation") {
+            let response = match operation.request.as_ref().expect("an operation") {
                 Request::RequestPut(put) => self.put(put, now),
                 Request::RequestDeleteRange(request) => delete(request, now),
                 Request::RequestRange(request) => self.range(request, now),
                 Request::RequestTxn(nested) => self.execute(nested, before, now),
             };
-            let _ = write!(text, " [{answer}]");
+            let _ = write!(text, " [{response}]");
         }
         text
     }
@@ -254,8 +254,8 @@ pub(super) fn shown(operation: &Operation, reply: Reply) -> String {
         Outcome::Answer(raw) => match operation {
             Operation::Put(_) => show_put(PutResponse::decode(raw).expect("an answer").prev_kv.as_ref()),
             Operation::DeleteRange(_) => {
-                let answer = DeleteRangeResponse::decode(raw).expect("an answer");
-                show_delete(answer.deleted, &answer.prev_kvs)
+                let response = DeleteRangeResponse::decode(raw).expect("an answer");
+                show_delete(response.deleted, &response.prev_kvs)
             }
             Operation::Txn(_) => show_txn(&TxnResponse::decode(raw).expect("an answer")),
             _ => String::new(),

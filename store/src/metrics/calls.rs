@@ -59,8 +59,8 @@ impl Calls {
         let started = vector("grpc_server_started_total", "gRPC calls started.", &call)?;
         let received = vector("grpc_server_msg_received_total", "Messages received.", &call)?;
         let sent = vector("grpc_server_msg_sent_total", "Messages sent.", &call)?;
-        let answer = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let handled = vector("grpc_server_handled_total", "gRPC calls completed, by status code.", &answer)?;
+        let response = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
+        let handled = vector("grpc_server_handled_total", "gRPC calls completed, by status code.", &response)?;
         let counted = METHODS.iter().map(|Method { kind, service, method }| {
             let of = |vector: &IntCounterVec| vector.with_label_values(&[*kind, service, method]);
             Counted {

@@ -105,11 +105,7 @@ impl Metrics {
                 "Health checks by result.",
                 &["type", "name", "status"],
             )?,
-            not_promoted: counters(
-                "etcd_server_learner_promote_failures",
-                "Failed learner promotions.",
-                &["Reason"],
-            )?,
+            not_promoted: counters("etcd_server_learner_promote_failures", "Failed learner promotions.", &["Reason"])?,
             broken_streams: counters(
                 "etcd_network_server_stream_failures_total",
                 "Streams of clients that broke.",
@@ -143,8 +139,8 @@ impl Metrics {
     pub fn wrote(&self, began: Instant) {
         let took = began.elapsed();
         self.counters.committed.observe(took.as_secs_f64());
-        let tell = |limit, untold| tracing::warn!(?took, ?limit, untold, "apply request took too long");
-        if self.slow_applies.judge(took, tell) {
+        let log = |limit, untold| tracing::warn!(?took, ?limit, untold, "apply request took too long");
+        if self.slow_applies.observe(took, log) {
             self.counters.slow_applies.inc();
         }
     }

@@ -68,9 +68,7 @@ const METRICS: &[Metric] = &[
     gauge("etcd_server_proposals_pending", "Proposals of this member that are pending.", |now| {
         number(now.proposals_pending)
     }),
-    gauge("etcd_server_quota_backend_bytes", "Space quota in bytes; 0 is no limit.", |now| {
-        number(now.quota_bytes)
-    }),
+    gauge("etcd_server_quota_backend_bytes", "Space quota in bytes; 0 is no limit.", |now| number(now.quota_bytes)),
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes the data takes.", |now| number(now.db_size)),
     gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes that live data needs.", |now| number(now.db_size_in_use)),
     gauge("etcd_mvcc_db_open_read_transactions", "Long ranges that are being read.", |now| number(now.long_ranges)),

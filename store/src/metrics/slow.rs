@@ -16,8 +16,8 @@ pub(crate) struct Slow {
 #[derive(Default)]
 struct Second {
     began: Option<Instant>,
-    told: u32,
-    untold: u64,
+    logged: u32,
+    suppressed: u64,
 }
 
 impl Slow {
@@ -25,14 +25,14 @@ impl Slow {
         Self { limit, second: Mutex::default() }
     }
 
-    /// Whether an operation that `took` this long was slow. If so, calls `tell` with the limit and the number of slow operations not logged
+    /// Whether an operation that `took` this long was slow. If so, calls `log` with the limit and the number of slow operations not logged
     /// before, unless this second had enough lines.
-    pub fn judge(&self, took: Duration, tell: impl FnOnce(Duration, u64)) -> bool {
+    pub fn observe(&self, took: Duration, log: impl FnOnce(Duration, u64)) -> bool {
         if took <= self.limit {
             return false;
         }
-        if let Some(untold) = self.turn(clock::now()) {
-            tell(self.limit, untold);
+        if let Some(suppressed) = self.turn(clock::now()) {
+            log(self.limit, suppressed);
         }
         true
     }
@@ -40,14 +40,14 @@ impl Slow {
     fn turn(&self, now: Instant) -> Option<u64> {
         let mut second = self.second.lock();
         if second.began.is_none_or(|began| now.saturating_duration_since(began) >= Duration::from_secs(1)) {
-            (second.began, second.told) = (Some(now), 0);
+            (second.began, second.logged) = (Some(now), 0);
         }
-        if second.told == limits::SLOW_TOLD {
-            second.untold += 1;
+        if second.logged == limits::SLOW_LOG_LINES {
+            second.suppressed += 1;
             return None;
         }
-        second.told += 1;
-        Some(std::mem::take(&mut second.untold))
+        second.logged += 1;
+        Some(std::mem::take(&mut second.suppressed))
     }
 }
 
@@ -58,14 +58,14 @@ mod tests {
     #[test]
     fn a_few_are_told_each_second_and_the_others_counted() {
         let slow = Slow::new(Duration::from_millis(10));
-        let mut told = Vec::new();
-        assert!(!slow.judge(Duration::from_millis(10), |_, _| panic!("it was not slow")));
+        let mut logged = Vec::new();
+        assert!(!slow.observe(Duration::from_millis(10), |_, _| panic!("it was not slow")));
         let now = clock::now();
-        for _ in 0..limits::SLOW_TOLD + 5 {
-            told.extend(slow.turn(now));
+        for _ in 0..limits::SLOW_LOG_LINES + 5 {
+            logged.extend(slow.turn(now));
         }
-        assert_eq!(told, vec![0; limits::SLOW_TOLD as usize]);
+        assert_eq!(logged, vec![0; limits::SLOW_LOG_LINES as usize]);
         assert_eq!(slow.turn(now + Duration::from_secs(1)), Some(5));
-        assert!(slow.judge(Duration::from_millis(11), |limit, _| assert_eq!(limit, Duration::from_millis(10))));
+        assert!(slow.observe(Duration::from_millis(11), |limit, _| assert_eq!(limit, Duration::from_millis(10))));
     }
 }

@@ -31,16 +31,16 @@ pub(crate) struct Pieces {
 }
 
 /// The response to a range.
-pub(crate) enum RangeAnswer {
+pub(crate) enum RangeOutput {
     Whole(RangeResponse),
     Pieces(Pieces),
 }
 
-impl RangeAnswer {
+impl RangeOutput {
     /// Length of the message.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Whole(answer) => prost::Message::encoded_len(answer),
+            Self::Whole(response) => prost::Message::encoded_len(response),
             Self::Pieces(pieces) => pieces.bytes(),
         }
     }
@@ -48,15 +48,15 @@ impl RangeAnswer {
 
 impl Pieces {
     /// Encodes a response. `pace` is called for every key and may stop it; the result is then useless.
-    pub fn of(answer: RangeResponse, mut pace: impl FnMut(usize) -> ControlFlow<()>) -> Self {
-        let mut draft = Draft::new(answer.header.as_ref());
-        for kv in &answer.kvs {
+    pub fn of(response: RangeResponse, mut pace: impl FnMut(usize) -> ControlFlow<()>) -> Self {
+        let mut draft = Draft::new(response.header.as_ref());
+        for kv in &response.kvs {
             draft.push(&Row::of_kv(kv));
             if pace(kv.key.len() + kv.value.len()).is_break() {
                 break;
             }
         }
-        draft.finish(answer.more, answer.count)
+        draft.finish(response.more, response.count)
     }
 
     /// Length of the message.
@@ -115,9 +115,9 @@ impl Draft {
 }
 
 /// Whether a response is large. Looks at no more keys than needed.
-pub(crate) fn is_large(answer: &RangeResponse) -> bool {
+pub(crate) fn is_large(response: &RangeResponse) -> bool {
     let mut bytes = 0;
-    answer.kvs.iter().any(|kv| {
+    response.kvs.iter().any(|kv| {
         bytes += kv.key.len() + kv.value.len() + limits::KV_OVERHEAD;
         bytes >= limits::PIECES_FROM
     })
@@ -142,16 +142,16 @@ mod tests {
         };
         let header = Some(ResponseHeader { revision: 9, ..ResponseHeader::default() });
         let kvs = values.iter().enumerate().map(kv).collect();
-        let answer = RangeResponse { header, kvs, more: true, count: 1 << 40 };
+        let response = RangeResponse { header, kvs, more: true, count: 1 << 40 };
         let mut told = 0;
-        let encoded = Pieces::of(answer.clone(), |_| {
+        let encoded = Pieces::of(response.clone(), |_| {
             told += 1;
             ControlFlow::Continue(())
         });
         let all: Vec<u8> = (0..).map_while(|at| encoded.get(at)).flat_map(|piece| piece.to_vec()).collect();
         assert_eq!((all.len(), told), (encoded.bytes(), values.len()));
         assert_eq!(encoded.pieces.len(), pieces);
-        assert_eq!(all, answer.encode_to_vec());
+        assert_eq!(all, response.encode_to_vec());
     }
 
     #[test]

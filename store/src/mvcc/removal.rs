@@ -38,11 +38,11 @@ impl Writer {
 
     /// Writes a batch and waits for it.
     fn write(&self, generation: &Arc<Generation>, batch: WriteBatch) -> io::Result<()> {
-        let (written, answer) = sync_channel(1);
+        let (written, reply) = sync_channel(1);
         let order = Order { generation: Arc::clone(generation), batch, written };
         let ended = || io::Error::other("the thread that removes history has ended");
         self.orders.as_ref().and_then(|orders| orders.send(order).ok()).ok_or_else(ended)?;
-        answer.recv().map_err(|_| ended())?
+        reply.recv().map_err(|_| ended())?
     }
 }
 

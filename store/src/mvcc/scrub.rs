@@ -144,14 +144,14 @@ impl Scrub {
             let view = generation.view()?;
             (scrubbed(&view)?, view.compacted())
         };
-        let mut way = Way::cheaper(from, target, generation.changes(from, target), generation.rows());
-        self.scrub_by(&mut way, Removal::new(generation, writer, &self.removed), from, target)
+        let mut strategy = Strategy::cheaper(from, target, generation.changes(from, target), generation.rows());
+        self.scrub_by(&mut strategy, Removal::new(generation, writer, &self.removed), from, target)
     }
 
-    fn scrub_by(&self, way: &mut Way, mut removal: Removal<'_>, from: i64, target: i64) -> io::Result<i64> {
+    fn scrub_by(&self, strategy: &mut Strategy, mut removal: Removal<'_>, from: i64, target: i64) -> io::Result<i64> {
         loop {
             let began = clock::now();
-            let more = way.batch(&mut removal, target)?;
+            let more = strategy.batch(&mut removal, target)?;
             let worked = began.elapsed();
             self.took_batch.observe(milliseconds(worked));
             if !more {
@@ -171,7 +171,7 @@ fn milliseconds(time: Duration) -> f64 {
 }
 
 /// The strategy for finding removable versions, with its position.
-enum Way {
+enum Strategy {
     /// By the changes in `rev`, from this key on.
     Changes([u8; 16]),
     /// By a scan over `kv`. After `most` rows the estimate was wrong, and it falls back to `Changes`, starting at
@@ -179,7 +179,7 @@ enum Way {
     Versions { walk: Box<Walk>, most: u64, from: i64 },
 }
 
-impl Way {
+impl Strategy {
     /// Chooses the cheaper way from estimated numbers: changes, of which a revision may have hundreds, and all versions.
     fn cheaper(from: i64, target: i64, changes: u64, rows: u64) -> Self {
         // There is at least one change per revision; the estimate lacks changes that are not flushed yet.
@@ -350,13 +350,13 @@ pub(crate) fn run_now(engine: &Engine, by_versions: bool) -> io::Result<()> {
     let view = generation.view()?;
     let (from, target) = (scrubbed(&view)?, view.compacted());
     drop(view);
-    let mut way = match by_versions {
-        true => Way::Versions { walk: Box::default(), most: u64::MAX, from },
-        false => Way::Changes(key::revision(from, 0)),
+    let mut strategy = match by_versions {
+        true => Strategy::Versions { walk: Box::default(), most: u64::MAX, from },
+        false => Strategy::Changes(key::revision(from, 0)),
     };
     let metrics = Metrics::new(&Settings::default()).map_err(io::Error::other)?;
     let (writer, scrub) = (Writer::start()?, Scrub::new(&metrics.counters));
-    scrub.scrub_by(&mut way, Removal::new(&generation, &writer, &scrub.removed), from, target).map(drop)
+    scrub.scrub_by(&mut strategy, Removal::new(&generation, &writer, &scrub.removed), from, target).map(drop)
 }
 
 #[cfg(test)]
@@ -365,12 +365,13 @@ mod tests {
 
     #[test]
     fn many_changes_are_found_by_walking_through_everything_and_few_are_not() {
-        let by_versions = |from, target, rows| matches!(Way::cheaper(from, target, 0, rows), Way::Versions { .. });
+        let by_versions =
+            |from, target, rows| matches!(Strategy::cheaper(from, target, 0, rows), Strategy::Versions { .. });
         assert!(by_versions(0, 10_000_000, 10_100_000));
         assert!(by_versions(9_000_000, 10_000_000, 1_100_000));
         assert!(!by_versions(9_999_000, 10_000_000, 1_100_000));
         assert!(!by_versions(5, 5, 0));
         // Few revisions with many changes each.
-        assert!(matches!(Way::cheaper(0, 30_000, 2_000_000, 2_000_000), Way::Versions { .. }));
+        assert!(matches!(Strategy::cheaper(0, 30_000, 2_000_000, 2_000_000), Strategy::Versions { .. }));
     }
 }

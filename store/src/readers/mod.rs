@@ -60,7 +60,7 @@ struct State {
     /// Large reads: all, and by flow.
     large: usize,
     large_of: BTreeMap<u64, usize>,
-    large_waiting: fair::Queue<oneshot::Sender<Large>>,
+    large_waiting: fair::Queue<oneshot::Sender<LargeReadPermit>>,
 }
 
 /// A read that waits for a turn.
@@ -74,8 +74,8 @@ enum Waiter {
 /// A read that has not begun.
 struct Job {
     flow: u64,
-    place: Option<Large>,
-    asker: Weak<()>,
+    permit: Option<LargeReadPermit>,
+    waiter_guard: Weak<()>,
     run: Box<dyn FnOnce(Turn) + Send>,
 }
 
@@ -147,18 +147,18 @@ impl Readers {
         }
     }
 
-    /// Runs `read` when it gets a turn. Dropping `asker` stops it.
+    /// Runs `read` when it gets a turn. Dropping `waiter_guard` stops it.
     ///
     /// # Errors
     /// [`StoreError::Overloaded`] if too many reads wait, in total or of this flow.
     pub async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         flow: u64,
-        place: Option<Large>,
-        asker: &Arc<()>,
+        permit: Option<LargeReadPermit>,
+        waiter_guard: &Arc<()>,
         read: impl FnOnce(Turn) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         let run = Box::new(move |turn| {
             if !sender.is_closed() {
                 let read = catch_unwind(AssertUnwindSafe(|| read(turn)));
@@ -166,11 +166,11 @@ impl Readers {
                 let _ = sender.send(read.ok()); // the caller may have gone away
             }
         });
-        let job = Job { flow, place, asker: Arc::downgrade(asker), run };
+        let job = Job { flow, permit, waiter_guard: Arc::downgrade(waiter_guard), run };
         if let Some(job) = self.enter(job)? {
             self.begin(job);
         }
-        answer.await.ok().flatten().ok_or(StoreError::Stopped)
+        result.await.ok().flatten().ok_or(StoreError::Stopped)
     }
 
     /// Takes a free turn for a job and returns the job; otherwise queues it.
@@ -202,12 +202,12 @@ impl Readers {
     }
 
     fn read(self: &Arc<Self>, job: Job, within_another: bool) {
-        let Job { flow, place, asker, run } = job;
+        let Job { flow, permit, waiter_guard, run } = job;
         run(Turn {
             readers: Arc::clone(self),
             flow,
-            large: place,
-            asker,
+            large: permit,
+            waiter_guard,
             within_another,
             slice: 0,
             before: 0,
@@ -248,7 +248,7 @@ impl Readers {
             let next = self.state.lock().waiting.pop();
             match next {
                 // Short reads run here, within the pause.
-                Some((_, Waiter::Job(job))) if job.place.is_none() => {
+                Some((_, Waiter::Job(job))) if job.permit.is_none() => {
                     self.read(job, true);
                     if *parked.woken.lock() {
                         // Another thread passed its turn to this one, which now has one too many.
@@ -283,30 +283,30 @@ impl Readers {
     }
 
     /// Takes a large-read permit, if one is free and no read waits for one.
-    fn try_large(self: &Arc<Self>, flow: u64) -> Option<Large> {
+    fn try_large(self: &Arc<Self>, flow: u64) -> Option<LargeReadPermit> {
         let mut state = self.state.lock();
         if !state.large_waiting.is_empty() || !state.may_be_large(flow) {
             return None;
         }
         state.add_large(flow);
-        Some(Large { readers: Arc::clone(self), flow, held: true })
+        Some(LargeReadPermit { readers: Arc::clone(self), flow, held: true })
     }
 
     /// Waits for a large-read permit.
-    pub async fn large(self: &Arc<Self>, flow: u64) -> Result<Large, StoreError> {
-        let place = {
+    pub async fn large(self: &Arc<Self>, flow: u64) -> Result<LargeReadPermit, StoreError> {
+        let permit = {
             let mut state = self.state.lock();
             if state.large_waiting.len() >= limits::RANGES_WAITING
                 || state.large_waiting.waiting(flow) >= limits::RANGES_WAITING_OF_FLOW
             {
                 return Err(StoreError::Overloaded);
             }
-            let (sender, place) = oneshot::channel();
+            let (sender, permit) = oneshot::channel();
             state.large_waiting.push(flow, 0, sender);
-            place
+            permit
         };
         self.offer_large();
-        place.await.map_err(|_| StoreError::Stopped)
+        permit.await.map_err(|_| StoreError::Stopped)
     }
 
     /// Gives free permits to waiting reads.
@@ -324,8 +324,8 @@ impl Readers {
                 guard.add_large(flow);
                 (flow, sender)
             };
-            if let Err(mut place) = sender.send(Large { readers: Arc::clone(self), flow, held: true }) {
-                place.held = false; // the read was cancelled
+            if let Err(mut permit) = sender.send(LargeReadPermit { readers: Arc::clone(self), flow, held: true }) {
+                permit.held = false; // the read was cancelled
                 self.state.lock().remove_large(flow);
             }
         }
@@ -355,13 +355,13 @@ impl State {
 }
 
 /// A permit for one large read, released on drop.
-pub(crate) struct Large {
+pub(crate) struct LargeReadPermit {
     readers: Arc<Readers>,
     flow: u64,
     held: bool,
 }
 
-impl Drop for Large {
+impl Drop for LargeReadPermit {
     fn drop(&mut self) {
         if self.held {
             self.readers.state.lock().remove_large(self.flow);
@@ -374,9 +374,9 @@ impl Drop for Large {
 pub(crate) struct Turn {
     readers: Arc<Readers>,
     flow: u64,
-    large: Option<Large>,
+    large: Option<LargeReadPermit>,
     /// Expires when nobody waits for the read any more.
-    asker: Weak<()>,
+    waiter_guard: Weak<()>,
     /// Whether the read runs within another one's pause, and therefore cannot pause itself.
     within_another: bool,
     /// Work in this slice, and in those before.
@@ -407,7 +407,7 @@ impl Turn {
     }
 
     fn end_slice(&mut self) -> ControlFlow<()> {
-        if self.asker.strong_count() == 0 || self.within_another {
+        if self.waiter_guard.strong_count() == 0 || self.within_another {
             return ControlFlow::Break(());
         }
         if self.large.is_none() {

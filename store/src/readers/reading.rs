@@ -20,7 +20,7 @@ pub(crate) struct Reading<'a> {
     view: View<'a>,
     cache: Option<Session>,
     account: Account,
-    broken_off: Cell<bool>,
+    interrupted: Cell<bool>,
 }
 
 /// The rule by which a read may continue.
@@ -37,19 +37,19 @@ enum Account {
 
 impl<'a> Reading<'a> {
     pub fn short(view: View<'a>) -> Self {
-        Self { view, cache: None, account: Account::Free, broken_off: Cell::new(false) }
+        Self { view, cache: None, account: Account::Free, interrupted: Cell::new(false) }
     }
 
     /// For a read that may be short. The cache's session must begin before the view is taken.
     pub fn brief(view: View<'a>, cache: Session) -> Self {
         let account = Account::Brief { left: Cell::new(limits::BRIEF_BYTES), began: clock::now() };
         let view = view.passing_few(limits::BRIEF_PASSED);
-        Self { view, cache: Some(cache), account, broken_off: Cell::new(false) }
+        Self { view, cache: Some(cache), account, interrupted: Cell::new(false) }
     }
 
     /// For a read that holds a turn. The cache's session must begin before the view is taken.
     pub fn long(view: View<'a>, cache: Session, turn: Turn) -> Self {
-        Self { view, cache: Some(cache), account: Account::Turn(RefCell::new(turn)), broken_off: Cell::new(false) }
+        Self { view, cache: Some(cache), account: Account::Turn(RefCell::new(turn)), interrupted: Cell::new(false) }
     }
 
     pub fn view(&self) -> &View<'a> {
@@ -68,7 +68,7 @@ impl<'a> Reading<'a> {
                 if over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             }
         };
-        self.broken_off.set(self.broken_off.get() || flow.is_break());
+        self.interrupted.set(self.interrupted.get() || flow.is_break());
         flow
     }
 
@@ -79,8 +79,8 @@ impl<'a> Reading<'a> {
     }
 
     /// Whether the read was stopped and has to start again.
-    pub fn is_broken_off(&self) -> bool {
-        self.broken_off.get() || self.view.has_passed_all()
+    pub fn is_interrupted(&self) -> bool {
+        self.interrupted.get() || self.view.has_passed_all()
     }
 }
 

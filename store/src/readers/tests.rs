@@ -18,7 +18,7 @@ struct Endless {
 impl Endless {
     async fn start(readers: &Arc<Readers>, flow: u64) -> Self {
         let end = Arc::new(Mutex::new(false));
-        let place = within(readers.large(flow)).await.expect("a place");
+        let permit = within(readers.large(flow)).await.expect("a place");
         let (begun, waiting) = oneshot::channel();
         let (readers, ending) = (Arc::clone(readers), Arc::clone(&end));
         let done = tokio::spawn(async move {
@@ -34,7 +34,7 @@ impl Endless {
                 }
                 true
             };
-            readers.run(flow, Some(place), &Arc::new(()), read).await
+            readers.run(flow, Some(permit), &Arc::new(()), read).await
         });
         within(waiting).await.expect("it began");
         Self { end, done }
@@ -106,14 +106,14 @@ async fn until_idle(readers: &Readers) {
 #[tokio::test]
 async fn a_short_read_is_done_between_two_slices_of_a_list() {
     let readers = Readers::with_turns(1).expect("threads");
-    let (list, asker) = (Endless::start(&readers, 1).await, Arc::new(()));
+    let (list, waiter_guard) = (Endless::start(&readers, 1).await, Arc::new(()));
     for flow in [2, 1, 3] {
-        assert!(within(readers.run(flow, None, &asker, read(0))).await.expect("an answer"));
+        assert!(within(readers.run(flow, None, &waiter_guard, read(0))).await.expect("an answer"));
     }
     // Within another read's pause only short reads complete. This one is stopped, and completes once it has a permit.
-    assert!(!within(readers.run(2, None, &asker, read(3))).await.expect("an answer"));
-    let place = within(readers.large(2)).await.expect("a place");
-    assert!(within(readers.run(2, Some(place), &asker, read(3))).await.expect("an answer"));
+    assert!(!within(readers.run(2, None, &waiter_guard, read(3))).await.expect("an answer"));
+    let permit = within(readers.large(2)).await.expect("a place");
+    assert!(within(readers.run(2, Some(permit), &waiter_guard, read(3))).await.expect("an answer"));
     list.end().await;
     until_idle(&readers).await;
 }
@@ -121,20 +121,20 @@ async fn a_short_read_is_done_between_two_slices_of_a_list() {
 #[tokio::test]
 async fn lists_of_one_flow_take_half_of_the_places() {
     let readers = Readers::with_turns(2).expect("threads");
-    let (mut lists, asker) = (Vec::new(), Arc::new(()));
+    let (mut lists, waiter_guard) = (Vec::new(), Arc::new(()));
     for _ in 0..limits::RANGE_READERS_OF_FLOW {
         lists.push(Endless::start(&readers, 1).await);
     }
-    assert!(!within(readers.run(1, None, &asker, read(1))).await.expect("an answer"));
-    let place = readers.large(1);
-    tokio::pin!(place);
-    assert!(futures::poll!(&mut place).is_pending());
+    assert!(!within(readers.run(1, None, &waiter_guard, read(1))).await.expect("an answer"));
+    let permit = readers.large(1);
+    tokio::pin!(permit);
+    assert!(futures::poll!(&mut permit).is_pending());
     // Another flow gets a permit.
     let other = within(readers.large(2)).await.expect("a place");
-    assert!(within(readers.run(2, Some(other), &asker, read(3))).await.expect("an answer"));
+    assert!(within(readers.run(2, Some(other), &waiter_guard, read(3))).await.expect("an answer"));
     lists.pop().expect("a list").end().await;
-    let place = within(place).await.expect("a place");
-    assert!(within(readers.run(1, Some(place), &asker, read(3))).await.expect("an answer"));
+    let permit = within(permit).await.expect("a place");
+    assert!(within(readers.run(1, Some(permit), &waiter_guard, read(3))).await.expect("an answer"));
     for list in lists {
         list.end().await;
     }
@@ -144,13 +144,13 @@ async fn lists_of_one_flow_take_half_of_the_places() {
 #[tokio::test]
 async fn who_goes_away_takes_nothing_along() {
     let readers = Readers::with_turns(1).expect("threads");
-    let (holding, asker) = (Holding::start(&readers).await, Arc::new(()));
+    let (holding, waiter_guard) = (Holding::start(&readers).await, Arc::new(()));
     for _ in 0..1000 {
-        let asker = Arc::new(());
-        let mut gone = Box::pin(readers.run(2, None, &asker, |_| panic!("nobody asked")));
+        let waiter_guard = Arc::new(());
+        let mut gone = Box::pin(readers.run(2, None, &waiter_guard, |_| panic!("nobody asked")));
         assert!(futures::poll!(&mut gone).is_pending());
     }
-    let mut waiting = Box::pin(readers.run(3, None, &asker, read(0)));
+    let mut waiting = Box::pin(readers.run(3, None, &waiter_guard, read(0)));
     assert!(futures::poll!(&mut waiting).is_pending());
     holding.end().await;
     assert!(within(waiting).await.expect("an answer"));
@@ -170,15 +170,15 @@ async fn who_goes_away_takes_nothing_along() {
 #[tokio::test]
 async fn a_flow_that_waits_too_much_is_refused_and_another_is_not() {
     let readers = Readers::with_turns(1).expect("threads");
-    let (holding, asker) = (Holding::start(&readers).await, Arc::new(()));
+    let (holding, waiter_guard) = (Holding::start(&readers).await, Arc::new(()));
     let mut waiting = Vec::new();
     for _ in 0..limits::RANGES_WAITING_OF_FLOW {
-        let mut one = Box::pin(readers.run(2, None, &asker, read(0)));
+        let mut one = Box::pin(readers.run(2, None, &waiter_guard, read(0)));
         assert!(futures::poll!(&mut one).is_pending());
         waiting.push(one);
     }
-    assert!(matches!(readers.run(2, None, &asker, read(0)).await, Err(StoreError::Overloaded)));
-    assert!(futures::poll!(Box::pin(readers.run(3, None, &asker, read(0)))).is_pending());
+    assert!(matches!(readers.run(2, None, &waiter_guard, read(0)).await, Err(StoreError::Overloaded)));
+    assert!(futures::poll!(Box::pin(readers.run(3, None, &waiter_guard, read(0)))).is_pending());
     holding.end().await;
     for one in waiting {
         assert!(within(one).await.expect("an answer"));
@@ -195,9 +195,9 @@ async fn many_reads_hand_their_turns_on_and_none_is_lost() {
             let (readers, flow) = (Arc::clone(&readers), number % 7);
             let slices = if number % 3 == 0 { 5 } else { 0 };
             tasks.spawn(async move {
-                let (asker, mut place) = (Arc::new(()), None);
-                while !readers.run(flow, place, &asker, read(slices)).await.expect("an answer") {
-                    place = Some(readers.large(flow).await.expect("a place"));
+                let (waiter_guard, mut permit) = (Arc::new(()), None);
+                while !readers.run(flow, permit, &waiter_guard, read(slices)).await.expect("an answer") {
+                    permit = Some(readers.large(flow).await.expect("a place"));
                 }
             });
         }

@@ -92,13 +92,13 @@ pub enum RestoreError {
     Log(#[from] OfflineError),
 }
 
-/// Creates `data_dir`. Calls `tell` with the number of changes restored so far. Blocks.
+/// Creates `data_dir`. Calls `progress` with the number of changes restored so far. Blocks.
 pub fn restore(
     file: &Path,
     data_dir: &Path,
     founding: &Founding,
     options: &RestoreOptions,
-    tell: &mut dyn FnMut(u64),
+    progress: &mut dyn FnMut(u64),
 ) -> Result<Restored, RestoreError> {
     if fs::read_dir(data_dir).is_ok_and(|mut entries| entries.next().is_some()) || data_dir.is_file() {
         return Err(RestoreError::Occupied { dir: data_dir.to_owned() });
@@ -108,7 +108,7 @@ pub fn restore(
     let draft = Draft::make(data_dir)?;
     let engine = Engine::open(&draft.path.join(STATE_DIR), options.engine.clone())?;
     let generation = engine.current();
-    let restored = Restoring::new(&bolt, &generation, founding).run(options, tell)?;
+    let restored = Restoring::new(&bolt, &generation, founding).run(options, progress)?;
     let digest = restored.revision.unsigned_abs().rotate_left(32) ^ u64::from(restored.hash);
     found_from(&draft.path.join(RAFT_DIR), founding, digest, |dir| generation.checkpoint(dir))?;
     drop((generation, engine));
@@ -193,10 +193,10 @@ impl<'a> Restoring<'a> {
         Self { bolt, generation, founding, leases, quotas, batch, found: Restored::default() }
     }
 
-    fn run(mut self, options: &RestoreOptions, tell: &mut dyn FnMut(u64)) -> io::Result<Restored> {
+    fn run(mut self, options: &RestoreOptions, progress: &mut dyn FnMut(u64)) -> io::Result<Restored> {
         self.read_compaction()?;
         self.read_leases()?;
-        self.read_changes(tell)?;
+        self.read_changes(progress)?;
         self.read_auth()?;
         self.found.revision = self.found.revision.max(self.found.compact_revision).max(1);
         self.found.revision = self.found.revision.checked_add(options.bump_revision).ok_or_else(too_large)?;
@@ -260,32 +260,32 @@ impl<'a> Restoring<'a> {
         Ok(())
     }
 
-    fn read_changes(&mut self, tell: &mut dyn FnMut(u64)) -> io::Result<()> {
+    fn read_changes(&mut self, progress: &mut dyn FnMut(u64)) -> io::Result<()> {
         let (kv, rev) = (self.generation.family(KV)?, self.generation.family(REV)?);
         let mut batch = std::mem::take(&mut self.batch);
         let (mut changes, mut last) = (0, None::<ChangeKey>);
         // Keys changed in the current revision: each may change only once.
         let mut changed = BTreeSet::new();
         self.rows(schema::KEY, &mut |raw, value| {
-            let place = ChangeKey::parse(raw).ok_or_else(|| damaged(schema::KEY))?;
-            let (key, version) = parse_change(place, value)?;
-            if last.is_none_or(|last| last.main != place.main) {
+            let position = ChangeKey::parse(raw).ok_or_else(|| damaged(schema::KEY))?;
+            let (key, version) = parse_change(position, value)?;
+            if last.is_none_or(|last| last.main != position.main) {
                 changed.clear();
             }
-            let follows = last.is_none_or(|last| (last.main, last.sub) < (place.main, place.sub));
+            let follows = last.is_none_or(|last| (last.main, last.sub) < (position.main, position.sub));
             if !follows || !changed.insert(key.clone()) {
                 return Err(damaged(schema::KEY));
             }
-            batch.put_cf(rev, key::revision(place.main, place.sub), encode_change(&key, &version));
-            batch.put_cf(kv, key::version(&key, place.main), version.encode());
-            (changes, last) = (changes + 1, Some(place));
+            batch.put_cf(rev, key::revision(position.main, position.sub), encode_change(&key, &version));
+            batch.put_cf(kv, key::version(&key, position.main), version.encode());
+            (changes, last) = (changes + 1, Some(position));
             if batch.size_in_bytes() >= limits::RESTORE_BATCH {
                 self.generation.write(std::mem::take(&mut batch))?;
-                tell(changes);
+                progress(changes);
             }
             Ok(())
         })?;
-        tell(changes);
+        progress(changes);
         self.batch = batch;
         (self.found.changes, self.found.revision) = (changes, last.map_or(0, |last| last.main));
         Ok(())
@@ -404,15 +404,15 @@ impl<'a> Restoring<'a> {
 }
 
 /// Decodes a row of the bucket `key`, and checks it against its position.
-pub(super) fn parse_change(place: ChangeKey, value: &[u8]) -> io::Result<(Bytes, Version)> {
+pub(super) fn parse_change(position: ChangeKey, value: &[u8]) -> io::Result<(Bytes, Version)> {
     let KeyValue { key, create_revision, mod_revision, version, value, lease } =
         KeyValue::decode(value).map_err(|_| damaged(schema::KEY))?;
-    let live = (!place.deleted).then_some(Live { created: create_revision, version, lease, value });
-    let fits = place.deleted || (mod_revision == place.main && create_revision > 0 && version > 0);
-    if key.is_empty() || !fits || create_revision > place.main {
+    let live = (!position.deleted).then_some(Live { created: create_revision, version, lease, value });
+    let fits = position.deleted || (mod_revision == position.main && create_revision > 0 && version > 0);
+    if key.is_empty() || !fits || create_revision > position.main {
         return Err(damaged(schema::KEY));
     }
-    Ok((key, Version { modified: place.main, sub: place.sub, live }))
+    Ok((key, Version { modified: position.main, sub: position.sub, live }))
 }
 
 pub(super) fn unreadable(error: BoltError) -> io::Error {

@@ -88,13 +88,13 @@ impl<'a> Saving<'a> {
         };
         lay(&mut layout, &around.before)?;
         layout.bucket(schema::KEY)?;
-        for_each_kept(view, &mut |place, change| {
+        for_each_kept(view, &mut |position, change| {
             going()?;
             let size = match change.size {
                 Some(size) => size,
-                None => stored(view, place, change)?.encoded_len(),
+                None => stored(view, position, change)?.encoded_len(),
             };
-            layout.item(ChangeKey::len(place.deleted), size)
+            layout.item(ChangeKey::len(position.deleted), size)
         })?;
         lay(&mut layout, &around.after)?;
         Ok(Self { view, around, layout: layout.finish()? })
@@ -111,10 +111,10 @@ impl<'a> Saving<'a> {
         emit(&mut file, &around.before)?;
         file.bucket(schema::KEY)?;
         let mut row = Vec::new();
-        for_each_kept(view, &mut |place, change| {
+        for_each_kept(view, &mut |position, change| {
             row.clear();
-            stored(view, place, change)?.encode(&mut row).map_err(io::Error::other)?;
-            file.item(&place.encode(), &row)
+            stored(view, position, change)?.encode(&mut row).map_err(io::Error::other)?;
+            file.item(&position.encode(), &row)
         })?;
         emit(&mut file, &around.after)?;
         file.finish()
@@ -130,9 +130,9 @@ fn emit<W: Write>(file: &mut Emitter<W>, buckets: &[(&[u8], Vec<Row>)]) -> io::R
 }
 
 /// The row of a change in the file.
-fn stored(view: &View<'_>, place: ChangeKey, change: &Change<'_>) -> io::Result<KeyValue> {
-    let version = view.version(change.key, place.main)?;
-    let fits = |version: &Version| version.sub == place.sub && version.live.is_none() == place.deleted;
+fn stored(view: &View<'_>, position: ChangeKey, change: &Change<'_>) -> io::Result<KeyValue> {
+    let version = view.version(change.key, position.main)?;
+    let fits = |version: &Version| version.sub == position.sub && version.live.is_none() == position.deleted;
     let version = version.filter(fits).ok_or_else(|| corrupt("history: a version is missing"))?;
     Ok(version.to_stored_kv(change.key))
 }

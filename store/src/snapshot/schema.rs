@@ -169,8 +169,8 @@ pub(super) fn damaged(bucket: &[u8]) -> io::Error {
 pub(crate) fn fuzz(which: u8, raw: &[u8]) {
     match which % 6 {
         0 => {
-            if let Some(place) = ChangeKey::parse(raw) {
-                assert_eq!(place.encode(), raw);
+            if let Some(position) = ChangeKey::parse(raw) {
+                assert_eq!(position.encode(), raw);
             }
         }
         1 => {
@@ -205,9 +205,9 @@ mod tests {
     #[test]
     fn places_are_read_back_and_nothing_else_is_one() {
         for (main, sub, deleted) in [(1, 0, false), (i64::MAX, 7, true), (258, 128, false)] {
-            let place = ChangeKey { main, sub, deleted };
-            assert_eq!(place.encode().len(), ChangeKey::len(deleted));
-            assert_eq!(ChangeKey::parse(&place.encode()), Some(place));
+            let position = ChangeKey { main, sub, deleted };
+            assert_eq!(position.encode().len(), ChangeKey::len(deleted));
+            assert_eq!(ChangeKey::parse(&position.encode()), Some(position));
         }
         let good = ChangeKey { main: 3, sub: 1, deleted: false }.encode();
         for (at, byte) in [(0, 0xff), (8, b'-'), (9, 0x80)] {

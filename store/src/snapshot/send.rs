@@ -104,8 +104,8 @@ impl Pieces<'_> {
 
 impl Write for Pieces<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = limits::SNAPSHOT_PIECE.saturating_sub(self.piece.len());
-        let taken = bytes.len().min(room);
+        let capacity = limits::SNAPSHOT_PIECE.saturating_sub(self.piece.len());
+        let taken = bytes.len().min(capacity);
         self.piece.extend_from_slice(&bytes[..taken]);
         if self.piece.len() >= limits::SNAPSHOT_PIECE {
             self.cut()?;

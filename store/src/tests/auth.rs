@@ -41,10 +41,10 @@ async fn post(address: SocketAddr, token: &str, path: &str, body: &Value) -> Res
     let length = body.len();
     let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{authorization}");
     stream.write_all(format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    let mut body: Value = serde_json::from_str(body).unwrap_or_else(|_| panic!("{path}: {answer}"));
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    let mut body: Value = serde_json::from_str(body).unwrap_or_else(|_| panic!("{path}: {response}"));
     if head.contains(" 200 ") {
         body.as_object_mut().unwrap().remove("header");
         return Ok(body);
@@ -53,8 +53,8 @@ async fn post(address: SocketAddr, token: &str, path: &str, body: &Value) -> Res
 }
 
 async fn login(address: SocketAddr, name: &str, password: &str) -> String {
-    let answer = post(address, "", "auth/authenticate", &json!({"name": name, "password": password})).await.unwrap();
-    answer["token"].as_str().unwrap().to_owned()
+    let response = post(address, "", "auth/authenticate", &json!({"name": name, "password": password})).await.unwrap();
+    response["token"].as_str().unwrap().to_owned()
 }
 
 /// A call with its expected rejection; an empty text expects any response.
@@ -62,9 +62,9 @@ type Row = (&'static str, Value, &'static str);
 
 async fn run(address: SocketAddr, token: &str, who: &str, rows: &[Row]) {
     for (path, body, refusal) in rows {
-        let answer = post(address, token, path, body).await;
-        let text = answer.as_ref().err().map_or("", String::as_str);
-        assert_eq!(text, *refusal, "{who}: {path} {body}: {answer:?}");
+        let response = post(address, token, path, body).await;
+        let text = response.as_ref().err().map_or("", String::as_str);
+        assert_eq!(text, *refusal, "{who}: {path} {body}: {response:?}");
     }
 }
 
@@ -349,8 +349,8 @@ async fn logins_end_with_the_password_the_user_and_their_time() {
     store.user_delete(AuthUserDeleteRequest { name: "u".into() }).await.unwrap();
     run(address, &third, "u", &void).await;
     for damaged in ["", ".", "a.b", &third[1..], &third[..third.len() - 2], "é"] {
-        let answer = post(address, &format!("Bearer {damaged}"), "kv/range", &json!({"key": b64("a")})).await;
-        assert_eq!(answer.unwrap_err(), INVALID, "{damaged:?}");
+        let response = post(address, &format!("Bearer {damaged}"), "kv/range", &json!({"key": b64("a")})).await;
+        assert_eq!(response.unwrap_err(), INVALID, "{damaged:?}");
     }
 }
 
@@ -414,11 +414,11 @@ async fn a_watch_needs_the_right_to_read_what_it_watches() {
     // its range before it is rejected as empty.
     let asked = vec![create(b"a", b"c"), create(b"z", b""), create(b"c", b"\0"), create(b"z", b"a")];
     let requests = futures::StreamExt::chain(futures::stream::iter(asked), futures::stream::pending());
-    let mut answers = client.watch(requests).await.unwrap().into_inner();
+    let mut responses = client.watch(requests).await.unwrap().into_inner();
     let mut told = Vec::new();
     while told.len() < 4 {
-        let answer = answers.message().await.unwrap().unwrap();
-        told.push((answer.watch_id, answer.created, answer.canceled, answer.cancel_reason));
+        let response = responses.message().await.unwrap().unwrap();
+        told.push((response.watch_id, response.created, response.canceled, response.cancel_reason));
     }
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied".to_owned();
     let refused = || (-1, true, true, denied.clone());

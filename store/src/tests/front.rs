@@ -81,8 +81,8 @@ async fn requests_are_answered_with_headers_and_refused_with_the_known_texts() {
     let mut kv = KvClient::new(channel.clone());
     let header = kv.put(put("a", "1")).await.unwrap().into_inner().header.unwrap();
     assert_eq!((header.cluster_id, header.member_id, header.revision, header.raft_term), (1, 1, 2, 1));
-    let answer = kv.range(range("a", "")).await.unwrap().into_inner();
-    assert_eq!((answer.count, answer.kvs[0].value.as_ref(), answer.header.unwrap().revision), (1, &b"1"[..], 2));
+    let response = kv.range(range("a", "")).await.unwrap().into_inner();
+    assert_eq!((response.count, response.kvs[0].value.as_ref(), response.header.unwrap().revision), (1, &b"1"[..], 2));
 
     let refused = [
         (kv.put(put("", "1")).await.unwrap_err(), Code::InvalidArgument, "etcdserver: key is not provided"),
@@ -222,8 +222,8 @@ async fn large_ranges_are_answered_like_small_ones_however_many_there_are() {
         lists.spawn(async move { (kv.range(request).await.unwrap().into_inner(), expected) });
     }
     while let Some(ended) = clock::timeout(Duration::from_secs(60), lists.join_next()).await.expect("in time") {
-        let (answer, expected) = ended.unwrap();
-        assert!(answer == expected, "{} of {} keys", answer.kvs.len(), expected.kvs.len());
+        let (response, expected) = ended.unwrap();
+        assert!(response == expected, "{} of {} keys", response.kvs.len(), expected.kvs.len());
     }
 }
 
@@ -231,9 +231,9 @@ async fn http_get(address: std::net::SocketAddr, path: &str) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     format!("{} {}", head.split(' ').nth(1).unwrap(), body.trim_end())
 }
 
@@ -290,10 +290,10 @@ async fn what_is_measured_is_told_under_the_names_of_etcd() {
     kv.delete_range(DeleteRangeRequest { key: Bytes::from_static(b"a"), ..DeleteRangeRequest::default() })
         .await
         .unwrap();
-    let (_open, mut answers) = watch(channel).await;
+    let (_open, mut responses) = watch(channel).await;
     let all = WatchCreateRequest { range_end: Bytes::from_static(&[0]), ..WatchCreateRequest::default() };
     _open.send(create(all)).await.unwrap();
-    answer(&mut answers).await;
+    response(&mut responses).await;
     local.store.set_alarm(7, 1, true).await.unwrap();
     let text = http_get(address, "/metrics").await;
     let call = |method: &str| format!(r#"grpc_method="{method}",grpc_service="etcdserverpb.KV",grpc_type="unary""#);
@@ -328,32 +328,32 @@ async fn what_is_measured_is_told_under_the_names_of_etcd() {
 
 async fn watch(channel: Channel) -> (mpsc::Sender<WatchRequest>, Streaming<WatchResponse>) {
     let (send, requests) = mpsc::channel(16);
-    let answers = WatchClient::new(channel).watch(ReceiverStream::new(requests)).await.unwrap().into_inner();
-    (send, answers)
+    let responses = WatchClient::new(channel).watch(ReceiverStream::new(requests)).await.unwrap().into_inner();
+    (send, responses)
 }
 
 fn create(request: WatchCreateRequest) -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }
 }
 
-async fn answer(answers: &mut Streaming<WatchResponse>) -> WatchResponse {
-    tokio::time::timeout(Duration::from_secs(20), answers.message()).await.expect("in time").unwrap().expect("open")
+async fn response(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
+    tokio::time::timeout(Duration::from_secs(20), responses.message()).await.expect("in time").unwrap().expect("open")
 }
 
 #[tokio::test]
 async fn one_stream_carries_many_watches() {
     let (local, channel) = served().await;
-    let (send, mut answers) = watch(channel).await;
+    let (send, mut responses) = watch(channel).await;
     let all =
         WatchCreateRequest { range_end: Bytes::from_static(&[0]), prev_kv: true, ..WatchCreateRequest::default() };
     send.send(create(all.clone())).await.unwrap();
-    let created = answer(&mut answers).await;
+    let created = response(&mut responses).await;
     assert_eq!((created.watch_id, created.created, created.header.unwrap().revision), (0, true, 1));
     let single = WatchCreateRequest { key: Bytes::from_static(b"b"), watch_id: 7, ..WatchCreateRequest::default() };
     send.send(create(single.clone())).await.unwrap();
-    assert_eq!(answer(&mut answers).await.watch_id, 7);
+    assert_eq!(response(&mut responses).await.watch_id, 7);
     send.send(create(single)).await.unwrap();
-    let twice = answer(&mut answers).await;
+    let twice = response(&mut responses).await;
     assert_eq!((twice.watch_id, twice.created, twice.canceled), (-1, true, true));
     assert_eq!(twice.cancel_reason, "mvcc: duplicate watch ID provided on the WatchStream");
     let empty = WatchCreateRequest {
@@ -363,38 +363,38 @@ async fn one_stream_carries_many_watches() {
         ..WatchCreateRequest::default()
     };
     send.send(create(empty.clone())).await.unwrap();
-    assert_eq!(answer(&mut answers).await.cancel_reason, "mvcc: watcher range is empty");
+    assert_eq!(response(&mut responses).await.cancel_reason, "mvcc: watcher range is empty");
     let before_all = WatchCreateRequest { start_revision: -1, ..empty }; // this error comes even before that
     send.send(create(before_all)).await.unwrap();
     let text = "etcdserver: mvcc: required revision has been compacted";
-    assert_eq!(answer(&mut answers).await.cancel_reason, text);
+    assert_eq!(response(&mut responses).await.cancel_reason, text);
 
     local.store.put(put("a", "1")).await.unwrap();
-    let event = answer(&mut answers).await;
+    let event = response(&mut responses).await;
     assert_eq!((event.watch_id, event.events.len(), event.header.unwrap().revision), (0, 1, 2));
     local.store.put(put("a", "2")).await.unwrap();
-    let event = answer(&mut answers).await;
+    let event = response(&mut responses).await;
     assert_eq!(event.events[0].prev_kv.as_ref().unwrap().value, "1");
 
     let progress = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
     send.send(progress.clone()).await.unwrap();
-    let report = answer(&mut answers).await;
+    let report = response(&mut responses).await;
     assert_eq!((report.watch_id, report.events.len(), report.header.unwrap().revision), (-1, 0, 3));
 
     let cancel = WatchCancelRequest { watch_id: 7 };
     send.send(WatchRequest { request_union: Some(RequestUnion::CancelRequest(cancel)) }).await.unwrap();
-    let canceled = answer(&mut answers).await;
+    let canceled = response(&mut responses).await;
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.compact_revision), (7, true, 0));
 
     local.one(pintle_proto::store_v1::command::Operation::Compact(3));
     send.send(create(WatchCreateRequest { start_revision: 2, ..all.clone() })).await.unwrap();
-    assert!(answer(&mut answers).await.created);
-    let compacted = answer(&mut answers).await;
+    assert!(response(&mut responses).await.created);
+    let compacted = response(&mut responses).await;
     assert_eq!((compacted.canceled, compacted.compact_revision, compacted.cancel_reason.as_str()), (true, 3, ""));
     assert_eq!(compacted.header.unwrap().revision, 0);
     send.send(progress).await.unwrap(); // no response: the compacted watch still has its slot
     local.store.put(put("a", "3")).await.unwrap();
-    assert_eq!(answer(&mut answers).await.events.len(), 1);
+    assert_eq!(response(&mut responses).await.events.len(), 1);
 }
 
 /// A kube-apiserver opens some hundred watches on one connection when it starts.
@@ -411,9 +411,9 @@ async fn a_thousand_watches_are_opened_at_once() {
             asks.send(create(WatchCreateRequest { key, ..WatchCreateRequest::default() })).await.expect("it is open");
         }
     }
-    for (_, answers) in &mut streams {
+    for (_, responses) in &mut streams {
         for _ in 0..250 {
-            assert!(answer(answers).await.created);
+            assert!(response(responses).await.created);
         }
     }
 }
@@ -427,9 +427,9 @@ async fn what_a_limit_leaves_out_is_counted_at_every_revision() {
     }
     let before = local.store.revision();
     let limited = |revision| RangeRequest { limit: 10, revision, ..range("p/", "p0") };
-    let counted = |answer: tonic::Response<pintle_proto::etcdserverpb::RangeResponse>| {
-        let answer = answer.into_inner();
-        (answer.kvs.len(), answer.more, answer.count)
+    let counted = |response: tonic::Response<pintle_proto::etcdserverpb::RangeResponse>| {
+        let response = response.into_inner();
+        (response.kvs.len(), response.more, response.count)
     };
     assert_eq!(counted(kv.range(limited(0)).await.unwrap()), (10, true, 40));
     kv.delete_range(DeleteRangeRequest { key: "p/00".into(), range_end: "p/20".into(), ..Default::default() })
@@ -466,7 +466,7 @@ async fn large_answers_are_split_if_asked() {
         })
         .await
         .unwrap();
-    let (send, mut answers) = watch(channel).await;
+    let (send, mut responses) = watch(channel).await;
     let all = WatchCreateRequest {
         range_end: Bytes::from_static(&[0]),
         prev_kv: true,
@@ -475,11 +475,11 @@ async fn large_answers_are_split_if_asked() {
         ..WatchCreateRequest::default()
     };
     send.send(create(all)).await.unwrap();
-    assert!(answer(&mut answers).await.created);
+    assert!(response(&mut responses).await.created);
     let mut events = 0;
     let mut fragments = 0;
     while events < 16 {
-        let part = answer(&mut answers).await;
+        let part = response(&mut responses).await;
         events += part.events.len();
         fragments += usize::from(part.fragment);
     }
@@ -503,9 +503,9 @@ async fn leases_are_granted_kept_alive_and_reported() {
     let left = lease.lease_time_to_live(request).await.unwrap().into_inner();
     assert_eq!((left.granted_ttl, left.keys), (2, vec![Bytes::from_static(b"a")]));
     let ids = [granted.id, 424_242].map(|id| LeaseKeepAliveRequest { id });
-    let mut answers = lease.lease_keep_alive(tokio_stream::iter(ids)).await.unwrap().into_inner();
-    assert_eq!(answers.message().await.unwrap().unwrap().ttl, 2);
-    assert_eq!(answers.message().await.unwrap().unwrap().ttl, 0);
+    let mut responses = lease.lease_keep_alive(tokio_stream::iter(ids)).await.unwrap().into_inner();
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 2);
+    assert_eq!(responses.message().await.unwrap().unwrap().ttl, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,9 +23,9 @@ async fn post(address: SocketAddr, path: &str, body: &str) -> (u16, Value) {
     let head =
         format!("POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
     stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
     (status, serde_json::from_str(body).unwrap_or(Value::Null))
 }
@@ -42,9 +42,9 @@ async fn calls_have_the_names_and_forms_of_the_protocol() {
     assert_eq!(range, json!({ "header": header, "kvs": [kv], "count": "1" }));
     let txn = r#"{"compare":[{"target":"CREATE","key":"Zm9v","createRevision":"2"}],
         "success":[{"requestRange":{"key":"Zm9v","keys_only":true}}]}"#;
-    let (_, answer) = post(address, "/v3/kv/txn", txn).await;
-    assert_eq!(answer["succeeded"], json!(true));
-    assert_eq!(answer["responses"][0]["response_range"]["kvs"][0]["key"], json!("Zm9v"));
+    let (_, response) = post(address, "/v3/kv/txn", txn).await;
+    assert_eq!(response["succeeded"], json!(true));
+    assert_eq!(response["responses"][0]["response_range"]["kvs"][0]["key"], json!("Zm9v"));
     let (_, granted) = post(address, "/v3/lease/grant", r#"{"TTL": 60, "ID": "7"}"#).await;
     assert_eq!((&granted["ID"], &granted["TTL"]), (&json!("7"), &json!("60")));
     let (_, members) = post(address, "/v3/cluster/member/list", "{}").await;
@@ -56,9 +56,9 @@ async fn calls_have_the_names_and_forms_of_the_protocol() {
 async fn head(address: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(format!("{request}\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    answer.split_once("\r\n\r\n").unwrap().0.to_ascii_lowercase()
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response.split_once("\r\n\r\n").unwrap().0.to_ascii_lowercase()
 }
 
 #[tokio::test]
@@ -98,17 +98,17 @@ async fn pages_of_foreign_origins_write_nothing() {
                 format!("POST {path} HTTP/1.1\r\nHost: {address}\r\nOrigin: {origin}\r\nContent-Length: {length}");
             [head.as_bytes(), b"\r\nConnection: close\r\n\r\n", body].concat()
         };
-        let answer = async |origin: &str| {
+        let response = async |origin: &str| {
             let mut stream = TcpStream::connect(address).await.unwrap();
             stream.write_all(&ask(origin)).await.unwrap();
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).await.unwrap();
-            String::from_utf8_lossy(&answer[..12]).into_owned()
+            let mut response = Vec::new();
+            stream.read_to_end(&mut response).await.unwrap();
+            String::from_utf8_lossy(&response[..12]).into_owned()
         };
         let revision = local.store.revision();
-        assert_eq!(answer("https://evil.example").await, "HTTP/1.1 403", "{path}");
+        assert_eq!(response("https://evil.example").await, "HTTP/1.1 403", "{path}");
         assert_eq!(local.store.revision(), revision, "{path}");
-        assert_eq!(answer(&format!("http://{address}")).await, "HTTP/1.1 200", "{path}");
+        assert_eq!(response(&format!("http://{address}")).await, "HTTP/1.1 200", "{path}");
     }
     for (origin, served) in [("https://evil.example".to_owned(), false), (format!("http://{address}"), true)] {
         let mut request = format!("ws://{address}/v3/watch").into_client_request().unwrap();
@@ -129,8 +129,8 @@ async fn refusals_carry_code_text_and_the_status_that_belongs_to_it() {
     let lease = text("etcdserver: requested lease not found", 5);
     assert_eq!(post(address, "/v3/kv/lease/revoke", r#"{"ID":5}"#).await, (404, lease));
     for broken in ["{", "[]", r#"{"key":1}"#, r#"{"key":"*"}"#, &"[".repeat(10_000)] {
-        let (status, answer) = post(address, "/v3/kv/range", broken).await;
-        assert_eq!((status, &answer["code"]), (400, &json!(3)), "{broken:.20}");
+        let (status, response) = post(address, "/v3/kv/range", broken).await;
+        assert_eq!((status, &response["code"]), (400, &json!(3)), "{broken:.20}");
     }
     let huge = format!(r#"{{"key":"{}"}}"#, "A".repeat(limits::gateway_bytes(limits::REQUEST_BYTES)));
     assert_eq!(post(address, "/v3/kv/range", &huge).await.0, 429);
@@ -260,8 +260,8 @@ async fn a_websocket_is_read_for_as_long_as_it_lasts() {
     let key = "YWFh".repeat(500); // in total far more than is read from a connection in one turn
     for _ in 0..50 {
         socket.send(Message::text(format!(r#"{{"create_request":{{"key":"{key}"}}}}"#))).await.unwrap();
-        let answer = tokio::time::timeout(Duration::from_secs(20), socket.next()).await.expect("it is still read");
-        let created: Value = serde_json::from_str(answer.unwrap().unwrap().to_text().unwrap()).unwrap();
+        let response = tokio::time::timeout(Duration::from_secs(20), socket.next()).await.expect("it is still read");
+        let created: Value = serde_json::from_str(response.unwrap().unwrap().to_text().unwrap()).unwrap();
         assert_eq!(created["result"]["created"], json!(true));
     }
     socket.close(None).await.unwrap();

@@ -104,14 +104,14 @@ impl Client {
             ..WatchCreateRequest::default()
         };
         send.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await.unwrap();
-        let mut answers = WatchClient::new(self.channel.clone()).watch(request).await.unwrap().into_inner();
-        assert!(answer(&mut answers).await.created);
-        (send, answers)
+        let mut responses = WatchClient::new(self.channel.clone()).watch(request).await.unwrap().into_inner();
+        assert!(response(&mut responses).await.created);
+        (send, responses)
     }
 }
 
-async fn answer(answers: &mut Streaming<WatchResponse>) -> WatchResponse {
-    tokio::time::timeout(Duration::from_secs(20), answers.message()).await.expect("in time").unwrap().expect("open")
+async fn response(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
+    tokio::time::timeout(Duration::from_secs(20), responses.message()).await.expect("in time").unwrap().expect("open")
 }
 
 #[tokio::test]
@@ -160,13 +160,13 @@ async fn pages_of_a_list_are_of_one_revision_and_a_watch_goes_on_from_there() {
     assert_eq!(all, 25);
     assert_eq!(client.range(RangeRequest { count_only: true, ..pods() }).await.count, 26);
 
-    let (send, mut answers) = client.watch(revision + 1).await;
+    let (send, mut responses) = client.watch(revision + 1).await;
     let key = pod(3);
     let known = client.range(get(&key)).await.kvs[0].mod_revision;
     let updated = client.txn(guarded(&key, TargetUnion::ModRevision(known), put(&key, "2", 0))).await.1;
     let mut events = Vec::new();
     while events.len() < 2 {
-        events.extend(answer(&mut answers).await.events);
+        events.extend(response(&mut responses).await.events);
     }
     assert_eq!(events[0].kv.as_ref().unwrap().key, pod(5000));
     // The watch cache fails on a change without the previous value.
@@ -174,7 +174,7 @@ async fn pages_of_a_list_are_of_one_revision_and_a_watch_goes_on_from_there() {
     // A consistent read from the watch cache waits for this response.
     let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
     send.send(WatchRequest { request_union: Some(progress) }).await.unwrap();
-    let told = answer(&mut answers).await;
+    let told = response(&mut responses).await;
     assert_eq!((told.events.len(), told.header.unwrap().revision), (0, updated));
 }
 
@@ -189,10 +189,10 @@ async fn a_thousand_objects_of_one_lease_end_in_one_answer() {
     for number in 0..OBJECTS {
         revision = client.create(&pod(number), lease).await;
     }
-    let (_send, mut answers) = client.watch(revision + 1).await;
+    let (_send, mut responses) = client.watch(revision + 1).await;
     // Revoked explicitly, as if it had expired.
     leases.lease_revoke(LeaseRevokeRequest { id: lease }).await.unwrap();
-    let ended = answer(&mut answers).await;
+    let ended = response(&mut responses).await;
     assert_eq!((ended.events.len(), ended.fragment), (OBJECTS, false));
     assert!(ended.events.iter().all(|event| event.prev_kv.is_some()));
     assert!(ended.events.iter().all(|event| event.kv.as_ref().unwrap().mod_revision == revision + 1));
@@ -216,8 +216,8 @@ async fn one_compactor_wins_and_who_comes_too_late_is_told_so() {
     let early = client.kv.range(RangeRequest { revision: now + 100, ..pods() }).await.unwrap_err();
     let future = "etcdserver: mvcc: required revision is a future revision";
     assert_eq!((early.code(), early.message()), (Code::OutOfRange, future));
-    let (_send, mut answers) = client.watch(old).await;
-    let ended = answer(&mut answers).await;
+    let (_send, mut responses) = client.watch(old).await;
+    let ended = response(&mut responses).await;
     assert_eq!((ended.canceled, ended.compact_revision), (true, now));
 }
 

@@ -217,10 +217,10 @@ async fn compare_keys(local: &Local, model: &Model) {
     for (number, again) in (0..6).flat_map(|number| [(number, false), (number, true)]) {
         let key = key(number);
         let request = RangeRequest { key: key.clone(), serializable: true, ..RangeRequest::default() };
-        let answer = local.store.range(request).await.expect("range");
+        let response = local.store.range(request).await.expect("range");
         let want: Vec<KeyValue> = model.now().get(&key).cloned().into_iter().collect();
-        assert_eq!(answer.header.expect("header").revision, model.revision);
-        assert_eq!((answer.count, &answer.kvs), (i64::try_from(want.len()).expect("few"), &want), "{again}");
+        assert_eq!(response.header.expect("header").revision, model.revision);
+        assert_eq!((response.count, &response.kvs), (i64::try_from(want.len()).expect("few"), &want), "{again}");
     }
 }
 

@@ -43,8 +43,8 @@ async fn a_stale_read_of_one_key_shows_no_less_than_a_range_before_it() {
     generation.write(batch).expect("write");
 
     for range_end in [Bytes::from_static(&[0]), Bytes::new()] {
-        let answer = local.store.range(RangeRequest { range_end, ..one.clone() }).await.expect("range");
-        assert_eq!((answer.header.expect("header").revision, &answer.kvs[0].value[..]), (3, &[2][..]));
+        let response = local.store.range(RangeRequest { range_end, ..one.clone() }).await.expect("range");
+        assert_eq!((response.header.expect("header").revision, &response.kvs[0].value[..]), (3, &[2][..]));
     }
     let newest = local.store.range(RangeRequest { serializable: false, ..one }).await.expect("range");
     assert_eq!(newest.header.expect("header").revision, 2, "nothing after it was acknowledged");
@@ -64,8 +64,8 @@ async fn first_lists_at_the_same_time_all_know_how_many_keys_there_are() {
         let (store, from) = (local.store.clone(), number % 4 * 10);
         lists.spawn(async move {
             let (key, range_end) = (key_of(from), Bytes::from_static(&[0]));
-            let answer = store.range(RangeRequest { key, range_end, limit: 5, ..RangeRequest::default() }).await;
-            usize::try_from(answer.expect("range").count).expect("a count") + from
+            let response = store.range(RangeRequest { key, range_end, limit: 5, ..RangeRequest::default() }).await;
+            usize::try_from(response.expect("range").count).expect("a count") + from
         });
     }
     while let Some(count) = timeout(DEADLINE, lists.join_next()).await.expect("in time") {
@@ -103,7 +103,8 @@ async fn a_short_list_waits_for_no_turn_and_a_long_one_does() {
         let request = RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() };
         Box::pin(timeout(DEADLINE, local.store.range(request)))
     };
-    let count = |answer: Result<Result<RangeResponse, StoreError>, _>| answer.expect("in time").expect("range").count;
+    let count =
+        |response: Result<Result<RangeResponse, StoreError>, _>| response.expect("in time").expect("range").count;
     assert_eq!(count(list(0, 1).await), 1);
     let (mut long, mut empty) = (list(0, 3), list(first, end));
     assert!(futures::poll!(&mut long).is_pending() && futures::poll!(&mut empty).is_pending());

@@ -13,7 +13,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::front::served;
-use crate::recipe::{Claim, RecipeError};
+use crate::recipe::{Contender, RecipeError};
 use crate::store::Store;
 
 async fn lease(store: &Store) -> i64 {
@@ -93,7 +93,7 @@ async fn who_lost_its_lease_while_it_waited_does_not_get_the_lock() {
 async fn a_contender_whose_key_went_before_its_turn_was_looked_at_has_nothing() {
     let (local, _channel) = served().await;
     let lost = lease(&local.store).await;
-    let claim = Claim::enter(&local.store, b"jobs", lost, Bytes::new()).await.unwrap();
+    let claim = Contender::enter(&local.store, b"jobs", lost, Bytes::new()).await.unwrap();
     local.store.lease_revoke(lost).await.unwrap();
     assert!(matches!(claim.win().await, Err(RecipeError::SessionExpired)));
 }
@@ -135,9 +135,9 @@ async fn an_election_has_one_leader_whose_values_observers_see() {
     let mut values = Vec::new();
     while values.last() != Some(&Bytes::from_static(b"c")) {
         let next = clock::timeout(Duration::from_secs(20), seen.message()).await.expect("in time");
-        let answer = next.unwrap().expect("open");
-        assert!(answer.header.unwrap().revision >= answer.kv.as_ref().unwrap().mod_revision);
-        values.push(answer.kv.unwrap().value);
+        let response = next.unwrap().expect("open");
+        assert!(response.header.unwrap().revision >= response.kv.as_ref().unwrap().mod_revision);
+        values.push(response.kv.unwrap().value);
     }
     // The observer may have started after the first value, but sees all later ones in order.
     assert!(["a", "b", "d", "c"].map(Bytes::from).ends_with(&values), "{values:?}");

@@ -73,14 +73,14 @@ async fn what_one_member_acknowledged_is_there_after_a_restart() {
         let (router, stop) = (etcd::router(&running.store), running.group.token());
         running.group.spawn("serve", async move { etcd::serve(router, listener, None, stop).await.unwrap() });
         let mut kv = KvClient::connect(endpoint).await.unwrap();
-        let answer = kv.range(key(b"a")).await.unwrap().into_inner();
-        assert_eq!((answer.kvs[0].value.as_ref(), answer.header.unwrap().revision), (&b"1"[..], 2));
+        let response = kv.range(key(b"a")).await.unwrap().into_inner();
+        assert_eq!((response.kvs[0].value.as_ref(), response.header.unwrap().revision), (&b"1"[..], 2));
         drop((kv, watcher));
         running.stop().await;
 
         let running = start(dir.path(), address, tls).await;
-        let answer = running.store.range(key(b"a")).await.unwrap();
-        assert_eq!((answer.kvs[0].value.as_ref(), answer.header.unwrap().revision), (&b"1"[..], 2));
+        let response = running.store.range(key(b"a")).await.unwrap();
+        assert_eq!((response.kvs[0].value.as_ref(), response.header.unwrap().revision), (&b"1"[..], 2));
         assert_eq!(running.store.lease_leases().await.unwrap().leases.len(), 1);
         assert_eq!(running.store.put(put("2")).await.unwrap().header.unwrap().revision, 3);
         running.stop().await;

@@ -210,8 +210,8 @@ fn show(operation: &Operation, outcome: Outcome) -> String {
         Outcome::LeaseTtlSeconds(ttl) => format!("ttl={ttl}"),
         Outcome::Answer(raw) => match operation {
             Operation::Put(_) => {
-                let answer = PutResponse::decode(raw).expect("answer");
-                answer.prev_kv.map(|kv| format!("prev {}", show_kv(&kv))).unwrap_or_default()
+                let response = PutResponse::decode(raw).expect("answer");
+                response.prev_kv.map(|kv| format!("prev {}", show_kv(&kv))).unwrap_or_default()
             }
             Operation::DeleteRange(_) => {
                 format!("deleted {}", DeleteRangeResponse::decode(raw).expect("answer").deleted)

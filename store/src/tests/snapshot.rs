@@ -220,7 +220,7 @@ fn write_buckets(file: &Path, buckets: &[Bucket]) {
     std::fs::write(file, content).expect("write");
 }
 
-fn place(main: i64, sub: i64) -> Vec<u8> {
+fn position(main: i64, sub: i64) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()[..]].concat()
 }
 
@@ -239,12 +239,13 @@ fn rows_that_do_not_fit_each_other_and_revisions_without_room_are_refused() {
         try_restore(&file, &RestoreOptions::default()).expect_err("refused")
     };
     let damaged = "snapshot: a row of bucket key cannot be read";
-    let twice = [(place(2, 0), kv("k", 2, 2, 1)), (place(2, 1), kv("k", 2, 2, 1))];
+    let twice = [(position(2, 0), kv("k", 2, 2, 1)), (position(2, 1), kv("k", 2, 2, 1))];
     assert_eq!(refused(&twice), damaged);
-    let put_and_deleted = [(place(2, 0), kv("k", 2, 2, 1)), ([&place(2, 0)[..], b"t"].concat(), kv("l", 0, 0, 0))];
+    let put_and_deleted =
+        [(position(2, 0), kv("k", 2, 2, 1)), ([&position(2, 0)[..], b"t"].concat(), kv("l", 0, 0, 0))];
     assert_eq!(refused(&put_and_deleted), damaged);
-    assert_eq!(refused(&[(place(i64::MAX, 0), kv("k", 2, i64::MAX, 1))]), "the revision would be too large");
-    write_bucket(&file, "key", &[(place(2, 0), kv("k", 2, 2, 1)), (place(2, 1), kv("l", 2, 2, 1))]);
+    assert_eq!(refused(&[(position(i64::MAX, 0), kv("k", 2, i64::MAX, 1))]), "the revision would be too large");
+    write_bucket(&file, "key", &[(position(2, 0), kv("k", 2, 2, 1)), (position(2, 1), kv("l", 2, 2, 1))]);
     assert_eq!(try_restore(&file, &RestoreOptions::default()).expect("restored").keys, 2);
 }
 
@@ -253,13 +254,13 @@ fn what_does_not_fit_in_a_file_with_a_right_checksum_is_refused() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let file = dir.path().join("file");
     for (bucket, key, value) in [
-        ("key", place(2, 0), kv("", 2, 2, 1)),
-        ("key", place(2, 0), kv("k", 2, 3, 1)),
-        ("key", place(2, 0), kv("k", 3, 2, 1)),
-        ("key", place(2, 0), kv("k", 2, 2, 0)),
-        ("key", place(-2, 0), kv("k", 2, 2, 1)),
+        ("key", position(2, 0), kv("", 2, 2, 1)),
+        ("key", position(2, 0), kv("k", 2, 3, 1)),
+        ("key", position(2, 0), kv("k", 3, 2, 1)),
+        ("key", position(2, 0), kv("k", 2, 2, 0)),
+        ("key", position(-2, 0), kv("k", 2, 2, 1)),
         ("key", b"short".to_vec(), kv("k", 2, 2, 1)),
-        ("key", place(2, 0), vec![0xff; 9]),
+        ("key", position(2, 0), vec![0xff; 9]),
         ("lease", vec![0; 8], vec![0xff; 9]),
         ("lease", vec![0; 8], Vec::new()),
         ("authUsers", b"u".to_vec(), vec![0xff; 9]),

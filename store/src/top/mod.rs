@@ -149,7 +149,7 @@ impl Top {
         *count = None;
     }
 
-    pub fn answer(&self, depth: usize, limit: usize) -> TopResponse {
+    pub fn report(&self, depth: usize, limit: usize) -> TopResponse {
         let count = self.count.lock();
         let Some(Count { began, table, census, .. }) = count.as_ref() else { return TopResponse::default() };
         let (total, rows) = table.rows(depth, limit);
@@ -196,14 +196,14 @@ mod tests {
         for (key, value) in [("/a/x", "1"), ("/a/y", "12")] {
             counted.add(key.as_bytes(), Counts::of(Size::of(key.as_bytes(), value.as_bytes())));
         }
-        assert!(top.answer(1, 10).counting);
+        assert!(top.report(1, 10).counting);
         top.census_over(counted);
         top.wrote(&[change("/b/x", 3, Some("late"), None)]); // reported after the count could already read it
-        let answer = top.answer(1, 10);
-        let total = answer.total.expect("a total");
+        let response = top.report(1, 10);
+        let total = response.total.expect("a total");
         assert_eq!((total.keys, total.bytes, total.writes), (2, 10, 4));
-        assert_eq!((answer.counting, answer.rows.len()), (false, 2));
-        assert_eq!(answer.rows[0].prefix, "/a/");
+        assert_eq!((response.counting, response.rows.len()), (false, 2));
+        assert_eq!(response.rows[0].prefix, "/a/");
     }
 
     #[test]
@@ -215,7 +215,7 @@ mod tests {
         }
         assert!(matches!(top.count.lock().as_ref().unwrap().census, Census::Lost));
         top.census_from(7);
-        assert!(top.answer(1, 10).counting, "what is known is not all");
+        assert!(top.report(1, 10).counting, "what is known is not all");
         top.census_over(Table::default());
         assert!(top.begin(), "whoever looks next begins anew");
     }

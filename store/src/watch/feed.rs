@@ -120,7 +120,7 @@ impl Feed {
                 }
                 None => self.ready.pop().await,
             };
-            if let Some(delivery) = self.look_at(&subscription, i64::MAX) {
+            if let Some(delivery) = self.poll_subscription(&subscription, i64::MAX) {
                 return delivery;
             }
         }
@@ -129,7 +129,7 @@ impl Feed {
     /// The next queued batch, without waiting.
     pub fn next_now(&mut self) -> Option<(u64, Result<WatchBatch, WatchError>)> {
         while let Some(subscription) = self.ready.pop_now() {
-            if let Some(delivery) = self.look_at(&subscription, i64::MAX) {
+            if let Some(delivery) = self.poll_subscription(&subscription, i64::MAX) {
                 return Some(delivery);
             }
         }
@@ -147,7 +147,7 @@ impl Feed {
                 later.push(subscription);
                 continue;
             }
-            found = self.look_at(&subscription, revision);
+            found = self.poll_subscription(&subscription, revision);
         }
         for subscription in later {
             subscription.relist();
@@ -165,7 +165,7 @@ impl Feed {
         if self.subscriptions.is_empty() { None } else { self.watches.hub.progress(self.subscriptions.values()) }
     }
 
-    fn look_at(
+    fn poll_subscription(
         &mut self,
         subscription: &Arc<Subscription>,
         within: i64,

@@ -114,7 +114,7 @@ impl Hub {
         let mut inner = self.inner.lock();
         for revision in revisions {
             inner.published = revision.revision;
-            inner.hand_out(&revision);
+            inner.dispatch(&revision);
             inner.remember(revision);
         }
     }
@@ -141,7 +141,7 @@ impl Hub {
             if let Position::Synced { from } = *queue.position() {
                 let next = from.max(before + 1);
                 if next <= published {
-                    subscription.stand(&mut queue, Position::Behind { next });
+                    subscription.set_position(&mut queue, Position::Behind { next });
                     subscription.list(&mut queue);
                 }
             }
@@ -179,7 +179,7 @@ impl Hub {
         }
         let synced = next > inner.published;
         let position = if synced { Position::Synced { from: next } } else { Position::Behind { next } };
-        subscription.stand(&mut queue, position);
+        subscription.set_position(&mut queue, position);
         if !synced || queue.first().is_some() {
             subscription.list(&mut queue);
         }
@@ -208,7 +208,7 @@ impl Hub {
 }
 
 impl Inner {
-    fn hand_out(&self, revision: &Revision) {
+    fn dispatch(&self, revision: &Revision) {
         if let [only] = revision.events.as_slice() {
             self.index.matching(only.key(), |subscription| {
                 if let Some(event) = subscription.selector.pick(only) {

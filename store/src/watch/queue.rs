@@ -70,7 +70,7 @@ impl Subscription {
     }
 
     /// Changes the position.
-    pub fn stand(&self, queue: &mut Queue, position: Position) {
+    pub fn set_position(&self, queue: &mut Queue, position: Position) {
         self.ready.behind.fetch_add(position.is_behind(), Ordering::Relaxed);
         self.ready.behind.fetch_sub(queue.position.is_behind(), Ordering::Relaxed);
         queue.position = position;
@@ -106,7 +106,7 @@ impl Subscription {
             return;
         }
         if queue.is_full() {
-            self.stand(&mut queue, Position::Behind { next: revision });
+            self.set_position(&mut queue, Position::Behind { next: revision });
         } else {
             self.push(&mut queue, WatchBatch { revision, events });
         }
@@ -148,13 +148,13 @@ impl Subscription {
         if !batch.events.is_empty() {
             self.push(&mut queue, batch);
         }
-        self.stand(&mut queue, Position::Behind { next });
+        self.set_position(&mut queue, Position::Behind { next });
         self.list(&mut queue);
     }
 
     pub fn end(self: &Arc<Self>, error: WatchError) {
         let mut queue = self.lock();
-        self.stand(&mut queue, Position::Ended(error));
+        self.set_position(&mut queue, Position::Ended(error));
         self.list(&mut queue);
     }
 }

@@ -17,13 +17,13 @@ pub(super) fn frame(message: &[u8]) -> Bytes {
 }
 
 /// The messages of a response, and its final status.
-pub(super) struct Answers {
+pub(super) struct Responses {
     body: Body,
     buffer: BytesMut,
     end: Option<HeaderMap>,
 }
 
-impl Answers {
+impl Responses {
     /// Reads the beginning of a response.
     ///
     /// # Errors

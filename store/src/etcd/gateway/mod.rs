@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-use self::frames::{Answers, frame};
+use self::frames::{Responses, frame};
 use super::responses::Client;
 use crate::auth::Peer;
 use crate::limits;
@@ -74,11 +74,11 @@ fn find(service: &str, name: &str) -> Option<MethodDescriptor> {
     service.methods().find(|method| method.name() == name)
 }
 
-/// Body of a large response. `answers` keeps its memory reserved until all of it is sent.
-fn in_pieces(text: Bytes, answers: Answers) -> Body {
-    let pieces = stream::unfold((text, answers), async |(mut rest, answers)| {
+/// Body of a large response. `responses` keeps its memory reserved until all of it is sent.
+fn in_pieces(text: Bytes, responses: Responses) -> Body {
+    let pieces = stream::unfold((text, responses), async |(mut rest, responses)| {
         let piece = rest.split_to(limits::PIECE_BYTES.min(rest.len()));
-        (!piece.is_empty()).then(|| (Ok::<_, std::convert::Infallible>(piece), (rest, answers)))
+        (!piece.is_empty()).then(|| (Ok::<_, std::convert::Infallible>(piece), (rest, responses)))
     });
     Body::from_stream(pieces)
 }
@@ -161,8 +161,8 @@ impl Call {
             request.extensions_mut().insert(client);
         }
         let Ok(response) = self.grpc.clone().oneshot(request).await;
-        let answers = Answers::of(response)?;
-        if self.method.is_server_streaming() { self.lines(answers).await } else { self.single(answers).await }
+        let responses = Responses::of(response)?;
+        if self.method.is_server_streaming() { self.lines(responses).await } else { self.single(responses).await }
     }
 
     fn request(&self, headers: &HeaderMap, body: Body) -> Result<Request<Body>, Status> {
@@ -187,27 +187,31 @@ impl Call {
         Ok(request)
     }
 
-    async fn single(&self, mut answers: Answers) -> Result<Response, Status> {
-        let message = answers.next().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
-        answers.next().await?; // reads the final status
+    async fn single(&self, mut responses: Responses) -> Result<Response, Status> {
+        let message = responses.next().await?.ok_or_else(|| Status::internal("the call ended without a response"))?;
+        responses.next().await?; // reads the final status
         let text = Value::to_string(&decode(&self.method.output(), message)?);
-        let body = if text.len() < limits::ANSWER_SMALL { Body::from(text) } else { in_pieces(text.into(), answers) };
+        let body = if text.len() < limits::SMALL_RESPONSE_BYTES {
+            Body::from(text)
+        } else {
+            in_pieces(text.into(), responses)
+        };
         Ok((StatusCode::OK, [(header::CONTENT_TYPE, "application/json")], body).into_response())
     }
 
     /// Writes a streaming response, one object per line. Waits for the first message, so that a rejected stream gets
     /// the HTTP status of its error.
-    async fn lines(&self, mut answers: Answers) -> Result<Response, Status> {
+    async fn lines(&self, mut responses: Responses) -> Result<Response, Status> {
         let output = self.method.output();
         let line = move |message| decode(&output, message).map(|result| format!("{}\n", json!({ "result": result })));
-        let Some(first) = answers.next().await? else { return Ok(StatusCode::OK.into_response()) };
+        let Some(first) = responses.next().await? else { return Ok(StatusCode::OK.into_response()) };
         let first = line(first)?;
-        let rest = stream::unfold(Some(answers), move |answers| {
+        let rest = stream::unfold(Some(responses), move |responses| {
             let line = line.clone();
             async move {
-                let mut answers = answers?;
-                match answers.next().await.and_then(|message| message.map(&line).transpose()) {
-                    Ok(Some(line)) => Some((line, Some(answers))),
+                let mut responses = responses?;
+                match responses.next().await.and_then(|message| message.map(&line).transpose()) {
+                    Ok(Some(line)) => Some((line, Some(responses))),
                     Ok(None) => None,
                     Err(status) => Some((format!("{}\n", stream_error(&status)), None)),
                 }
@@ -244,14 +248,14 @@ async fn over_websocket(call: Call, headers: HeaderMap, known: ClientInfo, socke
     };
     let stalled = client.map(|client| client.stalled).unwrap_or_default();
     tokio::select! {
-        () = answer(&call, &headers, known, body, sink, &heard) => (),
+        () = respond(&call, &headers, known, body, sink, &heard) => (),
         () = gone => (),
         () = stalled.cancelled() => (),
     }
 }
 
 /// Makes the call and sends its response, with pings in between, until the client is silent for too long.
-async fn answer(
+async fn respond(
     call: &Call,
     headers: &HeaderMap,
     known: ClientInfo,
@@ -275,7 +279,7 @@ async fn answer(
     let mut ticker = clock::ticker(limits::KEEP_ALIVE);
     ticker.tick().await;
     loop {
-        let (told, frame) = tokio::select! {
+        let (is_data, frame) = tokio::select! {
             line = lines.next() => match line {
                 Some(Ok(line)) => (true, Frame::Text(String::from_utf8_lossy(line.trim_ascii_end()).into_owned().into())),
                 Some(Err(_)) | None => break,
@@ -289,7 +293,7 @@ async fn answer(
         };
         // Nothing is received while a send is blocked, so a frame that was sent counts as a heartbeat, too.
         match clock::timeout(limits::KEEP_ALIVE, sink.send(frame)).await {
-            Ok(Ok(())) if told => heard.store(true, Ordering::Relaxed),
+            Ok(Ok(())) if is_data => heard.store(true, Ordering::Relaxed),
             Ok(Ok(())) => (),
             Ok(Err(_)) | Err(_) => return,
         }

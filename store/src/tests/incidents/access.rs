@@ -220,7 +220,7 @@ fn cve_2026_33343_a_transaction_is_allowed_if_and_only_if_all_in_it_is() {
         let state = state(&grants);
         let judge = |txn: &TxnRequest| {
             let operation = Operation::Txn(encode(txn));
-            access::judge(&state, &caller, &operation, &view).expect("the lease is read").is_ok()
+            access::authorize(&state, &caller, &operation, &view).expect("the lease is read").is_ok()
         };
         let mut parts = Vec::new();
         leaves(&request, &mut parts);

@@ -31,8 +31,8 @@ async fn closed_after(address: SocketAddr, said: &[u8]) -> Duration {
     let began = clock::now();
     let mut stream = TcpStream::connect(address).await.expect("connect");
     stream.write_all(said).await.expect("write");
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer).await; // a reset also counts as closed
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response).await; // a reset also counts as closed
     clock::now().duration_since(began)
 }
 
@@ -70,8 +70,8 @@ async fn streams_and_pings_of_clients_are_as_asked_for() {
     let local = Local::open().attached();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("listen");
     let address = listener.local_addr().expect("address");
-    let (after, answer) = (Duration::from_secs(3), Duration::from_secs(4));
-    serve(&local, listener, None, etcd::Http2::new(7, after, answer));
+    let (after, response) = (Duration::from_secs(3), Duration::from_secs(4));
+    serve(&local, listener, None, etcd::Http2::new(7, after, response));
     let client = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"; // preface and empty settings
     let began = clock::now();
     let mut stream = TcpStream::connect(address).await.expect("connect");
@@ -87,5 +87,5 @@ async fn streams_and_pings_of_clients_are_as_asked_for() {
     let mut rest = Vec::new();
     let _ = stream.read_to_end(&mut rest).await; // a reset also counts as closed
     let took = clock::now().duration_since(began);
-    assert!((after + answer..after + answer + Duration::from_secs(3)).contains(&took), "closed after {took:?}");
+    assert!((after + response..after + response + Duration::from_secs(3)).contains(&took), "closed after {took:?}");
 }
