@@ -4,6 +4,7 @@
 //! Kubernetes nor the network, and every call blocks.
 
 pub mod api;
+mod compat;
 pub mod exposition;
 mod pattern;
 pub mod promql;

@@ -17,6 +17,9 @@ use crate::promql::{Engine, Error, Value};
 use crate::series::{Labels, Millis, NAME, Source};
 use json::Json;
 
+#[doc(hidden)]
+pub use crate::compat::api::*;
+
 /// The build info. Clients choose their requests by the version, so it is that of the Prometheus whose API this
 /// implements.
 const BUILD: &str =
@@ -43,7 +46,7 @@ pub struct Request<'a> {
     pub is_given_up: &'a dyn Fn() -> bool,
 }
 
-pub struct Answer {
+pub struct Response {
     pub code: u16,
     pub json: Vec<u8>,
 }
@@ -59,18 +62,18 @@ struct Failure {
 type IsCut = bool;
 
 /// Handles a request. It blocks while it reads and computes.
-pub fn answer(source: &dyn Source, request: &Request<'_>) -> Answer {
+pub fn respond(source: &dyn Source, request: &Request<'_>) -> Response {
     let mut out = Json::default();
     out.raw(r#"{"status":"success","data":"#);
     match route(Engine::new(source, request.is_given_up), request, &mut out) {
         Ok(is_cut) => {
             out.raw(if is_cut { r#","warnings":["results truncated due to limit"]}"# } else { "}" });
-            Answer { code: 200, json: out.0 }
+            Response { code: 200, json: out.0 }
         }
         Err(Failure { code, kind, text }) => {
             let mut out = Json::default();
             out.raw(r#"{"status":"error","errorType":"#).string(kind).raw(r#","error":"#).string(&text).raw("}");
-            Answer { code, json: out.0 }
+            Response { code, json: out.0 }
         }
     }
 }

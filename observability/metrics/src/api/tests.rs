@@ -17,9 +17,10 @@ fn ask(source: &dyn Source, target: &str, is_given_up: bool) -> (u16, String) {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let parameters: Vec<_> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let answer = answer(source, &Request { path, parameters: &parameters, now: 30_050, is_given_up: &|| is_given_up });
-    serde_json::from_slice::<serde_json::Value>(&answer.json).unwrap();
-    (answer.code, String::from_utf8(answer.json).unwrap())
+    let response =
+        respond(source, &Request { path, parameters: &parameters, now: 30_050, is_given_up: &|| is_given_up });
+    serde_json::from_slice::<serde_json::Value>(&response.json).unwrap();
+    (response.code, String::from_utf8(response.json).unwrap())
 }
 
 #[track_caller]

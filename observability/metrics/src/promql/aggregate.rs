@@ -31,7 +31,7 @@ impl Evaluator<'_> {
     }
 
     fn fold<F: Fold>(&self, aggregate: &Aggregate, steps: Steps, finish: fn(f64) -> f64, sink: Sink<'_>) -> Result<()> {
-        let mut groups: Groups<'_, Span<F>> = Groups::new(self.room);
+        let mut groups: Groups<'_, Span<F>> = Groups::new(self.memory);
         self.stream(&aggregate.inner, steps, &mut |Series { labels, column }| {
             let (span, held) = groups.entry(aggregate.grouping.key(&labels))?;
             for (fold, value) in span.cover(column.steps(), F::default(), held)?.iter_mut().zip(column.cells) {
@@ -46,7 +46,7 @@ impl Evaluator<'_> {
 
     fn quantile(&self, aggregate: &Aggregate, share: &Expr, steps: Steps, sink: Sink<'_>) -> Result<()> {
         let shares = self.scalar(share, steps)?;
-        let mut groups: Groups<'_, Span<Vec<f64>>> = Groups::new(self.room);
+        let mut groups: Groups<'_, Span<Vec<f64>>> = Groups::new(self.memory);
         self.stream(&aggregate.inner, steps, &mut |Series { labels, column }| {
             let (span, held) = groups.entry(aggregate.grouping.key(&labels))?;
             held.take(2 * size_of_val(&*column.cells))?; // vectors grow by doubling
@@ -67,7 +67,7 @@ impl Evaluator<'_> {
     fn count_values(&self, aggregate: &Aggregate, label: &str, steps: Steps, sink: Sink<'_>) -> Result<()> {
         let grouping = &aggregate.grouping;
         let is_dropped = !grouping.keeps_named && grouping.names.contains(label);
-        let mut groups: Groups<'_, Span<Count>> = Groups::new(self.room);
+        let mut groups: Groups<'_, Span<Count>> = Groups::new(self.memory);
         self.stream(&aggregate.inner, steps, &mut |Series { labels, column }| {
             let (key, mut step) = (grouping.key(&labels), column.first);
             for run in column.cells.chunk_by(|a, b| a.to_bits() == b.to_bits()) {

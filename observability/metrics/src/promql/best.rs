@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
 
-use super::budget::{Held, bytes_of};
+use super::budget::{Reservation, bytes_of};
 use super::column::{Collector, Column, Groups, Series, Span, Steps};
 use super::eval::{Evaluator, Sink};
 use super::syntax::{Aggregate, Expr};
@@ -41,7 +41,7 @@ impl Evaluator<'_> {
             return Err(Error::Execution(format!("parameter value {} is no number of series", Number(*count))));
         }
         let unranked = counts.values.iter().map(|count| *count as usize).min().filter(|_| steps.count > 1).unwrap_or(0);
-        let mut groups: Groups<'_, Group> = Groups::new(self.room);
+        let mut groups: Groups<'_, Group> = Groups::new(self.memory);
         self.stream(&aggregate.inner, steps, &mut |series| {
             let (group, held) = groups.entry(aggregate.grouping.key(&series.labels))?;
             held.take(series.bytes())?;
@@ -57,7 +57,7 @@ impl Evaluator<'_> {
         })?;
         for group in groups.map.into_values() {
             // `few` may hold several pieces of one series.
-            let mut chosen = Collector::new(self.room);
+            let mut chosen = Collector::new(self.memory);
             for series in group.few {
                 groups.held.give(series.bytes());
                 chosen.add(series)?;
@@ -99,7 +99,7 @@ impl Group {
         Series { labels, column }: Series,
         counts: &[f64],
         sign: f64,
-        held: &mut Held<'_>,
+        held: &mut Reservation<'_>,
     ) -> Result<()> {
         let (heaps, labels) = (self.heaps.cover(column.steps(), BinaryHeap::new(), held)?, Rc::new(labels));
         for (step, value) in column.points() {

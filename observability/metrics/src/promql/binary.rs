@@ -95,7 +95,7 @@ impl<'a> Evaluator<'a> {
 
     /// Streams `side`, and returns the steps at which each match group has a value.
     fn mark(&self, binary: &Binary, side: &Expr, steps: Steps, sink: Sink<'_>) -> Result<Groups<'a, Marks>> {
-        let mut groups: Groups<'_, Marks> = Groups::new(self.room);
+        let mut groups: Groups<'_, Marks> = Groups::new(self.memory);
         self.stream(side, steps, &mut |series| {
             let (marks, held) = groups.entry(binary.matching.key(&series.labels))?;
             marks.add(&series.column, held)?;
@@ -125,7 +125,7 @@ impl<'a> Evaluator<'a> {
         let (side, taken) = binary.many.as_ref().map_or((Side::Left, 0), |(side, taken)| (*side, taken.len()));
         let (many, one) = facing(side, &binary.left, &binary.right);
         let partners = self.partners(binary, one, steps)?;
-        let (mut matched, mut results) = (Distinct::new(self.room), Distinct::new(self.room));
+        let (mut matched, mut results) = (Distinct::new(self.memory), Distinct::new(self.memory));
         self.stream(many, steps, &mut |own| {
             partners.check(binary, side, &own.column)?;
             let key = binary.matching.key(&own.labels);
@@ -159,7 +159,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn partners(&self, binary: &Binary, side: &Expr, steps: Steps) -> Result<Partners<'a>> {
-        let mut partners = Partners { all: Vec::new(), groups: Groups::new(self.room), clashes: BTreeMap::new() };
+        let mut partners = Partners { all: Vec::new(), groups: Groups::new(self.memory), clashes: BTreeMap::new() };
         self.stream(side, steps, &mut |series| {
             let (span, held) = partners.groups.entry(binary.matching.key(&series.labels))?;
             held.take(series.bytes())?;

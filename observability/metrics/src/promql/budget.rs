@@ -14,14 +14,14 @@ pub(super) struct Budget<'a> {
 }
 
 /// The memory budget, to which reservations return.
-pub(super) struct Room {
+pub(super) struct MemoryBudget {
     left: Cell<usize>,
     has_refused: Cell<bool>,
 }
 
-/// A reservation from a [`Room`], released on drop.
-pub(super) struct Held<'a> {
-    room: &'a Room,
+/// A reservation from a [`MemoryBudget`], released on drop.
+pub(super) struct Reservation<'a> {
+    memory: &'a MemoryBudget,
     bytes: usize,
 }
 
@@ -43,21 +43,25 @@ impl<'a> Budget<'a> {
         if self.work.get() > limits::WORK {
             return Err(Error::Limit("compute too many points"));
         }
-        if before / limits::WORK_UNASKED == self.work.get() / limits::WORK_UNASKED { Ok(()) } else { self.ask() }
+        if before / limits::WORK_BETWEEN_CHECKS == self.work.get() / limits::WORK_BETWEEN_CHECKS {
+            Ok(())
+        } else {
+            self.check_cancelled()
+        }
     }
 
-    pub fn ask(&self) -> Result<()> {
+    pub fn check_cancelled(&self) -> Result<()> {
         if (self.is_given_up)() { Err(Error::GivenUp) } else { Ok(()) }
     }
 }
 
-impl Room {
+impl MemoryBudget {
     pub fn new(bytes: usize) -> Self {
         Self { left: Cell::new(bytes), has_refused: Cell::new(false) }
     }
 
-    pub fn hold(&self) -> Held<'_> {
-        Held { room: self, bytes: 0 }
+    pub fn hold(&self) -> Reservation<'_> {
+        Reservation { memory: self, bytes: 0 }
     }
 
     pub fn has_refused(&self) -> bool {
@@ -65,13 +69,13 @@ impl Room {
     }
 }
 
-impl Held<'_> {
+impl Reservation<'_> {
     pub fn take(&mut self, bytes: usize) -> Result<()> {
-        let Some(left) = self.room.left.get().checked_sub(bytes) else {
-            self.room.has_refused.set(true);
+        let Some(left) = self.memory.left.get().checked_sub(bytes) else {
+            self.memory.has_refused.set(true);
             return Err(Error::Memory);
         };
-        self.room.left.set(left);
+        self.memory.left.set(left);
         self.bytes += bytes;
         Ok(())
     }
@@ -80,11 +84,11 @@ impl Held<'_> {
     pub fn give(&mut self, bytes: usize) {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        self.room.left.set(self.room.left.get() + bytes);
+        self.memory.left.set(self.memory.left.get() + bytes);
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         self.give(self.bytes);
     }

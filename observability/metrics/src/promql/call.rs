@@ -51,7 +51,7 @@ impl Evaluator<'_> {
 
     /// Wraps `sink` so that the metric name is dropped first.
     fn unnamed(&self, sink: Sink<'_>) -> impl FnMut(Series) -> Result<()> {
-        let mut distinct = Distinct::new(self.room);
+        let mut distinct = Distinct::new(self.memory);
         move |mut series| {
             drop_name(&mut series.labels);
             sink(distinct.check(series)?)
@@ -67,7 +67,7 @@ impl Evaluator<'_> {
         parameters: &dyn Fn(usize) -> Parameters,
         sink: Sink<'_>,
     ) -> Result<()> {
-        let mut groups: Groups<'_, Vec<(f64, Column)>> = Groups::new(self.room);
+        let mut groups: Groups<'_, Vec<(f64, Column)>> = Groups::new(self.memory);
         self.stream(inner, steps, &mut |Series { mut labels, column }| {
             let Some(bound) = labels.get("le").parse().ok().filter(|bound: &f64| !bound.is_nan()) else {
                 return Ok(());
@@ -104,7 +104,7 @@ impl Evaluator<'_> {
         if steps.count > 1 {
             return self.stream(inner, steps, sink);
         }
-        let mut all = Collector::new(self.room);
+        let mut all = Collector::new(self.memory);
         self.stream(inner, steps, &mut |series| all.add(series))?;
         let mut sorted: Vec<Series> = all.take().collect();
         let key =
@@ -114,7 +114,7 @@ impl Evaluator<'_> {
     }
 
     fn absent(&self, inner: &Expr, steps: Steps, sink: Sink<'_>) -> Result<()> {
-        let (mut found, mut held) = (Marks::default(), self.room.hold());
+        let (mut found, mut held) = (Marks::default(), self.memory.hold());
         let note: Sink<'_> = &mut |series| found.add(&series.column, &mut held).map(drop);
         match inner.kind() {
             Type::Matrix => self.windows(inner, steps, |_, _| Some(1.0), note)?,
@@ -134,7 +134,7 @@ impl Evaluator<'_> {
     ) -> Result<()> {
         let target = label_name(&arguments[1])?;
         let work = arguments.iter().map(|argument| 1 + argument.text().len()).sum();
-        let mut distinct = Distinct::new(self.room);
+        let mut distinct = Distinct::new(self.memory);
         self.stream(&arguments[0], steps, &mut |mut series| {
             self.budget.spend(work)?;
             if let Some(value) = value(&series.labels, &arguments[2..])? {

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use foldhash::quality::RandomState;
 
-use super::budget::{Held, Room, bytes_of};
+use super::budget::{MemoryBudget, Reservation, bytes_of};
 use super::syntax::is_naming;
 use super::{Error, Result};
 use crate::series::{Labels, Millis, Sample};
@@ -47,7 +47,7 @@ pub(super) struct Marks(Span<u64>);
 /// A value for each label set, with the memory reservation for all of them.
 pub(super) struct Groups<'a, T> {
     pub map: BTreeMap<Labels, T>,
-    pub held: Held<'a>,
+    pub held: Reservation<'a>,
 }
 
 /// Joins the pieces of series.
@@ -57,7 +57,7 @@ pub(super) struct Collector<'a>(Groups<'a, (usize, Column)>);
 pub(super) struct Distinct<'a> {
     hasher: RandomState,
     seen: BTreeMap<u64, Marks>,
-    held: Held<'a>,
+    held: Reservation<'a>,
 }
 
 pub(super) fn present(value: f64) -> Option<f64> {
@@ -99,7 +99,7 @@ impl<T: Clone> Span<T> {
     }
 
     /// Extends the span to cover `steps`, filling new cells with `blank`, and returns their cells.
-    pub fn cover(&mut self, steps: Range<usize>, blank: T, held: &mut Held<'_>) -> Result<&mut [T]> {
+    pub fn cover(&mut self, steps: Range<usize>, blank: T, held: &mut Reservation<'_>) -> Result<&mut [T]> {
         if self.cells.is_empty() {
             self.first = steps.start;
         }
@@ -163,7 +163,7 @@ impl Series {
 
 impl Marks {
     /// Adds the steps at which `column` has a value, and returns whether any of them was already set.
-    pub fn add(&mut self, column: &Column, held: &mut Held<'_>) -> Result<bool> {
+    pub fn add(&mut self, column: &Column, held: &mut Reservation<'_>) -> Result<bool> {
         let (first, end) = (column.first / 64, column.steps().end.div_ceil(64));
         let (words, mut common) = (self.0.cover(first..end, 0, held)?, 0);
         for (step, _) in column.points() {
@@ -180,12 +180,12 @@ impl Marks {
 }
 
 impl<'a, T: Default> Groups<'a, T> {
-    pub fn new(room: &'a Room) -> Self {
-        Self { map: BTreeMap::new(), held: room.hold() }
+    pub fn new(memory: &'a MemoryBudget) -> Self {
+        Self { map: BTreeMap::new(), held: memory.hold() }
     }
 
     /// The value of `key`, and the reservation that its growth is charged to.
-    pub fn entry(&mut self, key: Labels) -> Result<(&mut T, &mut Held<'a>)> {
+    pub fn entry(&mut self, key: Labels) -> Result<(&mut T, &mut Reservation<'a>)> {
         let entry = self.map.entry(key);
         if let Entry::Vacant(vacant) = &entry {
             self.held.take(bytes_of(vacant.key()) + size_of::<T>())?;
@@ -204,8 +204,8 @@ impl<T: Clone> Groups<'_, Span<T>> {
 }
 
 impl<'a> Collector<'a> {
-    pub fn new(room: &'a Room) -> Self {
-        Self(Groups::new(room))
+    pub fn new(memory: &'a MemoryBudget) -> Self {
+        Self(Groups::new(memory))
     }
 
     pub fn add(&mut self, series: Series) -> Result<()> {
@@ -233,8 +233,8 @@ impl<'a> Collector<'a> {
 }
 
 impl<'a> Distinct<'a> {
-    pub fn new(room: &'a Room) -> Self {
-        Self { hasher: RandomState::default(), seen: BTreeMap::new(), held: room.hold() }
+    pub fn new(memory: &'a MemoryBudget) -> Self {
+        Self { hasher: RandomState::default(), seen: BTreeMap::new(), held: memory.hold() }
     }
 
     /// Records the steps of `column`, and returns whether `labels` already had a value at one of them.

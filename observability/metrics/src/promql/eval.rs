@@ -4,7 +4,7 @@
 //! An operator buffers only what it must: an aggregation its groups, a binary operator one side. It evaluates all other
 //! operands before it streams one, so calls to the source are never nested.
 
-use super::budget::{Budget, Held, Room, bytes_of};
+use super::budget::{Budget, MemoryBudget, Reservation, bytes_of};
 use super::column::{Column, Distinct, Series, Steps, drop_name};
 use super::functions::Body;
 use super::syntax::{Expr, Type};
@@ -18,14 +18,14 @@ pub(super) type Sink<'s> = &'s mut dyn FnMut(Series) -> Result<()>;
 pub(super) struct Evaluator<'a> {
     pub source: &'a dyn Source,
     pub budget: &'a Budget<'a>,
-    pub room: &'a Room,
+    pub memory: &'a MemoryBudget,
     pub lookback: Millis,
 }
 
 /// The value of a scalar at each step.
 pub(super) struct Scalars<'a> {
     pub values: Vec<f64>,
-    _held: Held<'a>,
+    _held: Reservation<'a>,
 }
 
 impl<'a> Evaluator<'a> {
@@ -58,7 +58,7 @@ impl<'a> Evaluator<'a> {
         change: impl Fn(usize, f64) -> Option<f64>,
         sink: Sink<'_>,
     ) -> Result<()> {
-        let mut distinct = Distinct::new(self.room);
+        let mut distinct = Distinct::new(self.memory);
         self.stream(inner, steps, &mut |mut series| {
             series.column.update(&change);
             drop_name(&mut series.labels);
@@ -87,7 +87,7 @@ impl<'a> Evaluator<'a> {
     }
 
     pub fn scalars(&self, steps: Steps, value: impl Fn(usize) -> f64) -> Result<Scalars<'a>> {
-        let mut held = self.room.hold();
+        let mut held = self.memory.hold();
         held.take(steps.count * size_of::<f64>())?;
         self.budget.spend(steps.count)?;
         Ok(Scalars { values: (0..steps.count).map(value).collect(), _held: held })

@@ -2,6 +2,9 @@
 
 use crate::series::Millis;
 
+#[doc(hidden)]
+pub use crate::compat::promql_limits::*;
+
 /// Maximum length of a query. Grafana puts a thousand pod names into one, more than once.
 pub const QUERY_BYTES: usize = 512 << 10;
 
@@ -36,7 +39,7 @@ pub const SAMPLES_READ: u64 = 500_000_000;
 pub const WORK: u64 = 4_000_000_000;
 
 /// Work between two checks for cancellation: about a millisecond.
-pub const WORK_UNASKED: u64 = 200_000;
+pub const WORK_BETWEEN_CHECKS: u64 = 200_000;
 
 /// Bytes that the operators of a query hold at one time, and separately the bytes of its result. A point has 8, so
 /// 10,000 series of 500 steps fit with their labels.

@@ -33,7 +33,7 @@ use std::io;
 use std::ops::RangeInclusive;
 
 use crate::series::{Labels, Millis, Sample, Source};
-use budget::{Budget, Room};
+use budget::{Budget, MemoryBudget};
 use column::{Collector, Steps};
 use eval::Evaluator;
 use syntax::{Expr, Type};
@@ -99,19 +99,19 @@ impl<'a> Engine<'a> {
     pub fn instant(&self, query: &str, at: Millis) -> Result<Value> {
         let steps = Steps::single(checked(at)?);
         let expr = parser::parse(query, at..=at, 0)?;
-        let (room, result_room) = (Room::new(self.bytes_held), Room::new(self.bytes_held));
-        let evaluator = self.evaluator(self.source, &room);
+        let (memory, result_memory) = (MemoryBudget::new(self.bytes_held), MemoryBudget::new(self.bytes_held));
+        let evaluator = self.evaluator(self.source, &memory);
         match expr.kind() {
             Type::Scalar => Ok(Value::Scalar(evaluator.scalar(&expr, steps)?.values[0])),
             Type::Text | Type::Pattern => Ok(Value::Text(expr.text().to_owned())),
             Type::Vector => {
-                let mut result = Collector::new(&result_room);
+                let mut result = Collector::new(&result_memory);
                 evaluator.stream(&expr, steps, &mut |series| result.add(series))?;
                 let series = if expr.sorts() { result.in_order_of_arrival() } else { result.take().collect() };
                 Ok(Value::Vector(series.into_iter().filter_map(|one| Some((one.labels, one.column.get(0)?))).collect()))
             }
             Type::Matrix => {
-                let (mut matrix, mut held) = (Matrix::new(), result_room.hold());
+                let (mut matrix, mut held) = (Matrix::new(), result_memory.hold());
                 evaluator.ranges(&expr, steps, &mut |labels, samples| {
                     held.take(budget::bytes_of(labels) + size_of_val(samples))?;
                     matrix.push((labels.clone(), samples.to_vec()));
@@ -140,9 +140,9 @@ impl<'a> Engine<'a> {
                 return Err(Error::Invalid(what));
             }
         };
-        let (room, result_room) = (Room::new(self.bytes_held), Room::new(self.bytes_held));
-        let evaluator = self.evaluator(self.source, &room);
-        let mut result = Collector::new(&result_room);
+        let (memory, result_memory) = (MemoryBudget::new(self.bytes_held), MemoryBudget::new(self.bytes_held));
+        let evaluator = self.evaluator(self.source, &memory);
+        let mut result = Collector::new(&result_memory);
         let (mut done, mut width) = (0, steps.count);
         while done < steps.count {
             let part = Steps { start: steps.at(done), count: width.min(steps.count - done), ..steps };
@@ -152,7 +152,7 @@ impl<'a> Engine<'a> {
             });
             match outcome {
                 // Points that the failed part added to the result are correct, and the retry only overwrites them.
-                Err(Error::Memory) if part.count > 1 && !result_room.has_refused() => width = part.count.div_ceil(4),
+                Err(Error::Memory) if part.count > 1 && !result_memory.has_refused() => width = part.count.div_ceil(4),
                 outcome => done += outcome.map(|()| part.count)?,
             }
         }
@@ -170,11 +170,12 @@ impl<'a> Engine<'a> {
         time: RangeInclusive<Millis>,
         each: &mut dyn FnMut(&Labels) -> Result<()>,
     ) -> Result<()> {
-        self.budget.ask()?;
+        self.budget.check_cancelled()?;
         let selector = selector.map(parser::parse_selector).transpose()?.unwrap_or_default();
         if views::is_view(&selector.matchers) {
-            let (timeless, room) = (views::Timeless { source: self.source, time }, Room::new(self.bytes_held));
-            let evaluator = self.evaluator(&timeless, &room);
+            let (timeless, memory) =
+                (views::Timeless { source: self.source, time }, MemoryBudget::new(self.bytes_held));
+            let evaluator = self.evaluator(&timeless, &memory);
             return evaluator.stream(&Expr::Select(selector), Steps::single(0), &mut |series| each(&series.labels));
         }
         let mut outcome = Ok(());
@@ -193,8 +194,8 @@ impl<'a> Engine<'a> {
         views::names(self.source, &time)
     }
 
-    fn evaluator<'e>(&'e self, source: &'e dyn Source, room: &'e Room) -> Evaluator<'e> {
-        Evaluator { source, budget: &self.budget, room, lookback: self.lookback.clamp(1, limits::DURATION) }
+    fn evaluator<'e>(&'e self, source: &'e dyn Source, memory: &'e MemoryBudget) -> Evaluator<'e> {
+        Evaluator { source, budget: &self.budget, memory, lookback: self.lookback.clamp(1, limits::DURATION) }
     }
 }
 

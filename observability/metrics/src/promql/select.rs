@@ -106,7 +106,7 @@ impl Evaluator<'_> {
         if comes_whole(inner) {
             return self.stream(inner, steps, &mut give);
         }
-        let mut whole = Collector::new(self.room);
+        let mut whole = Collector::new(self.memory);
         self.stream(inner, steps, &mut |series| whole.add(series))?;
         whole.take().try_for_each(give)
     }
@@ -123,7 +123,7 @@ impl Evaluator<'_> {
     }
 
     fn read(&self, matchers: &[Matcher], time: RangeInclusive<Millis>, each: Each<'_>) -> Result<()> {
-        self.budget.ask()?;
+        self.budget.check_cancelled()?;
         let mut outcome = Ok(());
         self.source.select(matchers, time, &mut |labels, samples| {
             let paid = self.budget.read(samples.len()).and_then(|()| self.budget.spend(bytes_of(labels)));

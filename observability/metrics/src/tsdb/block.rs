@@ -12,7 +12,7 @@ use super::bytes::{Put, Reader, damaged, ensure, put_slice};
 use super::chunk::Codec;
 use super::frame::{self, Header, Medium};
 use super::join::Cursor;
-use super::plan::{self, Stretches};
+use super::plan::{self, TimeRanges};
 use super::{index, key, limits};
 use crate::series::{Matcher, Millis, Sample};
 
@@ -27,7 +27,7 @@ pub struct Summary {
     /// From the first sample to just after the last.
     pub time: Option<Range<Millis>>,
     /// The time ranges in which there were scrapes or imports.
-    pub covered: Stretches,
+    pub covered: TimeRanges,
     /// Number of samples plus bytes of keys.
     pub work: u64,
     /// The largest number of samples in one series.
@@ -50,7 +50,7 @@ impl Summary {
         let (work, longest, directory) = (reader.number()?, reader.number()?, reader.number()?);
         ensure(longest <= limits::BLOCK_SAMPLES, "a series has too many samples")?;
         let replaces = (0..reader.at_most(limits::MERGE_BLOCKS)?).map(|_| reader.number()).collect::<Result<_, _>>()?;
-        let (time, covered) = ((!time.is_empty()).then_some(time), Stretches::read(&mut reader)?);
+        let (time, covered) = ((!time.is_empty()).then_some(time), TimeRanges::read(&mut reader)?);
         Ok(Self { time, covered, work, longest, replaces, directory, bytes })
     }
 
@@ -82,7 +82,7 @@ impl Summary {
 
 /// The sample page of a series, and its coarse time range. Label pages delta-encode these from one series to the next.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct Location {
     first: i64,
     last: i64,
     page: i64,
@@ -97,15 +97,15 @@ pub struct Writer<W> {
     labels: Vec<u8>,
     samples: Vec<u8>,
     key: Vec<u8>,
-    place: Place,
+    location: Location,
 }
 
 impl<W: Write> Writer<W> {
     pub fn new(mut out: W, most_weight: u64) -> io::Result<Self> {
         out.write_all(&HEADER)?;
         let summary = Summary { bytes: frame::FIRST, ..Summary::default() };
-        let (index, codec, labels, samples, key, place) = Default::default();
-        Ok(Self { out, summary, most_weight, index, codec, labels, samples, key, place })
+        let (index, codec, labels, samples, key, location) = Default::default();
+        Ok(Self { out, summary, most_weight, index, codec, labels, samples, key, location })
     }
 
     /// Adds a series with a greater key than the last, and at least one sample.
@@ -127,12 +127,12 @@ impl<W: Write> Writer<W> {
         put_slice(&mut self.labels, &key[shared..]);
         key.clone_into(&mut self.key);
         // The open page of samples is the next frame to be written.
-        let place = Place { first: first >> ROUGH, last: last >> ROUGH, page: self.summary.bytes as i64 };
-        self.labels.signed(place.first - self.place.first);
-        self.labels.signed(place.last - self.place.last);
-        self.labels.signed(place.page - self.place.page);
+        let location = Location { first: first >> ROUGH, last: last >> ROUGH, page: self.summary.bytes as i64 };
+        self.labels.signed(location.first - self.location.first);
+        self.labels.signed(location.last - self.location.last);
+        self.labels.signed(location.page - self.location.page);
         self.labels.number((self.samples.len() - start) as u64);
-        self.place = place;
+        self.location = location;
         self.index.add(key);
         self.end_pages(self.labels.len() >= limits::LABEL_PAGE)
     }
@@ -146,12 +146,12 @@ impl<W: Write> Writer<W> {
             self.index.end_page(write_frame(&mut self.out, &mut self.summary.bytes, &self.labels)?);
             self.labels.clear();
             self.key.clear();
-            self.place = Place::default();
+            self.location = Location::default();
         }
         Ok(())
     }
 
-    pub fn finish(mut self, covered: Stretches, replaces: Vec<u64>) -> io::Result<(W, Summary)> {
+    pub fn finish(mut self, covered: TimeRanges, replaces: Vec<u64>) -> io::Result<(W, Summary)> {
         self.end_pages(true)?;
         let Self { mut out, summary, index, .. } = self;
         let mut summary = Summary { covered, replaces, ..summary };
@@ -182,7 +182,7 @@ pub struct BlockCursor<'a> {
     /// The read offset in `labels`.
     read: usize,
     key: Vec<u8>,
-    place: Place,
+    location: Location,
     chunks: Range<usize>,
     /// The last sample page that was read, with its offset.
     samples: Option<(i64, Vec<u8>)>,
@@ -199,8 +199,8 @@ impl<'a> BlockCursor<'a> {
         time: Range<Millis>,
     ) -> io::Result<Self> {
         let pages = index::pages(medium, summary.directory, matchers)?.into_iter();
-        let (labels, read, key, place, chunks, samples, codec, unpacked) = Default::default();
-        Ok(Self { medium, matchers, time, pages, labels, read, key, place, chunks, samples, codec, unpacked })
+        let (labels, read, key, location, chunks, samples, codec, unpacked) = Default::default();
+        Ok(Self { medium, matchers, time, pages, labels, read, key, location, chunks, samples, codec, unpacked })
     }
 
     fn read_entry(&mut self) -> io::Result<()> {
@@ -210,11 +210,11 @@ impl<'a> BlockCursor<'a> {
         self.key.truncate(shared);
         self.key.extend_from_slice(rest);
         ensure(self.key.len() <= limits::KEY_BYTES, "a key is too long")?;
-        let Place { first, last, page } = self.place;
+        let Location { first, last, page } = self.location;
         let (first, last) = (reader.time(first)?, reader.time(last)?);
         ensure(first.abs().max(last.abs()) <= limits::TIME >> ROUGH, "a time is out of range")?;
-        self.place = Place { first, last, page: page.wrapping_add(reader.signed()?) };
-        let start = if self.place.page == page { self.chunks.end } else { 0 };
+        self.location = Location { first, last, page: page.wrapping_add(reader.signed()?) };
+        let start = if self.location.page == page { self.chunks.end } else { 0 };
         self.chunks = start..start + reader.at_most(limits::FRAME_BYTES - start)?;
         self.read = self.labels.len() - reader.0.len();
         Ok(())
@@ -228,10 +228,11 @@ impl Cursor for BlockCursor<'_> {
                 let Some(offset) = self.pages.next() else { return Ok(false) };
                 (self.labels, _) = frame::read(self.medium, offset)?;
                 self.unpacked += self.labels.len() as u64;
-                (self.read, self.place, self.chunks) = Default::default();
+                (self.read, self.location, self.chunks) = Default::default();
             }
             self.read_entry()?;
-            let is_in_time = self.place.first <= self.time.end >> ROUGH && self.place.last >= self.time.start >> ROUGH;
+            let is_in_time =
+                self.location.first <= self.time.end >> ROUGH && self.location.last >= self.time.start >> ROUGH;
             if is_in_time && key::is_accepted(&self.key, self.matchers) {
                 return Ok(true);
             }
@@ -244,11 +245,11 @@ impl Cursor for BlockCursor<'_> {
 
     fn samples(&mut self, out: &mut Vec<Sample>) -> io::Result<()> {
         let page = match &mut self.samples {
-            Some((offset, page)) if *offset == self.place.page => page,
+            Some((offset, page)) if *offset == self.location.page => page,
             other => {
-                let (page, _) = frame::read(self.medium, self.place.page as u64)?;
+                let (page, _) = frame::read(self.medium, self.location.page as u64)?;
                 self.unpacked += page.len() as u64;
-                &mut other.insert((self.place.page, page)).1
+                &mut other.insert((self.location.page, page)).1
             }
         };
         let chunks = page.get(self.chunks.clone()).ok_or_else(|| damaged("samples are missing"))?;

@@ -18,7 +18,7 @@ use super::block::{BlockCursor, Summary, Writer};
 use super::bytes::{Put, Reader, is_damage};
 use super::frame::{self, Header};
 use super::join::Cursor;
-use super::plan::Stretches;
+use super::plan::TimeRanges;
 use crate::series::{Matcher, Millis, Sample};
 
 const BLOCK: &str = "block";
@@ -29,12 +29,12 @@ const FLOOR_HEADER: Header = *b"PINTMFL\x01";
 /// Maximum disk usage of the `floor` file, including the temporary copy that replaces it.
 pub const FLOOR_BYTES: u64 = 128;
 
-pub struct Shelf {
+pub struct BlockDir {
     directory: PathBuf,
     next: AtomicU64,
 }
 
-impl Shelf {
+impl BlockDir {
     /// Removes partly written, corrupt and superseded blocks, and returns the others.
     pub fn open(directory: &Path) -> io::Result<(Self, Vec<Arc<Block>>)> {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
@@ -64,7 +64,7 @@ impl Shelf {
     pub fn write(
         &self,
         most_weight: u64,
-        covered: Stretches,
+        covered: TimeRanges,
         replaces: Vec<u64>,
         fill: impl FnOnce(&mut Writer<File>) -> io::Result<()>,
     ) -> io::Result<Arc<Block>> {
@@ -137,12 +137,12 @@ impl Block {
         matchers: &'a [Matcher],
         time: Range<Millis>,
     ) -> io::Result<Option<Box<dyn Cursor + 'a>>> {
-        let cursor = self.spare(BlockCursor::new(&self.file, &self.summary, matchers, time))?;
-        Ok(cursor.map(|cursor| Box::new(Sparing { block: self, cursor }) as _))
+        let cursor = self.tolerate_damage(BlockCursor::new(&self.file, &self.summary, matchers, time))?;
+        Ok(cursor.map(|cursor| Box::new(TolerantCursor { block: self, cursor }) as _))
     }
 
     /// Flags the block on corruption and returns `None`, so that the query does not fail.
-    fn spare<T>(&self, result: io::Result<T>) -> io::Result<Option<T>> {
+    fn tolerate_damage<T>(&self, result: io::Result<T>) -> io::Result<Option<T>> {
         match result {
             Err(error) if is_damage(&error) => {
                 if !self.is_damaged.swap(true, Ordering::Relaxed) {
@@ -160,14 +160,14 @@ fn warn_of_damage(path: &Path, error: &io::Error) {
 }
 
 /// A cursor that ends, instead of failing, at corruption.
-struct Sparing<'a> {
+struct TolerantCursor<'a> {
     block: &'a Block,
     cursor: BlockCursor<'a>,
 }
 
-impl Cursor for Sparing<'_> {
+impl Cursor for TolerantCursor<'_> {
     fn advance(&mut self) -> io::Result<bool> {
-        Ok(!self.block.is_damaged() && self.block.spare(self.cursor.advance())? == Some(true))
+        Ok(!self.block.is_damaged() && self.block.tolerate_damage(self.cursor.advance())? == Some(true))
     }
 
     fn key(&self) -> &[u8] {
@@ -176,7 +176,7 @@ impl Cursor for Sparing<'_> {
 
     fn samples(&mut self, out: &mut Vec<Sample>) -> io::Result<()> {
         let before = out.len();
-        if self.block.spare(self.cursor.samples(out))?.is_none() {
+        if self.block.tolerate_damage(self.cursor.samples(out))?.is_none() {
             out.truncate(before);
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::ops::{ControlFlow, Range};
 use super::block::{BlockCursor, Summary, Writer};
 use super::bytes::ensure;
 use super::join::Cursor;
-use super::plan::{self, Stretches};
+use super::plan::{self, TimeRanges};
 use super::{ALL_TIME, Tsdb, frame, key, limits};
 use crate::series::Millis;
 
@@ -23,10 +23,10 @@ impl Tsdb {
     /// The time ranges of more than two minutes without any scrape or import, oldest first, that are within the
     /// retention by age and size.
     pub fn gaps(&self, now: Millis) -> Vec<Range<Millis>> {
-        let (now, kept) = (plan::bounded(now), self.kept.read());
-        let start = (now - self.policy.age).max(kept.floor.filter(|&floor| floor <= now).unwrap_or(-limits::TIME));
-        let blocks = kept.blocks.iter().filter(|block| !block.is_damaged());
-        Stretches::union(blocks.map(|block| &block.summary.covered).chain([&kept.head.covered])).gaps(start..now)
+        let (now, data) = (plan::bounded(now), self.data.read());
+        let start = (now - self.policy.age).max(data.floor.filter(|&floor| floor <= now).unwrap_or(-limits::TIME));
+        let blocks = data.blocks.iter().filter(|block| !block.is_damaged());
+        TimeRanges::union(blocks.map(|block| &block.summary.covered).chain([&data.head.covered])).gaps(start..now)
     }
 
     /// Exports the samples of `time`, or of a prefix of it: at most a day from the first sample, and about 32 MiB.
@@ -36,10 +36,10 @@ impl Tsdb {
     pub fn export(&self, time: Range<Millis>) -> io::Result<Export> {
         let (asked_end, time) = (time.end, stretch(time)?);
         let parts: Vec<_> = {
-            let kept = self.kept.read();
+            let data = self.data.read();
             let head =
-                (kept.head.time.clone(), (kept.head.bytes() as u64).max(kept.head.samples / limits::WORK_A_BYTE));
-            let blocks = kept.blocks.iter().map(|block| (block.summary.time.clone(), block.summary.weight()));
+                (data.head.time.clone(), (data.head.bytes() as u64).max(data.head.samples / limits::WORK_A_BYTE));
+            let blocks = data.blocks.iter().map(|block| (block.summary.time.clone(), block.summary.weight()));
             blocks.chain([head]).filter_map(|(time, weight)| Some((time?, weight))).collect()
         };
         let mut end = plan::export_end(&parts, &time, limits::WINDOWS[limits::WINDOWS.len() - 1]);
@@ -56,7 +56,7 @@ impl Tsdb {
     fn export_all(&self, time: Range<Millis>, most_weight: u64) -> io::Result<Vec<u8>> {
         let mut writer = Writer::new(Vec::new(), most_weight)?;
         self.read(&[], time.clone(), true, |key, samples| writer.add(key, samples).map(ControlFlow::Continue))?;
-        Ok(writer.finish(Stretches::of(time), Vec::new())?.0)
+        Ok(writer.finish(TimeRanges::of(time), Vec::new())?.0)
     }
 
     /// Imports another server's export of `time`, which ends at its `until`. The range is no longer a gap afterwards,
@@ -70,25 +70,26 @@ impl Tsdb {
         let summary = Summary::read(&block, block.len() as u64)?;
         check_frames(block)?;
         let mut cursor = BlockCursor::new(&block, &summary, &[], ALL_TIME)?;
-        let written = self.shelf.write(limits::IMPORT_WEIGHT, Stretches::of(time.clone()), Vec::new(), |writer| {
-            let mut samples = Vec::new();
-            while cursor.advance()? {
-                ensure(key::is_valid(cursor.key()), "the labels of a series are wrong")?;
-                samples.clear();
-                cursor.samples(&mut samples)?;
-                let ends = [samples.first(), samples.last()];
-                ensure(
-                    ends.iter().all(|end| end.is_some_and(|end| time.contains(&end.at))),
-                    "samples are of another time",
-                )?;
-                ensure(cursor.unpacked <= UNPACKED_BYTES, "the block unpacks to too much")?;
-                writer.add(cursor.key(), &samples)?;
-            }
-            Ok(())
-        })?;
-        let upkeep = self.upkeep.lock();
-        self.kept.write().replace(&[], Some(written));
-        self.drop_surplus(upkeep.now.unwrap_or(time.end).max(time.end))
+        let written =
+            self.block_dir.write(limits::IMPORT_WEIGHT, TimeRanges::of(time.clone()), Vec::new(), |writer| {
+                let mut samples = Vec::new();
+                while cursor.advance()? {
+                    ensure(key::is_valid(cursor.key()), "the labels of a series are wrong")?;
+                    samples.clear();
+                    cursor.samples(&mut samples)?;
+                    let ends = [samples.first(), samples.last()];
+                    ensure(
+                        ends.iter().all(|end| end.is_some_and(|end| time.contains(&end.at))),
+                        "samples are of another time",
+                    )?;
+                    ensure(cursor.unpacked <= UNPACKED_BYTES, "the block unpacks to too much")?;
+                    writer.add(cursor.key(), &samples)?;
+                }
+                Ok(())
+            })?;
+        let maintenance = self.maintenance.lock();
+        self.data.write().replace(&[], Some(written));
+        self.drop_surplus(maintenance.now.unwrap_or(time.end).max(time.end))
     }
 }
 
@@ -97,11 +98,7 @@ const UNPACKED_BYTES: u64 = limits::IMPORT_WEIGHT * limits::WORK_A_BYTE;
 
 fn stretch(time: Range<Millis>) -> io::Result<Range<Millis>> {
     let time = plan::bounded(time.start)..plan::bounded(time.end);
-    if time.is_empty() {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, "the time range is empty"))
-    } else {
-        Ok(time)
-    }
+    if time.is_empty() { Err(io::Error::new(io::ErrorKind::InvalidInput, "the time range is empty")) } else { Ok(time) }
 }
 
 /// Checks every frame, also those of the index, which an import does not use.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::bytes::{Reader, grow, put_slice};
 use super::join::Cursor;
 use super::names::{Names, Packed};
-use super::plan::{self, Stretches};
+use super::plan::{self, TimeRanges};
 use super::symbols::Symbols;
 use super::track::{self, Cells, Track};
 use super::{key, limits};
@@ -29,7 +29,7 @@ pub struct Head {
     pub live: usize,
     /// From the first sample to just after the last.
     pub time: Option<Range<Millis>>,
-    pub covered: Stretches,
+    pub covered: TimeRanges,
     pub samples: u64,
     longest: u16,
 }
@@ -79,12 +79,12 @@ impl Head {
         (self.len() * limits::HEAD_BYTES_A_SERIES).max(limits::HEAD_BYTES_LEAST)
     }
 
-    pub fn has_room_for_samples(&self) -> bool {
+    pub fn can_add_samples(&self) -> bool {
         self.bytes() < self.usual_bytes() * limits::HEAD_OVERFILL
     }
 
     /// Whether a new series fits beside the ended ones, if at most `most` may be live.
-    pub fn has_room_for_series(&self, most: usize) -> bool {
+    pub fn can_add_series(&self, most: usize) -> bool {
         self.len() < 2 * most + limits::ENDED_LEAST
             && self.names.bytes() < most * limits::LABEL_BYTES_A_SERIES + limits::HEAD_BYTES_LEAST
     }
@@ -95,7 +95,7 @@ impl Head {
         self.bytes() > self.usual_bytes()
             || self.longest > limits::HEAD_SAMPLES / 2
             || ended > (self.live / 2).max(limits::ENDED_LEAST)
-            || (ended > 0 && !self.has_room_for_series(most))
+            || (ended > 0 && !self.can_add_series(most))
     }
 
     /// Visits the key and the samples of each series that has any, sorted by key.

@@ -37,7 +37,7 @@ pub fn join(
         if with_samples {
             least.iter().try_for_each(|&index| open[index].samples(&mut samples))?;
             if least.len() > 1 {
-                settle(&mut samples);
+                deduplicate(&mut samples);
             }
         }
         if !(with_samples && samples.is_empty()) && each(open[least[0]].key(), &samples)?.is_break() {
@@ -66,7 +66,7 @@ fn find_least(cursors: &[Box<dyn Cursor + '_>], least: &mut Vec<usize>) {
 }
 
 /// Deduplicates samples by time. A value wins over a staleness marker, and then the one with the greater bits.
-fn settle(samples: &mut Vec<Sample>) {
+fn deduplicate(samples: &mut Vec<Sample>) {
     if !samples.is_sorted_by(|a, b| a.at < b.at) {
         samples.sort_by_key(|sample| (sample.at, sample.is_stale(), Reverse(sample.value.to_bits())));
         samples.dedup_by_key(|sample| sample.at);

@@ -15,7 +15,7 @@ use pintle_base::durable;
 use super::bytes::{Put, Reader, damaged, ensure, is_damage, put_slice, unzigzag, zigzag};
 use super::frame::{self, Header};
 use super::head::Head;
-use super::plan::Stretches;
+use super::plan::TimeRanges;
 use super::{key, limits, track};
 use crate::series::{Millis, Sample};
 
@@ -166,14 +166,14 @@ fn replay_series(mut reader: Reader<'_>, head: &mut Head) -> io::Result<()> {
     while !reader.is_empty() {
         let key = reader.slice()?;
         ensure(key::is_valid(key) && head.names.find(key).is_none(), "the labels of a series are wrong")?;
-        ensure(head.has_room_for_series(limits::SERIES), "there are too many series")?;
+        ensure(head.can_add_series(limits::SERIES), "there are too many series")?;
         head.add(key);
     }
     Ok(())
 }
 
 fn replay_samples(mut reader: Reader<'_>, head: &mut Head) -> io::Result<()> {
-    head.covered = Stretches::read(&mut reader)?;
+    head.covered = TimeRanges::read(&mut reader)?;
     let (mut id, mut at) = (0, 0);
     while !reader.is_empty() {
         let token = reader.number()?;

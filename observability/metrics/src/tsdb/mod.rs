@@ -2,7 +2,7 @@
 //!
 //! Flow: [`Tsdb::scrape`] → `head` and `log` → [`Tsdb::maintain`] → `block` → `join` → [`Source`]. Always holds: memory
 //! grows with the live series, not with the data on disk. A query copies what it needs of the head, and holds no lock
-//! while it reads blocks or calls back. Lock order: `upkeep`, `intake`, `kept`. No file content prevents the database
+//! while it reads blocks or calls back. Lock order: `maintenance`, `intake`, `data`. No file content prevents the database
 //! from opening.
 
 mod scrape;
@@ -13,14 +13,14 @@ mod names;
 mod track;
 
 mod exchange;
-mod plan;
 mod maintenance;
+mod plan;
 
 mod block;
+mod block_dir;
 mod chunk;
 mod index;
 mod join;
-mod block_dir;
 
 mod bytes;
 mod frame;
@@ -39,16 +39,19 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 
+use self::block_dir::{Block, BlockDir};
 pub use self::exchange::Export;
 use self::head::Head;
 use self::join::Cursor;
 use self::log::Log;
+use self::maintenance::Maintenance;
 use self::plan::Policy;
 use self::scrape::Intake;
-pub use self::scrape::{Scrape, Told};
-use self::block_dir::{Block, Shelf};
-use self::maintenance::Upkeep;
+pub use self::scrape::{Scrape, ScrapeCounts};
 use crate::series::{Labels, Matcher, Millis, Sample, Source};
+
+#[doc(hidden)]
+pub use crate::compat::tsdb::*;
 
 const ALL_TIME: Range<Millis> = Millis::MIN..Millis::MAX;
 
@@ -75,14 +78,14 @@ pub struct Usage {
 /// The time series database in one directory, which nothing else may use meanwhile. All calls block.
 pub struct Tsdb {
     policy: Policy,
-    shelf: Shelf,
-    upkeep: Mutex<Upkeep>,
+    block_dir: BlockDir,
+    maintenance: Mutex<Maintenance>,
     intake: Mutex<Intake>,
-    kept: RwLock<Kept>,
+    data: RwLock<Data>,
 }
 
 /// The data that queries read.
-struct Kept {
+struct Data {
     head: Head,
     /// Sorted by the midpoints of their time ranges.
     blocks: Vec<Arc<Block>>,
@@ -91,7 +94,7 @@ struct Kept {
     floor: Option<Millis>,
 }
 
-impl Kept {
+impl Data {
     fn replace(&mut self, old: &[u64], new: Option<Arc<Block>>) {
         self.blocks.retain(|block| !old.contains(&block.number));
         self.blocks.extend(new);
@@ -108,21 +111,21 @@ impl Tsdb {
     pub fn open(directory: &Path, options: Options) -> io::Result<Self> {
         let age = options.age.as_millis().min(limits::TIME as u128) as Millis;
         let policy = Policy { bytes: options.bytes, age, series: options.series.min(limits::SERIES) };
-        let (shelf, blocks) = Shelf::open(directory)?;
+        let (block_dir, blocks) = BlockDir::open(directory)?;
         let (log, head) = Log::open(directory)?;
         let newest = head.covered.hull().map(|covered| covered.end - 1);
-        let mut kept = Kept { head, blocks, log_bytes: log.bytes, floor: shelf.floor(options.bytes) };
-        kept.replace(&[], None);
+        let mut data = Data { head, blocks, log_bytes: log.bytes, floor: block_dir.floor(options.bytes) };
+        data.replace(&[], None);
         let intake = Intake { log, targets: Default::default(), newest, stamp: head::ENDED };
-        Ok(Self { policy, shelf, upkeep: Mutex::default(), intake: intake.into(), kept: kept.into() })
+        Ok(Self { policy, block_dir, maintenance: Mutex::default(), intake: intake.into(), data: data.into() })
     }
 
     pub fn usage(&self) -> Usage {
-        let kept = self.kept.read();
-        let times = kept.blocks.iter().map(|block| &block.summary.time).chain([&kept.head.time]);
+        let data = self.data.read();
+        let times = data.blocks.iter().map(|block| &block.summary.time).chain([&data.head.time]);
         Usage {
-            bytes: kept.log_bytes + kept.blocks.iter().map(|block| block.summary.bytes).sum::<u64>(),
-            series: kept.head.live,
+            bytes: data.log_bytes + data.blocks.iter().map(|block| block.summary.bytes).sum::<u64>(),
+            series: data.head.live,
             oldest: times.flatten().map(|time| time.start).min(),
         }
     }
@@ -135,8 +138,8 @@ impl Tsdb {
         each: impl FnMut(&[u8], &[Sample]) -> io::Result<ControlFlow<()>>,
     ) -> io::Result<()> {
         let (blocks, head) = {
-            let kept = self.kept.read();
-            (kept.blocks.clone(), kept.head.copy(matchers, &time, with_samples))
+            let data = self.data.read();
+            (data.blocks.clone(), data.head.copy(matchers, &time, with_samples))
         };
         let mut cursors = cursors(&blocks, matchers, &time)?;
         cursors.push(Box::new(head.cursor(matchers, time)?));

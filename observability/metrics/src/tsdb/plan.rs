@@ -24,9 +24,9 @@ pub fn bounded(time: Millis) -> Millis {
 
 /// Sorted time ranges, with a gap between each two.
 #[derive(Clone, Debug, Default)]
-pub struct Stretches(Vec<Range<Millis>>);
+pub struct TimeRanges(Vec<Range<Millis>>);
 
-impl Stretches {
+impl TimeRanges {
     pub fn of(stretch: Range<Millis>) -> Self {
         Self(vec![stretch])
     }

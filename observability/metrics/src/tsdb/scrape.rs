@@ -14,7 +14,7 @@ use crate::series::{Millis, Sample};
 
 /// The counts of a scrape. A sample that only repeats its series' last timestamp is in neither count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct ScrapeCounts {
     /// Samples that were stored, not counting staleness markers.
     pub added: usize,
     /// Samples that were rejected, and those whose explicit timestamp was replaced.
@@ -45,7 +45,7 @@ impl Tsdb {
     ///
     /// # Errors
     /// If `at` is out of range, or if the clock has jumped and the head cannot be written. `fill` is not called then.
-    pub fn scrape(&self, target: &str, at: Millis, fill: impl FnOnce(&mut Scrape<'_>)) -> io::Result<Told> {
+    pub fn scrape(&self, target: &str, at: Millis, fill: impl FnOnce(&mut Scrape<'_>)) -> io::Result<ScrapeCounts> {
         if at.unsigned_abs() > limits::TIME as u64 / 2 {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the time of the scrape is out of range"));
         }
@@ -58,8 +58,8 @@ impl Tsdb {
         intake.newest = Some(if is_set_back { at } else { at.max(newest) });
         intake.stamp = intake.stamp.checked_add(1).unwrap_or(ENDED + 1);
         let series = Vec::with_capacity(intake.targets.get(target).map_or(0, |last| last.series.len()));
-        let (keys, batch, told) = Default::default();
-        let mut scrape = Scrape { tsdb: self, intake: &mut intake, at, keys, batch, series, told };
+        let (keys, batch, counts) = Default::default();
+        let mut scrape = Scrape { tsdb: self, intake: &mut intake, at, keys, batch, series, counts };
         fill(&mut scrape);
         Ok(scrape.finish(target))
     }
@@ -74,7 +74,7 @@ pub struct Scrape<'a> {
     /// Each sample, with the end offset of its key in `keys`.
     batch: Vec<(usize, Sample)>,
     series: Vec<u32>,
-    told: Told,
+    counts: ScrapeCounts,
 }
 
 impl Scrape<'_> {
@@ -85,14 +85,14 @@ impl Scrape<'_> {
     /// is used.
     pub fn add(&mut self, labels: &[(&str, &str)], at: Option<Millis>, value: f64) {
         if !key::put(labels, &mut self.keys) {
-            self.told.refused += 1;
+            self.counts.refused += 1;
             return;
         }
         let own = at.filter(|own| own.abs_diff(self.at) <= limits::OWN_TIME as u64);
-        self.told.refused += usize::from(own != at);
+        self.counts.refused += usize::from(own != at);
         self.batch.push((self.keys.len(), Sample { at: own.unwrap_or(self.at), value }));
         if self.batch.len() == limits::BATCH {
-            self.take_batch(&mut self.tsdb.kept.write().head);
+            self.take_batch(&mut self.tsdb.data.write().head);
         }
     }
 
@@ -100,7 +100,7 @@ impl Scrape<'_> {
         let (most, stamp, mut start) = (self.tsdb.policy.series, self.intake.stamp, 0);
         for (end, sample) in self.batch.drain(..) {
             let Some(id) = admit(head, &self.keys[std::mem::replace(&mut start, end)..end], most) else {
-                self.told.refused += 1;
+                self.counts.refused += 1;
                 continue;
             };
             if head.stamp(id) != stamp {
@@ -108,19 +108,19 @@ impl Scrape<'_> {
                 self.series.push(id);
             }
             let track = head.track(id);
-            if track.can_take(sample.at) && track.count < limits::HEAD_SAMPLES && head.has_room_for_samples() {
+            if track.can_take(sample.at) && track.count < limits::HEAD_SAMPLES && head.can_add_samples() {
                 self.intake.log.note(id, track.value, sample);
                 head.push(id, sample);
-                self.told.added += 1;
+                self.counts.added += 1;
             } else if sample.at != track.at {
-                self.told.refused += 1;
+                self.counts.refused += 1;
             }
         }
         self.keys.clear();
     }
 
-    fn finish(mut self, target: &str) -> Told {
-        let head = &mut self.tsdb.kept.write().head;
+    fn finish(mut self, target: &str) -> ScrapeCounts {
+        let head = &mut self.tsdb.data.write().head;
         self.take_batch(head);
         let Intake { log, targets, stamp, .. } = self.intake;
         head.covered.add(self.at..self.at + 1);
@@ -136,7 +136,7 @@ impl Scrape<'_> {
             self.series.shrink_to_fit();
             targets.insert(target.into(), Target { stamp: *stamp, series: self.series });
         }
-        self.told
+        self.counts
     }
 }
 
@@ -144,7 +144,7 @@ impl Scrape<'_> {
 fn admit(head: &mut Head, key: &[u8], most: usize) -> Option<u32> {
     match head.names.find(key) {
         Some(id) => (head.stamp(id) != ENDED || head.live < most).then_some(id),
-        None => (head.live < most && head.has_room_for_series(most)).then(|| head.add(key)),
+        None => (head.live < most && head.can_add_series(most)).then(|| head.add(key)),
     }
 }
 

@@ -104,7 +104,7 @@ fn a_damaged_export_is_refused_whole() {
 #[test]
 fn a_damaged_floor_is_forgotten() {
     let mut store = Store::new(OPTIONS);
-    store.tsdb.shelf.set_floor(START - HOUR, OPTIONS.bytes).expect("written");
+    store.tsdb.block_dir.set_floor(START - HOUR, OPTIONS.bytes).expect("written");
     store.restart();
     assert_eq!(store.gaps(START), [(START - HOUR, START)]);
     let path = store.files("floor").remove(0);

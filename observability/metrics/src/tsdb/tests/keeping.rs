@@ -115,13 +115,13 @@ fn a_full_disk_bounds_the_head_and_heals() {
     let (mut at, mut added) = (START, 1000);
     loop {
         at += SECOND;
-        let told = store.fill(at, 1000);
-        added += told.added;
+        let counts = store.fill(at, 1000);
+        added += counts.added;
         if at % (100 * SECOND) == 0 {
             assert!(store.tsdb.maintain(at).is_err());
         }
-        assert!(store.tsdb.kept.read().head.bytes() <= limits::HEAD_OVERFILL * limits::HEAD_BYTES_LEAST + 64);
-        if told.refused > 0 {
+        assert!(store.tsdb.data.read().head.bytes() <= limits::HEAD_OVERFILL * limits::HEAD_BYTES_LEAST + 64);
+        if counts.refused > 0 {
             break;
         }
     }

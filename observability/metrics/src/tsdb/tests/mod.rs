@@ -45,7 +45,7 @@ impl Store {
         self.tsdb = Tsdb::open(self.directory.path(), self.options).expect("opened again");
     }
 
-    fn scrape(&self, target: &str, at: Millis, samples: &[(&str, f64)]) -> Told {
+    fn scrape(&self, target: &str, at: Millis, samples: &[(&str, f64)]) -> ScrapeCounts {
         let fill = |scrape: &mut Scrape<'_>| {
             samples.iter().for_each(|&(name, value)| scrape.add(&[(NAME, name)], None, value))
         };
@@ -60,7 +60,7 @@ impl Store {
         }
     }
 
-    fn fill(&self, at: Millis, series: usize) -> Told {
+    fn fill(&self, at: Millis, series: usize) -> ScrapeCounts {
         let fill = |scrape: &mut Scrape<'_>| {
             for pod in 0..series {
                 scrape.add(&[(NAME, "m"), ("pod", &pod.to_string())], None, f64::from_bits(rng::u64() >> 2));

@@ -61,7 +61,10 @@ fn scrape(store: &Store, model: &mut Model, target: &str, at: Millis) {
             present.insert(labels.into_iter().collect());
         }
     };
-    assert_eq!(store.tsdb.scrape(target, at, fill).expect("scraped"), Told { added: present.len(), refused: 0 });
+    assert_eq!(
+        store.tsdb.scrape(target, at, fill).expect("scraped"),
+        ScrapeCounts { added: present.len(), refused: 0 }
+    );
     for ended in model.targets.insert(target.to_owned(), present.clone()).unwrap_or_default().difference(&present) {
         model.put(ended, at, Sample::STALE.to_bits());
     }
@@ -120,7 +123,7 @@ fn stores_answer_as_plain_maps_do() {
                 3..8 => compare(&stores[one], &models[one], from..=to),
                 _ => stores[one].tsdb.maintain(now).expect("maintained"),
             }
-            merged |= stores[one].tsdb.kept.read().blocks.iter().any(|block| !block.summary.replaces.is_empty());
+            merged |= stores[one].tsdb.data.read().blocks.iter().any(|block| !block.summary.replaces.is_empty());
         }
         assert!(merged, "seed {seed} merged nothing");
         for (store, model) in stores.iter().zip(&models) {

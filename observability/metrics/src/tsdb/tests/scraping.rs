@@ -11,7 +11,7 @@ fn a_series_ends_once_when_its_target_lacks_it() {
     store.scrape("t", START, &[("a", 1.0), ("b", 2.0)]);
     store.scrape("t", START + 1, &[("a", 1.0)]);
     store.cut();
-    assert_eq!(store.tsdb.kept.read().head.len(), 1, "the ended series is freed");
+    assert_eq!(store.tsdb.data.read().head.len(), 1, "the ended series is freed");
     store.scrape("t", START + 2, &[]);
     store.scrape("t", START + 3, &[]);
     assert_eq!(store.show(), "a 1@0 1@1 stale@2; b 2@0 stale@1");
@@ -31,8 +31,8 @@ fn a_series_that_moves_to_another_target_does_not_end() {
 fn own_times_count_if_they_are_near_and_new() {
     let store = Store::new(OPTIONS);
     let add = |at, own| {
-        let told = store.tsdb.scrape("t", START + at, |scrape| scrape.add(&[(NAME, "a")], Some(START + own), 1.0));
-        told.map(|told| (told.added, told.refused)).expect("scraped")
+        let counts = store.tsdb.scrape("t", START + at, |scrape| scrape.add(&[(NAME, "a")], Some(START + own), 1.0));
+        counts.map(|counts| (counts.added, counts.refused)).expect("scraped")
     };
     assert_eq!(
         [add(10, 5), add(20, 5), add(30, 4), add(40, HOUR), add(50, 900)],
@@ -54,23 +54,26 @@ fn labels_are_put_in_order_or_refused() {
         scrape.add(&[(NAME, &"a".repeat(limits::KEY_BYTES))], None, 1.0);
         scrape.add(&[(NAME, "a"); limits::LABELS + 1], None, 1.0);
     };
-    assert_eq!(store.tsdb.scrape("t", START, fill).expect("scraped"), Told { added: 1, refused: 4 });
+    assert_eq!(store.tsdb.scrape("t", START, fill).expect("scraped"), ScrapeCounts { added: 1, refused: 4 });
     assert_eq!(store.all(), [([(NAME, "a"), ("z", "1")].into_iter().collect(), vec![(START, 1f64.to_bits())])].into());
 }
 
 #[test]
 fn series_beyond_the_limit_wait_until_others_end() {
     let store = Store::new(Options { series: 2, ..OPTIONS });
-    assert_eq!(store.scrape("t", START, &[("a", 1.0), ("b", 1.0), ("c", 1.0)]), Told { added: 2, refused: 1 });
+    assert_eq!(store.scrape("t", START, &[("a", 1.0), ("b", 1.0), ("c", 1.0)]), ScrapeCounts { added: 2, refused: 1 });
     store.scrape("t", START + 1, &[("b", 1.0)]);
-    assert_eq!(store.scrape("t", START + 2, &[("c", 1.0), ("a", 1.0), ("b", 1.0)]), Told { added: 2, refused: 1 });
+    assert_eq!(
+        store.scrape("t", START + 2, &[("c", 1.0), ("a", 1.0), ("b", 1.0)]),
+        ScrapeCounts { added: 2, refused: 1 }
+    );
 }
 
 #[test]
 fn constant_series_take_no_bytes_of_samples() {
     let store = Store::new(OPTIONS);
     (0..1000).for_each(|round| _ = store.scrape("t", START + round * ROUND, &[("a", 0.1)]));
-    assert_eq!(store.tsdb.kept.read().head.bytes(), 0);
+    assert_eq!(store.tsdb.data.read().head.bytes(), 0);
     store.cut();
     assert!(store.bytes() < 250, "{} bytes", store.bytes());
     assert_eq!(store.samples(), 1000);
@@ -100,7 +103,7 @@ fn the_index_leads_to_the_few_pages_of_a_label() {
     store.run(START..START + 1, ROUND, 20_000);
     store.restart();
     store.cut();
-    let block = Arc::clone(&store.tsdb.kept.read().blocks[0]);
+    let block = Arc::clone(&store.tsdb.data.read().blocks[0]);
     let file = fs::File::open(&store.files("block")[0]).expect("opened");
     let pages = |matchers: &[Matcher]| index::pages(&file, block.summary.directory, matchers).expect("read").len();
     assert!(pages(&[]) > 5);
