@@ -6,6 +6,7 @@
 pub mod api;
 pub mod archive;
 pub mod batch;
+mod compat;
 pub mod follow;
 pub mod logql;
 pub mod search;

@@ -26,6 +26,9 @@ use crate::logql::pipeline::Pipeline;
 use crate::logql::{QueryError, SECOND, Search, refuse};
 use crate::search::{Direction, SearchError, Source};
 
+#[doc(hidden)]
+pub use crate::compat::api::*;
+
 /// Default lookback of a request without `start`.
 const QUERIES_SINCE: Nanos = 3_600 * SECOND;
 const LABELS_SINCE: Nanos = 6 * QUERIES_SINCE;
@@ -46,14 +49,14 @@ pub struct Request<'a> {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub code: u16,
     pub media_type: &'static str,
     pub body: Vec<u8>,
 }
 
 /// Handles one request, and blocks while `source` searches. An error is plain text, as in Loki.
-pub fn answer(source: &dyn Source, request: &Request<'_>) -> Answer {
+pub fn respond(source: &dyn Source, request: &Request<'_>) -> Response {
     let search = Search { source, may_see: request.may_see, is_given_up: request.is_given_up };
     let body = match request.path.splitn(4, '/').collect::<Vec<_>>()[..] {
         ["query_range"] => query_range(&search, request),
@@ -66,7 +69,7 @@ pub fn answer(source: &dyn Source, request: &Request<'_>) -> Answer {
         _ => return failure(404, "404 page not found"),
     };
     match body {
-        Ok(body) => Answer { code: 200, media_type: "application/json", body: body.into_bytes() },
+        Ok(body) => Response { code: 200, media_type: "application/json", body: body.into_bytes() },
         Err(error @ (QueryError::Refused(_) | QueryError::Search(SearchError::TooLarge))) => failure(400, error),
         Err(error @ QueryError::Search(SearchError::GivenUp)) => failure(504, error),
         Err(QueryError::Search(error)) => {
@@ -76,8 +79,8 @@ pub fn answer(source: &dyn Source, request: &Request<'_>) -> Answer {
     }
 }
 
-fn failure(code: u16, text: impl ToString) -> Answer {
-    Answer { code, media_type: "text/plain; charset=utf-8", body: text.to_string().into_bytes() }
+fn failure(code: u16, text: impl ToString) -> Response {
+    Response { code, media_type: "text/plain; charset=utf-8", body: text.to_string().into_bytes() }
 }
 
 fn query_range(search: &Search<'_>, request: &Request<'_>) -> Result<String, QueryError> {

@@ -22,7 +22,7 @@ fn ask_of(source: &dyn Source, target: &str, is_given_up: bool) -> String {
     let may_see = |labels: &Labels| labels["pod"] != "secret";
     let request =
         Request { path, parameters: &parameters, now: 100 * SECOND, may_see: &may_see, is_given_up: &|| is_given_up };
-    let Answer { code, media_type, body } = answer(source, &request);
+    let Response { code, media_type, body } = respond(source, &request);
     let body = String::from_utf8(body).expect("text");
     if code != 200 {
         assert!(media_type.starts_with("text/plain"));

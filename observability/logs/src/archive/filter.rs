@@ -76,7 +76,7 @@ impl Shape {
     ) -> Candidates {
         let mut columns = u64::MAX >> (COLUMNS - self.columns());
         for &hash in probes {
-            let (number, first) = self.place(hash);
+            let (number, first) = self.locate(hash);
             let Some(page) = page(number) else { continue };
             let (bits, sum) = page.split_at(PAGE_BITS / 8);
             if sum == checksum(number, bits) {
@@ -95,7 +95,7 @@ impl Shape {
     }
 
     /// The page of a hash's row, and the row's first bit there.
-    fn place(self, hash: u32) -> (usize, usize) {
+    fn locate(self, hash: u32) -> (usize, usize) {
         let row = ((u64::from(hash) * u64::from(self.rows)) >> HASH_BITS) as u32;
         let rows_per_page = (PAGE_BITS / self.columns()) as u32;
         ((row / rows_per_page) as usize, (row % rows_per_page) as usize * self.columns())
@@ -155,7 +155,7 @@ impl Builder {
         for (column, words) in self.columns.iter().enumerate() {
             for (index, mut word) in words.iter().copied().enumerate() {
                 while word != 0 {
-                    let (page, first) = shape.place(index as u32 * 64 + word.trailing_zeros());
+                    let (page, first) = shape.locate(index as u32 * 64 + word.trailing_zeros());
                     table[page * PAGE_BYTES + (first + column) / 8] |= 1 << ((first + column) % 8);
                     word &= word - 1;
                 }

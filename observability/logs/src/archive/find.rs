@@ -93,7 +93,7 @@ impl Sink for First<'_> {
         // Visit the likely best lines first, so that the cutoff skips the rest.
         for index in (0..count).map(|step| if self.direction == Direction::Forward { step } else { count - 1 - step }) {
             let (at, line) = &found.lines[index];
-            let rank = rank(self.direction, *at, found.file, found.place + index as u64);
+            let rank = rank(self.direction, *at, found.file, found.position + index as u64);
             let line = &found.text[line.clone()];
             if cut.is_none_or(|cut| rank < cut) && (self.keep)(found.labels, line) {
                 let entry = Entry { labels: found.labels.clone(), at: *at, line: line.to_vec() };

@@ -54,7 +54,7 @@ pub(super) const THREADS: usize = 4;
 /// Files that a search reads before it starts threads. Most searches with a limit end in these.
 pub(super) const FILES_ALONE: usize = 2;
 /// Memory for a search's cache of evaluated label sets: 20,000 live streams and some that are gone.
-pub(super) const JUDGED_BYTES: usize = 32 << 20;
+pub(super) const LABEL_CACHE_BYTES: usize = 32 << 20;
 /// Memory overhead of parsed labels besides their text.
 pub(super) const PARSED_LABELS_BYTES: usize = 800;
 /// Maximum streams in one result, five times the live ones of a large cluster.

@@ -41,7 +41,7 @@ pub(super) struct Log {
 /// Adjacent records that a search reads together.
 #[derive(Clone)]
 pub(super) struct Span {
-    pub place: Range<u64>,
+    pub range: Range<u64>,
     pub times: Times,
 }
 
@@ -111,10 +111,10 @@ impl Log {
 
     fn note(&mut self, end: u64, lines: u64, times: Times, arrived: Nanos) {
         match self.spans.last_mut() {
-            Some(span) if end - span.place.start <= CHUNK_BYTES as u64 => {
-                (span.place.end, span.times) = (end, span.times.join(times));
+            Some(span) if end - span.range.start <= CHUNK_BYTES as u64 => {
+                (span.range.end, span.times) = (end, span.times.join(times));
             }
-            _ => self.spans.push(Span { place: self.bytes..end, times }),
+            _ => self.spans.push(Span { range: self.bytes..end, times }),
         }
         (self.bytes, self.lines, self.begun) = (end, self.lines + lines, self.begun.min(arrived));
         if lines > 0 {
@@ -124,7 +124,7 @@ impl Log {
 
     /// The bytes of all records.
     pub(super) fn record_bytes(&self) -> u64 {
-        self.spans.first().map_or(0, |span| self.bytes - span.place.start)
+        self.spans.first().map_or(0, |span| self.bytes - span.range.start)
     }
 
     pub(super) fn times(&self) -> Times {
@@ -132,8 +132,8 @@ impl Log {
     }
 
     pub(super) fn read(&self, span: &Span, into: &mut Vec<u8>) -> io::Result<()> {
-        into.resize((span.place.end - span.place.start) as usize, 0);
-        self.file.read_exact_at(into, span.place.start)
+        into.resize((span.range.end - span.range.start) as usize, 0);
+        self.file.read_exact_at(into, span.range.start)
     }
 }
 

@@ -232,10 +232,10 @@ impl SegmentFile {
         is_whole.then_some(()).ok_or_else(|| damaged("a chunk has another size than the contents say"))
     }
 
-    fn unpack(&self, place: &Range<u64>, most: usize, unpacker: &mut Unpacker, plain: &mut Vec<u8>) -> io::Result<()> {
-        let length = place.end.checked_sub(place.start).filter(|length| *length <= 2 * most as u64);
+    fn unpack(&self, range: &Range<u64>, most: usize, unpacker: &mut Unpacker, plain: &mut Vec<u8>) -> io::Result<()> {
+        let length = range.end.checked_sub(range.start).filter(|length| *length <= 2 * most as u64);
         unpacker.packed.resize(length.ok_or_else(|| damaged("a frame is too large"))? as usize, 0);
-        self.file.read_exact_at(&mut unpacker.packed, place.start)?;
+        self.file.read_exact_at(&mut unpacker.packed, range.start)?;
         let packed = take_frame(&mut &unpacker.packed[..]).ok_or_else(|| damaged("a frame has a wrong checksum"))?;
         let size = zstd::zstd_safe::get_frame_content_size(packed).ok().flatten().filter(|size| *size <= most as u64);
         plain.clear();
@@ -253,9 +253,9 @@ fn decode_contents(mut reader: Reader<'_>) -> Result<Vec<Chunk<'_>>, DecodeError
     };
     let (mut chunks, mut file_end) = (Vec::new(), HEADER_BYTES);
     while !reader.0.is_empty() {
-        let mut place =
+        let mut range =
             || advance(&mut file_end, reader.number()?, i32::MAX as usize).map(|at| at.start as u64..at.end as u64);
-        let (times_at, text_at) = (place()?, place()?);
+        let (times_at, text_at) = (range()?, range()?);
         let (count, mut line, mut byte) = (reader.number()?, 0, 0);
         if count > MOST_CHUNK_BYTES as u64 {
             return Err(DecodeError("a chunk has too many pieces"));

@@ -96,7 +96,7 @@ impl Store {
             store.shrink_log();
         }
         let log_bytes = store.state.lock().log.bytes;
-        store.make_room(blocks(log_bytes))?;
+        store.free_space(blocks(log_bytes))?;
         Ok(store)
     }
 
@@ -157,7 +157,7 @@ impl Store {
                 .seal(&mut writer, Some(draft.bytes()))
                 .inspect_err(|error| writer.failed_seal = Some(error.kind()));
         }
-        self.make_room(blocks(end + bytes))?;
+        self.free_space(blocks(end + bytes))?;
         if writer.is_torn {
             file.set_len(end)?;
         }
@@ -221,7 +221,7 @@ impl Store {
         let bytes = built.as_ref().map_or(0, |(_, content)| blocks(content.len() as u64));
         // If the oldest of these lines were dropped, all segments go too: no line may outlive one that arrived after
         // it.
-        self.make_room(if is_whole { logs + bytes } else { self.options.bytes })?;
+        self.free_space(if is_whole { logs + bytes } else { self.options.bytes })?;
         let path = segment_path(&self.directory, log.number);
         let written = match &built {
             Some((_, content)) => create(&path, content).and_then(|_| sync_dir(&self.directory)),
@@ -243,7 +243,7 @@ impl Store {
     }
 
     /// Drops the oldest segments until `bytes` are free within the size limit.
-    fn make_room(&self, bytes: u64) -> io::Result<()> {
+    fn free_space(&self, bytes: u64) -> io::Result<()> {
         self.drop_segments(|state| (state.segment_bytes + bytes > self.options.bytes).then_some(0))
     }
 
@@ -292,12 +292,12 @@ fn read_segments(directory: &Path) -> io::Result<VecDeque<Segment>> {
 }
 
 /// Builds the segment of a log and one optional record, if they have lines, and returns whether it holds all of them:
-/// the oldest are dropped until it fits into `room`.
+/// the oldest are dropped until it fits into `capacity`.
 fn build(
     log: &Log,
     more: Option<Record<'_>>,
     arrived: Nanos,
-    room: u64,
+    capacity: u64,
 ) -> io::Result<(Option<(Summary, Vec<u8>)>, bool)> {
     let mut spans = Vec::new();
     for span in &log.spans {
@@ -316,10 +316,14 @@ fn build(
     let mut is_whole = true;
     while !runs.is_empty() {
         let (summary, content) = segment::build(&runs, arrived)?;
-        if blocks(content.len() as u64) <= room {
+        if blocks(content.len() as u64) <= capacity {
             return Ok((Some((summary, content)), is_whole));
         }
-        tracing::warn!(bytes = content.len(), room, "log lines that arrived together exceed the size limit, dropping half");
+        tracing::warn!(
+            bytes = content.len(),
+            capacity,
+            "log lines that arrived together exceed the size limit, dropping half"
+        );
         drop_first_half(&mut runs);
         is_whole = false;
     }

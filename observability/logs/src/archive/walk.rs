@@ -12,7 +12,7 @@ use std::thread;
 use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 
-use super::limits::{FILES_ALONE, JUDGED_BYTES, PARSED_LABELS_BYTES, THREADS};
+use super::limits::{FILES_ALONE, LABEL_CACHE_BYTES, PARSED_LABELS_BYTES, THREADS};
 use super::log::Log;
 use super::matcher::{Matcher, Text};
 use super::record::Record;
@@ -34,10 +34,10 @@ pub(super) enum Depth {
 /// search.
 pub(super) type Rank = (Nanos, u64, u64);
 
-pub(super) fn rank(direction: Direction, at: Nanos, file: u64, place: u64) -> Rank {
+pub(super) fn rank(direction: Direction, at: Nanos, file: u64, position: u64) -> Rank {
     match direction {
-        Direction::Forward => (at, file, place),
-        Direction::Backward => (!at, !file, !place),
+        Direction::Forward => (at, file, position),
+        Direction::Backward => (!at, !file, !position),
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Found<'a> {
     pub encoded_labels: &'a [u8],
     pub file: u64,
     /// Position of the first line. With a line's index added, it increases with each line of the stream in the file.
-    pub place: u64,
+    pub position: u64,
     pub text: &'a [u8],
     /// The timestamp of each line, and its range in `text`. Empty at [`Depth::Labels`].
     pub lines: &'a [(Nanos, Range<usize>)],
@@ -84,8 +84,8 @@ pub(super) fn walk(
     let needles = if depth == Depth::Labels { &[] } else { selection.needles };
     let Some(matcher) = Matcher::new(needles) else { return Ok(()) };
     let depth = if matcher.has_needles() { Depth::Text } else { depth };
-    let (judged, stop) = (RwLock::default(), OnceLock::new());
-    let walk = Walk { store, selection, direction, depth, sink, matcher, judged, stop };
+    let (label_cache, stop) = (RwLock::default(), OnceLock::new());
+    let walk = Walk { store, selection, direction, depth, sink, matcher, label_cache, stop };
 
     let (log, segments) = store.snapshot(&selection.time);
     let sealed = segments.iter().map(|segment| (segment.summary.times, segment.number, Some(segment)));
@@ -96,7 +96,7 @@ pub(super) fn walk(
         (0..most).all(|_| {
             let file = files.get(next.fetch_add(1, Ordering::Relaxed)).filter(|(best, _)| sink.wants(*best));
             let Some((_, segment)) = file else { return false };
-            let done = walk.go_on().and_then(|()| match segment {
+            let done = walk.check_cancelled().and_then(|()| match segment {
                 Some(segment) => walk.segment(segment, buffers),
                 None => walk.log(&log, buffers),
             });
@@ -128,13 +128,13 @@ struct Walk<'a> {
     depth: Depth,
     sink: &'a dyn Sink,
     matcher: Matcher,
-    judged: RwLock<Judged>,
+    label_cache: RwLock<LabelCache>,
     stop: OnceLock<Stop>,
 }
 
 /// Caches parsed label sets by their encoding, `None` if they are not selected. Most streams are in many files.
 #[derive(Default)]
-struct Judged {
+struct LabelCache {
     labels: HashMap<Box<[u8]>, Option<Arc<Labels>>, RandomState>,
     bytes: usize,
 }
@@ -164,7 +164,7 @@ impl Walk<'_> {
         Some(rank(self.direction, min, file, 0).min(rank(self.direction, max, file, u64::MAX)))
     }
 
-    fn go_on(&self) -> Result<(), Stop> {
+    fn check_cancelled(&self) -> Result<(), Stop> {
         if self.stop.get().is_some() {
             Err(Stop::Enough)
         } else if (self.selection.is_given_up)() {
@@ -178,14 +178,14 @@ impl Walk<'_> {
         let Buffers { text: bytes, small, hits, lines, .. } = buffers;
         let spans = self.in_order(log.spans.iter().map(|span| (span.times, log.number, span)));
         for (_, span) in spans.into_iter().take_while(|(best, _)| self.sink.wants(*best)) {
-            self.go_on()?;
+            self.check_cancelled()?;
             let Some(()) = unless_damaged(log.read(span, bytes), log.number, &log.has_warned)? else { continue };
-            let (mut rest, mut place) = (&bytes[..], span.place.start);
+            let (mut rest, mut position) = (&bytes[..], span.range.start);
             while !rest.is_empty()
                 && let Some(record) = unless_damaged(Record::take(&mut rest), log.number, &log.has_warned)?
             {
                 for run in record.runs {
-                    place += run.times.len() as u64;
+                    position += run.times.len() as u64;
                     self.find_hits(self.matcher.prepare(run.text, small), hits);
                     if self.depth == Depth::Text && hits.is_empty() {
                         continue;
@@ -193,12 +193,12 @@ impl Walk<'_> {
                     let Some((_, labels)) = self.select(run.labels, Times::of(&run.times), log.number) else {
                         continue;
                     };
-                    let (place, text) = (place - run.times.len() as u64, run.text);
+                    let (position, text) = (position - run.times.len() as u64, run.text);
                     let found = Found {
                         labels: &labels,
                         encoded_labels: run.labels,
                         file: log.number,
-                        place,
+                        position,
                         text,
                         lines: &[],
                     };
@@ -223,7 +223,7 @@ impl Walk<'_> {
         let times = |chunk: &Chunk<'_>| chunk.pieces.iter().map(|piece| piece.times).fold(Times::NONE, Times::join);
         let chunks = self.in_order(chunks.map(|(index, chunk)| (times(chunk), *number, (index, chunk))));
         for (_, (index, chunk)) in chunks.into_iter().take_while(|(best, _)| self.sink.wants(*best)) {
-            self.go_on()?;
+            self.check_cancelled()?;
             self.chunk(segment, &file, index, chunk, buffers)?;
         }
         buffers.contents = contents;
@@ -259,9 +259,9 @@ impl Walk<'_> {
                 let Some(read) = unless_damaged(file.times(chunk, unpacker), *number, has_warned)? else { break };
                 times = read;
             }
-            let (file, place) = (*number, (index as u64) << 32 | piece.lines.start as u64);
+            let (file, position) = (*number, (index as u64) << 32 | piece.lines.start as u64);
             let found =
-                Found { labels: &labels, encoded_labels: piece.labels, file, place, text: text.exact, lines: &[] };
+                Found { labels: &labels, encoded_labels: piece.labels, file, position, text: text.exact, lines: &[] };
             self.hand_over(found, times.get(piece.lines.clone()).unwrap_or_default(), hits, lines)?;
         }
         Ok(())
@@ -270,16 +270,17 @@ impl Walk<'_> {
     /// The best rank and the labels of some lines, if they are selected and could still matter.
     fn select(&self, encoded: &[u8], times: Times, file: u64) -> Option<(Rank, Arc<Labels>)> {
         let best = self.best(times, file).filter(|best| self.sink.wants(*best))?;
-        if let Some(labels) = self.judged.read().labels.get(encoded) {
+        if let Some(labels) = self.label_cache.read().labels.get(encoded) {
             return Some((best, labels.clone()?));
         }
         let labels = Reader(encoded).labels().ok().filter(self.selection.streams).map(Arc::new);
-        let mut judged = self.judged.write();
-        if judged.bytes > JUDGED_BYTES {
-            *judged = Judged::default();
+        let mut label_cache = self.label_cache.write();
+        if label_cache.bytes > LABEL_CACHE_BYTES {
+            *label_cache = LabelCache::default();
         }
-        judged.bytes += 2 * encoded.len() + labels.as_ref().map_or(size_of::<Judged>(), |_| PARSED_LABELS_BYTES);
-        Some((best, judged.labels.entry(encoded.into()).or_insert(labels).clone()?))
+        label_cache.bytes +=
+            2 * encoded.len() + labels.as_ref().map_or(size_of::<LabelCache>(), |_| PARSED_LABELS_BYTES);
+        Some((best, label_cache.labels.entry(encoded.into()).or_insert(labels).clone()?))
     }
 
     fn find_hits(&self, text: Text<'_>, hits: &mut Vec<(usize, Range<usize>)>) {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use pintle_base::clock::Instant;
 
-use super::disk::{self, Now, Stamp, Watch};
+use super::disk::{self, ChangeDetector, Now, Stamp};
 use super::join::{Joiner, Origin};
 use super::limits::{HANDOVER, HEAD_BYTES, LISTINGS, SILENCE};
 use super::position::{Key, Position, Positions};
@@ -24,7 +24,7 @@ pub(super) struct Container {
     directory: PathBuf,
     /// Checksum of the pod and container directory names: the first half of each file's [`Key`].
     sum: u32,
-    watch: Watch,
+    watch: ChangeDetector,
     /// In the order in which they were written.
     files: Vec<LogFile>,
     /// A file was renamed or created a moment ago, so the runtime may still write to the one before.
@@ -41,7 +41,7 @@ struct LogFile {
     rotated: u64,
     /// As of the last listing. No turn reads beyond this size, so that every pass has an end.
     stamp: Stamp,
-    watch: Watch,
+    watch: ChangeDetector,
     /// The file may have been replaced since its first bytes were compared.
     is_suspect: bool,
     position: Position,
@@ -49,7 +49,7 @@ struct LogFile {
 
 /// The parameters of a turn.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
+pub(super) struct TurnOptions {
     pub now: Instant,
     /// This attempt and the earlier ones write no more.
     pub ended: Option<u64>,
@@ -66,7 +66,7 @@ pub(super) struct Turn {
 /// The part of one file that a turn has read.
 struct Piece {
     index: usize,
-    place: usize,
+    offset: usize,
     bytes: usize,
     head: Vec<u8>,
 }
@@ -76,7 +76,7 @@ impl Container {
         Self {
             directory,
             sum,
-            watch: Watch::default(),
+            watch: ChangeDetector::default(),
             files: Vec::new(),
             is_rotating: false,
             is_stale: false,
@@ -85,7 +85,7 @@ impl Container {
     }
 
     /// Refreshes the list of files and their sizes. Files from before a restart take their positions out of `restored`.
-    pub fn look(&mut self, restored: &mut Positions, now: Now) -> io::Result<()> {
+    pub fn scan(&mut self, restored: &mut Positions, now: Now) -> io::Result<()> {
         self.is_stale = true;
         let stamp = Stamp::read(&self.directory)?;
         if self.watch.is_quiet(stamp) && self.are_files_quiet() {
@@ -95,7 +95,7 @@ impl Container {
         let mut files = list(&self.directory)?;
         let changed = Stamp::read(&self.directory)?.written / 1_000_000;
         self.is_rotating = Duration::from_millis(changed.abs_diff(now.unix_millis as i64)) < HANDOVER;
-        self.watch.looked(stamp, now.instant);
+        self.watch.scanned(stamp, now.instant);
         let mut before: BTreeMap<u64, LogFile> = self.files.drain(..).map(|file| (file.stamp.inode, file)).collect();
         for file in &mut files {
             if let Some(known) = before.remove(&file.stamp.inode) {
@@ -104,7 +104,7 @@ impl Container {
             } else {
                 file.position = restored.remove(&(self.sum, file.stamp.inode)).unwrap_or_default();
             }
-            file.watch.looked(file.stamp, now.instant);
+            file.watch.scanned(file.stamp, now.instant);
         }
         for file in before.values().filter(|file| file.backlog() > 0) {
             tracing::warn!(path = %file.path.display(), bytes = file.backlog(), "log removed before it was read");
@@ -136,9 +136,9 @@ impl Container {
     }
 
     /// Reads the next lines, as many as fit into `buffer`.
-    pub fn turn(&mut self, buffer: &mut [u8], terms: Terms) -> Turn {
+    pub fn turn(&mut self, buffer: &mut [u8], options: TurnOptions) -> Turn {
         let (mut joiner, mut pieces) = (Joiner::default(), Vec::new());
-        let has_more = self.read_files(buffer, terms, &mut joiner, &mut pieces);
+        let has_more = self.read_files(buffer, options, &mut joiner, &mut pieces);
         for (stream, wait) in self.waits.0.iter_mut().enumerate() {
             let Some(line) = &joiner.unfinished[stream] else {
                 *wait = Wait::default();
@@ -146,18 +146,18 @@ impl Container {
             };
             let is_given_up = match has_more {
                 // The next turn would begin at this line, and get no further than this one.
-                Ok(true) => line.place < buffer.len() / 2,
-                Ok(false) => wait.is_over((line.at as u64, line.text.len()), terms.now),
+                Ok(true) => line.offset < buffer.len() / 2,
+                Ok(false) => wait.is_over((line.at as u64, line.text.len()), options.now),
                 Err(_) => false,
             };
             if is_given_up {
                 joiner.finish(stream);
             }
         }
-        let limits = joiner.unfinished.map(|line| line.map_or(usize::MAX, |line| line.place));
-        for Piece { index, place, bytes, head } in pieces {
+        let limits = joiner.unfinished.map(|line| line.map_or(usize::MAX, |line| line.offset));
+        for Piece { index, offset, bytes, head } in pieces {
             let position = &mut self.files[index].position;
-            let kept = limits.map(|limit| position.begin() + limit.saturating_sub(place).min(bytes) as u64);
+            let kept = limits.map(|limit| position.begin() + limit.saturating_sub(offset).min(bytes) as u64);
             position.advance(kept, &head);
         }
         Turn { lines: joiner.lines, has_more }
@@ -167,38 +167,38 @@ impl Container {
     fn read_files(
         &mut self,
         buffer: &mut [u8],
-        terms: Terms,
+        options: TurnOptions,
         joiner: &mut Joiner,
         pieces: &mut Vec<Piece>,
     ) -> io::Result<bool> {
-        let mut place = 0;
+        let mut offset = 0;
         for index in 0..self.files.len() {
             let (before, after) = self.files.split_at_mut(index + 1);
             let (file, next) = (&mut before[index], after.first());
-            let has_ended = terms.ended >= Some(file.attempt);
+            let has_ended = options.ended >= Some(file.attempt);
             let is_last = next.is_none_or(|next| next.attempt != file.attempt);
             let is_fresh = next.is_some_and(|next| next.rotated == LIVE && next.position.end() == 0);
-            let must_wait = self.is_rotating && is_fresh && !is_last && !terms.is_urgent;
+            let must_wait = self.is_rotating && is_fresh && !is_last && !options.is_urgent;
             let is_closed = has_ended || (next.is_some() && !must_wait);
             let mut must_finish = is_closed && is_last;
             if file.is_due() {
-                let room = buffer.len() - place;
-                let (head, bytes) = file.read(&mut buffer[place..])?;
-                let (begin, is_cut) = (file.position.begin(), file.backlog() > room as u64);
+                let capacity = buffer.len() - offset;
+                let (head, bytes) = file.read(&mut buffer[offset..])?;
+                let (begin, is_cut) = (file.position.begin(), file.backlog() > capacity as u64);
                 let origin = |skipped: usize| Origin {
-                    place: place + skipped,
+                    offset: offset + skipped,
                     known: file.position.kept.map(|kept| (kept - begin).saturating_sub(skipped as u64) as usize),
                     written: file.stamp.written,
                 };
                 let mut taken = joiner.feed(bytes, origin(0), false);
                 let mark = (file.stamp.inode ^ begin.wrapping_add(taken as u64), bytes.len() - taken);
-                if !is_cut && taken < bytes.len() && (is_closed || self.waits.1.is_over(mark, terms.now)) {
+                if !is_cut && taken < bytes.len() && (is_closed || self.waits.1.is_over(mark, options.now)) {
                     taken += joiner.feed(&bytes[taken..], origin(taken), true);
                     // No later turn may begin before this record: if the file grows, it would end elsewhere.
                     must_finish = true;
                 }
-                pieces.push(Piece { index, place, bytes: taken, head });
-                place += bytes.len();
+                pieces.push(Piece { index, offset, bytes: taken, head });
+                offset += bytes.len();
                 if is_cut {
                     return Ok(true);
                 }
@@ -207,7 +207,7 @@ impl Container {
                 (0..2).for_each(|stream| joiner.finish(stream));
             }
             // A caller that waits for an ended attempt need not wait for a later one.
-            if must_wait || (has_ended && next.is_some_and(|next| terms.ended < Some(next.attempt))) {
+            if must_wait || (has_ended && next.is_some_and(|next| options.ended < Some(next.attempt))) {
                 break;
             }
         }
@@ -269,7 +269,7 @@ fn list(directory: &Path) -> io::Result<Vec<LogFile>> {
         let names = disk::names(directory, FileType::is_file)?;
         let files = names.iter().filter_map(|name| Some((directory.join(name), parse_name(name)?)));
         let files = files.map(|(path, (attempt, rotated))| {
-            let (stamp, watch, position) = (Stamp::read(&path)?, Watch::default(), Position::default());
+            let (stamp, watch, position) = (Stamp::read(&path)?, ChangeDetector::default(), Position::default());
             Ok(LogFile { path, attempt, rotated, stamp, watch, is_suspect: true, position })
         });
         match files.collect::<io::Result<Vec<_>>>() {

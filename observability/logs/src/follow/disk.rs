@@ -51,19 +51,19 @@ impl Stamp {
 
 /// Detects changes by a stamp. A stamp is trusted once two scans, one file system timestamp step apart, have found it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct ChangeDetector {
     first_seen: Option<(Stamp, Instant)>,
     is_trusted: bool,
 }
 
-impl Watch {
+impl ChangeDetector {
     /// Whether nothing has changed since the last scan.
     pub fn is_quiet(&self, stamp: Stamp) -> bool {
         self.is_trusted && self.first_seen.is_some_and(|(seen, _)| seen == stamp)
     }
 
     /// Records a scan of the content, which began after `stamp` was read.
-    pub fn looked(&mut self, stamp: Stamp, now: Instant) {
+    pub fn scanned(&mut self, stamp: Stamp, now: Instant) {
         let since = self.first_seen.filter(|(seen, _)| *seen == stamp).map_or(now, |(_, since)| since);
         *self = Self { first_seen: Some((stamp, since)), is_trusted: now >= since + TIME_STEP };
     }

@@ -11,7 +11,7 @@ use crate::batch::{LINE_BYTES, Lines, Nanos};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
     /// Their offset within the turn.
-    pub place: usize,
+    pub offset: usize,
     /// For each stream, how many of them are in the spool already.
     pub known: [usize; 2],
     /// The modification time of their file.
@@ -22,7 +22,7 @@ pub(super) struct Origin {
 #[derive(Debug)]
 pub(super) struct Unfinished {
     /// The offset of its first part within the turn.
-    pub place: usize,
+    pub offset: usize,
     pub at: Nanos,
     pub text: Vec<u8>,
 }
@@ -79,7 +79,7 @@ impl Joiner {
         match &mut self.unfinished[stream] {
             None if !is_partial => return self.lines[stream].push(at, text),
             Some(before) => before.text.extend_from_slice(text),
-            none => *none = Some(Unfinished { place: origin.place + begin, at, text: text.to_vec() }),
+            none => *none = Some(Unfinished { offset: origin.offset + begin, at, text: text.to_vec() }),
         }
         if !is_partial {
             self.finish(stream);

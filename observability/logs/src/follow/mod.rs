@@ -77,10 +77,10 @@ impl Follower {
     /// `leaving` begins with the `logs` given at the start. It is that directory, a pod's, a container's, or an
     /// `<attempt>.log`, which includes its rotated files. Concurrent callers share a pass.
     pub fn catch_up(&self, leaving: &Path) -> bool {
-        let (reply, answer) = mpsc::sync_channel(1);
+        let (reply, receiver) = mpsc::sync_channel(1);
         let request = Request { leaving: leaving.to_owned(), deadline: clock::now() + CATCH_UP_TIME, reply };
         self.running.as_ref().is_some_and(|(requests, _)| requests.try_send(request).is_ok())
-            && answer.recv_timeout(CATCH_UP_TIME).unwrap_or(false)
+            && receiver.recv_timeout(CATCH_UP_TIME).unwrap_or(false)
     }
 
     pub fn counts(&self) -> Counts {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pintle_base::clock;
 
-use super::container::Terms;
+use super::container::TurnOptions;
 use super::disk::Now;
 use super::limits::{BATCH_GOAL_BYTES, MODEST_BYTES, PASS_BYTES, PASS_TIME, STREAM_BYTES, TURN_BYTES};
 use super::tree::Tree;
@@ -86,7 +86,7 @@ impl Collector {
     /// Returns whether more is left to read, and the first error. Containers with little to read go first, then those that waited longest.
     fn read(&mut self, purpose: Purpose<'_>, now: Now) -> (bool, io::Result<()>) {
         let leaving = if let Purpose::Leaving(paths) = purpose { Some(paths) } else { None };
-        let mut result = self.tree.look(leaving, now);
+        let mut result = self.tree.scan(leaving, now);
         let due = self.tree.sources().filter_map(|source| {
             let backlog = source.container.backlog()?;
             let ended = match leaving {
@@ -97,18 +97,18 @@ impl Collector {
         });
         let mut queue: VecDeque<_> = due.collect();
         queue.make_contiguous().sort_by_key(|(rank, ..)| *rank);
-        let (deadline, room) = (clock::now() + PASS_TIME, PASS_BYTES.min(self.spool.capacity() / 4));
+        let (deadline, capacity) = (clock::now() + PASS_TIME, PASS_BYTES.min(self.spool.capacity() / 4));
         let mut has_moved = false;
-        while self.waiting.encoded_bytes < room
+        while self.waiting.encoded_bytes < capacity
             && clock::now() < deadline
             && let Some((rank, ended, source)) = queue.pop_front()
         {
-            let terms = Terms { now: now.instant, ended, is_urgent: !matches!(purpose, Purpose::Regular) };
-            let turn = source.container.turn(&mut self.buffer, terms);
+            let options = TurnOptions { now: now.instant, ended, is_urgent: !matches!(purpose, Purpose::Regular) };
+            let turn = source.container.turn(&mut self.buffer, options);
             self.turns += 1;
             source.last_turn = self.turns;
             for (labels, lines) in source.labels.iter().zip(turn.lines) {
-                self.waiting.add(labels, lines, BATCH_GOAL_BYTES.min(room as usize));
+                self.waiting.add(labels, lines, BATCH_GOAL_BYTES.min(capacity as usize));
             }
             match turn.has_more {
                 Ok(true) => queue.push_back((rank, ended, source)),

@@ -14,7 +14,7 @@ use pintle_base::clock::Instant;
 use super::Describe;
 use super::container::Container;
 use super::cri::STREAM_NAMES;
-use super::disk::{self, Now, Stamp, Watch};
+use super::disk::{self, ChangeDetector, Now, Stamp};
 use super::limits::DESCRIBED_LABELS;
 use super::position::{self, Positions};
 use crate::batch::Labels;
@@ -28,7 +28,7 @@ pub(super) struct Tree {
 
 struct Directory<T> {
     path: PathBuf,
-    watch: Watch,
+    watch: ChangeDetector,
     entries: BTreeMap<String, T>,
 }
 
@@ -54,17 +54,17 @@ impl Tree {
 
     /// Scans all pods, or only those related to a path in `leaving`. An error in one directory does not hide the
     /// others.
-    pub fn look(&mut self, leaving: Option<&[PathBuf]>, now: Now) -> io::Result<()> {
-        let mut result = gone_is_fine(self.pods.look(now.instant, |name, path| Pod::new(name, path, &self.describe)));
+    pub fn scan(&mut self, leaving: Option<&[PathBuf]>, now: Now) -> io::Result<()> {
+        let mut result = gone_is_fine(self.pods.scan(now.instant, |name, path| Pod::new(name, path, &self.describe)));
         for (pod_name, Pod { containers, labels }) in &mut self.pods.entries {
             let is_related = |path: &PathBuf| path.starts_with(&containers.path) || containers.path.starts_with(path);
             if leaving.is_some_and(|leaving| !leaving.iter().any(is_related)) {
                 continue;
             }
-            let listed = containers.look(now.instant, |name, path| Some(Source::new(pod_name, labels, name, path)));
+            let listed = containers.scan(now.instant, |name, path| Some(Source::new(pod_name, labels, name, path)));
             result = result.and(gone_is_fine(listed));
             for source in containers.entries.values_mut() {
-                result = result.and(gone_is_fine(source.container.look(&mut self.restored, now)));
+                result = result.and(gone_is_fine(source.container.scan(&mut self.restored, now)));
             }
         }
         // Without any pod, the logs may be on a disk that is not mounted yet.
@@ -87,17 +87,17 @@ impl Tree {
 
 impl<T> Directory<T> {
     fn new(path: PathBuf) -> Self {
-        Self { path, watch: Watch::default(), entries: BTreeMap::new() }
+        Self { path, watch: ChangeDetector::default(), entries: BTreeMap::new() }
     }
 
     /// Synchronizes `entries` with the subdirectories on disk.
-    fn look(&mut self, now: Instant, create: impl Fn(&str, PathBuf) -> Option<T>) -> io::Result<()> {
+    fn scan(&mut self, now: Instant, create: impl Fn(&str, PathBuf) -> Option<T>) -> io::Result<()> {
         let stamp = Stamp::read(&self.path)?;
         if self.watch.is_quiet(stamp) {
             return Ok(());
         }
         let names = disk::names(&self.path, FileType::is_dir)?;
-        self.watch.looked(stamp, now);
+        self.watch.scanned(stamp, now);
         self.entries.retain(|name, _| names.binary_search(name).is_ok());
         for name in names {
             if !self.entries.contains_key(&name)

@@ -37,7 +37,7 @@ impl Steps {
 
 /// Usage of the query's limits, summed over all its range aggregations.
 #[derive(Default)]
-pub(super) struct Taken {
+pub(super) struct LimitUsage {
     series: usize,
     bytes: usize,
 }
@@ -106,14 +106,14 @@ impl Window {
         &self,
         search: &Search<'_>,
         steps: Steps,
-        taken: &mut Taken,
+        taken: &mut LimitUsage,
     ) -> Result<Vec<Series>, QueryError> {
         let Some(time) = self.time(steps) else { return refuse("the range or the offset reaches too far") };
         let counts = Mutex::new(Counts {
             steps: steps.count,
             fold: self.fold,
             taken,
-            places: BTreeMap::new(),
+            slots: BTreeMap::new(),
             trees: Vec::new(),
         });
         let (failure, may_be_slow) = (Mutex::new(None), self.pipeline.may_be_slow());
@@ -161,14 +161,14 @@ impl Window {
             if covered.is_empty() {
                 continue;
             }
-            let (place, unwrapped, bytes) = match of_stream {
-                Some((place, unwrapped)) => (place, unwrapped, line.len()),
+            let (slot, unwrapped, bytes) = match of_stream {
+                Some((slot, unwrapped)) => (slot, unwrapped, line.len()),
                 None => {
                     let Some(row) = self.pipeline.run(stream, line) else { continue };
                     let labels = self.series_of(&row)?;
-                    let place = counts.lock().place(labels)?;
-                    of_stream = (!self.pipeline.stages_read_line).then_some((place, row.unwrapped));
-                    (place, row.unwrapped, row.line.len())
+                    let slot = counts.lock().slot(labels)?;
+                    of_stream = (!self.pipeline.stages_read_line).then_some((slot, row.unwrapped));
+                    (slot, row.unwrapped, row.line.len())
                 }
             };
             let value = match (self.measure, unwrapped) {
@@ -177,8 +177,8 @@ impl Window {
                 (Measure::Unwrapped, Some(value)) => value,
                 (Measure::Unwrapped, None) => continue,
             };
-            if run != (place, covered.clone()) {
-                counts.lock().add(std::mem::replace(&mut run, (place, covered)), std::mem::take(&mut bucket));
+            if run != (slot, covered.clone()) {
+                counts.lock().add(std::mem::replace(&mut run, (slot, covered)), std::mem::take(&mut bucket));
             }
             bucket.add(Bucket::of(value), self.fold);
         }
@@ -215,17 +215,17 @@ impl Window {
 struct Counts<'a> {
     steps: usize,
     fold: Fold,
-    taken: &'a mut Taken,
-    places: BTreeMap<Labels, usize>,
+    taken: &'a mut LimitUsage,
+    slots: BTreeMap<Labels, usize>,
     /// A segment tree for each series: the second half holds the steps, and the contents of bucket `n` also count for
     /// `2n` and `2n + 1`.
     trees: Vec<Vec<Bucket>>,
 }
 
 impl Counts<'_> {
-    fn place(&mut self, labels: Labels) -> Result<usize, QueryError> {
-        if let Some(place) = self.places.get(&labels) {
-            return Ok(*place);
+    fn slot(&mut self, labels: Labels) -> Result<usize, QueryError> {
+        if let Some(slot) = self.slots.get(&labels) {
+            return Ok(*slot);
         }
         let most = SERIES.min(POINTS / self.steps);
         (self.taken.series, self.taken.bytes) = (self.taken.series + 1, self.taken.bytes + bytes_of(&labels));
@@ -237,27 +237,27 @@ impl Counts<'_> {
         if self.taken.bytes > SERIES_BYTES {
             return refuse("the labels of the series are too large for a single query; sum by fewer labels");
         }
-        self.places.insert(labels, self.trees.len());
+        self.slots.insert(labels, self.trees.len());
         self.trees.push(vec![Bucket::default(); 2 * self.steps]);
         Ok(self.trees.len() - 1)
     }
 
-    fn add(&mut self, (place, covered): (usize, Range<usize>), bucket: Bucket) {
+    fn add(&mut self, (slot, covered): (usize, Range<usize>), bucket: Bucket) {
         let (mut from, mut to) = (covered.start + self.steps, covered.end + self.steps);
         while from < to {
             if from % 2 == 1 {
-                self.trees[place][from].add(bucket, self.fold);
+                self.trees[slot][from].add(bucket, self.fold);
             }
             if to % 2 == 1 {
-                self.trees[place][to - 1].add(bucket, self.fold);
+                self.trees[slot][to - 1].add(bucket, self.fold);
             }
             (from, to) = (from.div_ceil(2), to / 2);
         }
     }
 
     fn into_series(mut self, divisor: f64) -> Vec<Series> {
-        let series = self.places.into_iter().map(|(labels, place)| {
-            let mut tree = std::mem::take(&mut self.trees[place]);
+        let series = self.slots.into_iter().map(|(labels, slot)| {
+            let mut tree = std::mem::take(&mut self.trees[slot]);
             for below in 2..tree.len() {
                 let above = tree[below / 2];
                 tree[below].add(above, self.fold);

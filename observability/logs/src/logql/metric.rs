@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use super::buckets::{Bucket, Fold, Steps, Taken, Window};
+use super::buckets::{Bucket, Fold, LimitUsage, Steps, Window};
 use super::{QueryError, Search, refuse};
 use crate::batch::Labels;
 
@@ -108,12 +108,12 @@ impl Expression {
 
     /// Evaluates the expression, and returns the series that have a value at any step.
     pub(crate) fn evaluate(&self, search: &Search<'_>, steps: Steps) -> Result<Vec<Series>, QueryError> {
-        let mut all = self.series(search, steps, &mut Taken::default())?;
+        let mut all = self.series(search, steps, &mut LimitUsage::default())?;
         all.retain(|series| series.values.iter().any(Option::is_some));
         Ok(all)
     }
 
-    fn series(&self, search: &Search<'_>, steps: Steps, taken: &mut Taken) -> Result<Vec<Series>, QueryError> {
+    fn series(&self, search: &Search<'_>, steps: Steps, taken: &mut LimitUsage) -> Result<Vec<Series>, QueryError> {
         let mut inner = |inner: &Self| inner.series(search, steps, taken);
         let all = match self {
             Self::Number(value) | Self::Vector(value) => {
@@ -136,7 +136,7 @@ impl Expression {
                 _ => operator.pair(inner(left)?, matching, inner(right)?)?,
             },
         };
-        search.go_on()?;
+        search.check_cancelled()?;
         Ok(all)
     }
 }
@@ -170,23 +170,23 @@ impl Operator {
     /// The set operators `and`, `unless` and `or`: values of one side are kept or dropped by whether the other side has
     /// any.
     fn select(self, left: Vec<Series>, matching: &Grouping, right: Vec<Series>) -> Result<Vec<Series>, QueryError> {
-        let (mut judged, judges) = if matches!(self, Self::Or) { (right, left) } else { (left, right) };
+        let (mut filtered, other_side) = if matches!(self, Self::Or) { (right, left) } else { (left, right) };
         let mut present = BTreeMap::new();
-        for Series { labels, values } in &judges {
+        for Series { labels, values } in &other_side {
             let steps = present.entry(matching.of(labels)).or_insert_with(|| vec![false; values.len()]);
             steps.iter_mut().zip(values).for_each(|(is_present, value)| *is_present |= value.is_some());
         }
-        for Series { labels, values } in &mut judged {
+        for Series { labels, values } in &mut filtered {
             let present = present.get(&matching.of(labels));
             for (step, value) in values.iter_mut().enumerate() {
                 value.take_if(|_| present.is_some_and(|present| present[step]) != matches!(self, Self::And));
             }
         }
         if !matches!(self, Self::Or) {
-            return Ok(judged);
+            return Ok(filtered);
         }
-        judged.extend(judges);
-        let alike = Grouping::EACH.split(judged).into_iter();
+        filtered.extend(other_side);
+        let alike = Grouping::EACH.split(filtered).into_iter();
         alike.map(|(labels, group)| Ok(Series { labels, values: merged(&group)? })).collect()
     }
 }

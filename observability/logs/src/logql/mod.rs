@@ -47,15 +47,15 @@ pub(crate) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Builds the selection for `pipeline`, restricted to the user's streams, and passes it to `ask`.
+    /// Builds the selection for `pipeline`, restricted to the user's streams, and passes it to `search`.
     pub(crate) fn select<T>(
         &self,
         pipeline: &Pipeline,
         time: Range<Nanos>,
-        ask: impl FnOnce(&Selection<'_>) -> T,
+        search: impl FnOnce(&Selection<'_>) -> T,
     ) -> T {
         let streams = |labels: &Labels| pipeline.selects(labels) && (self.may_see)(labels);
-        ask(&Selection { streams: &streams, time, needles: &pipeline.needles(), is_given_up: self.is_given_up })
+        search(&Selection { streams: &streams, time, needles: &pipeline.needles(), is_given_up: self.is_given_up })
     }
 
     /// The first `limit` lines that pass `pipeline`, grouped by the labels that they have at its end.
@@ -72,7 +72,7 @@ impl Search<'_> {
         let entries = self.select(pipeline, time, |selection| self.source.first(selection, direction, limit, &keep))?;
         let (mut streams, mut bytes) = (BTreeMap::<_, Vec<_>>::new(), 0);
         for entry in entries {
-            self.go_on()?;
+            self.check_cancelled()?;
             let Some(row) = pipeline.run(&entry.labels, &entry.line) else { continue };
             let lines = streams.entry(row.labels(|_| true)).or_insert_with_key(|labels| {
                 bytes += bytes_of(labels);
@@ -85,10 +85,10 @@ impl Search<'_> {
                 return Err(SearchError::TooLarge);
             }
         }
-        self.go_on().map(|()| streams)
+        self.check_cancelled().map(|()| streams)
     }
 
-    fn go_on(&self) -> Result<(), SearchError> {
+    fn check_cancelled(&self) -> Result<(), SearchError> {
         if (self.is_given_up)() { Err(SearchError::GivenUp) } else { Ok(()) }
     }
 }

@@ -96,7 +96,7 @@ impl Pipeline {
     /// Runs the stages on a line that has passed the filters; `None` if a stage drops it.
     pub(super) fn run<'a>(&'a self, stream: &'a Labels, line: &'a [u8]) -> Option<Row<'a>> {
         let labels = stream.iter().map(|(name, value)| (name.into(), value.into())).collect();
-        let mut row = Row { stream, labels, line: line.into(), unwrapped: None, room: ROW_BYTES };
+        let mut row = Row { stream, labels, line: line.into(), unwrapped: None, budget: ROW_BYTES };
         self.stages.iter().all(|stage| stage.apply(&mut row)).then_some(row)
     }
 }
@@ -108,7 +108,7 @@ pub(super) struct Row<'a> {
     pub line: Cow<'a, [u8]>,
     pub unwrapped: Option<f64>,
     /// The remaining budget of [`ROW_BYTES`].
-    room: usize,
+    budget: usize,
 }
 
 impl Row<'_> {
@@ -140,8 +140,8 @@ impl Row<'_> {
     }
 
     pub(super) fn reserve(&mut self, bytes: usize) -> bool {
-        let left = self.room.checked_sub(bytes);
-        self.room = left.unwrap_or(0);
+        let left = self.budget.checked_sub(bytes);
+        self.budget = left.unwrap_or(0);
         if left.is_none() {
             self.fail("TooLargeErr", "the stages make too much of this line");
         }

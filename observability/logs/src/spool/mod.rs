@@ -131,7 +131,7 @@ impl Spool {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a batch of log lines or its note is too large"));
         }
         let mut writer = self.writer.lock();
-        let (file, part) = self.file_with_room(batches.iter().map(|batch| batch.len() as u64).sum())?;
+        let (file, part) = self.file_for_append(batches.iter().map(|batch| batch.len() as u64).sum())?;
         let packed = record::pack_note(note, if part.bytes == 0 { &[] } else { &writer.note })?;
         let records = batches.iter().enumerate().map(|(index, batch)| {
             let note = if index + 1 == batches.len() { &packed[..] } else { &[] };
@@ -179,7 +179,7 @@ impl Spool {
     }
 
     /// Opens the newest file, or starts a new one if `bytes` do not fit into it.
-    fn file_with_room(&self, bytes: u64) -> io::Result<(File, Part)> {
+    fn file_for_append(&self, bytes: u64) -> io::Result<(File, Part)> {
         let part = self.newest();
         let file = self.open_part(part)?;
         let found = file.metadata()?.len();
@@ -187,9 +187,9 @@ impl Spool {
             file.set_len(part.bytes)?;
             file.sync_data()?;
         }
-        let has_room = part.bytes + bytes <= (self.bytes / limits::FILES).min(limits::FILE_BYTES);
+        let fits = part.bytes + bytes <= (self.bytes / limits::FILES).min(limits::FILE_BYTES);
         // A file is shorter than expected if it was removed or truncated externally.
-        if part.bytes == 0 || (has_room && found >= part.bytes) {
+        if part.bytes == 0 || (fits && found >= part.bytes) {
             return Ok((file, part));
         }
         let next = Part { serial: part.serial + 1, bytes: 0 };

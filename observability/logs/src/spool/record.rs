@@ -39,13 +39,13 @@ impl<'a> Record<'a> {
     /// Reads the record at `offset`; `None` unless an intact one begins there and ends at or before `end`.
     pub fn read(file: &File, offset: u64, end: u64, buffer: &'a mut Vec<u8>) -> io::Result<Option<Self>> {
         let mut head = [0; HEAD_BYTES];
-        let Some(room) = end.saturating_sub(offset).checked_sub(HEAD_BYTES as u64) else { return Ok(None) };
+        let Some(capacity) = end.saturating_sub(offset).checked_sub(HEAD_BYTES as u64) else { return Ok(None) };
         if !fill(file, &mut head, offset)? {
             return Ok(None);
         }
         let word = |index: usize| u32::from_le_bytes(head.as_chunks().0[index]);
         let (batch, note) = (word(1) as usize, word(2) as usize);
-        if batch.max(note) > PACKED_BYTES || (batch + note) as u64 > room {
+        if batch.max(note) > PACKED_BYTES || (batch + note) as u64 > capacity {
             return Ok(None);
         }
         buffer.resize(batch + note, 0);
