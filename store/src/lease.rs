@@ -88,6 +88,7 @@ impl LeaseTimes {
                 table.due.insert(again);
             }
         }
+        debug_assert_eq!(table.due.len(), table.leases.len(), "every lease is in the expiry queue exactly once");
         expired
     }
 

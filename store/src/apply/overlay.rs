@@ -132,6 +132,7 @@ impl<'a> Overlay<'a> {
     }
 
     pub fn compact(&mut self, revision: i64) {
+        debug_assert!(self.compacted < revision && revision <= self.revision, "the caller rejects other revisions");
         self.compacted = revision;
     }
 
@@ -193,6 +194,11 @@ impl<'a> Overlay<'a> {
     }
 
     pub fn into_plan(self, replies: Vec<Bytes>) -> Plan {
+        debug_assert_eq!(
+            self.changes.last().map_or(self.base.revision(), |last| last.version.modified),
+            self.revision,
+            "the revision advances only with a change"
+        );
         Plan {
             revision: self.revision,
             compacted: self.compacted,

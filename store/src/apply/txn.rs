@@ -47,6 +47,7 @@ pub(super) fn apply(overlay: &mut Overlay<'_>, request: &TxnRequest) -> Applied<
     }
     path.next = 0;
     let mut response = execute(overlay, request, &mut path)?;
+    debug_assert_eq!(path.next, path.taken.len(), "execution visits exactly the transactions that were compared");
     response.header = header(overlay.revision());
     Ok(Ok(response))
 }

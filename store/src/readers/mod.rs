@@ -339,6 +339,7 @@ impl State {
     }
 
     fn add_large(&mut self, flow: u64) {
+        debug_assert!(self.may_be_large(flow), "permits are granted only within both limits");
         self.large += 1;
         *self.large_of.entry(flow).or_default() += 1;
     }

@@ -243,5 +243,6 @@ impl Inner {
         if let Some(oldest) = self.ring.pop_front() {
             self.ring_bytes = self.ring_bytes.saturating_sub(oldest.bytes);
         }
+        debug_assert!(!self.ring.is_empty() || self.ring_bytes == 0, "`ring_bytes` is the sum over the ring");
     }
 }

@@ -201,6 +201,7 @@ impl Queue {
             batch.revision = more.revision;
             batch.events.extend(more.events);
         }
+        debug_assert!(!self.batches.is_empty() || self.bytes == 0, "`bytes` is the sum over the queued batches");
         ReadyItem::Batch(batch)
     }
 }
