@@ -46,7 +46,7 @@ pub struct Verified {
     pub compact_revision: i64,
     /// The result of `HashKV` at `revision`; `None` if the state could not be read.
     pub hash: Option<u32>,
-    /// Number of live keys, and of kept changes.
+    /// Number of live keys, and of retained changes.
     pub keys: u64,
     pub changes: u64,
     pub leases: u64,
@@ -337,7 +337,7 @@ impl<'a> Check<'a> {
         Ok((versions, keys, leased))
     }
 
-    /// Checks the oldest kept version of a key: if it is newer than the compact revision, it must be the first.
+    /// Checks the oldest retained version of a key: if it is newer than the compact revision, it must be the first.
     fn oldest(&mut self, oldest: Option<Newer>, own: &[u8], compacted: i64) {
         let Some(oldest) = oldest.filter(|oldest| oldest.modified > compacted) else { return };
         if !oldest.live || oldest.version != 1 || oldest.created != oldest.modified {

@@ -49,7 +49,7 @@ impl Page {
     /// Parses a page together with the overflow pages that belong to it.
     ///
     /// # Errors
-    /// Says what is wrong with it.
+    /// The page is malformed; the error describes how.
     pub fn parse(raw: Bytes, id: u64) -> Result<Self, &'static str> {
         if raw.len() < HEADER {
             return Err("it ends within its header");

@@ -56,7 +56,7 @@ impl Bolt {
     /// Opens a file that `snapshot save` wrote. With `check` it reads all of the file first.
     ///
     /// # Errors
-    /// Those of [`Bolt::open`]; with `check` also a missing or wrong checksum.
+    /// The errors of [`Bolt::open`]; with `check` also a missing or wrong checksum.
     pub fn open_snapshot(path: &Path, check: bool) -> Result<Self, BoltError> {
         let file = File::open(path).map_err(BoltError::Io)?;
         if check {

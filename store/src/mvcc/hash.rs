@@ -17,7 +17,7 @@ use super::view::{Source, View};
 /// First input of etcd's hash: the name of the bucket with the keys.
 const BUCKET: &[u8] = b"key";
 
-/// The CRC-32C over all kept changes up to `revision`.
+/// The CRC-32C over all retained changes up to `revision`.
 ///
 /// Of the changes up to the compact revision it counts those that a compaction at `revision` would keep. If no key lives at `revision`, it
 /// counts those that the last compaction kept. `pace` is called for every change and may stop the read.

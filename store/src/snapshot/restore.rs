@@ -54,7 +54,7 @@ pub struct RestoreOptions {
 pub struct Restored {
     pub revision: i64,
     pub compact_revision: i64,
-    /// Number of kept changes, and of live keys.
+    /// Number of retained changes, and of live keys.
     pub changes: u64,
     pub keys: u64,
     pub leases: u64,
