@@ -1,4 +1,5 @@
-//! Gzip for large answers, where the client asks and all of the content is at hand (watches and streams are never held up by it).
+//! Gzip compression of large responses, if the client accepts it. Watches and streams are never compressed, because
+//! buffering would delay them.
 
 use std::io::{self, Write};
 
@@ -14,14 +15,14 @@ use http_body_util::BodyExt;
 use crate::limits;
 use crate::terms::{Body, Response};
 
-/// Marks a large answer that comes in pieces, all of which are at hand.
+/// Response extension that marks a large chunked body whose content is already available.
 #[derive(Clone, Copy)]
 pub struct InPieces {
-    /// About how many bytes they have together.
+    /// Approximate size of the whole body, in bytes.
     pub bytes: usize,
 }
 
-/// Compresses `response` if that is wanted and worth it.
+/// Compresses `response` if the client accepts gzip and the body is large enough.
 pub async fn compress(request: &HeaderMap, response: Response) -> Response {
     let size = response.body().size_hint().exact().and_then(|size| usize::try_from(size).ok());
     let in_pieces = response.extensions().get::<InPieces>().is_some();
@@ -48,7 +49,7 @@ pub async fn compress(request: &HeaderMap, response: Response) -> Response {
     Response::from_parts(parts, body)
 }
 
-/// Level 1, as upstream: most of the gain at a third of the time.
+/// Uses level 1, as upstream does: it gives most of the gain in a third of the time.
 fn encoder(room: usize) -> GzEncoder<Vec<u8>> {
     GzEncoder::new(Vec::with_capacity(room), Compression::fast())
 }
@@ -64,7 +65,7 @@ fn pieces_of(plain: Bytes) -> impl Stream<Item = Result<Bytes, axum::Error>> + S
     stream::iter(firsts.map(move |first| Ok(plain.slice(first..plain.len().min(first + limits::GZIP_FROM)))))
 }
 
-/// Other requests have their turn between two pieces.
+/// Compresses chunk by chunk, and yields to other tasks between chunks.
 fn piecewise(pieces: impl Stream<Item = Result<Bytes, axum::Error>> + Send + Unpin + 'static) -> Body {
     Body::from_stream(stream::try_unfold((pieces, Some(encoder(0))), |(mut pieces, encoder)| async move {
         let Some(mut encoder) = encoder else { return io::Result::Ok(None) };

@@ -1,6 +1,6 @@
-//! The state of one API server, and its settings.
+//! Configuration and shared state of one API server.
 //!
-//! Built at the start, shared by all requests.
+//! Both are built at startup and shared by all requests.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -17,34 +17,34 @@ use crate::encryption::Encryption;
 use crate::registry::Registry;
 use crate::terms::{PeerServer, ServiceAccountConfig};
 
-/// Everything fixed at start. Built by `cmd`.
+/// Configuration that is fixed at startup. `cmd` builds it.
 #[derive(Clone)]
 pub struct Config {
     pub server_id: u64,
     pub server_name: String,
     /// Address written into the endpoints of the `kubernetes` service.
     pub advertise: SocketAddr,
-    /// e.g. "10.96.0.0/16".
+    /// The Service CIDR, such as "10.96.0.0/16".
     pub service_cidr: String,
-    /// First address of the service range, of the `kubernetes` service.
+    /// Cluster IP of the `kubernetes` Service: the first address of the Service CIDR.
     pub kubernetes_service_ip: IpAddr,
     pub node_ports: std::ops::RangeInclusive<u16>,
-    /// Networks whose addresses Services may name as `externalIPs`. Empty: none.
+    /// CIDRs from which Services may take `externalIPs`. If empty, no external IP is allowed.
     pub external_ip_ranges: Vec<String>,
     pub cluster_domain: String,
     /// Cluster CA certificate(s), PEM: published to pods, and the trust anchor of client certificates.
     /// [`ApiServer::set_keys`](crate::ApiServer::set_keys) supersedes it, and the keys of `service_accounts`.
     pub ca_pem: String,
     pub service_accounts: ServiceAccountConfig,
-    /// Who else vouches for users.
+    /// External authenticators: OIDC issuers and the token webhook.
     pub outside: Outside,
-    /// Where it is recorded who did what.
+    /// Audit policy and backends.
     pub audit: Audit,
-    /// How objects are encrypted in the store.
+    /// Encryption at rest.
     pub encryption: Encryption,
     /// Client side of mutual TLS towards other servers (CN=system:pintle:server:NAME).
     pub peer_tls: Option<Current<rustls::ClientConfig>>,
-    /// The servers known to Raft now, this one included.
+    /// Returns the current Raft members, including this server.
     pub peers: Arc<dyn Fn() -> Vec<PeerServer> + Send + Sync>,
 }
 

@@ -1,7 +1,7 @@
-//! What the two halves of the crate ask of each other: the registry calls authentication, authorization, admission, virtual
-//! kinds and node streams only through [`Hooks`], so that each side can be tested alone.
+//! The traits through which request handling calls authentication, authorization, admission, virtual resources and node
+//! streams. All such calls go through [`Hooks`], so that each side can be tested alone.
 //!
-//! Without hooks nobody but `system:masters` is let in (I13).
+//! Without hooks, only `system:masters` is authorized (I13).
 
 use std::sync::Arc;
 
@@ -16,24 +16,24 @@ use crate::registry::DeleteOptions;
 use crate::terms::{Decision, Operation, PeerCerts, Request, RequestInfo, Response, UserInfo};
 use crate::webhook;
 
-/// A key besides the object's own that is written in the same store transaction, so that both happen or neither.
+/// An operation on another key that commits atomically with the object, in the same store transaction.
 #[derive(Clone, Debug)]
 pub enum Extra {
-    /// The key must not exist; it is created with the object. If somebody else holds it admission is asked again.
+    /// Creates the key, which must not exist. If it does, allocation runs again.
     Claim { key: Bytes, value: Bytes },
-    /// The key is deleted with the write.
+    /// Deletes the key.
     Release { key: Bytes },
-    /// The key must still be as admission saw it, at this revision; if it is not, admission is asked again.
+    /// Requires that the key is still at the revision that admission read. Otherwise allocation and charging run again.
     Unchanged { key: Bytes, revision: i64 },
-    /// The same, and the key gets a new value.
+    /// Like `Unchanged`, and also writes a new value.
     Replace { key: Bytes, revision: i64, value: Bytes },
 }
 
-/// The right to be the next to write a key that many writes of this server change, so that they wait for each other instead
-/// of losing to each other. Held until the write is done; the number is the revision of the last write made so.
+/// A lock that serializes this server's writes to a contended key, so that they queue instead of conflicting. It is
+/// held until the write ends. The value is the revision of the last write made under the lock.
 pub type Turn = tokio::sync::OwnedMutexGuard<i64>;
 
-/// One write under admission; see [`Admit`] for who may change what of it.
+/// The admission attributes of one write. [`Admit`] says which phase may change what.
 pub struct Review<'a> {
     pub operation: Operation,
     pub kind: &'a Arc<Kind>,
@@ -41,31 +41,31 @@ pub struct Review<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
     pub user: &'a UserInfo,
-    /// The new object, or the body of what is no write of an object; `Value::Null` for deletes.
+    /// The new object, or the request body if no object is written. `Value::Null` for deletes.
     pub object: Value,
     /// The stored object for updates and deletes.
     pub old: Option<Arc<Value>>,
     pub dry_run: bool,
-    /// Who says that they manage the fields of the write.
+    /// The field manager of the write.
     pub field_manager: &'a str,
-    /// How an object is to be deleted.
+    /// The options of a delete.
     pub deletion: Option<&'a DeleteOptions>,
     pub extra: Vec<Extra>,
     /// Lines for `Warning: 299` headers.
     pub warnings: Vec<String>,
-    /// How often a claim of this write has failed before.
+    /// Number of earlier attempts of this write that conflicted on an [`Extra`] key.
     pub attempt: u32,
-    /// True once somebody outside (a webhook, a policy) has changed the object: it may lack defaults now.
+    /// True once a webhook or policy has mutated the object, which must then be defaulted again.
     pub lacks_defaults: bool,
-    /// The object before anything was allocated to it, kept by the steps that allocate: they begin there again.
+    /// The object before allocation. Allocating plugins save it, so that a retry starts from the same state.
     pub unallocated: Option<Value>,
     pub turn: Option<Turn>,
-    /// What policies and webhooks have done to the object, for those that want to see it.
+    /// Mutations made by policies and webhooks, tracked for reinvocation.
     pub(crate) rounds: Option<Box<Rounds>>,
 }
 
 impl<'a> Review<'a> {
-    /// `place` is namespace, name and subresource.
+    /// `target` is namespace, name and subresource.
     pub fn new(
         operation: Operation,
         kind: &'a Arc<Kind>,
@@ -97,7 +97,7 @@ impl<'a> Review<'a> {
         }
     }
 
-    /// Tells whoever waits for the same turn of the write that was made.
+    /// Records the revision of the committed write for the next holder of the [`Turn`].
     pub fn written(&mut self, revision: i64) {
         if let Some(turn) = &mut self.turn {
             **turn = revision;
@@ -106,7 +106,8 @@ impl<'a> Review<'a> {
 }
 
 pub trait Authenticate: Send + Sync {
-    /// `None`: no credential was shown (the edge makes it anonymous). `Err`: a credential was shown and is bad (401).
+    /// Returns `None` if the request has no credentials, and is thus anonymous. Returns an error (401) if its
+    /// credentials are invalid.
     fn authenticate<'a>(
         &'a self,
         parts: &'a http::request::Parts,
@@ -118,32 +119,36 @@ pub trait Authorize: Send + Sync {
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision;
 }
 
-/// What may be changed or refused about a request, in the order of the calls. The registry prepares the object after the
-/// first, and checks whether it is well-formed after the second.
+/// The admission phases, in the order in which the registry calls them.
+///
+/// The resource's strategy prepares the object after `mutate`, and built-in validation runs after `allocate`. As
+/// upstream, validating admission thus sees the object as it will be stored. Quota is charged last, so that a rejected
+/// request uses none.
 pub trait Admit: Send + Sync {
-    /// Changes the object. Once for each object that somebody sends, and again only if it is made anew from a newer one.
+    /// Runs mutating admission. It runs once per submitted object, and again only if a conflict rebuilds the object
+    /// from a newer version.
     fn mutate<'a>(&'a self, review: &'a mut Review<'_>) -> BoxFuture<'a, Result<(), Status>>;
 
-    /// Gives the object what the server chooses, and claims it. Again if a claim is lost.
+    /// Allocates values that the server chooses, such as cluster IPs. Runs again if an allocation conflicts.
     fn allocate<'a>(&'a self, _review: &'a mut Review<'_>) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Refuses, or lets pass with lines for `Warning: 299` headers. As often as `mutate`.
+    /// Runs validating admission, as often as `mutate`. Returns the lines for `Warning: 299` headers.
     fn validate<'a>(&'a self, review: &'a Review<'_>) -> BoxFuture<'a, Result<Vec<String>, Status>>;
 
-    /// Charges what passed to whoever pays for it. Again if a claim is lost.
+    /// Charges the admitted object to its ResourceQuotas. Runs again if an [`Extra`] key conflicts.
     fn charge<'a>(&'a self, _review: &'a mut Review<'_>) -> BoxFuture<'a, Result<(), Status>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Keys to delete together with an object that goes away for good (its claims).
+    /// Returns the allocation keys to delete together with an object when it is removed from the store.
     fn released(&self, _kind: &Arc<Kind>, _object: &Value) -> Vec<Extra> {
         Vec::new()
     }
 }
 
-/// A call for a kind or subresource that is not a stored object of its own.
+/// A request for a virtual resource: a kind or subresource that is not stored as an object.
 #[derive(Clone)]
 pub struct VirtualCall {
     pub kind: Arc<Kind>,
@@ -155,19 +160,21 @@ pub struct VirtualCall {
     pub fence: Option<u64>,
 }
 
-/// SubjectAccessReview and its kin, TokenReview, TokenRequest, Binding, Eviction: a POST answered with an object.
+/// Handles POSTs to virtual resources: SubjectAccessReview and its variants, TokenReview, TokenRequest, Binding and
+/// Eviction.
 pub trait Virtual: Send + Sync {
     fn create(&self, call: VirtualCall) -> BoxFuture<'_, Result<(http::StatusCode, Value), Status>>;
 }
 
 /// Streams to nodes (log, exec, attach, portforward, proxy) and the agents' gRPC service.
 pub trait Streams: Send + Sync {
-    /// `request` extensions hold [`UserInfo`] and [`RequestInfo`]; the pod exists is not yet checked.
+    /// The extensions of `request` hold [`UserInfo`] and [`RequestInfo`]. The caller has not checked that the pod
+    /// exists.
     fn connect(&self, kind: Arc<Kind>, request: Request) -> BoxFuture<'_, Response>;
-    /// Paths that no resource answers and that are not the edge's own: `/pintle.node.v1.Node/*`, `/openid/v1/jwks`, ...
-    /// `None` gives 404.
+    /// Serves the remaining non-resource paths, such as `/pintle.node.v1.Node/*` and `/openid/v1/jwks`. `None` results
+    /// in 404.
     fn other(&self, request: Request) -> BoxFuture<'_, Option<Response>>;
-    /// Starts what runs beside requests.
+    /// Starts the background tasks.
     fn start(&self, _group: &pintle_base::task::Group) {}
 }
 

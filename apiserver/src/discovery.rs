@@ -1,7 +1,8 @@
-//! Which groups, versions and resources there are: plain and aggregated discovery, and the OpenAPI documents.
+//! API discovery, legacy and aggregated, and the OpenAPI documents.
 //!
-//! All documents follow from the kinds that are served, and from what is known of other API servers, so each has one ETag until
-//! these change, known without building it for OpenAPI. Nobody else is asked meanwhile. Aggregated discovery answers exactly the version that was asked for (W1).
+//! Every document is derived from the served kinds and from cached data of aggregated API servers, so serving one calls
+//! no other server. A document keeps its ETag until these inputs change, and the ETag of an OpenAPI document is known
+//! without building it. Aggregated discovery responds in exactly the requested version (W1).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,14 +28,14 @@ use crate::negotiate::{self, Accepted, Format, JSON, PROTOBUF};
 use crate::terms::{Body, Response};
 use crate::usage;
 
-/// Aggregated documents made so far, with their tags.
+/// Cache of the aggregated discovery documents built so far, with their ETags.
 #[derive(Default)]
 pub struct Documents {
     aggregated: Mutex<Aggregates>,
     custom: Arc<documents::Documents>,
 }
 
-/// What was made of one set of kinds and what others answer for.
+/// The documents built from one set of kinds and aggregated APIs.
 #[derive(Default)]
 struct Aggregates {
     kinds: Arc<Kinds>,
@@ -51,7 +52,7 @@ impl Documents {
     /// # Errors
     /// 404 for groups and versions that are not served, 406 if the client accepts no form of the document.
     pub(crate) async fn serve(&self, ctx: &Ctx, path: &str, call: &Call) -> Result<Response, Status> {
-        // Whoever looks here may have heard of a definition from another server.
+        // The client may have just created a CRD through another server.
         ctx.registry.newest_kinds().await?;
         let served = ctx.registry.served();
         let (kinds, others) = (&served.kinds, ctx.aggregation.offer(&ctx.cache));
@@ -146,7 +147,7 @@ impl Documents {
     }
 }
 
-/// All groups, also the one that agents answer for if nobody else does.
+/// Returns all API groups, including the built-in metrics API.
 fn groups<'a>(kinds: &'a Kinds, others: &'a Offer) -> Vec<(&'a str, Vec<&'a str>)> {
     let mut groups = others.groups(kinds);
     match groups.iter_mut().find(|(group, _)| *group == usage::GROUP) {
@@ -157,7 +158,7 @@ fn groups<'a>(kinds: &'a Kinds, others: &'a Offer) -> Vec<(&'a str, Vec<&'a str>
     groups
 }
 
-/// The address clients reach this server by, as they say.
+/// Returns the address by which the client reached this server, from the request's authority or `Host` header.
 fn host(call: &Call) -> String {
     let authority = call.parts.uri.authority().map(ToString::to_string);
     let header = || call.headers().get(http::header::HOST).and_then(|value| value.to_str().ok()).map(str::to_owned);
@@ -175,7 +176,7 @@ fn plain(accepted: Accepted, value: &Value) -> Response {
     }
 }
 
-/// The version of aggregated discovery that the client prefers to anything plain (W1): exactly the one it names.
+/// Returns the aggregated discovery version that the client prefers to legacy discovery, exactly as it names it (W1).
 fn aggregated(headers: &HeaderMap) -> Option<Aggregated> {
     let mut wishes = negotiate::clauses(headers).into_iter().filter_map(|clause| match clause.param("as") {
         "APIGroupDiscoveryList" if clause.param("g") == discovery::AGGREGATED_GROUP => {
@@ -193,10 +194,10 @@ async fn openapi_v3(call: &Call, group: &str, version: &str) -> Result<Response,
     send(call, JSON, &tag, move || openapi::v3(&group, &version)).await
 }
 
-/// What custom kinds and other servers add to the document of the second edition.
+/// Additions to the OpenAPI v2 document from CRDs and aggregated API servers.
 struct More {
     documents: Arc<documents::Documents>,
-    /// Of all that is added.
+    /// ETag over all additions.
     tag: String,
     parts: documents::Parts,
     others: Offer,
@@ -254,7 +255,7 @@ fn is_same(headers: &HeaderMap, tag: &str) -> bool {
             .any(|text| text.trim().trim_start_matches("W/").trim_matches('"') == tag)
 }
 
-/// A body with its ETag, or 304 if the client has it.
+/// Builds a response with an ETag, or 304 if the client already has this version.
 fn tagged(call: &Call, media_type: &'static str, tag: &str, body: Bytes) -> Response {
     let mut response = match is_same(call.headers(), tag) {
         true => Response::new(Body::empty()),
@@ -268,7 +269,7 @@ fn tagged(call: &Call, media_type: &'static str, tag: &str, body: Bytes) -> Resp
         headers.insert(ETAG, value);
     }
     headers.insert(VARY, HeaderValue::from_static("Accept, Accept-Encoding"));
-    // Asked for by its hash a document never changes: another version has another address.
+    // A document requested by its hash is immutable: a new version has a new URL.
     let cache = match call.query.text("hash") == tag {
         true => "public, max-age=31536000, immutable",
         false => "no-cache, private",

@@ -1,7 +1,7 @@
-//! Objects, lists, tables and watch frames in the form a client accepts.
+//! Encodes objects, lists, tables and watch events in the negotiated format.
 //!
-//! Pure. The common case, a stored object as JSON, is a copy of shared bytes; protobuf forms are made once per version
-//! and shared.
+//! This module does no I/O. In the common case, a stored object as JSON, it copies shared bytes. Protobuf encodings are
+//! made once per object version and shared.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::cache::Object;
 use crate::negotiate::{Accepted, Format, View};
 use crate::registry::{Page, is_stored_form};
 
-/// Everything that decides the form of one answer.
+/// All parameters that determine how one response is encoded.
 #[derive(Clone, Debug)]
 pub struct Form {
     pub kind: Arc<Kind>,
@@ -27,7 +27,7 @@ pub struct Form {
 }
 
 impl Form {
-    /// The tree of an object in the served version.
+    /// Returns the object converted to the served version.
     fn tree(&self, object: &Object) -> Value {
         let tree = if self.accepted.managed { object.managed_tree() } else { (*object.tree()).clone() };
         codec::from_storage(&self.kind, tree)
@@ -43,14 +43,14 @@ impl Form {
         tree
     }
 
-    /// The tree of an object, shared with other readers where it needs no conversion. Tables go without managers: no column
-    /// shows them.
+    /// Returns the decoded object, shared with other readers if it needs no conversion. Tables omit `managedFields`,
+    /// which no column shows.
     fn shared(&self, object: &Object) -> Arc<Value> {
         let bare = self.accepted.view == View::Table || !self.accepted.managed || !object.has_managers();
         if bare && is_stored_form(&self.kind) { object.tree() } else { Arc::new(self.tree(object)) }
     }
 
-    /// One object as a whole answer.
+    /// Encodes one object as a response body.
     pub fn object(&self, object: &Object) -> Bytes {
         match (self.accepted.view, self.accepted.format) {
             (View::Full, Format::Json) if !self.accepted.pretty && is_stored_form(&self.kind) => {
@@ -72,7 +72,7 @@ impl Form {
         }
     }
 
-    /// A tree of any kind (subresource bodies, virtual kinds) as a whole answer.
+    /// Encodes any value, such as a subresource or virtual resource, as a response body.
     pub fn value(&self, value: &Value) -> Bytes {
         match self.accepted.format {
             Format::Protobuf => protobuf_of(value),
@@ -96,7 +96,7 @@ impl Form {
         })
     }
 
-    /// Appends the metadata of an object as JSON, where possible without a tree in between.
+    /// Appends the object's metadata as JSON, without decoding the object if possible.
     fn write_partial(&self, object: &Object, out: &mut Vec<u8>) {
         if !is_stored_form(&self.kind) {
             let partial = self.partial_tree(&self.shared(object));
@@ -127,7 +127,7 @@ impl Form {
         }
     }
 
-    /// A page of a list as a whole answer.
+    /// Encodes one page of a list as a response body.
     pub fn list(&self, page: &Page) -> Bytes {
         match (self.accepted.view, self.accepted.format) {
             _ if self.lists_in_pieces() => self.list_piece(page, 0..page.objects.len()),
@@ -159,18 +159,19 @@ impl Form {
         json!({ "kind": kind, "apiVersion": api_version, "metadata": list_meta(page), "items": items })
     }
 
-    /// True for compact JSON of objects or their metadata: such a list can be sent before all of it is written.
+    /// Returns true for compact JSON of objects or their metadata. Such a list can be streamed while it is encoded.
     pub fn lists_in_pieces(&self) -> bool {
         self.accepted.view != View::Table && self.accepted.format == Format::Json && !self.accepted.pretty
     }
 
-    /// About how many bytes such a list of `objects` has.
+    /// Estimates the size in bytes of a streamed list of `objects`.
     pub fn list_size(&self, objects: &[Arc<Object>]) -> usize {
         let whole = self.accepted.view == View::Full;
         256 + objects.iter().map(|object| if whole { object.size() + 1 } else { 512 }).sum::<usize>()
     }
 
-    /// The objects at `places` of such a list, with its beginning before the first and its end after the last.
+    /// Encodes the items at `indices` of a streamed list. The first chunk includes the list's header, and the last one
+    /// its end.
     pub fn list_piece(&self, page: &Page, places: Range<usize>) -> Bytes {
         let (whole, objects) = (self.accepted.view == View::Full, &page.objects[places.clone()]);
         let mut out = Vec::with_capacity(self.list_size(objects));
@@ -209,7 +210,7 @@ impl Form {
         table
     }
 
-    /// One event of a watch, framed.
+    /// Appends one framed watch event.
     pub fn event(&self, change: &str, object: &Object, first: bool, out: &mut Vec<u8>) {
         match (self.accepted.view, self.accepted.format) {
             (View::Table, _) => {
@@ -235,7 +236,7 @@ impl Form {
         }
     }
 
-    /// A bookmark: an empty object of the kind at a revision.
+    /// Appends a BOOKMARK event: an empty object of the kind that carries only a revision.
     pub fn bookmark(&self, revision: i64, initial_end: bool, out: &mut Vec<u8>) {
         let mut metadata = json!({ "resourceVersion": revision.to_string(), "creationTimestamp": null });
         if initial_end {
@@ -265,7 +266,7 @@ impl Form {
         }
     }
 
-    /// The last event of a watch that failed.
+    /// Appends the ERROR event that ends a failed watch.
     pub fn error(&self, status: &pintle_api::status::Status, out: &mut Vec<u8>) {
         let value = status.to_value();
         match self.accepted.format {
@@ -300,7 +301,8 @@ fn list_meta(page: &Page) -> Value {
     Value::Object(meta)
 }
 
-/// Protobuf of a tree that says what it is; empty for what has no such form.
+/// Encodes a value that has `apiVersion` and `kind` as protobuf. The result is empty if the kind has no protobuf
+/// encoding.
 pub fn protobuf_of(value: &Value) -> Bytes {
     codec::encode_any_protobuf(value).unwrap_or_default()
 }

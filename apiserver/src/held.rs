@@ -1,5 +1,5 @@
-//! Bodies of answers that keep something until they end (a place, a count), however they end; and bodies that must end in
-//! time.
+//! Response body wrappers. One holds a guard, such as a permit or gauge, until the body ends for any reason. The other
+//! enforces a deadline.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -37,7 +37,7 @@ impl<G: Unpin> http_body::Body for Held<G> {
     }
 }
 
-/// Breaks the body of `response` off if it has not ended at `end`: who sends it may have stalled.
+/// Aborts the body of `response` if it has not ended by `end`, because its sender may have stalled.
 pub(crate) fn ends_by(end: Instant, response: Response) -> Response {
     response.map(|body| Body::new(Timed { body, end: Box::pin(clock::sleep_until(end)) }))
 }
@@ -53,7 +53,7 @@ impl http_body::Body for Timed {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         if self.end.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Some(Err(axum::Error::new("the answer did not end within the allotted time"))));
+            return Poll::Ready(Some(Err(axum::Error::new("the response did not end within the allotted time"))));
         }
         Pin::new(&mut self.body).poll_frame(cx)
     }

@@ -1,9 +1,7 @@
-//! The composition of authentication, authorization, admission, virtual kinds and node streams into [`Hooks`].
+//! Default-deny [`Hooks`].
 //!
-//! [`closed`] is what holds while nothing else is installed: certificates of `system:masters` only come in through
-//! in-process callers, everybody else is refused (I13).
-//!
-//! The real ones come from [`crate::bootstrap::hooks`].
+//! [`closed`] applies until the real hooks from [`crate::bootstrap::hooks`] are installed. It authenticates nobody and
+//! authorizes only `system:masters`, so only in-process callers get in (I13).
 
 use std::sync::Arc;
 
@@ -69,7 +67,7 @@ impl webhook::Services for Closed {
     }
 }
 
-/// Hooks that let only `system:masters` in and change nothing.
+/// Returns hooks that authorize only `system:masters` and mutate nothing.
 pub fn closed() -> Hooks {
     let closed = Arc::new(Closed);
     Hooks {

@@ -1,15 +1,25 @@
-//! The Kubernetes API server: turns HTTP requests into store transactions, and revisions into watch streams.
+//! The Kubernetes API server: turns HTTP requests into store transactions, and store revisions into watch streams.
 //!
-//! Way of a request: [`edge`] (TLS, deadlines, limits) → `authn` → [`request`] (what is asked) → `authz` → [`handlers`]
-//! → `admission` → [`registry`] → `storage` → [`encryption`] → store. Reads and watches come from [`cache`], at a stated revision.
-//! I2: only this crate and `cmd` link the store. I11: bounds are in [`limits`]. I13: default-deny.
+//! A request passes through these modules, in this order:
+//!
+//! 1. [`edge`] terminates TLS and applies connection limits.
+//! 2. [`request`] resolves method, path and query into a [`RequestInfo`].
+//! 3. [`authn`] authenticates the caller, and [`authz`] authorizes the request.
+//! 4. [`handlers`] applies API Priority and Fairness (APF) and decodes the body.
+//! 5. [`registry`] carries out the operation. For a write it calls [`admission`], mutating and then validating.
+//! 6. `storage` applies [`encryption`] at rest and commits one store transaction.
+//!
+//! Reads and watches are served from the watch [`cache`], at a stated revision.
+//!
+//! Invariants: only this crate and `cmd` link the store (I2), all bounds are in [`limits`] (I11), and access is denied
+//! by default (I13).
 
 pub mod context;
 pub mod contract;
 pub mod limits;
 pub mod terms;
 
-/// The names that other crates use most, in one place.
+/// Re-exports of the types that other crates use most.
 pub mod types {
     pub use crate::context::*;
     pub use crate::contract::*;
@@ -42,7 +52,6 @@ mod throttle;
 pub mod usage;
 pub mod watch;
 
-// The auth half of the crate.
 pub mod admission;
 pub mod authn;
 pub mod authz;

@@ -1,9 +1,8 @@
-//! What this server measures, in Prometheus text form under the names, labels and buckets that upstream's rules and
-//! dashboards read.
+//! Prometheus metrics of the API server, with the names, labels and buckets that upstream's rules and dashboards
+//! expect.
 //!
-//! What other parts of the process measure (work queues, the scheduler) they keep in Prometheus' registry of the process,
-//! which is told along. Bounded: label values come from the kinds table, the APIServices there are, fixed words and
-//! status codes.
+//! Other components, such as work queues and the scheduler, use the process's default registry, which is exported too.
+//! Cardinality is bounded: label values are known kinds, existing APIServices, fixed strings and status codes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ const DURATIONS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
     45.0, 60.0,
 ];
-/// Labels of everything that counts requests.
+/// Labels common to all request metrics.
 const REQUEST: [&str; 7] = ["verb", "group", "version", "resource", "subresource", "scope", "component"];
 const APPLY: &str = "application/apply-patch+yaml";
 const COMPONENT: &str = "apiserver";
@@ -36,7 +35,7 @@ pub struct Metrics {
     registry: Registry,
     requests: IntCounterVec,
     durations: HistogramVec,
-    /// Without time spent waiting for others than this server: of such there is none.
+    /// Request durations for the SLI. Upstream excludes time spent waiting for others; here nothing is subtracted.
     sli_durations: HistogramVec,
     sizes: HistogramVec,
     terminations: IntCounterVec,
@@ -45,7 +44,7 @@ pub struct Metrics {
     objects: IntGaugeVec,
     unavailable: IntGaugeVec,
     cache_revision: IntGauge,
-    /// Of `/metrics/slis`.
+    /// Registry for `/metrics/slis`.
     slis: Registry,
     healthy: IntGaugeVec,
     checks: IntCounterVec,
@@ -128,7 +127,7 @@ fn verb(info: &RequestInfo, subresource: &str, method: &Method, headers: &Header
     }
 }
 
-/// Adds a collector whose name and labels are written here, and so are good.
+/// Registers a collector. Its name and labels are constants of this file, so registration cannot fail.
 fn registered<T: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<T>) -> T {
     let collector = made.expect("names and labels are valid");
     registry.register(Box::new(collector.clone())).expect("every name is there once");
@@ -148,7 +147,7 @@ impl Default for Metrics {
             registered(&registry, HistogramVec::new(options, labels))
         };
         let build =
-            gauges("kubernetes_build_info", "What is served and by which build.", &["major", "minor", "git_version"]);
+            gauges("kubernetes_build_info", "Kubernetes version and build of the server.", &["major", "minor", "git_version"]);
         build.with_label_values(&["1", "36", health::GIT_VERSION]).set(1);
         let revision = IntGauge::new("pintle_watch_cache_revision", "Revision of the watch cache.");
         let sizes = exponential_buckets(1000.0, 10.0, 7).expect("growing");
@@ -159,28 +158,28 @@ impl Default for Metrics {
         Self {
             requests: counters(
                 "apiserver_request_total",
-                "Requests by what they asked for and how they ended.",
+                "Requests by verb, resource and status code.",
                 &with(&["dry_run", "code"]),
             ),
             durations: histograms(
                 "apiserver_request_duration_seconds",
-                "Time to the answer, of streams to its beginning.",
+                "Response latency; for streams, until the response starts.",
                 &with(&["dry_run"]),
                 &DURATIONS,
             ),
             sli_durations: histograms(
                 "apiserver_request_sli_duration_seconds",
-                "Time to the answer without that of webhooks.",
+                "Response latency for the API call latency SLI.",
                 &REQUEST,
                 &DURATIONS[2..],
             ),
-            sizes: histograms("apiserver_response_sizes", "Bytes of the answers to reads.", &REQUEST, &sizes),
+            sizes: histograms("apiserver_response_sizes", "Response size of read requests, in bytes.", &REQUEST, &sizes),
             terminations: counters(
                 "apiserver_request_terminations_total",
-                "Requests that the server gave up to protect itself.",
+                "Requests that the server terminated to protect itself.",
                 &with(&["code"]),
             ),
-            running: gauges("apiserver_current_inflight_requests", "Requests in work.", &["request_kind"]),
+            running: gauges("apiserver_current_inflight_requests", "Requests in flight.", &["request_kind"]),
             long: gauges("apiserver_longrunning_requests", "Watches and streams that are open.", &REQUEST),
             objects: gauges("apiserver_storage_objects", "Objects per resource.", &["resource"]),
             unavailable: gauges(
@@ -192,14 +191,14 @@ impl Default for Metrics {
             healthy: registered(
                 &slis,
                 IntGaugeVec::new(
-                    Opts::new("kubernetes_healthcheck", "Whether a check passed when it was last made."),
+                    Opts::new("kubernetes_healthcheck", "Result of the last health check."),
                     &["name", "type"],
                 ),
             ),
             checks: registered(
                 &slis,
                 IntCounterVec::new(
-                    Opts::new("kubernetes_healthchecks_total", "Checks made."),
+                    Opts::new("kubernetes_healthchecks_total", "Health checks by result."),
                     &["name", "type", "status"],
                 ),
             ),
@@ -236,14 +235,14 @@ impl Metrics {
         {
             self.sizes.with_label_values(&labels).observe(bytes as f64);
         }
-        // An eviction that must wait is an answer like others.
+        // A 429 for an eviction is a normal response, not a terminated request.
         let gave_up = matches!(code, StatusCode::TOO_MANY_REQUESTS | StatusCode::GATEWAY_TIMEOUT);
         if gave_up && seen.subresource != "eviction" {
             self.terminations.with_label_values(&[&labels[..], &[code.as_str()]].concat()).inc();
         }
     }
 
-    /// Notes how a check of `/healthz` and its kin ended.
+    /// Records the result of one health check.
     pub fn checked(&self, name: &str, probe: &str, passed: bool) {
         self.healthy.with_label_values(&[name, probe]).set(passed.into());
         self.checks.with_label_values(&[name, probe, if passed { "success" } else { "error" }]).inc();

@@ -1,7 +1,8 @@
-//! Paths of the API's port that another part of the program answers, such as the page.
+//! Paths on the API server's port that another component serves, such as the dashboard.
 //!
-//! A mount is called after authentication, with the [`UserInfo`](crate::UserInfo) in the request's extensions. Always holds: no rule of RBAC is asked for
-//! the path itself, so a mount asks [`ApiServer::allows`](crate::ApiServer::allows) before it shows anything, or calls the API as that user.
+//! A mount is called after authentication, with the [`UserInfo`](crate::UserInfo) in the request's extensions. RBAC is
+//! not checked for the path itself, so a mount must call [`ApiServer::allows`](crate::ApiServer::allows) before it
+//! shows anything, or call the API as that user.
 
 use std::sync::Arc;
 
@@ -10,17 +11,17 @@ use parking_lot::RwLock;
 
 use crate::terms::{Request, RequestInfo, Response};
 
-/// Who reaches a mount.
+/// The authentication that a mount requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Nobody is asked who they are: for files that hold nothing of the cluster.
+    /// No authentication. For static files that contain no cluster data.
     Anybody,
     Authenticated,
 }
 
 #[derive(Clone)]
 pub struct Mount {
-    /// This path and all below it, such as `/ui`.
+    /// The path prefix, such as `/ui`.
     pub path: &'static str,
     pub access: Access,
     pub serve: Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
@@ -34,7 +35,7 @@ impl Mounts {
         self.0.write().push(mount);
     }
 
-    /// Mounts may hold the server, which would then never be dropped.
+    /// Breaks the reference cycle: a mount may hold the server, which would then never be dropped.
     pub(crate) fn clear(&self) {
         self.0.write().clear();
     }

@@ -1,7 +1,8 @@
-//! Content negotiation: which form an answer takes, from the whole Accept list, and which form a body has.
+//! Content negotiation: picks the response format from the whole `Accept` header, and the body format from
+//! `Content-Type`.
 //!
-//! Pure but for building responses. Always holds: a clause that names a view or version we do not serve is passed over,
-//! never answered with something else (W1, W2); nothing acceptable is 406.
+//! A clause that names an unsupported view or version is skipped, never served with a substitute (W1, W2). If no clause
+//! is acceptable, the response is 406.
 
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, RETRY_AFTER};
@@ -15,7 +16,7 @@ use crate::terms::{Body, Response};
 pub const JSON: &str = "application/json";
 pub const YAML: &str = "application/yaml";
 pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// What bodies of requests and answers may be.
+/// Supported media types of request and response bodies.
 pub const MEDIA_TYPES: [&str; 3] = [JSON, YAML, PROTOBUF];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ impl Format {
     }
 }
 
-/// What is shown of an object.
+/// The representation of an object that the client requested with `as=`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
     Full,
@@ -44,7 +45,7 @@ pub enum View {
     Partial,
 }
 
-/// Header of requests whose answers need no `metadata.managedFields`: those of this cluster's own parts.
+/// Request header with which the cluster's own components ask for responses without `metadata.managedFields`.
 pub const WITHOUT_MANAGERS: &str = "pintle-without-managers";
 
 /// One clause of an Accept header.
@@ -110,7 +111,7 @@ pub fn clauses(headers: &HeaderMap) -> Vec<Clause> {
     clauses
 }
 
-/// The form of an answer.
+/// The negotiated format of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Accepted {
     pub format: Format,
@@ -118,7 +119,7 @@ pub struct Accepted {
     /// Version of meta.k8s.io that a table or partial object is labelled with.
     pub meta_version: &'static str,
     pub pretty: bool,
-    /// Objects show who manages their fields.
+    /// Whether objects include `metadata.managedFields`.
     pub managed: bool,
 }
 
@@ -140,10 +141,10 @@ impl Accepted {
         Self::among(headers, pretty, &[View::Full, View::Table, View::Partial], false)
     }
 
-    /// For what has no columns: reviews, bindings, tokens.
+    /// Negotiates for resources without table columns: reviews, bindings and tokens.
     ///
     /// # Errors
-    /// 406 if no clause can be served, also if all ask for a table.
+    /// 406 if no clause can be served, including when all of them ask for a table.
     pub fn without_table(headers: &HeaderMap, pretty: bool) -> Result<Self, Status> {
         Self::among(headers, pretty, &[View::Full, View::Partial], true)
     }
@@ -221,8 +222,8 @@ fn with_headers(mut response: Response, status: &Status) -> Response {
     response
 }
 
-/// Adds `Warning: 299` headers, each line once. Lines that no header can carry are cleaned; if they are too many together,
-/// each is cut.
+/// Adds one `Warning: 299` header per distinct line, without control characters. If the lines are too long in total,
+/// each is truncated.
 pub fn add_warnings<'a>(response: &mut Response, warnings: impl IntoIterator<Item = &'a String>) {
     let mut lines: Vec<String> = Vec::new();
     for warning in warnings {

@@ -1,8 +1,8 @@
-//! What a request asks for: path, method and query become a [`RequestInfo`].
+//! Resolves method, path and query into a [`RequestInfo`], like upstream's `RequestInfoFactory`.
 //!
-//! Pure. Sits between the edge and authorization; whatever authorization sees is exactly what handlers act on.
-//! Always holds: no segment of a resolved path is empty (but for one trailing slash), `.`, `..`, or holds `/` or NUL. Only
-//! what follows the subresource `proxy` is left as it came.
+//! This runs before authentication, and authorization and the handlers use the same result. No segment of a resolved
+//! path is empty (except for one trailing slash), is `.` or `..`, or contains `/` or NUL. Only the part after the
+//! `proxy` subresource is left unchanged.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Query {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    /// The value, with absent and empty alike.
+    /// Returns the value, or an empty string if the parameter is absent.
     pub fn text(&self, name: &str) -> &str {
         self.get(name).unwrap_or("")
     }
@@ -53,10 +53,10 @@ impl Query {
         self.get(name).is_some_and(|value| !matches!(value, "false" | "0" | "False" | "FALSE" | "f" | "F"))
     }
 
-    /// How long the client waits for an answer; `None` if it does not say, or says no time at all.
+    /// Returns the `timeout` parameter; `None` if it is absent or not positive.
     ///
     /// # Errors
-    /// 400 if `timeout` is no duration.
+    /// 400 if it is not a duration.
     pub fn timeout(&self) -> Result<Option<Duration>, Status> {
         let text = self.text("timeout");
         if text.is_empty() {
@@ -133,7 +133,8 @@ fn segments(path: &str) -> Result<Vec<String>, Status> {
     Ok(out)
 }
 
-/// Where the subresource `proxy` ends in `path`, if that is what it asks for. The rest belongs to the server behind it.
+/// Returns the offset in `path` at which the `proxy` subresource ends, if it is a proxy path. The rest belongs to the
+/// backend.
 pub(crate) fn proxied(path: &str) -> Option<usize> {
     let mut segments = path.split('/').skip(1);
     let is_core = segments.next() == Some("api") && segments.next() == Some("v1");
@@ -208,7 +209,8 @@ fn verb(method: &Method) -> &'static str {
     }
 }
 
-/// A request that names no object is about the collection; `metadata.name` in its field selector names one again.
+/// Adjusts the verb of a request for a collection. A list or watch with a `metadata.name` field selector gets that
+/// name.
 fn collection_verb(kinds: &Kinds, info: &mut RequestInfo, query: &Query, legacy_watch: bool) {
     if legacy_watch && info.verb == "get" {
         info.verb = "watch".to_owned();
@@ -230,8 +232,8 @@ fn collection_verb(kinds: &Kinds, info: &mut RequestInfo, query: &Query, legacy_
     }
 }
 
-/// The name that the field selector pins down. Read by the parser that the list will use: what is authorised is what is
-/// selected. The deletion of a collection is never about one name, as upstream has it.
+/// Returns the name that the field selector requires. It uses the same parser as the list, so that authorization and
+/// selection agree. As upstream, a deletecollection never gets a name.
 fn selected_name(kinds: &Kinds, info: &RequestInfo) -> Option<String> {
     let kind = kinds.by_resource(&info.api_group, &info.version, &info.resource)?;
     let fields = Fields::parse(kind, &info.field_selector).ok()?;

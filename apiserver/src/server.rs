@@ -1,4 +1,4 @@
-//! The API server as one value: made from a store, started in a task group, served over TLS or called in-process.
+//! [`ApiServer`]: built on a store, started in a task group, and served over TLS or called in-process.
 
 use std::convert::Infallible;
 use std::io;
@@ -37,7 +37,7 @@ use crate::{bootstrap, discovery, edge, limits, usage};
 pub struct ApiServer {
     handler: Arc<Handler>,
     ca_pem: Arc<ArcSwap<String>>,
-    /// `None` with other hooks.
+    /// `None` if the server was built with custom hooks.
     issuer: Option<Arc<Issuer>>,
 }
 
@@ -54,7 +54,7 @@ impl ApiServer {
         Ok(server)
     }
 
-    /// A server with other hooks, for tests of the parts below them.
+    /// Creates a server with custom hooks, for tests of the layers below them.
     pub fn with_hooks(config: Config, store: Store, hooks: Hooks) -> Self {
         let server = Self::bare(config, store);
         server.handler.ctx.registry.install(hooks);
@@ -80,7 +80,7 @@ impl ApiServer {
         Self { handler: Arc::new(handler), ca_pem, issuer: None }
     }
 
-    /// Starts what runs beside requests: the watch cache, the reconcilers of the auth half, and what learns of other API
+    /// Starts the background tasks: the watch cache, the bootstrap controllers and the discovery of aggregated API
     /// servers.
     pub fn start(&self, group: &Group) {
         self.start_cache(group);
@@ -125,7 +125,7 @@ impl ApiServer {
         edge::serve(Arc::clone(&self.handler), listener, tls, self.handler.stop.clone()).await
     }
 
-    /// Like [`ApiServer::serve`], with less patience.
+    /// Like [`ApiServer::serve`], with custom timeouts.
     #[cfg(test)]
     pub(crate) async fn serve_within(
         &self,
@@ -142,7 +142,7 @@ impl ApiServer {
         Local { handler: Arc::clone(&self.handler), user }
     }
 
-    /// Has `mount` answer its paths until the server stops.
+    /// Serves `mount` at its path until the server stops.
     pub fn mount(&self, mount: Mount) {
         self.handler.mounts.add(mount);
         if self.handler.stop.is_cancelled() {
@@ -162,23 +162,24 @@ impl ApiServer {
         asked.is_ok_and(|info| ctx.hooks().authz.authorize(user, &info) == Decision::Allow)
     }
 
-    /// A way to read from agents and servers again and again.
+    /// Returns a client for repeatedly collecting data from agents and peer servers.
     pub fn collector(&self) -> Collector {
         Collector::new(Arc::clone(&self.handler))
     }
 
-    /// Users who have lately shown a client certificate that is near its end, with that end in seconds since 1970.
+    /// Returns the users who recently presented a client certificate that expires soon, with its expiry in Unix
+    /// seconds.
     pub fn expiring_certificates(&self) -> Vec<(String, i64)> {
         self.handler.expiring.at(clock::unix_seconds())
     }
 
-    /// The shared state, for what `cmd` wires beside the server.
+    /// Returns the shared state, for the components that `cmd` runs next to the server.
     pub fn ctx(&self) -> &Arc<Ctx> {
         &self.handler.ctx
     }
 }
 
-/// An in-process client's side of the server. Authorization and admission apply as to everybody.
+/// The service that in-process clients call. Authorization and admission apply as for any other client.
 #[derive(Clone)]
 pub struct Local {
     handler: Arc<Handler>,

@@ -1,7 +1,7 @@
-//! Configuration files in Kubernetes' form: one document of a known version and kind, in YAML or JSON.
+//! Reads configuration files in Kubernetes' format: one YAML or JSON document of a known version and kind.
 //!
-//! Always holds: a field that nobody knows is an error; no message repeats a value, for it may be a secret. What a file says stays
-//! in force until it says something better ([`Followed`]).
+//! An unknown field is an error. Error messages never repeat a value, which may be a secret. A reloaded file replaces
+//! the active configuration only if it is valid ([`Reloader`]).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-/// Between two looks at a file that may change. Upstream's.
+/// Poll interval of a reloadable file. Upstream's value.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Why a file cannot be used.
+/// An error in reading or validating a configuration file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error("read {}", path.display())]
@@ -31,11 +31,11 @@ pub enum FileError {
     Content { path: PathBuf, why: String },
 }
 
-/// Tells contents apart without keeping them.
+/// A hash of a file's content, to detect changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint([u8; 32]);
 
-/// A file as it was read.
+/// A file's path and content.
 pub(crate) struct Text {
     path: PathBuf,
     text: String,
@@ -54,12 +54,12 @@ impl Text {
         Fingerprint(Sha256::digest(self.text.as_bytes()).into())
     }
 
-    /// The document, if it is a `kind` of one of `versions`.
+    /// Parses the document, which must be a `kind` in one of `versions`.
     pub fn document<T: DeserializeOwned>(&self, kind: &str, versions: &[&str]) -> Result<T, FileError> {
         parse(&self.text, kind, versions).map_err(|why| self.refuse(why))
     }
 
-    /// Whatever is in the file.
+    /// Parses the file as untyped YAML.
     pub fn value(&self) -> Result<Value, FileError> {
         value(&self.text).map_err(|why| self.refuse(why))
     }
@@ -68,7 +68,7 @@ impl Text {
         self.text
     }
 
-    /// An error about what the file says.
+    /// Builds an error about the file's content.
     pub fn refuse(&self, why: impl fmt::Display) -> FileError {
         FileError::Content { path: self.path.clone(), why: why.to_string() }
     }
@@ -98,7 +98,7 @@ pub(crate) fn parse<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&st
     serde_json::from_value(document).map_err(|error| without_values(&error.to_string()))
 }
 
-/// To Go, `null` is what is not there.
+/// Removes nulls, which Go treats as absent.
 pub(crate) fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(members) => {
@@ -110,7 +110,7 @@ pub(crate) fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// Serde repeats a text that is not what it should be.
+/// Removes the offending string from a serde error, because it may be a secret.
 fn without_values(message: &str) -> String {
     match (message.find("string \""), message.rfind("\", expected")) {
         (Some(from), Some(to)) if from < to => format!("{}a text{}", &message[..from], &message[to + 1..]),
@@ -118,10 +118,10 @@ fn without_values(message: &str) -> String {
     }
 }
 
-/// A file that may be written anew while it is in force.
+/// Polls a configuration file for changes.
 pub(crate) struct Followed {
     path: PathBuf,
-    /// What the file holds, for the log.
+    /// The kind of configuration, for log messages.
     what: &'static str,
     in_force: Fingerprint,
 }
@@ -131,7 +131,7 @@ impl Followed {
         Self { path: text.path.clone(), what, in_force: text.fingerprint() }
     }
 
-    /// Waits for a content that is not in force. One that could not be taken comes again.
+    /// Waits until the file differs from the active configuration. Content that was rejected is returned again.
     pub async fn changed(&self) -> Text {
         loop {
             clock::sleep(LOOK).await;
@@ -143,12 +143,12 @@ impl Followed {
         }
     }
 
-    /// Remembers, and logs, whether a content was taken.
+    /// Records and logs whether new content was applied.
     pub fn taken(&mut self, text: &Text, taken: Result<(), FileError>) {
         match taken {
             Ok(()) => {
                 self.in_force = text.fingerprint();
-                tracing::info!(file = %self.path.display(), "new {} in force", self.what);
+                tracing::info!(file = %self.path.display(), "reloaded the {}", self.what);
             }
             Err(error) => self.complain(&error),
         }
@@ -156,14 +156,14 @@ impl Followed {
 
     fn complain(&self, error: &FileError) {
         let error = pintle_base::error::Chain(error);
-        tracing::error!(%error, "new {} cannot be used, the one before stays in force", self.what);
+        tracing::error!(%error, "reloading the {} failed, keeping the previous one", self.what);
     }
 }
 
 /// A duration as Go writes it: `3s`, `1m30s`.
 pub(crate) fn duration<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Duration>, D::Error> {
     let nanos = parse_duration(&String::deserialize(reader)?).map_err(D::Error::custom)?;
-    // None is shorter than none.
+    // A negative duration counts as zero.
     Ok(Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))))
 }
 

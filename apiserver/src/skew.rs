@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 const AGENT_SKEW: RangeInclusive<i64> = -2..=1;
 const SERVER_SKEW: RangeInclusive<i64> = -1..=1;
 
-/// Why servers of version `server` do not accept an agent of version `agent`.
+/// Returns the error if servers of version `server` reject an agent of version `agent`.
 pub fn agent_conflict(agent: &str, server: &str) -> Option<String> {
     let distance = distance(agent, server).filter(|distance| !AGENT_SKEW.contains(distance))?;
     Some(match distance < 0 {
@@ -22,8 +22,8 @@ pub fn servers_agree(one: &str, other: &str) -> bool {
     distance(one, other).is_none_or(|distance| SERVER_SKEW.contains(&distance))
 }
 
-/// How many minor versions `version` is ahead of `base`; `None` if one of them is no version. The last minor version of
-/// a major version is not known to its predecessors, so the next major version counts as one step.
+/// Returns how many minor versions `version` is ahead of `base`; `None` if either does not parse. A release cannot know
+/// the last minor version of its major version, so the next major version counts as one step.
 fn distance(version: &str, base: &str) -> Option<i64> {
     let parse = |text: &str| {
         let mut numbers = text.split('.').map(|number| number.parse::<u32>().ok().map(i64::from));

@@ -1,9 +1,8 @@
-//! Object writes as store transactions: one compare on the object's mod_revision, the claimed and released keys beside
-//! it, and the writer's fence.
+//! Turns object writes into store transactions: a compare on the object's mod_revision, the [`Extra`] keys, and the
+//! writer's fencing term.
 //!
-//! I2: the only module of the crate, with `cache::feed`, that talks to the store about objects.
-//! Always holds: a refused transaction wrote nothing and says why; "outcome unknown" is an error of its own, never retried
-//! here.
+//! Only this module and `cache::feed` talk to the store about objects (I2). A rejected transaction has written nothing
+//! and reports why. An unknown outcome is a separate error, and is never retried here.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,13 +20,13 @@ use crate::contract::Extra;
 use crate::encryption::{Encryption, Sealed};
 use crate::limits;
 
-/// Why a conditional write did not happen. Nothing was written.
+/// The reason why a conditional write did not succeed.
 pub enum Refused {
-    /// The object is not at the expected revision: what is stored now, if anything.
+    /// The object is not at the expected revision. Holds the current value, if any. Nothing was written.
     Changed(Option<KeyValue>),
-    /// A claimed key belongs to another object.
+    /// The compare on an [`Extra`] key failed. Nothing was written.
     Claimed,
-    /// It could not be tried, or nobody knows what became of it.
+    /// The write could not be attempted, or its outcome is unknown.
     Failed(Box<Status>),
 }
 
@@ -56,7 +55,8 @@ struct SharedLease {
     objects: u32,
 }
 
-/// One conditional write. `expected` is the mod_revision that must hold, 0 for "absent"; `value` `None` deletes.
+/// One conditional write. `expected` is the required mod_revision, or 0 for absent. A `value` of `None` deletes the
+/// key.
 pub struct Write<'a> {
     pub key: Bytes,
     pub expected: i64,
@@ -80,6 +80,7 @@ impl Storage {
         }
         let current = found(response);
         let at = current.as_ref().map_or(0, |kv| kv.mod_revision);
+        // If the object's own compare held, the one that failed was on an `Extra` key.
         if at == write.expected { Err(Refused::Claimed) } else { Err(Refused::Changed(current)) }
     }
 
@@ -89,7 +90,8 @@ impl Storage {
         Ok(response.kvs.into_iter().next())
     }
 
-    /// A lease for an object that lives [`limits::EVENT_TTL`], shared with those written about the same time.
+    /// Returns a store lease that expires an Event after [`limits::EVENT_TTL`]. Events written at about the same time
+    /// share it.
     pub async fn event_lease(&self) -> Result<i64, StoreError> {
         let now = clock::now();
         {
@@ -128,7 +130,7 @@ fn transaction(write: &Write<'_>, encryption: &Encryption) -> Result<TxnRequest,
         match extra {
             Extra::Claim { key, value } => {
                 request.compare.push(at_revision(key.clone(), 0));
-                // Some claims are objects.
+                // Some allocation keys are API objects, such as IPAddresses, and may need encryption.
                 request.success.push(put(key.clone(), encryption.seal(key, value.clone())?, 0));
             }
             Extra::Release { key } => request.success.push(delete(key.clone())),
@@ -174,8 +176,7 @@ fn found(response: TxnResponse) -> Option<KeyValue> {
     }
 }
 
-/// The one place where store errors become what API clients see. A write that may have happened is a 504, never a
-/// code that invites a retry.
+/// Maps store errors to API errors. A write that may have committed is a 504, never a code that invites a retry.
 pub fn status_of(error: &StoreError) -> Status {
     match error {
         StoreError::Fenced { .. } => Status {

@@ -1,12 +1,13 @@
-//! Plain data that every part of the API server shares: who asks, and what is asked. Imports nothing of this crate.
+//! Plain types shared by the whole API server: the user and the request attributes. This module imports nothing from
+//! the crate.
 //!
-//! The edge builds [`UserInfo`] and [`RequestInfo`]; authorization, admission and the registry act on them.
+//! The handler chain builds [`UserInfo`] and [`RequestInfo`]; authorization, admission and the registry use them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The body of every request and answer on the server side.
+/// The body type of server-side requests and responses.
 pub type Body = axum::body::Body;
 pub type Request = http::Request<Body>;
 pub type Response = http::Response<Body>;
@@ -15,10 +16,10 @@ pub const MASTERS: &str = "system:masters";
 pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 pub const ANONYMOUS: &str = "system:anonymous";
-/// Group of the servers' own certificates; they speak for users they have authenticated.
+/// The group in the servers' own certificates. They may act on behalf of users that they have authenticated.
 pub const SERVERS: &str = "system:pintle:servers";
 
-/// An identity that has been proven, or `system:anonymous`. In a request's extensions after authentication.
+/// An authenticated user, or `system:anonymous`. It is in a request's extensions after authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserInfo {
     pub name: String,
@@ -47,7 +48,7 @@ impl UserInfo {
 pub struct PeerCerts {
     /// DER, leaf first; the client holds the leaf's key.
     pub chain: Arc<[rustls_pki_types::CertificateDer<'static>]>,
-    /// Whether the chain leads to the cluster's authority. Otherwise it identifies nobody.
+    /// True if the chain leads to the cluster's CA. Otherwise it authenticates nobody.
     pub trusted: bool,
 }
 
@@ -55,7 +56,7 @@ pub struct PeerCerts {
 #[derive(Clone, Copy, Debug)]
 pub struct PeerAddr(pub SocketAddr);
 
-/// What a request asks for, as authorization and admission see it. In a request's extensions.
+/// The attributes of a request, as authorization and admission see them. It is in the request's extensions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestInfo {
     /// Kubernetes verb (`get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`); for

@@ -1,6 +1,7 @@
-//! Who may approve and sign certificate requests, and for whom: the verbs `approve` and `sign` on the signer.
+//! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: approving or signing a CSR requires the
+//! verb `approve` or `sign` on its signer, and some subjects are forbidden.
 //!
-//! Always holds: nobody becomes a server of the cluster by a certificate that was asked for here, whoever approves it.
+//! Invariant: no CSR yields a server identity of this cluster, whoever approves it.
 
 use pintle_api::status::{FieldError, Path, Status};
 use rustls_pki_types::CertificateSigningRequestDer;
@@ -38,7 +39,7 @@ fn changed(review: &Review<'_>, pointer: &str) -> bool {
     review.old.as_deref().and_then(|old| old.pointer(pointer)) != review.object.pointer(pointer)
 }
 
-/// The verb on this signer, or on all signers of its domain.
+/// Requires `verb` on this signer, or on all signers of its domain.
 fn permit(chain: &Chain, review: &Review<'_>, verb: &'static str, signer: &str) -> Result<(), Status> {
     let domain = format!("{}/*", signer.split('/').next().unwrap_or(""));
     let allowed = [signer, domain.as_str()].into_iter().any(|name| {
@@ -51,8 +52,8 @@ fn permit(chain: &Chain, review: &Review<'_>, verb: &'static str, signer: &str) 
     Err(forbidden(review, &format!("user not permitted to {verb} requests with signerName {signer:?}")))
 }
 
-/// A client certificate for `system:masters` cannot be asked for: it could never be taken back. Servers speak for
-/// everybody, so nobody signs for them but who sets up the cluster.
+/// Rejects a client certificate for `system:masters`, whose access could never be withdrawn. Also rejects server
+/// identities: servers can act as any user, so only cluster setup issues their certificates.
 fn check_subject(review: &Review<'_>, signer: &str) -> Result<(), Status> {
     let Some(subject) = subject(text(&review.object, "/spec/request")) else {
         let path = Path::new("spec").child("request");
@@ -78,7 +79,7 @@ struct Subject {
     names: Vec<String>,
 }
 
-/// Whom a request is for. `None` if it cannot be read, or could be read in two ways.
+/// Parses the subject of a CSR. Returns `None` if it is invalid or ambiguous.
 fn subject(request: &str) -> Option<Subject> {
     use base64::Engine as _;
     let pem = base64::engine::general_purpose::STANDARD.decode(request).ok()?;

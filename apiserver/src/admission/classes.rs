@@ -1,5 +1,5 @@
-//! DefaultStorageClass, DefaultIngressClass and StorageObjectInUseProtection: what claims, Ingresses and volumes get when they
-//! are made.
+//! DefaultStorageClass, DefaultIngressClass and StorageObjectInUseProtection: default classes and protection finalizers
+//! for new PVCs, Ingresses and volumes.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const STORAGE_DEFAULT: &[&str] =
     &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 const INGRESS_DEFAULT: &[&str] = &["ingressclass.kubernetes.io/is-default-class"];
 
-/// The newest class that says it is the default.
+/// Returns the newest class that is marked as the default.
 fn default_class(chain: &Chain, classes: Res, annotations: &[&str]) -> Option<Arc<Value>> {
     let is_default = |class: &Arc<Value>| annotations.iter().any(|key| Meta::of(class).annotation(key) == Some("true"));
     let age = |class: &Arc<Value>| {
@@ -25,7 +25,7 @@ fn default_class(chain: &Chain, classes: Res, annotations: &[&str]) -> Option<Ar
     chain.live.list(classes, None).into_iter().filter(is_default).min_by_key(age)
 }
 
-/// Names the default class in `field` of the spec, unless the object names one, there or in an annotation.
+/// Sets `field` of the spec to the default class, unless the object names a class there or in the legacy annotation.
 fn complete(chain: &Chain, review: &mut Review<'_>, field: &str, old_way: &str, classes: Res, annotations: &[&str]) {
     let named = review.object.get("spec").and_then(|spec| spec.get(field)).is_some_and(|class| !class.is_null());
     if !review.subresource.is_empty() || named || Meta::of(&review.object).annotation(old_way).is_some() {
@@ -50,7 +50,7 @@ pub(super) fn complete_ingress(chain: &Chain, review: &mut Review<'_>) -> Result
     Ok(())
 }
 
-/// What is in use stays until its controller takes the finalizer away.
+/// Adds the protection finalizer, which a controller removes once the object is no longer in use.
 pub(super) fn protect(_: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     let finalizer = match review.kind.resource() {
         "persistentvolumes" => "kubernetes.io/pv-protection",

@@ -1,5 +1,5 @@
-//! What steps make of objects of the cluster so that requests are quick to hold against it: made anew only when one of the
-//! objects has changed.
+//! Caches a value derived from cluster objects, such as compiled webhooks or policies, and rebuilds it only when one of
+//! them changes.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use parking_lot::Mutex;
 
 use crate::authz::live::{Live, Res};
 
-/// Something made of all objects of some kinds.
+/// A value derived from all objects of some kinds.
 pub(super) struct Derived<T, const N: usize> {
     of: [Res; N],
-    /// With the versions of the cache it was made from.
+    /// The value, with the cache versions that it was built from.
     held: ArcSwap<(Option<[u64; N]>, Arc<T>)>,
     making: Mutex<()>,
 }
@@ -21,8 +21,8 @@ impl<T: Default, const N: usize> Derived<T, N> {
         Self { of, held: ArcSwap::from_pointee((None, Arc::default())), making: Mutex::new(()) }
     }
 
-    /// What `make` makes of the objects as they are; it is given what was made last. Only one caller does so at a time: others
-    /// meanwhile get the last one.
+    /// Returns the value, rebuilding it with `make` if the objects have changed. `make` gets the previous value. One
+    /// caller rebuilds at a time; the others get the previous value meanwhile.
     pub fn get(&self, live: &dyn Live, make: impl FnOnce(&T) -> T) -> Arc<T> {
         let now = Some(self.of.map(|res| live.version(res)));
         let held = self.held.load();

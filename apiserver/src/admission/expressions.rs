@@ -1,4 +1,4 @@
-//! Expressions about a request: how they are compiled, what they see, how they ask for permissions.
+//! CEL expressions in admission: their compilation, their variables, and the `authorizer` library.
 
 use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
@@ -21,33 +21,33 @@ use crate::authz::rules::Action;
 use crate::contract::Review;
 use crate::terms::UserInfo;
 
-/// What match conditions of webhooks may name.
+/// The CEL environment of webhook `matchConditions`.
 pub(super) static OF_WEBHOOKS: LazyLock<Environment> =
     LazyLock::new(|| Environment::admission(AdmissionVariables { authorizer: true, ..AdmissionVariables::default() }));
 
-/// The type of what says yes or no.
+/// The result type of conditions and validations.
 pub(super) const BOOL: &[&str] = &["bool"];
 /// Longest name of a type in an error.
 const TYPE_CHARACTERS: usize = 1024;
 pub(super) const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// An expression, and what became of its text.
+/// A CEL expression with the result of its compilation.
 pub(super) struct Expression {
     pub text: String,
-    /// The error says why it cannot be used, in upstream's words.
+    /// The compiled program, or upstream's compilation error.
     pub program: Result<Program, String>,
 }
 
-/// Why an expression has no value.
+/// An evaluation failure.
 pub(super) enum Fault {
-    /// There is no budget left for it, nor for any other.
+    /// The cost budget is exhausted, for this expression and all later ones.
     OutOfBudget,
     Failed(String),
 }
 
 impl Expression {
-    /// Compiles a text that must give a value of one of `types`.
+    /// Compiles an expression whose result must have one of `types`.
     pub fn new(environment: &Environment, text: &str, types: &[&str]) -> Self {
         let program = environment.compile(text).map_err(|error| error.to_string()).and_then(|program| {
             let found = program.result_type().declared_name();
@@ -63,7 +63,7 @@ impl Expression {
         Self { text: text.to_owned(), program }
     }
 
-    /// Compiles a text whose value may be anything.
+    /// Compiles an expression with any result type.
     pub fn of_any_type(environment: &Environment, text: &str) -> Self {
         Self { text: text.to_owned(), program: environment.compile(text).map_err(|error| error.to_string()) }
     }
@@ -77,10 +77,10 @@ impl Expression {
     }
 }
 
-/// Whether all conditions hold. One that does not is enough, whatever the others come to.
+/// Evaluates match conditions. One false condition makes the result false, even if others fail.
 ///
 /// # Errors
-/// What went wrong with them.
+/// The evaluation errors.
 pub(super) fn all_hold<'a>(conditions: &'a [Expression], variables: &Variables<'a>) -> Result<bool, String> {
     let (mut budget, mut errors) = (Budget::new(MATCH_CONDITIONS_COST_MAX), Vec::new());
     for condition in conditions {
@@ -98,7 +98,7 @@ pub(super) fn all_hold<'a>(conditions: &'a [Expression], variables: &Variables<'
     }
 }
 
-/// What expressions see of a request, in the version of one kind.
+/// The inputs of CEL expressions for a request, converted to one version of its kind.
 pub(super) struct Scene<'a> {
     pub object: Cow<'a, Value>,
     old: Cow<'a, Value>,
@@ -127,7 +127,7 @@ impl<'a> Scene<'a> {
         })
     }
 
-    /// The variables that all have. There is no `namespaceObject` for conditions.
+    /// Returns the variables common to all expressions. `namespaceObject` is null, as it must be for match conditions.
     pub fn variables(&self) -> Variables<'_> {
         let of_resource = Access::resource(&self.permissions, self.question.clone());
         Variables::new()
@@ -140,7 +140,7 @@ impl<'a> Scene<'a> {
     }
 }
 
-/// Answers what an expression asks about the permissions of whoever makes the request.
+/// Backs the CEL `authorizer` variable with the permissions of the requesting user.
 struct Permissions<'a> {
     authorizer: &'a Authorizer,
     user: &'a UserInfo,

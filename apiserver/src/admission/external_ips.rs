@@ -1,9 +1,8 @@
-//! DenyServiceExternalIPs: a Service may take the traffic of an address outside the cluster only where an administrator
-//! allowed that address.
+//! DenyServiceExternalIPs: a Service may use an external IP only if an administrator has allowed it.
 //!
-//! Every worker sends packets for a Service's `externalIPs` to its endpoints. Whoever may write Services in one namespace
-//! could otherwise take over any address that others use. Addresses a Service has already are kept: nothing else of it
-//! could be changed otherwise.
+//! Every node routes packets for a Service's `externalIPs` to its endpoints. Without this check, anyone who may write
+//! Services in one namespace could intercept traffic for any address. Addresses that a Service already has are
+//! accepted, or it could not be updated at all.
 
 use std::net::IpAddr;
 
@@ -19,14 +18,14 @@ use crate::contract::Review;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Allowed(Vec<IpNet>);
 
-/// Why a range cannot be used.
+/// An invalid external IP range.
 #[derive(Debug, thiserror::Error)]
 #[error("external IP range {0:?} is not a network such as 192.0.2.0/24")]
 pub struct RangeError(String);
 
 impl Allowed {
     /// # Errors
-    /// [`RangeError`] names the first text that is no network.
+    /// [`RangeError`] for the first entry that is not a CIDR.
     pub fn new(ranges: &[String]) -> Result<Self, RangeError> {
         ranges.iter().map(|text| text.parse().map_err(|_| RangeError(text.clone()))).collect::<Result<_, _>>().map(Self)
     }

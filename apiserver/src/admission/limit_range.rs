@@ -1,4 +1,5 @@
-//! LimitRanger: what a container asks for if it says nothing, and how much or little containers, pods and claims may ask for.
+//! LimitRanger: applies default requests and limits to containers, and enforces the minimum and maximum for containers,
+//! pods and PVCs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::terms::Operation;
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-/// The ranges of the namespace that a write is subject to, in the order of their names.
+/// Returns the LimitRanges that apply to a write, sorted by name.
 fn ranges(chain: &Chain, review: &Review<'_>) -> Vec<Arc<Value>> {
     let concerned = match (review.operation, review.subresource, review.kind.resource()) {
         (Operation::Create, "", _) | (Operation::Update, "resize", "pods") => true,
@@ -62,7 +63,7 @@ pub(super) fn complete(chain: &Chain, review: &mut Review<'_>) -> Result<(), Sta
     Ok(())
 }
 
-/// Adds to a container's `field` what it does not say, and returns the names.
+/// Adds the missing `defaults` to a container's requests or limits, and returns their resource names.
 fn fill(container: &mut Value, field: &str, defaults: &Amounts) -> Vec<String> {
     if defaults.is_empty() {
         return Vec::new();
@@ -98,7 +99,7 @@ pub(super) fn check(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-/// What somebody asks for, held against the limits of one type.
+/// Requests and limits, to be checked against the LimitRange items of one type.
 struct Asked {
     of: &'static str,
     requests: Amounts,
@@ -119,7 +120,7 @@ fn check_pod(range: &Value, pod: &Value, errors: &mut Vec<String>) {
     }
 }
 
-/// Claims ask for storage and have no limits.
+/// Checks a PVC, which has a storage request but no limits.
 fn check_claim(range: &Value, claim: &Value, errors: &mut Vec<String>) {
     let requests = Amounts::at(claim, "/spec/resources/requests");
     let asked = Asked { of: "PersistentVolumeClaim", requests, limits: Amounts::default() };
@@ -185,7 +186,7 @@ mod tests {
     use crate::authz::live::tests::Fixed;
     use crate::terms::UserInfo;
 
-    /// Passes an object through a range with one limit: its spec and annotation, or the refusal.
+    /// Applies a LimitRange with one item, and returns the spec and annotation, or the denial.
     fn admitted(resource: &str, limit: Value, spec: Value) -> Result<(Value, String), String> {
         let range = json!({"metadata": {"namespace": "a", "name": "r"}, "spec": {"limits": [limit]}});
         let chain = chain(Fixed::default().with(LIMIT_RANGES, range));

@@ -1,4 +1,5 @@
-//! Which requests somebody outside wants to see, and in which version of their kind: webhooks, policies and their bindings.
+//! Matches requests against the rules and selectors of webhooks, policies and bindings, and picks the version in which
+//! they see the object.
 
 use std::borrow::Cow;
 use std::sync::{Arc, LazyLock};
@@ -17,29 +18,30 @@ use crate::authz::live::{NAMESPACES, get_or_fresh, text};
 use crate::contract::Review;
 use crate::terms::Operation;
 
-/// The versions of custom kinds, for those who know only some of them.
+/// Access to the versions of custom resources, for `matchPolicy: Equivalent`.
 pub(crate) trait Versions: Send + Sync {
     /// The other served versions of a custom kind.
     fn others(&self, kind: &Arc<Kind>) -> Vec<Arc<Kind>>;
 
-    /// A custom object as one of `kind`, which is another version of its own.
+    /// Converts a custom resource to the version `kind`.
     ///
     /// # Errors
     /// 500 if a conversion webhook fails.
     fn in_version<'a>(&'a self, kind: &'a Arc<Kind>, object: Value) -> BoxFuture<'a, Result<Value, Status>>;
 }
 
-/// Whether nobody outside is asked: one that refuses everything could not be removed.
+/// Returns true for admission configuration, which bypasses webhooks. Otherwise a webhook that denies everything could
+/// not be removed.
 pub(super) fn is_exempt(review: &Review<'_>) -> bool {
     review.kind.group() == ADMISSION
 }
 
-/// Which requests are wanted.
+/// The rules and selectors that decide which requests match.
 pub(super) struct Selection {
-    /// `None`: all that are not excluded.
+    /// `None` matches everything that is not excluded.
     rules: Option<Vec<Rule>>,
     excluded: Vec<Rule>,
-    /// Requests for other versions of these resources too.
+    /// True for `matchPolicy: Equivalent`, which also matches other versions of the resources.
     equivalent: bool,
     namespaces: Result<Labels, String>,
     objects: Result<Labels, String>,
@@ -51,13 +53,13 @@ struct Rule {
     versions: Vec<String>,
     /// Resource and subresource.
     resources: Vec<(String, String)>,
-    /// Only those in a namespace, or only those in none.
+    /// The rule's scope: `Some(true)` for Namespaced, `Some(false)` for Cluster.
     namespaced: Option<bool>,
-    /// Empty: all.
+    /// Resource names; empty matches all.
     names: Vec<String>,
 }
 
-/// What a rule is held against.
+/// The request attributes that a rule is matched against.
 #[derive(Clone, Copy)]
 struct Asked<'a> {
     operation: &'a str,
@@ -111,12 +113,12 @@ impl Rule {
 }
 
 impl Selection {
-    /// What a webhook wants: nothing without rules.
+    /// Reads a webhook's selection. Without rules it matches nothing.
     pub fn of_webhook(hook: &Value) -> Self {
         Self::read(hook, Some(Rule::all(hook, "/rules")))
     }
 
-    /// What `matchConstraints` of a policy or `matchResources` of a binding name: everything without rules.
+    /// Reads a policy's `matchConstraints` or a binding's `matchResources`. Without rules it matches everything.
     pub fn of_policy(resources: &Value) -> Self {
         Self::read(resources, Some(Rule::all(resources, "/resourceRules")).filter(|rules| !rules.is_empty()))
     }
@@ -132,10 +134,10 @@ impl Selection {
         }
     }
 
-    /// The kind, in the version in which the request is wanted. `None`: it is not.
+    /// Returns the kind in the version that matches, or `None` if the request does not match.
     ///
     /// # Errors
-    /// If that cannot be decided: the namespace is gone.
+    /// If the namespace selector cannot be evaluated because the namespace is gone.
     pub async fn form(&self, chain: &Chain, review: &Review<'_>) -> Result<Option<Arc<Kind>>, Status> {
         if self.by_rules(chain, review, &self.excluded).is_some() {
             return Ok(None);
@@ -200,7 +202,7 @@ impl Selection {
     }
 }
 
-/// Other built-in views of the same stored objects.
+/// Returns the other built-in kinds that share storage with `kind`.
 fn equivalents(kind: &Arc<Kind>) -> &'static [Arc<Kind>] {
     static VIEWS: LazyLock<Vec<(Arc<Kind>, Vec<Arc<Kind>>)>> = LazyLock::new(|| {
         let stored = || KINDS.iter().filter(|kind| kind.is_stored());
@@ -214,7 +216,7 @@ fn equivalents(kind: &Arc<Kind>) -> &'static [Arc<Kind>] {
     VIEWS.iter().find(|(one, _)| one == kind).map_or(&[], |(_, others)| others.as_slice())
 }
 
-/// `object`, which is of kind `from` or the body of a subresource, as one of kind `to`.
+/// Converts `object` from kind `from` to kind `to`. The body of a subresource is left unchanged.
 ///
 /// # Errors
 /// 500 if a conversion webhook fails.
@@ -233,8 +235,8 @@ pub(super) async fn converted<'a>(
     }
 }
 
-/// Takes `changed`, which somebody outside has made of the review's object in the version of `kind`, for the object. True if
-/// that makes a difference.
+/// Replaces the review's object with `changed`, a mutation of it in the version `kind`. Returns true if the object
+/// differs.
 ///
 /// # Errors
 /// As [`converted`].

@@ -1,9 +1,14 @@
-//! Admission: what may be changed or refused about a request after it is authorised and before it is stored.
+//! Admission control: plugins that mutate or reject a request after authorization and before storage.
 //!
-//! One table ([`STEPS`]) in upstream's order; each row is a function of the review and of what the cluster holds, and none
-//! writes. The registry runs the table once for each kind of step: first what changes the object, then (prepared) what the
-//! server allocates to it, then (validated) what refuses it, and at last what charges for it. `pintle_api` decides what is
-//! well-formed, admission what is allowed here and now.
+//! [`STEPS`] lists the plugins in upstream's order. Each is a function of the request and the cluster's state, and none
+//! writes to the store. The registry makes one pass over the table per phase:
+//!
+//! 1. Mutating. Built-in plugins run before policies and webhooks, so that those see the defaults.
+//! 2. Allocating, after the resource's strategy has prepared the object.
+//! 3. Validating, after built-in validation. No mutation follows, so none can undo a check.
+//! 4. Charging quota, last, so that a rejected request uses none.
+//!
+//! `pintle_api` decides whether an object is well-formed; admission decides whether this cluster allows it.
 
 mod certificates;
 mod classes;
@@ -53,19 +58,19 @@ pub struct Chain {
     pub(crate) webhooks: webhooks::Webhooks,
 }
 
-/// What a step does. The first two kinds and the refusing ones run once for each object that somebody sends, so they may ask
-/// others; allocating and charging run again when a claim of theirs is lost.
+/// A plugin's function, by phase. Mutating and validating steps run once per submitted object, so they may call
+/// webhooks. Allocating and charging steps run again after a conflict on one of their keys.
 enum Step {
     Change(for<'a, 'b> fn(&'a Chain, &'a mut Review<'b>) -> Result<(), Status>),
     WaitAndChange(for<'a, 'b> fn(&'a Chain, &'a mut Review<'b>) -> BoxFuture<'a, Result<(), Status>>),
     Allocate(for<'a, 'b> fn(&'a Chain, &'a mut Review<'b>) -> BoxFuture<'a, Result<(), Status>>),
     Refuse(for<'a, 'b> fn(&'a Chain, &'a Review<'b>) -> Result<(), Status>),
-    /// May wait, and lets pass with lines for `Warning` headers.
+    /// An asynchronous validating step, which may return warnings.
     Judge(for<'a, 'b> fn(&'a Chain, &'a Review<'b>) -> BoxFuture<'a, Result<Vec<String>, Status>>),
     Charge(for<'a, 'b> fn(&'a Chain, &'a mut Review<'b>) -> BoxFuture<'a, Result<(), Status>>),
 }
 
-/// Which writes a step looks at. An empty resource stands for all.
+/// An admission plugin and the requests that it handles. An empty resource matches all.
 struct Row {
     name: &'static str,
     group: &'static str,
@@ -120,12 +125,12 @@ static STEPS: &[Row] = &[
     row("PolicyExpressions", ADMISSION, policies::VALIDATING.1, WRITE, Step::Refuse(policies::check_policy)),
     row("PolicyParameters", ADMISSION, policies::MUTATING_BINDINGS.1, WRITE, Step::Refuse(policies::check_binding)),
     row("PolicyParameters", ADMISSION, policies::VALIDATING_BINDINGS.1, WRITE, Step::Refuse(policies::check_binding)),
-    // Who is asked from here on sees what the rows above have made of the object, and every operation.
+    // Policies and webhooks see every operation, and the object as the built-in plugins above have left it.
     row("MutatingAdmissionPolicy", "", "", EVERY, Step::WaitAndChange(|chain, review| Box::pin(policies::mutate(chain, review)))),
     row("MutatingAdmissionWebhook", "", "", EVERY, Step::WaitAndChange(|chain, review| Box::pin(webhooks::mutate(chain, review)))),
     row("ValidatingAdmissionPolicy", "", "", EVERY, Step::Judge(|chain, review| Box::pin(policies::judge(chain, review)))),
     row("ValidatingAdmissionWebhook", "", "", EVERY, Step::Judge(|chain, review| Box::pin(webhooks::judge(chain, review)))),
-    // Quotas charge for what everybody has passed.
+    // Quota comes last, so that only admitted requests are charged.
     row("ResourceQuota", "", "", WRITE, Step::Charge(|chain, review| Box::pin(quota::charge(chain, review)))),
 ];
 
@@ -148,8 +153,8 @@ impl Row {
 }
 
 impl Chain {
-    /// Once more if a policy or webhook has changed the object, as upstream does: what the steps see of it may ask for something
-    /// else.
+    /// Runs the mutating steps. As upstream, they are reinvoked once if a policy or webhook changed the object, because
+    /// the change may need further mutation.
     async fn change(&self, review: &mut Review<'_>) -> Result<(), Status> {
         self.change_once(review).await?;
         if review.rounds.as_mut().is_some_and(|rounds| rounds.want_another()) {
@@ -241,12 +246,12 @@ impl Admit for Chain {
     }
 }
 
-/// The Forbidden answer of a step.
+/// Builds a plugin's 403 error.
 fn forbidden(review: &Review<'_>, why: &str) -> Status {
     Status::forbidden(review.kind.group(), review.kind.resource(), shown_name(review), why)
 }
 
-/// What a refusal calls the object. One whose name is still to be generated is known by the beginning of it.
+/// Returns the object's name for an error message, or its `generateName` prefix if it has no name yet.
 fn shown_name<'a>(review: &'a Review<'_>) -> &'a str {
     let names = [review.name, name_of(&review.object), text(&review.object, "/metadata/generateName")];
     names.into_iter().find(|name| !name.is_empty()).unwrap_or("Unknown")
@@ -270,7 +275,7 @@ fn list<'a>(object: &'a mut Value, field: &str) -> Option<&'a mut Vec<Value>> {
     entry.as_array_mut()
 }
 
-/// True for pods that a node agent runs by itself and only reports.
+/// Returns true for a mirror pod, which represents a static pod that a node runs by itself.
 fn is_mirror_pod(pod: &Value) -> bool {
     tree::find(pod, "/metadata/annotations").is_some_and(|all| all.get("kubernetes.io/config.mirror").is_some())
 }
@@ -323,7 +328,7 @@ pub(crate) mod tests {
             "data": {"k": "v"}})
     }
 
-    /// What becomes of a request: the object's data and the warnings, or code and text of the refusal.
+    /// Returns the object's data and the warnings, or the code and message of the denial.
     pub(super) async fn outcome(chain: &Chain, mut review: Review<'_>) -> String {
         let done = match chain.mutate(&mut review).await {
             Ok(()) => chain.validate(&review).await,

@@ -1,5 +1,5 @@
-//! NamespaceLifecycle: nothing is created where there is no namespace, or in one that is being emptied; three namespaces
-//! cannot be deleted.
+//! NamespaceLifecycle: rejects creates in a missing or terminating namespace, and the deletion of three system
+//! namespaces.
 
 use std::sync::Arc;
 
@@ -30,13 +30,14 @@ fn is_namespace(review: &Review<'_>) -> bool {
     review.kind.group().is_empty() && review.kind.resource() == "namespaces"
 }
 
-/// Questions about access are answered for every namespace: otherwise they would tell which ones there are.
+/// Returns true if the request needs an existing namespace. Access reviews do not, or they would reveal which
+/// namespaces exist.
 fn goes_into_namespace(review: &Review<'_>) -> bool {
     !is_namespace(review) && review.kind.namespaced && review.kind.resource() != "localsubjectaccessreviews"
 }
 
-/// Has the write refused if the namespace is not the one seen here any more: this server's cache may be behind, and the
-/// namespace be gone by now.
+/// Makes the write conditional on the namespace's revision. The cache may be stale, and the namespace may be
+/// terminating or gone by now.
 pub(super) async fn hold(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     if !goes_into_namespace(review) {
         return Ok(());
@@ -44,7 +45,7 @@ pub(super) async fn hold(chain: &Chain, review: &mut Review<'_>) -> Result<(), S
     let name = review.namespace;
     let namespace = match review.attempt {
         0 => get_or_fresh(&*chain.live, NAMESPACES, "", name).await,
-        // Without an answer of the store the cache's word stands: the write itself tells whether it is true.
+        // If the store does not respond, use the cache. The transaction checks the revision anyway.
         _ => chain.live.fresh(NAMESPACES, "", name).await.or_else(|| chain.live.get(NAMESPACES, "", name)),
     };
     let namespace = check(review, namespace)?;
@@ -55,7 +56,7 @@ pub(super) async fn hold(chain: &Chain, review: &mut Review<'_>) -> Result<(), S
     Ok(())
 }
 
-/// The namespace, which must be there and live.
+/// Returns the namespace if it exists and is not terminating.
 fn check(review: &Review<'_>, namespace: Option<Arc<Value>>) -> Result<Arc<Value>, Status> {
     let name = review.namespace;
     let namespace = namespace.ok_or_else(|| Status::not_found("", "namespaces", name))?;

@@ -1,7 +1,7 @@
-//! NodeRestriction: the parts of a node agent's writes that its authorisation cannot see, because they are in the body.
+//! NodeRestriction: limits a node's writes by their body, which the Node authorizer cannot see.
 //!
-//! A node may not give itself labels by which it would attract pods, change its taints, choose its range of the pod
-//! network, speak as another node, or create pods other than reports of those it runs by itself, which belong to it.
+//! A node may not set labels that would attract pods, change its taints, choose its pod CIDR, or act as another node.
+//! It may create only mirror pods that it owns.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +53,7 @@ fn check_pod(node: &str, review: &Review<'_>) -> Result<(), Status> {
     if !bound_to(&review.object, node) {
         return Err(forbidden(review, &format!("node {node:?} can only create pods with spec.nodeName set to itself")));
     }
-    // What a pod names its node may read: a node must not choose that by itself.
+    // A node may read whatever its pods reference, so it must not choose those references itself.
     match references::of(&review.object).next() {
         None => Ok(()),
         Some((reference, _)) => {
@@ -68,8 +68,8 @@ fn check_pod(node: &str, review: &Review<'_>) -> Result<(), Status> {
     }
 }
 
-/// A pod that belongs to nobody would be adopted by whatever controller selects its labels, which then deletes one of its
-/// own pods.
+/// Requires the Node as the mirror pod's owner. An ownerless pod would be adopted by any controller that selects its
+/// labels, which would then delete one of its own pods.
 async fn check_owner(chain: &Chain, node: &str, review: &Review<'_>) -> Result<(), Status> {
     let refuse = |why: &str| Err(forbidden(review, &format!("node {node:?} {why}")));
     let owners: Vec<&Value> = items(&review.object, "/metadata/ownerReferences").collect();
@@ -142,7 +142,7 @@ fn check_node(node: &str, review: &Review<'_>) -> Result<(), Status> {
     if review.operation == Operation::Update && taints(Some(&review.object)) != taints(old) {
         return Err(forbidden(review, &format!("node {node:?} is not allowed to modify taints")));
     }
-    // Other nodes send there what is for pods: a range of its own choice would bring it the traffic of others.
+    // Other nodes route pod traffic by this range, so a node that chose it could attract the traffic of others.
     if !review.object.is_null() && ranges(Some(&review.object)) != ranges(old) {
         return Err(forbidden(review, &format!("node {node:?} is not allowed to modify podCIDR and podCIDRs")));
     }

@@ -1,5 +1,5 @@
-//! DefaultTolerationSeconds, TaintNodesByCondition and PodTopologyLabels: how a failing node treats pods, a new node before it
-//! is ready, and how a pod knows where it runs.
+//! DefaultTolerationSeconds, TaintNodesByCondition and PodTopologyLabels: default tolerations for node failures, the
+//! not-ready taint on new nodes, and topology labels on pods.
 
 use pintle_api::meta::{Meta, MetaMut};
 use pintle_api::status::Status;
@@ -11,7 +11,7 @@ use crate::contract::Review;
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// Seconds a pod stays on a node that has failed, unless it says otherwise. Upstream's figure.
+/// Default time that a pod stays on a failed node, in seconds. Upstream's value.
 const TOLERATION_SECONDS: i64 = 300;
 
 /// Every pod tolerates a failed node for a while, so that a short outage moves nothing.
@@ -40,7 +40,7 @@ fn tolerates(toleration: &Value, taint: &str) -> bool {
 
 const TOPOLOGY: &[&str] = &["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
 
-/// A pod, or the binding that puts it on its node, gets the labels that tell where the node is.
+/// Copies the node's region and zone labels to a pod or its Binding.
 pub(super) fn label_place(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     let node = match review.subresource {
         "" => text(&review.object, "/spec/nodeName"),

@@ -1,7 +1,8 @@
-//! PodSecurity: holds pods against the level that their namespace's labels ask for.
+//! PodSecurity: enforces the Pod Security Standards that a namespace's labels select.
 //!
-//! Pods beyond `enforce` are refused. Those beyond `warn` are warned of and those beyond `audit` noted in this server's log,
-//! also while they are only templates. A new level warns of the pods that are there already. Nobody is exempt.
+//! A pod that violates the `enforce` level is rejected. Violations of `warn` are returned as warnings, and those of
+//! `audit` are logged and annotated; both also apply to pod templates. Setting a new level warns about existing pods.
+//! There are no exemptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +20,10 @@ use crate::contract::Review;
 use crate::limits;
 use crate::terms::Operation;
 
-/// Parts of a pod whose writes cannot change what it may do.
+/// Subresources that cannot change a pod's privileges.
 const HARMLESS: &[&str] = &["attach", "binding", "eviction", "exec", "log", "portforward", "proxy", "status"];
 
-/// Where the template of a kind's pods is.
+/// Returns the JSON pointer to a resource's pod template.
 fn template(group: &str, resource: &str) -> Option<&'static str> {
     match (group, resource) {
         ("", "podtemplates") => Some("/template"),
@@ -63,7 +64,7 @@ pub(super) async fn check(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
     }
 }
 
-/// Notes and warns of what a pod that is let pass does beyond the namespace's levels for that.
+/// Records the `audit` violations of an admitted pod, and returns its `warn` violations.
 fn tell(policy: &Policy, pod: &Value, review: &Review<'_>) -> Vec<String> {
     let would = |standard: Standard| {
         let found = violations(standard, pod);
@@ -77,7 +78,7 @@ fn tell(policy: &Policy, pod: &Value, review: &Review<'_>) -> Vec<String> {
     would(policy.warn).into_iter().collect()
 }
 
-/// An update matters if it brings containers or images.
+/// Returns true for a create, or for an update that changes containers or images.
 fn is_significant(review: &Review<'_>) -> bool {
     let Some(old) = review.old.as_deref() else { return true };
     let new = &review.object;
@@ -91,7 +92,8 @@ fn is_significant(review: &Review<'_>) -> bool {
             .any(|one| known.get(text(one, "/name")).copied() != Some(text(one, "/image")))
 }
 
-/// The labels must make sense, but for those that were wrong before. A stricter level is held against the pods there are.
+/// Validates a namespace's labels, tolerating errors that it already had. A stricter level is checked against the
+/// existing pods.
 fn check_namespace(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
     let (policy, errors) = Policy::of(&review.object);
     let before = review.old.as_deref().map(Policy::of);
@@ -112,7 +114,7 @@ fn check_namespace(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, St
     Ok(existing(pods.iter().map(|pod| &**pod).collect(), new, name_of(&review.object)))
 }
 
-/// Warns of pods that `standard` would refuse now, those with the same faults together.
+/// Returns warnings for existing pods that violate `standard`, grouped by violation.
 fn existing(pods: Vec<&Value>, standard: Standard, namespace: &str) -> Vec<String> {
     let total = pods.len();
     let deadline = clock::now() + limits::SECURITY_TIME;

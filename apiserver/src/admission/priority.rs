@@ -1,4 +1,4 @@
-//! Priority: a pod's class name becomes its number; there is one default class at most.
+//! Priority: resolves a pod's PriorityClass to its priority value, and allows at most one default class.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ async fn class_of(chain: &Chain, review: &Review<'_>) -> Result<Option<Arc<Value
     }
 }
 
-/// A pod may repeat what admission computes and nothing else.
+/// Rejects a pod whose priority or preemption policy differs from the computed one.
 fn check_given(review: &Review<'_>, priority: i64, policy: &str) -> Result<(), Status> {
     if let Some(given) = tree::find(&review.object, "/spec/priority").and_then(Value::as_i64)
         && given != priority

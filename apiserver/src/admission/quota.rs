@@ -1,7 +1,8 @@
-//! ResourceQuota: charges a write to the quotas of its namespace, in the transaction that does it.
+//! ResourceQuota: charges a write to its namespace's quotas, in the same transaction as the write.
 //!
-//! The new `status.used` is written only if the quota is still as it was read, so however many write at once, through
-//! however many servers, no quota is ever exceeded. Writers of one server take turns, or most of them would lose.
+//! The new `status.used` is written only if the quota's revision is unchanged. No quota is therefore exceeded, however
+//! many clients write through however many servers. Writers on one server queue for a lock, or most of them would
+//! conflict.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::contract::{Extra, Review, Turn};
 use crate::limits;
 use crate::registry::{encode_stored, now};
 
-/// Who may charge next. Namespaces share turns: it costs a wait now and then, and needs no list of namespaces.
+/// Striped locks that serialize quota updates. Sharing them among namespaces costs an occasional wait, but needs no
+/// state per namespace.
 pub(crate) struct Turns(Vec<Arc<Mutex<i64>>>);
 
 impl Default for Turns {
@@ -67,7 +69,7 @@ fn change<'a>(review: &'a Review<'_>) -> Change<'a> {
     Change { resource, subresource: review.subresource, new: &review.object, old: review.old.as_deref() }
 }
 
-/// The quota with another amount used, as it must be written.
+/// Builds the conditional write that sets the quota's `status.used`.
 fn replaced(quota: &Value, managers: &str, namespace: &str, used: &Value) -> Result<Extra, Status> {
     let kind = QUOTAS.kind().ok_or_else(Status::no_such_path)?;
     let revision = text(quota, "/metadata/resourceVersion").parse().map_err(Status::internal)?;

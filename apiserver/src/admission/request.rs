@@ -1,4 +1,4 @@
-//! A request as those outside see it, webhooks and expressions: the `request` of an AdmissionReview.
+//! Builds the `request` of an AdmissionReview, which webhooks and CEL expressions see.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(super) fn is_namespace(review: &Review<'_>) -> bool {
     review.kind.is("", "Namespace")
 }
 
-/// The namespace of the request. One for a namespace itself is in that.
+/// Returns the request's namespace. For a Namespace object, that is its own name.
 pub(super) fn namespace<'a>(review: &'a Review<'_>) -> &'a str {
     match is_namespace(review) {
         true if review.name.is_empty() => name_of(&review.object),
@@ -32,7 +32,7 @@ pub(super) fn namespace<'a>(review: &'a Review<'_>) -> &'a str {
     }
 }
 
-/// The kind of what is sent: a subresource may have a body of its own.
+/// Returns the kind of the request body, which may differ for a subresource.
 pub(super) fn body_of(kind: &Arc<Kind>, subresource: &str) -> Arc<Kind> {
     let body = kind.subresource(subresource).and_then(|subresource| kind.body_of(subresource));
     body.unwrap_or_else(|| Arc::clone(kind))

@@ -1,4 +1,4 @@
-//! PersistentVolumeClaimResize and PodResizeValidator: what is there may grow only where that can be done.
+//! PersistentVolumeClaimResize and PodResizeValidator: allow a resize only if the StorageClass or the node supports it.
 
 use pintle_api::amounts::{Amounts, Side, held};
 use pintle_api::meta::Meta;

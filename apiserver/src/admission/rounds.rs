@@ -1,4 +1,5 @@
-//! What those that change objects have done to one: whether all must run again, and who wants to see what came after them.
+//! Reinvocation state of mutating admission (`reinvocationPolicy: IfNeeded`): whether a second round is needed, and
+//! which policies and webhooks run in it.
 
 use std::collections::BTreeSet;
 
@@ -7,25 +8,25 @@ use serde_json::Value;
 
 #[derive(Default)]
 pub(crate) struct Rounds {
-    /// The second round.
+    /// True in the second round.
     pub again: bool,
-    /// Somebody outside has changed the object.
+    /// True if a policy or webhook has mutated the object.
     pub changed: bool,
     pub policies: Watchers,
     pub webhooks: Watchers,
 }
 
-/// Policies or webhooks that want to see later changes, by names of their own.
+/// The policies or webhooks that asked to be reinvoked after later mutations, by key.
 #[derive(Default)]
 pub(crate) struct Watchers {
     watching: BTreeSet<String>,
     due: BTreeSet<String>,
-    /// The object when the last of them was done with it.
+    /// The object as the last of them left it.
     left: Value,
 }
 
 impl Rounds {
-    /// True, once, if everything that changes objects must run again.
+    /// Returns true, at most once, if all mutating steps must run again.
     pub fn want_another(&mut self) -> bool {
         let first = self.changed && !self.again;
         self.again |= first;
@@ -34,14 +35,14 @@ impl Rounds {
 }
 
 impl Watchers {
-    /// Before a round: what others have changed since the last one is news to all.
+    /// Starts a round. If other steps have mutated the object since the last one, all are due for reinvocation.
     pub fn begin(&mut self, object: &Value) {
         if !self.watching.is_empty() && !tree::same(Some(&self.left), Some(object)) {
             self.changed();
         }
     }
 
-    /// One of them has changed the object: those before it want to see that.
+    /// Records a mutation, which makes all earlier ones due for reinvocation.
     pub fn changed(&mut self) {
         self.due.append(&mut self.watching);
     }

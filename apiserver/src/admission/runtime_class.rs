@@ -1,4 +1,4 @@
-//! RuntimeClass: a pod carries the overhead of its runtime, and goes where that runtime is.
+//! RuntimeClass: applies the overhead, node selector and tolerations of a pod's RuntimeClass.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ fn mismatch(review: &Review<'_>) -> Status {
     forbidden(review, "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead")
 }
 
-/// The tolerations without those that another one includes; all of them if there are very many.
+/// Removes tolerations that another one covers, unless there are too many to compare.
 fn merge<'a>(all: impl Iterator<Item = &'a Value>) -> Vec<Value> {
     let all: Vec<&Value> = all.collect();
     if all.len() > limits::MERGED_TOLERATIONS {

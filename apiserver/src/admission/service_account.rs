@@ -1,5 +1,5 @@
-//! ServiceAccount: every pod has an account of its namespace, and by default its token, the cluster's CA and the name of
-//! its namespace mounted where clients look for them.
+//! ServiceAccount: gives every pod a ServiceAccount of its namespace. By default it also mounts the token, the
+//! cluster's CA and the namespace name where clients expect them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::contract::Review;
 const DEFAULT: &str = "default";
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// An hour and seven seconds: tells tokens of this volume from others in logs. Upstream's figure.
+/// An hour and seven seconds, which makes this volume's tokens recognizable in logs. Upstream's value.
 const TOKEN_SECONDS: i64 = 3607;
 const FILE_MODE: i64 = 0o644;
-/// The default account of a new namespace appears shortly after it; a pod that comes first waits this often, this long.
+/// Attempts and pause while a pod waits for the default ServiceAccount, which appears shortly after its namespace.
 const DEFAULT_TRIES: u32 = 10;
 const DEFAULT_PAUSE: Duration = Duration::from_millis(100);
 /// Letters of the volume's suffix: those of generated names.
@@ -49,7 +49,7 @@ pub(super) async fn admit(chain: &Chain, review: &mut Review<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Whoever reports it, a mirror pod has no identity of its own and gets at no secret.
+/// Rejects a mirror pod that references a ServiceAccount or a Secret, whoever creates it.
 fn check_mirror(review: &Review<'_>) -> Result<(), Status> {
     for (reference, _) in references::of(&review.object) {
         match reference {
@@ -92,7 +92,7 @@ fn inherit_pull_secrets(spec: &mut Value, account: &Value) {
     }
 }
 
-/// The pod's word counts before the account's; without either it is yes.
+/// Resolves `automountServiceAccountToken`: the pod's value overrides the account's, and the default is true.
 fn wants_token(spec: &Value, account: &Value) -> bool {
     let word = |object: &Value| object.get("automountServiceAccountToken").and_then(Value::as_bool);
     word(spec).or_else(|| word(account)).unwrap_or(true)

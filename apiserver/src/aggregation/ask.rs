@@ -1,4 +1,4 @@
-//! What this server asks of an API server for itself, as upstream's aggregator does: under a name that may see everything.
+//! The aggregator's own requests to an extension API server. As upstream, they use a fully privileged identity.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::webhook::{Answer, Question, Target};
 
 const USER: &str = "system:kube-aggregator";
 
-/// Gets `path`. An answer may have any code.
+/// Sends a GET for `path`, and returns the response with any status.
 ///
 /// # Errors
-/// Why there is none.
+/// If there is no response.
 pub(super) async fn get(
     ctx: &Ctx,
     target: &Target,
@@ -35,7 +35,7 @@ pub(super) async fn get(
     ctx.hooks().webhooks.ask(target, &question, timeout).await
 }
 
-/// The answer, if it is a document.
+/// Returns the body of a 200 response.
 pub(super) fn document(answer: Answer) -> Result<Bytes, String> {
     match answer.code {
         StatusCode::OK => Ok(answer.body),

@@ -1,7 +1,7 @@
-//! Says of each APIService with a Service whether its API server can be reached: the condition `Available`, with upstream's
-//! reasons. Run by the leader, fenced by its term; all servers go by what it says.
+//! The availability controller: sets the `Available` condition of each APIService with a Service, using upstream's
+//! reasons. The leader runs it, fenced by its term, and all servers route by the result.
 //!
-//! Looked at when the APIService, its Service or its endpoints change, and regularly.
+//! An APIService is checked periodically, and when it, its Service or its endpoints change.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -31,7 +31,7 @@ use crate::webhook::Target;
 const SLICES: Res = Res("discovery.k8s.io", "endpointslices");
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 
-/// How often an API server was lost, under the name that upstream's alerts read.
+/// Counts transitions to unavailable, under the name that upstream's alerts read.
 static LOSSES: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let what = Opts::new("aggregator_unavailable_apiservice_total", "How often an aggregated API became unavailable.");
     let losses = IntCounterVec::new(what, &["name", "reason"]).expect("name and labels are valid");
@@ -42,19 +42,19 @@ static LOSSES: LazyLock<IntCounterVec> = LazyLock::new(|| {
 /// Reason and message of a condition.
 type Finding = (&'static str, String);
 
-/// Works until dropped.
+/// Runs until dropped.
 pub(super) async fn keep(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         match follow(ctx, term).await {
             Ok(()) => backoff.reset(),
-            Err(error) => tracing::warn!(error = %Chain(&error), "aggregated APIs are not followed, will retry"),
+            Err(error) => tracing::warn!(error = %Chain(&error), "APIService availability controller failed, will retry"),
         }
         clock::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Follows what may change an answer until the cache begins anew.
+/// Watches APIServices, Services and EndpointSlices until the cache is refilled.
 async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
     catch_up(ctx).await?;
     let mut watchers = Vec::new();
@@ -75,12 +75,12 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
             loop {
                 match watcher.take() {
                     Next::Event(event) => {
-                        // Read after the event, so that an APIService which it tells of is there.
+                        // Read after the event, so that the registrations include its APIService.
                         let registrations = ctx.aggregation.registrations(&ctx.cache);
                         if registrations.claims.is_empty() {
                             continue;
                         }
-                        // What the leader itself says of a service is no change of it.
+                        // Ignore status-only changes, which this controller makes itself.
                         let before = event.previous.as_ref().filter(|_| *res == API_SERVICES);
                         if before.is_some_and(|old| old.tree().get("spec") == event.object.tree().get("spec")) {
                             continue;
@@ -97,7 +97,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
     }
 }
 
-/// Whose availability may have changed with `object`.
+/// Returns the routes whose availability `object` may affect.
 fn concerned<'a>(
     registrations: &'a Registrations,
     res: Res,
@@ -116,7 +116,7 @@ fn concerned<'a>(
     })
 }
 
-/// True if the server can be reached, and that has been said.
+/// Checks one APIService. Returns true if it is available and its condition is up to date.
 async fn look(ctx: &Ctx, term: u64, name: &str) -> bool {
     let registrations = ctx.aggregation.registrations(&ctx.cache);
     let Some(claim) = registrations.named(name) else { return true };
@@ -153,7 +153,7 @@ async fn judge(ctx: &Ctx, claim: &Claim) -> (bool, Finding) {
     }
 }
 
-/// Why nobody can answer behind the Service, as far as objects tell.
+/// Returns the reason why the Service has no usable endpoints, judging only by API objects.
 fn obstacle(live: &dyn Live, target: &Target) -> Option<Finding> {
     let (namespace, name) = target.service.as_ref()?;
     let Some(service) = live.get(SERVICES, namespace, name) else {
@@ -184,7 +184,7 @@ fn obstacle(live: &dyn Live, target: &Target) -> Option<Finding> {
     })
 }
 
-/// Writes the condition if it says something new, unless the APIService names another server by now.
+/// Writes the condition if it has changed, unless the APIService now points to another server.
 async fn say(ctx: &Ctx, term: u64, claim: &Claim, is_available: bool, finding: Finding) -> Result<(), Status> {
     let Some(kind) = API_SERVICES.kind() else { return Ok(()) };
     let (reason, message) = finding;

@@ -1,7 +1,8 @@
-//! What the other API servers offer, as each of them tells: learned beside the requests by every server, for itself.
+//! Fetches and caches the discovery and OpenAPI documents of aggregated API servers. Every server does this for itself,
+//! in the background.
 //!
-//! Always holds: what a server says of a group version that is not registered for it is not heard; a server that cannot be
-//! asked keeps what it last said, marked as stale.
+//! Group versions that are not registered for a server are ignored. An unreachable server keeps its last documents,
+//! marked as stale.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,39 +24,39 @@ use crate::cache::{Interest, Next, layout};
 use crate::context::Ctx;
 use crate::webhook::Target;
 
-/// As client-go asks for it: what knows neither form answers with a plain list of groups.
+/// client-go's `Accept` header. A server without aggregated discovery responds with a plain group list.
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 const JSON: &str = "application/json";
-/// After the cache has begun anew.
+/// Pause before watching again after the cache was refilled.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// By name of the APIService.
 pub(crate) type Documents = BTreeMap<String, Arc<Document>>;
 
-/// What is known of one group version.
+/// The cached documents of one group version.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Document {
     /// In the aggregated form.
     pub resources: Vec<Value>,
-    /// The server could not be asked since.
+    /// True if the last refresh failed.
     pub is_stale: bool,
-    /// Address of the OpenAPI document of the third edition, which the server itself answers.
+    /// URL of the OpenAPI v3 document, which the aggregated server serves itself.
     pub v3: Option<String>,
     pub v2: Option<Excerpt>,
 }
 
-/// A part of an OpenAPI document of the second edition.
+/// A group version's part of an OpenAPI v2 document.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Excerpt {
-    /// The server's word for the version of the whole.
+    /// The aggregated server's ETag of the whole document.
     theirs: String,
-    /// Changes with the text.
+    /// A hash of `text`.
     pub tag: String,
     pub text: Bytes,
 }
 
-/// Learns, until dropped.
+/// Refreshes the documents until dropped.
 pub(crate) async fn learn(ctx: Arc<Ctx>) {
     loop {
         follow(&ctx).await;
@@ -63,7 +64,7 @@ pub(crate) async fn learn(ctx: Arc<Ctx>) {
     }
 }
 
-/// Follows the APIServices until the cache begins anew.
+/// Watches the APIServices until the cache is refilled.
 async fn follow(ctx: &Ctx) {
     let Some(slot) = API_SERVICES.kind().and_then(|kind| layout::slot(kind)) else { return };
     let (_, watcher) = ctx.cache.watch_from_now(slot, Interest::All);
@@ -94,14 +95,14 @@ async fn follow(ctx: &Ctx) {
     }
 }
 
-/// Asks one server for everything. True if there is nothing to try again soon.
+/// Fetches all documents of one APIService. Returns true if no early retry is needed.
 async fn look(ctx: &Ctx, name: &str) -> bool {
     let registrations = ctx.aggregation.registrations(&ctx.cache);
     let Some(claim) = registrations.named(name) else { return true };
     let old = ctx.aggregation.documents.load().get(name).cloned().unwrap_or_default();
     let target = match &claim.target {
         Ok(target) if claim.is_available => target,
-        // That it can be reached again is a change of the APIService.
+        // No retry is needed: the APIService changes when the server becomes available.
         _ => {
             keep(ctx, name, Document { is_stale: true, ..Document::clone(&old) });
             return true;
@@ -109,7 +110,7 @@ async fn look(ctx: &Ctx, name: &str) -> bool {
     };
     let resources = resources(ctx, target, claim).await;
     if let Err(why) = &resources {
-        tracing::debug!(name, why, "aggregated API server does not say what it has");
+        tracing::debug!(name, why, "discovery of an aggregated API server failed");
     }
     let is_well = resources.is_ok();
     let new = match resources {
@@ -162,7 +163,7 @@ fn of_groups(document: &Value, group: &str, version: &str) -> Vec<Value> {
     resources.iter().filter_map(|resource| read(resource, "resource")).collect()
 }
 
-/// The resources of an APIResourceList, in the aggregated form.
+/// Converts the resources of an APIResourceList to the aggregated form.
 fn of_list(document: &Value) -> Vec<Value> {
     let mut found: Vec<Value> = Vec::new();
     for entry in tree::list(document, "/resources") {
@@ -187,7 +188,8 @@ fn of_list(document: &Value) -> Vec<Value> {
     found
 }
 
-/// A resource or subresource with the fields that clients know, of the types they expect. `None` if its name is none.
+/// Sanitizes a resource or subresource to the fields and types that clients expect. Returns `None` if its name is
+/// invalid.
 fn read(told: &Value, key: &str) -> Option<Value> {
     let name = tree::text(told, &format!("/{key}"));
     if name.is_empty() || !names::path_segment(name).is_empty() {
@@ -217,7 +219,7 @@ fn read(told: &Value, key: &str) -> Option<Value> {
     Some(read.into())
 }
 
-/// Where the document of the third edition is. Requests for it are passed on, so it must be where they would go.
+/// Returns the URL of the OpenAPI v3 document. It must be the path that is proxied to this server.
 async fn v3(ctx: &Ctx, target: &Target, claim: &Claim) -> Result<Option<String>, String> {
     let index = get(ctx, target, "/openapi/v3", JSON).await?;
     let path = format!("apis/{}/{}", claim.group, claim.version);
@@ -227,7 +229,7 @@ async fn v3(ctx: &Ctx, target: &Target, claim: &Claim) -> Result<Option<String>,
     Ok(is_there.then(|| url.to_owned()))
 }
 
-/// The part of the document of the second edition that is about the version.
+/// Fetches the group version's part of the OpenAPI v2 document.
 async fn v2(ctx: &Ctx, target: &Target, claim: &Claim, old: Option<&Excerpt>) -> Result<Option<Excerpt>, String> {
     let known = old.map(|old| old.theirs.as_str()).unwrap_or_default();
     let answer = ask::get(ctx, target, "/openapi/v2", JSON, known, limits::OPENAPI_TIME).await?;

@@ -1,8 +1,9 @@
-//! Keeps an APIService for each group version that this cluster answers for itself. Run by the leader, fenced by its term.
+//! The auto-registration controller: maintains an APIService for each local group version. The leader runs it, fenced
+//! by its term.
 //!
-//! Those of built-in versions are brought up to date once in a term, those of definitions always; both come back when they are
-//! missing. Always holds: an APIService without the label of ours is somebody else's and stays as it is, also if it takes
-//! a group version away from a definition.
+//! Those of built-in versions are updated once per term, and those of CRDs continuously. Both are recreated when
+//! missing. An APIService without the `automanaged` label is never changed, even if it takes a group version away from
+//! a CRD.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +24,12 @@ use crate::context::Ctx;
 use crate::definitions::{DEFINITIONS, keeper::catch_up};
 use crate::registry::{DeleteOptions, WriteOptions, now};
 
-/// Upstream's label on the APIServices that servers keep, and how they keep them.
+/// Upstream's label for auto-registered APIServices, and its two values.
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 const AT_START: &str = "onstart";
 const ALWAYS: &str = "true";
 
-/// What must be done to an APIService.
+/// An action on an APIService.
 #[derive(Debug, PartialEq)]
 enum Step {
     Create(Value),
@@ -36,24 +37,24 @@ enum Step {
     Change(String, Value),
     /// Name and uid.
     Delete(String, String),
-    /// Nothing but to say that it is available.
+    /// Only set its `Available` condition.
     Tell(String),
 }
 
-/// Works until dropped.
+/// Runs until dropped.
 pub(super) async fn keep(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let mut is_start = true;
     loop {
         match follow(ctx, term, &mut is_start).await {
             Ok(()) => backoff.reset(),
-            Err(error) => tracing::warn!(error = %Chain(&error), "APIServices not kept, will retry"),
+            Err(error) => tracing::warn!(error = %Chain(&error), "APIService auto-registration failed, will retry"),
         }
         clock::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Follows APIServices and definitions until the cache begins anew.
+/// Watches APIServices and CRDs until the cache is refilled.
 async fn follow(ctx: &Ctx, term: u64, is_start: &mut bool) -> Result<(), Status> {
     let (Some(kind), options) = (API_SERVICES.kind(), WriteOptions::fenced(term)) else { return Ok(()) };
     let slots = [Some(kind), DEFINITIONS.kind()].map(|kind| kind.and_then(|kind| layout::slot(kind)));
@@ -77,7 +78,7 @@ async fn follow(ctx: &Ctx, term: u64, is_start: &mut bool) -> Result<(), Status>
     }
 }
 
-/// Takes the events that have come. False if there will be no more.
+/// Drains the pending events. Returns false if the watcher has ended.
 fn drained(watcher: &Watcher) -> bool {
     loop {
         match watcher.take() {
@@ -88,7 +89,7 @@ fn drained(watcher: &Watcher) -> bool {
     }
 }
 
-/// The APIServices of what this cluster answers for, by name: their label and spec.
+/// Returns the label and spec of each local APIService, by name.
 fn wanted(kinds: &Kinds) -> BTreeMap<String, (&'static str, Value)> {
     let groups = kinds.groups();
     let own = groups.iter().filter(|(group, _)| *group != GROUP);
@@ -168,7 +169,7 @@ async fn carry_out(ctx: &Ctx, step: Step, options: &WriteOptions) -> Result<(), 
         }
     };
     match done {
-        // Somebody was quicker: their change comes as an event.
+        // Another writer won. Its change arrives as an event.
         Err(status) if matches!(status.reason, Reason::AlreadyExists | Reason::NotFound | Reason::Conflict) => Ok(()),
         done => done,
     }

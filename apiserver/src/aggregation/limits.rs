@@ -1,18 +1,18 @@
-//! Bounds of what is asked of API servers behind this one (I11), each with its reason.
+//! Limits of calls to aggregated API servers (I11), each with its reason.
 
 use std::time::Duration;
 
-/// Time to connect for a request that is passed on: a new agent session, a handshake, and some patience.
+/// Connect timeout of a proxied request: enough for a new agent session and a handshake, with some margin.
 pub const DIAL_TIME: Duration = Duration::from_secs(10);
-/// Time for an answer to what this server asks for itself. Upstream's.
+/// Timeout of the aggregator's own requests. Upstream's value.
 pub const ANSWER_TIME: Duration = Duration::from_secs(5);
-/// The same for an OpenAPI document, which others take seconds to build. Upstream's.
+/// Timeout for an OpenAPI document, which can take seconds to build. Upstream's value.
 pub const OPENAPI_TIME: Duration = Duration::from_secs(60);
-/// How often each is asked whether it is there, though nothing is known to have changed. Upstream's.
+/// Interval of the periodic availability check. Upstream's value.
 pub const CHECK_PERIOD: Duration = Duration::from_secs(30);
-/// Tries at once of such a question, each at an endpoint of its own; one that succeeds is enough. Upstream's.
+/// Concurrent attempts per availability check, each picking its own endpoint. One success is enough. Upstream's value.
 pub const CHECK_TRIES: usize = 5;
-/// How often each is asked what it offers. Upstream's.
+/// Refresh interval of the discovery and OpenAPI documents. Upstream's value.
 pub const DOCUMENTS_PERIOD: Duration = Duration::from_secs(60);
-/// Pauses after failures, doubled from the first to the last.
+/// Minimum and maximum of the exponential backoff after failures.
 pub const RETRY: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(15)];

@@ -1,10 +1,12 @@
-//! Aggregated APIs: API servers behind this one that answer for groups of their own, as APIServices say.
+//! The aggregation layer: routes API groups to extension API servers, as configured by APIServices.
 //!
-//! [`registrations`] reads the APIServices in the watch cache, [`proxy`] passes requests on. What the others offer is learned
-//! beside the requests ([`documents`]), for discovery and OpenAPI ([`offer`]). The leader keeps the APIServices of the groups
-//! that this cluster answers for itself ([`keeper`]), and says which of the others can be reached ([`availability`]).
-//! Always holds: the core group and `apiregistration.k8s.io` are ours, whatever an APIService says; only requests for a group
-//! wait for the server that answers for it.
+//! [`registrations`] reads the APIServices from the watch cache, and [`proxy`] forwards requests. [`documents`] fetches
+//! the servers' discovery and OpenAPI documents in the background, and [`catalog`] merges them with ours. The leader
+//! registers APIServices for the local groups ([`autoregister`]) and checks the availability of the others
+//! ([`availability`]).
+//!
+//! Invariants: the core group and `apiregistration.k8s.io` are always local, whatever an APIService says. Only requests
+//! for a group wait for that group's server.
 
 mod ask;
 mod availability;
@@ -33,7 +35,7 @@ use registrations::{Claim, Registrations};
 const GROUP: &str = "apiregistration.k8s.io";
 const API_SERVICES: Res = Res(GROUP, "apiservices");
 
-/// What this server knows of the others.
+/// This server's state of the aggregation layer.
 #[derive(Default)]
 pub struct Aggregation {
     registrations: ArcSwap<Registrations>,
@@ -55,7 +57,7 @@ impl Aggregation {
         if is_current(&current) {
             return current;
         }
-        // Read before the objects: what changes between them is seen the next time.
+        // Read the version before the objects, so that a change in between triggers another rebuild.
         let version = cache.version(kind);
         let objects: Vec<_> = cache.list(kind, "").iter().map(|object| object.tree()).collect();
         let made = Arc::new(Registrations::of(version, &objects));
@@ -63,12 +65,12 @@ impl Aggregation {
         made
     }
 
-    /// Who answers what `info` asks for, if it is not this server.
+    /// Returns the route to the aggregated server for `info`, or `None` if this server handles it.
     pub(crate) fn claim(&self, cache: &Cache, info: &RequestInfo) -> Option<Arc<Claim>> {
         self.registrations(cache).claim_of(info)
     }
 
-    /// Changes what is known of the others. Those who hold the documents see whether anything did change.
+    /// Updates the cached documents. The `Arc` is replaced only on a real change, so holders can compare pointers.
     fn change_documents(&self, change: impl FnOnce(&mut Documents)) {
         let _making = self.making.lock();
         let old = self.documents.load();
@@ -79,13 +81,13 @@ impl Aggregation {
         }
     }
 
-    /// What this server lists of the others.
+    /// Returns a snapshot of the aggregated APIs for discovery.
     pub(crate) fn offer(&self, cache: &Cache) -> Offer {
         Offer { registrations: self.registrations(cache), documents: self.documents.load_full() }
     }
 }
 
-/// What the leader does, until dropped.
+/// Runs the leader's controllers until dropped.
 pub(crate) async fn keep(ctx: &Ctx, term: u64) {
     futures::join!(keeper::keep(ctx, term), availability::keep(ctx, term));
 }

@@ -1,4 +1,4 @@
-//! What this server lists: its own groups, and those that others answer for, in the order of their priorities.
+//! Merges local and aggregated API groups for discovery and OpenAPI, in priority order.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::documents::{Documents, Excerpt};
 use super::registrations::{Claim, Registrations};
 
-/// The others, at one moment.
+/// A snapshot of the aggregated APIs.
 #[derive(Clone, Default)]
 pub(crate) struct Offer {
     pub registrations: Arc<Registrations>,
@@ -18,7 +18,7 @@ pub(crate) struct Offer {
 }
 
 impl Offer {
-    /// True if both list the same, as they were made from the same.
+    /// Returns true if both are the same snapshot.
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.registrations, &other.registrations) && Arc::ptr_eq(&self.documents, &other.documents)
     }
@@ -51,7 +51,7 @@ impl Offer {
         let Some(claim) = self.registrations.claim(group, version) else {
             return discovery::aggregated_version(kinds, group, version);
         };
-        // Not heard of yet is as good as not to be reached: clients know that they do not know.
+        // A version that has not been fetched yet is stale too, so that clients know that it is incomplete.
         let document = self.documents.get(&claim.name);
         let is_stale = document.is_none_or(|document| document.is_stale);
         json!({
@@ -61,7 +61,7 @@ impl Offer {
         })
     }
 
-    /// Brings the entries of `/openapi/v3` in line with who answers for them.
+    /// Updates the `/openapi/v3` index for the aggregated group versions.
     pub fn change_v3(&self, paths: &mut Map<String, Value>) {
         for claim in &self.registrations.claims {
             let path = format!("apis/{}/{}", claim.group, claim.version);
@@ -72,7 +72,7 @@ impl Offer {
         }
     }
 
-    /// What others add to the OpenAPI document of the second edition.
+    /// Returns the aggregated servers' parts of the OpenAPI v2 document.
     pub fn v2(&self) -> impl Iterator<Item = &Excerpt> {
         self.documents.values().filter_map(|document| document.v2.as_ref())
     }

@@ -1,4 +1,4 @@
-//! In which order the groups of this cluster, and their versions, are listed among others: upstream's numbers.
+//! Upstream's discovery priorities of the local groups and versions.
 
 use pintle_api::kinds::serves;
 
@@ -36,7 +36,7 @@ const BUILT_IN: &[(&str, &str, Priority)] = &[
     ("storage.k8s.io", "v1", (16_800, 15)),
 ];
 
-/// The priority of a version of ours.
+/// Returns the priority of a local group version.
 pub(super) fn of(group: &str, version: &str) -> Priority {
     let found = BUILT_IN.iter().find(|(of, at, _)| (*of, *at) == (group, version));
     match found {
@@ -46,7 +46,7 @@ pub(super) fn of(group: &str, version: &str) -> Priority {
     }
 }
 
-/// Whether a version is of definitions, not of this program.
+/// Returns true if a local group version comes from a CRD.
 pub(super) fn is_custom(group: &str, version: &str) -> bool {
     !serves(group, version)
 }

@@ -1,5 +1,5 @@
-//! Requests on their way to the API server that answers for them. Its answers pass as they are; what goes wrong on the way is
-//! told in upstream's words, which are plain text.
+//! Proxies requests to aggregated API servers. Responses pass unchanged, and proxy errors use upstream's plain-text
+//! messages.
 
 use http::StatusCode;
 use http::header::{HeaderName, HeaderValue};
@@ -17,13 +17,13 @@ use crate::terms::{Request, Response, UserInfo};
 const TEXT: &str = "text/plain; charset=utf-8";
 const CONTENT_TYPE_OPTIONS: HeaderName = HeaderName::from_static("x-content-type-options");
 
-/// True if the request lasts as long as its client wants: an upgrade, or a body that is long or does not say how long it is.
+/// Returns true if the request is long-running: an upgrade, or a body of large or unknown length.
 pub(crate) fn is_stream(request: &Request) -> bool {
     let longest = request.body().size_hint().upper();
     proxy::is_upgrade(request.headers()) || longest.is_none_or(|bytes| bytes > BODY_BYTES as u64)
 }
 
-/// Passes the request of `user`, who may make it, on.
+/// Proxies a request that has been authorized for `user`.
 pub(crate) async fn serve(ctx: &Ctx, claim: &Claim, user: &UserInfo, request: Request) -> Response {
     let target = match &claim.target {
         _ if !claim.is_available => return plain(StatusCode::SERVICE_UNAVAILABLE, "service unavailable"),

@@ -1,4 +1,4 @@
-//! The APIServices, read: which group versions other servers answer for, and in which order all are listed. Pure.
+//! The parsed APIServices: which group versions are routed to other servers, and the discovery order of all.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use super::priorities::{self, Priority};
 use crate::terms::RequestInfo;
 use crate::webhook::Target;
 
-/// A group version that another server answers for.
+/// A group version that an APIService routes to an aggregated server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
-    /// Of the APIService.
+    /// Name of the APIService.
     pub name: String,
     pub group: String,
     pub version: String,
-    /// The server, or why the APIService names none.
+    /// The server, or the error in the APIService's spec.
     pub target: Result<Target, String>,
-    /// As the leader last found it.
+    /// The `Available` condition, as the leader last set it.
     pub is_available: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Registrations {
-    /// Of the APIServices in the cache.
+    /// The cache version of the APIServices that this was built from.
     pub version: u64,
     pub claims: Vec<Arc<Claim>>,
     /// By name of the APIService.
@@ -53,7 +53,7 @@ impl Registrations {
         self.claims.iter().find(|claim| claim.name == name)
     }
 
-    /// Who answers what `info` asks for: objects, and the documents about a version.
+    /// Returns the route for a request to a resource, or to a version's discovery or OpenAPI document.
     pub fn claim_of(&self, info: &RequestInfo) -> Option<Arc<Claim>> {
         if self.claims.is_empty() {
             return None;
@@ -68,12 +68,12 @@ impl Registrations {
         }
     }
 
-    /// Each APIService, and whether it is available: those of ours always are.
+    /// Returns each APIService with its availability. Local ones are always available.
     pub fn availability(&self) -> impl Iterator<Item = (&str, bool)> {
         self.priorities.keys().map(|name| (name.as_str(), self.named(name).is_none_or(|claim| claim.is_available)))
     }
 
-    /// As the APIService says; before there is one, as it will say.
+    /// Returns the APIService's priority, or the default if it does not exist yet.
     pub fn priority(&self, group: &str, version: &str) -> Priority {
         let said = self.priorities.get(&format!("{version}.{group}")).copied();
         said.unwrap_or_else(|| priorities::of(group, version))

@@ -1,6 +1,6 @@
-//! Looks at things that have names: each when it is due, again after a while, sooner if the last look failed.
+//! A small work queue that syncs named items: on demand, periodically, and with backoff after a failure.
 //!
-//! Always holds: there is one look at each thing at a time, and one that takes long delays no other.
+//! Each item has at most one sync in flight, and a slow one delays no other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::limits;
 pub(super) struct Rota<'a> {
     period: Duration,
     things: BTreeMap<String, Thing>,
-    /// Names, and whether all was well.
+    /// The running syncs. Each yields its item's name and whether it succeeded.
     looks: FuturesUnordered<BoxFuture<'a, (String, bool)>>,
 }
 
@@ -31,7 +31,7 @@ impl<'a> Rota<'a> {
         Self { period, things: BTreeMap::new(), looks: FuturesUnordered::new() }
     }
 
-    /// Makes the thing due now, also if it is being looked at: it has changed since.
+    /// Makes the item due now. If a sync is running, another one follows.
     pub fn touch(&mut self, name: &str) {
         let [first, last] = limits::RETRY;
         let new = || Thing { due: clock::now(), is_looked_at: false, backoff: Backoff::new(first, last) };
@@ -44,7 +44,7 @@ impl<'a> Rota<'a> {
         self.things.retain(|name, _| keep(name));
     }
 
-    /// Looks at whatever is due, until dropped. Looks that have begun go on with the next call.
+    /// Syncs due items until dropped. Running syncs continue in the next call.
     pub async fn work(&mut self, look: impl Fn(String) -> BoxFuture<'a, bool>) {
         loop {
             let now = clock::now();

@@ -1,4 +1,4 @@
-//! The way of events to what keeps them: a bounded queue, and whether requests wait for its other end.
+//! The bounded queue in front of each audit backend, in batch or blocking mode.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,13 +11,13 @@ use tokio_util::sync::CancellationToken;
 use super::event::Event;
 use super::options::{Mode, Taking};
 
-/// Requests in work end after the server was told to stop. Their events are waited for until there is a pause of this length.
+/// Requests still finish after shutdown begins, so backends keep reading until no event arrives for this long.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// An event as text.
+/// An encoded event.
 pub(super) struct Entry {
     pub text: Bytes,
-    /// Told whether the event is kept, where somebody waits for that.
+    /// In blocking mode, receives whether the event was stored.
     pub done: Option<oneshot::Sender<bool>>,
 }
 
@@ -34,7 +34,7 @@ impl Backend {
         (Self { name, taking, queue, lost: AtomicU64::new(0) }, entries)
     }
 
-    /// False if the request must fail.
+    /// Queues an event. Returns false if the request must fail.
     pub async fn take(&self, event: &Event) -> bool {
         let text = match (self.taking.legacy, self.taking.most) {
             (true, _) => Some(event.line().into_bytes()),
@@ -59,7 +59,7 @@ impl Backend {
         kept || self.taking.mode == Mode::Blocking
     }
 
-    /// Complains at every doubling, so that a backend that is gone does not fill the log.
+    /// Counts a lost event. Logs only at powers of two, so that a dead backend does not flood the log.
     fn lose(&self, why: &str) {
         let lost = self.lost.fetch_add(1, Ordering::Relaxed) + 1;
         if lost.is_power_of_two() {
@@ -77,7 +77,7 @@ pub(super) async fn next(entries: &mut mpsc::Receiver<Entry>, stop: &Cancellatio
     }
 }
 
-/// Tells those who wait what became of their events.
+/// Notifies the waiting requests whether their events were stored.
 pub(super) fn tell(entries: Vec<Entry>, kept: bool) {
     for done in entries.into_iter().filter_map(|entry| entry.done) {
         let _ = done.send(kept);

@@ -1,4 +1,4 @@
-//! One `Event` of audit.k8s.io, and the ways it is written. Pure.
+//! The `audit.k8s.io` Event and its encodings.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::policy::{Level, Stage};
 use crate::terms::{RequestInfo, UserInfo};
 
-/// Set on events that lost their objects to the limit of size.
+/// The annotation on events whose objects were dropped to meet the size limit.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 
 #[derive(Clone, Serialize)]
@@ -86,7 +86,7 @@ impl ObjectRef {
         }
     }
 
-    /// Takes from an object what the path did not say.
+    /// Fills in the fields that the path did not give from the object's metadata.
     pub fn complete(&mut self, object: &Value) {
         for (field, pointer) in [
             (&mut self.namespace, "/metadata/namespace"),
@@ -129,7 +129,8 @@ impl Event {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// The event as JSON of at most `most` bytes, at the price of its objects. `None` if that is not enough.
+    /// Encodes the event in at most `most` bytes, dropping its objects if needed. Returns `None` if it is still too
+    /// large.
     pub fn json_within(&self, most: usize) -> Option<Vec<u8>> {
         let whole = self.json();
         if whole.len() <= most {
@@ -174,7 +175,7 @@ impl Event {
     }
 }
 
-/// What is recorded of a status: the fields that cannot grow.
+/// Returns a status for `responseStatus`, without its `kind` and `apiVersion`.
 pub(super) fn response_status(status: &Status) -> Value {
     let mut kept = status.to_value();
     if let Some(members) = kept.as_object_mut() {
@@ -183,12 +184,12 @@ pub(super) fn response_status(status: &Status) -> Value {
     kept
 }
 
-/// The status of an answer of which only the code is known.
+/// Returns a `responseStatus` with only a code.
 pub(super) fn plain_status(code: u16) -> Value {
     json!({"metadata": {}, "code": code})
 }
 
-/// A list of events that are JSON already.
+/// Builds an EventList from encoded events.
 pub(super) fn list(events: &[Bytes]) -> Vec<u8> {
     let head = br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#;
     let mut out = Vec::with_capacity(head.len() + 2 + events.iter().map(|event| event.len() + 1).sum::<usize>());
@@ -203,7 +204,7 @@ pub(super) fn list(events: &[Bytes]) -> Vec<u8> {
     out
 }
 
-/// Takes the managers out of an object, or out of all objects of a list or table.
+/// Removes `managedFields` from an object, or from all objects of a list or table.
 pub(super) fn without_managers(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.shift_remove("managedFields");

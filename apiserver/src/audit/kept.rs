@@ -1,4 +1,5 @@
-//! The backend that hands events to the kept logs, which are another crate's. No request waits for it.
+//! The audit backend that passes events to the built-in log storage, which is in another crate. No request waits for
+//! it.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ pub type Keep = Arc<dyn Fn(&[(i64, Bytes)]) -> io::Result<()> + Send + Sync>;
 
 /// The sizes are upstream's defaults for a backend that batches and truncates.
 pub(super) const TAKING: Taking = Taking { mode: Mode::Batch, buffer: 10_000, most: Some(100 * 1024), legacy: false };
-/// Each call syncs a file on the disk of the store, so events are gathered for this long, or up to this size.
+/// Each call syncs a file on the store's disk, so events are batched for this long, or up to this size.
 const GATHER: Duration = Duration::from_secs(1);
 const GATHER_BYTES: usize = 1 << 20;
 

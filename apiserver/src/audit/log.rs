@@ -1,4 +1,5 @@
-//! The audit log: a line for each event. A full file is renamed by the time, and old ones are deleted by age and number, as upstream does.
+//! The audit log backend: one line per event. As upstream, a full file is rotated under a timestamped name, and old
+//! files are deleted by age and count.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -21,7 +22,7 @@ use super::options::Options;
 const AT_ONCE: usize = 256;
 const MEGABYTE: u64 = 1024 * 1024;
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// What upstream's files have between name and ending.
+/// The timestamp format in the names of rotated files, as upstream.
 const STAMP: &str = "%Y-%m-%dT%H-%M-%S.%3f";
 
 pub(super) struct Files {
@@ -77,7 +78,7 @@ impl Files {
         let mut file = match self.file.take() {
             Some(file) => file,
             None => {
-                // Only the owner may read who did what.
+                // Audit logs are readable only by their owner.
                 let file = File::options().create(true).append(true).mode(0o600).open(path)?;
                 self.bytes = file.metadata()?.len();
                 file
@@ -102,7 +103,7 @@ impl Files {
         self.clean(path)
     }
 
-    /// Deletes full files beyond number and age.
+    /// Deletes the rotated files that exceed the count or age limit.
     fn clean(&self, path: &Path) -> io::Result<()> {
         let (start, end) = around(path);
         let directory = path.parent().filter(|at| !at.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -130,7 +131,7 @@ impl Files {
     }
 }
 
-/// What stands before and after the time in the names of full files: `audit-` and `.log`.
+/// Returns the parts of a rotated file's name around its timestamp, such as `audit-` and `.log`.
 fn around(path: &Path) -> (String, String) {
     let part = |part: Option<&std::ffi::OsStr>| part.map(|part| part.to_string_lossy().into_owned());
     let end = part(path.extension()).map(|end| format!(".{end}")).unwrap_or_default();
@@ -147,7 +148,7 @@ fn compress(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-/// Writes what comes until the end.
+/// Writes events until the server stops.
 pub(super) async fn keep(files: Files, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
     let mut files = Some(files);
     while let Some(first) = next(&mut entries, &stop).await {
@@ -158,7 +159,7 @@ pub(super) async fn keep(files: Files, mut entries: mpsc::Receiver<Entry>, stop:
             batch.push(entry);
         }
         let Some(mut held) = files.take() else { return };
-        // The disk may be slow: nobody else is to wait for it.
+        // The disk may be slow, so write on a blocking thread.
         let written = tokio::task::spawn_blocking(move || {
             let written = held.write(batch.iter().map(|entry| &entry.text[..]));
             (held, batch, written)

@@ -1,8 +1,8 @@
-//! Auditing: who asked for what, and what became of it, as events of audit.k8s.io.
+//! Audit logging: records requests and their outcomes as `audit.k8s.io` events.
 //!
-//! [`Audit::begin`] makes a [`Record`] of a request where there is a policy; whoever works on the request adds to it by the functions below,
-//! wherever they are: [`annotate`] takes annotations, those of admission plugins and policies too. Always holds: without a policy there is
-//! no record, and nothing is looked at; objects are in events only at the levels that ask for them.
+//! If there is a policy, [`Audit::begin`] creates a task-local [`Record`] for a request. Any code that handles the
+//! request adds to it with the functions of this module, such as [`annotate`]. Without a policy there is no record and
+//! no cost. Objects appear in events only at the levels that require them.
 
 mod backend;
 mod event;
@@ -40,11 +40,11 @@ pub use kept::Keep;
 pub use options::Options;
 use policy::{Level, Policy, Stage};
 
-/// Names a request in its events: the client's choice, or the server's.
+/// The header with a request's audit ID, chosen by the client or else by the server.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// Longest user agent that is recorded. Upstream's figure.
 const AGENT_BYTES: usize = 1024;
-/// Longest name of a request that a client may choose.
+/// Longest audit ID that a client may choose.
 const ID_BYTES: usize = 256;
 
 /// Cheap to clone. The default records nothing.
@@ -58,7 +58,7 @@ struct Inner {
     backends: Vec<Backend>,
 }
 
-/// Why auditing cannot begin.
+/// An error in starting the audit backends.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -74,15 +74,15 @@ pub enum StartError {
 }
 
 impl Audit {
-    /// Starts what `options` name. Without a policy nothing is recorded.
+    /// Starts the backends in `options`. Without a policy nothing is recorded.
     ///
     /// # Errors
-    /// [`StartError`] if a file or flag cannot be used.
+    /// [`StartError`] if a file or flag is invalid.
     pub fn start(options: &Options, group: &Group) -> Result<Self, StartError> {
         Self::start_keeping(options, None, group)
     }
 
-    /// As [`Audit::start`]; `keep` gets the events, too.
+    /// Like [`Audit::start`], and also sends the events to `keep`.
     ///
     /// # Errors
     /// As [`Audit::start`].
@@ -118,7 +118,7 @@ impl Audit {
         Ok(Self { inner: (!backends.is_empty()).then(|| Arc::new(Inner { policy, backends })) })
     }
 
-    /// A record of a request, if any are kept.
+    /// Starts the record of a request, if auditing is enabled.
     pub(crate) fn begin(&self, request: &Request) -> Option<Arc<Record>> {
         let inner = Arc::clone(self.inner.as_ref().filter(|_| !collecting::is_own(request))?);
         let headers = request.headers();
@@ -134,7 +134,7 @@ impl Audit {
     }
 }
 
-/// What is known of a request in work.
+/// The audit context of a request in flight.
 pub(crate) struct Record {
     inner: Arc<Inner>,
     state: Mutex<State>,
@@ -144,9 +144,9 @@ struct State {
     event: Event,
     omitted: Vec<Stage>,
     omit_managers: bool,
-    /// Who became somebody else for this request.
+    /// The original user, if the request uses impersonation.
     asker: Option<UserInfo>,
-    /// By which means the client tried to prove who it is.
+    /// The authentication method that the client attempted.
     attempted: &'static str,
     nobody: bool,
 }
@@ -168,12 +168,12 @@ tokio::task_local! {
     static CURRENT: Arc<Record>;
 }
 
-/// The record of the request that this task works on.
+/// Returns the record of the current task's request.
 pub(crate) fn current() -> Option<Arc<Record>> {
     CURRENT.try_with(Arc::clone).ok()
 }
 
-/// What `work` adds as annotations, for the tests of those who do.
+/// Runs `work` and returns the audit annotations that it added, for tests.
 #[cfg(test)]
 pub(crate) async fn noted<F: Future>(work: F) -> (F::Output, std::collections::BTreeMap<String, String>) {
     let inner = Arc::new(Inner { policy: Policy::default(), backends: Vec::new() });
@@ -187,19 +187,20 @@ fn change(change: impl FnOnce(&mut State)) {
     let _ = CURRENT.try_with(|record| change(&mut record.state.lock()));
 }
 
-/// Adds an annotation to the events of the request in work. The first value of a name stays. Nothing is written out unless it is recorded.
+/// Adds an annotation to the current request's events. The first value for a name wins. The arguments are formatted
+/// only if there is a record.
 pub fn annotate(name: impl fmt::Display, value: impl fmt::Display) {
     change(|state| {
         state.event.annotations.entry(name.to_string()).or_insert_with(|| value.to_string());
     });
 }
 
-/// Tells that `asker` acts as somebody else in this request.
+/// Records that `asker` impersonates another user in this request.
 pub(crate) fn impersonated_by(asker: &UserInfo) {
     change(|state| state.asker = Some(asker.clone()));
 }
 
-/// Tells which object the body of the request holds.
+/// Records the object in the request body.
 pub(crate) fn requested(object: &Value) {
     change(|state| {
         if let Some(named) = &mut state.event.object_ref {
@@ -211,7 +212,7 @@ pub(crate) fn requested(object: &Value) {
     });
 }
 
-/// Tells by which patch the object is to be changed.
+/// Records the patch in the request body.
 pub(crate) fn patched(patch: &Arc<Value>) {
     change(|state| {
         if state.event.level >= Level::Request {
@@ -220,7 +221,7 @@ pub(crate) fn patched(patch: &Arc<Value>) {
     });
 }
 
-/// Tells with which status the request fails.
+/// Records the status with which the request fails.
 pub(crate) fn refused(status: &Status) {
     change(|state| state.refuse(status));
 }
@@ -246,15 +247,15 @@ impl State {
 }
 
 impl Record {
-    /// Does `work` so that it can add to the record.
+    /// Runs `work` with this as the task's current record.
     pub async fn during<F: Future>(self: &Arc<Self>, work: F) -> F::Output {
         CURRENT.scope(Arc::clone(self), work).await
     }
 
-    /// Takes in who asks for what, and tells that the request was received.
+    /// Records the user and request attributes, and emits the `RequestReceived` event.
     ///
     /// # Errors
-    /// 500 if that must be recorded and cannot be.
+    /// 500 if a `blocking-strict` backend cannot store the event.
     pub async fn received(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
         self.judge(Some(user), info);
         match self.reach(Stage::RequestReceived).await {
@@ -263,7 +264,7 @@ impl Record {
         }
     }
 
-    /// Takes in what was asked for by somebody who could not prove who they are.
+    /// Records the attributes of a request that failed authentication.
     pub fn received_of_nobody(&self, info: &RequestInfo) {
         self.judge(None, info);
     }
@@ -302,20 +303,20 @@ impl Record {
         kept
     }
 
-    /// Tells that the work on the request ended in a panic.
+    /// Emits the `Panic` event.
     pub async fn panicked(&self, status: &Status) {
         self.state.lock().refuse(status);
         self.reach(Stage::Panic).await;
         self.state.lock().event.level = Level::None;
     }
 
-    /// Tells with which status the request fails, where nobody works on it any more.
+    /// Records the status of a request that failed outside its handler.
     pub fn failed(&self, status: &Status) {
         self.state.lock().refuse(status);
     }
 
-    /// Tells of the answer, and of its end if it is a stream. Its object is recorded only if it is `ours`: others may answer
-    /// without end.
+    /// Emits the response events; for a stream, at its start and at its end. The response object is recorded only if it
+    /// is `ours`, because an aggregated server's body may be endless.
     pub async fn answered(self: Arc<Self>, mut response: Response, streams: bool, ours: bool) -> Response {
         let (level, nobody) = {
             let state = &mut *self.state.lock();
@@ -342,7 +343,7 @@ impl Record {
 
     async fn read(&self, response: Response) -> Response {
         let (parts, body) = response.into_parts();
-        // It was made in memory, and its length is bounded by what it shows.
+        // The body is already in memory, so reading it needs no limit.
         let Ok(body) = to_bytes(body, usize::MAX).await else { return Response::from_parts(parts, Body::empty()) };
         let media_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
         let object = match Encoding::of_media_type(media_type) {
@@ -357,7 +358,7 @@ impl Record {
     }
 }
 
-/// Tells of the end of a stream when it is dropped.
+/// Emits a stream's `ResponseComplete` event on drop.
 struct Ended(Arc<Record>);
 
 impl Drop for Ended {
@@ -381,7 +382,7 @@ fn agent(headers: &HeaderMap) -> String {
     }
 }
 
-/// Where the request comes from: what proxies say, then the other end of the connection.
+/// Returns the source IPs: those in proxy headers, then the connection's peer.
 fn sources(headers: &HeaderMap, peer: Option<&PeerAddr>) -> Vec<String> {
     let said = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or("").to_owned();
     let (forwarded, real) = (said("x-forwarded-for"), said("x-real-ip"));

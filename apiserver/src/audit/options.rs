@@ -1,4 +1,4 @@
-//! The settings of auditing: kube-apiserver's flags with their defaults. Pure.
+//! Audit options: kube-apiserver's flags with their defaults.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use pintle_api::codec::parse_duration;
 use serde::Deserialize;
 
-/// By the flags' names. What is not set has upstream's default.
+/// The audit flags. Unset ones have upstream's defaults.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Options {
@@ -69,22 +69,22 @@ impl Default for Options {
     }
 }
 
-/// What requests do with a backend.
+/// The mode of an audit backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Leave events to it.
+    /// Requests do not wait for their events.
     Batch,
-    /// Wait until it has them.
+    /// Requests wait until their events are stored.
     Blocking,
-    /// The same, and fail if it does not get the first.
+    /// Like `Blocking`, and a request fails if its `RequestReceived` event is not stored.
     Strict,
 }
 
-/// How one backend takes events.
+/// The queuing and format options of one backend.
 #[derive(Clone, Debug)]
 pub(super) struct Taking {
     pub mode: Mode,
-    /// Events that may wait.
+    /// Capacity of the queue, in events.
     pub buffer: usize,
     /// Bytes of the largest event, if there is a limit.
     pub most: Option<usize>,
@@ -92,13 +92,13 @@ pub(super) struct Taking {
     pub legacy: bool,
 }
 
-/// How a webhook gets events.
+/// The batching and retry options of the webhook backend.
 #[derive(Clone, Debug)]
 pub(super) struct Sending {
     pub backoff: Duration,
     pub events: usize,
     pub wait: Duration,
-    /// Batches a second, and at once.
+    /// Batches per second, and the burst size.
     pub throttle: Option<(f64, usize)>,
     /// Bytes of the largest batch.
     pub most: usize,
@@ -106,7 +106,7 @@ pub(super) struct Sending {
 
 impl Options {
     /// # Errors
-    /// Which flag cannot be used, in upstream's words where it has any.
+    /// For an invalid flag, with upstream's message where there is one.
     pub(super) fn log(&self) -> Result<Taking, String> {
         let legacy = match self.audit_log_format.as_str() {
             "json" => false,

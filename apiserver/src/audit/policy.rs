@@ -1,4 +1,4 @@
-//! `Policy` of audit.k8s.io: how much is recorded of which requests. The first rule that matches decides. Pure.
+//! The `audit.k8s.io` Policy: the audit level of each request. The first matching rule decides.
 
 use pintle_api::names;
 use pintle_api::status::{FieldError, Path};
@@ -10,7 +10,7 @@ use crate::terms::{RequestInfo, UserInfo};
 pub(super) const KIND: &str = "Policy";
 pub(super) const VERSIONS: [&str; 1] = ["audit.k8s.io/v1"];
 
-/// Each records what those before it do, and more.
+/// The audit levels. Each includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) enum Level {
     #[default]
@@ -79,7 +79,7 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// What the policy says of one request.
+/// The result of evaluating the policy for one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub level: Level,
@@ -88,7 +88,7 @@ pub(super) struct Verdict {
 }
 
 impl Policy {
-    /// Everything that is wrong with it.
+    /// Returns all validation errors.
     pub fn check(&self) -> Vec<FieldError> {
         let mut errors = stages(&self.omit_stages, &Path::new("omitStages"));
         if self.rules.is_empty() {

@@ -1,4 +1,4 @@
-//! What of requests becomes which events, and how they arrive.
+//! Tests of audit events and their backends.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn info(verb: &str, resource: &str) -> RequestInfo {
     RequestInfo { verb, is_resource: true, resource, namespace, version: "v1".into(), ..RequestInfo::default() }
 }
 
-/// A request of ann's, as the handler treats it.
+/// Audits a request by `ann` as the handler does.
 async fn request(audit: &Audit, verb: &str, resource: &str, streams: bool) -> Response {
     let uri = format!("/api/v1/namespaces/a/{resource}?x=y");
     let request =

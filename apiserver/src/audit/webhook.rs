@@ -1,4 +1,4 @@
-//! The audit webhook: a server that gets events in lists, again if it fails.
+//! The audit webhook backend: posts events in batches, with retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use crate::webhook::{Client, Target};
 
 /// Time for one call. Upstream's.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Calls of one list, and how the pauses between them grow. Upstream's.
+/// Attempts per batch, and the backoff factor and jitter. Upstream's values.
 const TRIES: u32 = 5;
 const GROWTH: f64 = 1.5;
 const JITTER: f64 = 0.2;
-/// Lists on their way at once. Further events wait in the queue, which is bounded, too.
+/// Batches in flight. Further events wait in the bounded queue.
 const ON_THEIR_WAY: usize = 16;
-/// Time for the last lists once the server stops.
+/// Time to flush the last batches at shutdown.
 const FAREWELL: Duration = Duration::from_secs(3);
 
 pub(super) struct Webhook {
@@ -32,7 +32,7 @@ pub(super) struct Webhook {
     pub sending: Sending,
 }
 
-/// Sends what comes until the end.
+/// Sends events until the server stops.
 pub(super) async fn keep(webhook: Webhook, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
     let webhook = Arc::new(webhook);
     let (mut running, mut throttle) = (JoinSet::new(), Throttle::new(webhook.sending.throttle));
@@ -49,7 +49,7 @@ pub(super) async fn keep(webhook: Webhook, mut entries: mpsc::Receiver<Entry>, s
 }
 
 impl Webhook {
-    /// The first event with those that come in time, unless somebody waits for it.
+    /// Collects a batch that starts with `first`. An event that a request waits for is sent alone.
     async fn batch(&self, first: Entry, entries: &mut mpsc::Receiver<Entry>, stop: &CancellationToken) -> Vec<Entry> {
         let (ends, mut bytes) = (clock::now() + self.sending.wait, first.text.len());
         let alone = first.done.is_some();
@@ -73,7 +73,7 @@ impl Webhook {
                     break;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, attempt, events = batch.len(), "the audit webhook did not take events");
+                    tracing::warn!(%error, attempt, events = batch.len(), "sending events to the audit webhook failed");
                 }
             }
             if attempt == TRIES || stop.is_cancelled() {
@@ -86,13 +86,13 @@ impl Webhook {
             pause = pause.mul_f64(GROWTH);
         }
         if !kept {
-            tracing::error!(events = batch.len(), "audit events are lost: the webhook did not take them");
+            tracing::error!(events = batch.len(), "audit events are lost: the webhook did not accept them");
         }
         tell(batch, kept);
     }
 }
 
-/// So many turns a second, and some more after a rest.
+/// A rate limiter with a burst allowance.
 struct Throttle {
     pace: Option<(Duration, Duration)>,
     next: Instant,

@@ -1,7 +1,7 @@
-//! Bootstrap tokens: how a new machine first speaks to the cluster, to ask for a certificate and nothing else.
+//! Bootstrap tokens, with which a new node authenticates to request its certificate and nothing else.
 //!
-//! `ID.SECRET` is kept in secret `kube-system/bootstrap-token-ID`. Read from the cache only: strangers send these, and
-//! must not be able to make the store work.
+//! `ID.SECRET` is stored in the Secret `kube-system/bootstrap-token-ID`. It is read only from the cache, so that
+//! unauthenticated clients cannot put load on the store.
 
 use jiff::Timestamp;
 use pintle_api::tokens::bootstrap::{self, EXPIRATION, NAMESPACE, SECRET_TYPE};

@@ -1,7 +1,7 @@
-//! `Impersonate-*` headers: acting as somebody else, for those who are allowed to.
+//! Impersonation through the `Impersonate-*` headers.
 //!
-//! Every part asked for (user or service account, uid, each group, each extra value) is authorised by itself with the
-//! verb `impersonate`. A part that is not granted refuses the whole request.
+//! Each requested attribute (user or service account, UID, each group, each extra value) is authorized separately with
+//! the verb `impersonate`. If one is denied, the whole request is.
 
 use http::header::HeaderMap;
 use pintle_api::status::Status;
@@ -25,7 +25,7 @@ pub(crate) fn asked(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with("impersonate-"))
 }
 
-/// The user to act as, if `asker` may.
+/// Returns the impersonated user, if `asker` is authorized for it.
 pub(crate) fn become_other(authorizer: &Authorizer, asker: &UserInfo, headers: &HeaderMap) -> Result<UserInfo, Status> {
     let wished = wish(headers)?;
     let actions = parts(&wished);
@@ -39,7 +39,7 @@ pub(crate) fn become_other(authorizer: &Authorizer, asker: &UserInfo, headers: &
     Ok(complete(wished))
 }
 
-/// The identity as asked for, without the groups that come by themselves.
+/// Parses the requested identity, without its implicit groups.
 fn wish(headers: &HeaderMap) -> Result<UserInfo, Status> {
     let read = |value: &http::HeaderValue| {
         value.to_str().map(str::to_owned).map_err(|_| Status::bad_request("an impersonation header cannot be read"))
@@ -56,7 +56,7 @@ fn wish(headers: &HeaderMap) -> Result<UserInfo, Status> {
     })
 }
 
-/// One thing that must be allowed.
+/// One attribute that must be authorized.
 struct Part<'a> {
     group: &'static str,
     resource: &'static str,
@@ -96,7 +96,7 @@ fn parts(wished: &UserInfo) -> Vec<Part<'_>> {
     parts
 }
 
-/// Adds the groups a user of this name has by nature.
+/// Adds the implicit groups of the impersonated user.
 fn complete(mut wished: UserInfo) -> UserInfo {
     if let Some((namespace, name)) = account_of(&wished.name)
         && wished.groups.is_empty()

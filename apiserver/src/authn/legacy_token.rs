@@ -1,7 +1,7 @@
-//! Service account tokens out of Secrets against the live cluster.
+//! Authenticates legacy service account tokens, which are stored in Secrets.
 //!
-//! Such a token never expires. Always holds: it is good only while its Secret is there with this very token in it, and the
-//! service account is the one it was made for; whoever deletes either withdraws it at once.
+//! Such a token never expires. It is valid only while its Secret holds exactly this token and its ServiceAccount has
+//! the same UID. Deleting either revokes it at once.
 
 use pintle_api::tokens::legacy::{INVALID_SINCE, SECRET_TYPE, TOKEN};
 use serde_json::Value;
@@ -35,7 +35,7 @@ pub(crate) async fn identify(
     Ok(TokenUser { user, audiences })
 }
 
-/// Whether `secret` vouches for `token`, and if not, why.
+/// Checks that `secret` is a valid token Secret that holds `token`.
 fn holds(secret: &Value, token: &str) -> Result<(), &'static str> {
     if is_terminating(secret) || text(secret, "/type") != SECRET_TYPE {
         return Err("not a live secret of a service account token");
@@ -50,8 +50,8 @@ fn holds(secret: &Value, token: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Judges the object as the cache has it, and if that is not good enough once more as the store has it: it may have been
-/// written a moment ago. The signature was checked before, so strangers cannot make the store work.
+/// Checks the cached object, and if that fails, the current one, which may have just been written. The signature is
+/// already verified, so unauthenticated clients cannot put load on the store.
 async fn look(
     live: &dyn Live,
     res: Res,
@@ -103,7 +103,7 @@ mod tests {
             "data": {"token": STANDARD.encode(token)}})
     }
 
-    /// Shows the token of `claims` to a cluster that `build` makes around it.
+    /// Authenticates the token of `claims` against the cluster that `build` creates.
     async fn ask(claims: &legacy::Claims, build: impl FnOnce(&str) -> Fixed) -> Result<TokenUser, RefusedToken> {
         let (issuer, keys) = made();
         let token = keys.sign(claims).expect("sign");

@@ -1,10 +1,12 @@
-//! Authentication: whose request this is.
+//! Authentication: determines the user of a request.
 //!
-//! Order: the verified client certificate of the connection ([`x509`]), or a bearer token: service account
-//! ([`service_account`], or out of a Secret: [`legacy_token`]), bootstrap ([`bootstrap_token`]), or one that others vouch for ([`outside`]). A fellow server may then name the user it speaks for
-//! ([`proxied`]), and anybody may ask to be somebody else ([`impersonation`]), if authorised. A credential that is shown
-//! and bad is 401; no credential is anonymous. Why a credential was refused is logged, without the credential, and told
-//! to nobody.
+//! The connection's verified client certificate is tried first ([`x509`]), then a bearer token: a service account token
+//! ([`service_account`], [`legacy_token`]), a bootstrap token ([`bootstrap_token`]), or an OIDC or webhook token
+//! ([`outside`]). A peer server then names the user that it acts for ([`proxied`]), and any user may request
+//! [`impersonation`] if authorized.
+//!
+//! Invalid credentials get 401, and a request without any is anonymous. The reason for a rejection is logged, without
+//! the credential, and never sent to the client.
 
 pub(crate) mod bootstrap_token;
 pub(crate) mod impersonation;
@@ -35,10 +37,10 @@ use outside::Outside;
 /// Sub-protocol in which browsers carry a bearer token, as they cannot set headers on a WebSocket.
 pub(crate) const WEBSOCKET_BEARER: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// All that a node with an expired certificate may reach.
+/// The only path that a node with an expired certificate may reach.
 const CSRS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-/// Why a bearer token was not accepted; for the log.
+/// The reason why a bearer token was rejected, for the log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RefusedToken {
     #[error("not a token of any known kind")]
@@ -55,7 +57,7 @@ pub(crate) enum RefusedToken {
     Outside { who: String, why: String },
 }
 
-/// A user proven by a token, and for which of the asked audiences.
+/// The user of a token, and the requested audiences that it is valid for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TokenUser {
     pub user: UserInfo,
@@ -79,7 +81,7 @@ impl Authenticator {
             Some(Ok(user)) if user.in_group(SERVERS) => Some(proxied::speaker(&parts.headers)?),
             Some(Ok(user)) => Some(user),
             Some(Err(x509::CertificateError::Renewable(node))) if parts.uri.path().starts_with(CSRS) => Some(*node),
-            // A good token beside a bad certificate is enough; without one the certificate is what was refused.
+            // A valid token makes up for a bad certificate. Without a token, the request is rejected.
             Some(Err(why)) => {
                 tracing::info!(error = %why, "client certificate refused");
                 Some(self.bearer(&parts.headers).await?.ok_or_else(Status::unauthorized)?)
@@ -108,7 +110,7 @@ impl Authenticator {
         }
     }
 
-    /// Whose token this is, for the given audiences. Used by the edge and by TokenReview.
+    /// Authenticates a token for the given audiences. Used for requests and for TokenReview.
     pub(crate) async fn token(&self, token: &str, audiences: &[String]) -> Result<TokenUser, RefusedToken> {
         let now = clock::unix_seconds();
         match self.issuer.form(token) {
@@ -121,7 +123,7 @@ impl Authenticator {
         let Some((id, secret)) = bootstrap_token::split(token) else {
             return self.outside.identify(token, audiences, &self.issuer.audiences).await;
         };
-        // It names no audience: it is meant for this API and no other.
+        // A bootstrap token has no audience, and is valid only for this API server.
         let audiences = self.issuer.own_among(audiences)?;
         let user = bootstrap_token::identify(&*self.live, id, secret, now)?;
         Ok(TokenUser { user, audiences })
@@ -151,7 +153,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<String> {
     String::from_utf8(token).ok().filter(|token| !token.is_empty())
 }
 
-/// Adds the group of everybody who has proven an identity.
+/// Adds the `system:authenticated` group.
 pub(crate) fn authenticated(mut user: UserInfo) -> UserInfo {
     if !user.in_group(AUTHENTICATED) {
         user.groups.push(AUTHENTICATED.into());

@@ -1,7 +1,8 @@
-//! Requests that a server passes on: the certificate is the server's, the user is named in headers.
+//! Request header authentication between servers: the certificate is the server's, and `X-Remote-*` headers name the
+//! user.
 //!
-//! Only group `system:pintle:servers` is believed here. The same headers from anybody else mean nothing. API servers behind
-//! this one believe the same certificates ([`present_user`]).
+//! The headers are trusted only from the group `system:pintle:servers`, and ignored from anyone else. Aggregated API
+//! servers trust the same certificates ([`present_user`]).
 
 use std::collections::BTreeMap;
 
@@ -10,15 +11,15 @@ use pintle_api::status::Status;
 
 use crate::terms::UserInfo;
 
-/// What is before a server's name in the common name of its certificate, by which other servers know it.
+/// The prefix of the common name in a server's certificate.
 pub(crate) const SERVER_NAME: &str = "system:pintle:server:";
 pub(crate) const USER: &str = "x-remote-user";
 const UID: &str = "x-remote-uid";
 const GROUP: &str = "x-remote-group";
 const EXTRA_PREFIX: &str = "x-remote-extra-";
 
-/// The user a server speaks for. A server asks nothing for itself: it may do everything, so that a request which lost its
-/// user on the way would too.
+/// Returns the user that a server acts for. The user header is required: servers may do everything, and a request that
+/// lost its user must not inherit that.
 pub(crate) fn speaker(headers: &HeaderMap) -> Result<UserInfo, Status> {
     let name = headers.get(USER).ok_or_else(Status::unauthorized)?;
     let mut user = UserInfo { name: decode(name)?, ..UserInfo::default() };
@@ -33,7 +34,7 @@ pub(crate) fn speaker(headers: &HeaderMap) -> Result<UserInfo, Status> {
     Ok(user)
 }
 
-/// Replaces every header that speaks of an identity by those that name `user` to a fellow server.
+/// Replaces all identity headers with those that name `user` to a peer server.
 pub(crate) fn name_user(headers: &mut HeaderMap, user: &UserInfo) {
     forget_user(headers);
     for (name, value) in spoken(user) {
@@ -43,10 +44,10 @@ pub(crate) fn name_user(headers: &mut HeaderMap, user: &UserInfo) {
     }
 }
 
-/// The same for an API server behind this one, which reads values as they are.
+/// Like [`name_user`], for an aggregated API server, which does not percent-decode values.
 ///
 /// # Errors
-/// If no header can carry a part of the identity: without it the user would be somebody else.
+/// If a part of the identity cannot be put in a header. Dropping it would change the identity.
 pub(crate) fn present_user(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), Status> {
     forget_user(headers);
     for (name, value) in spoken(user) {

@@ -1,4 +1,5 @@
-//! Bound service account tokens against the live cluster: account, pod, secret and node must still be the ones named.
+//! Authenticates bound service account tokens. The ServiceAccount, Pod, Secret or Node that a token names must still
+//! exist with the same UID.
 
 use serde_json::Value;
 
@@ -23,7 +24,7 @@ pub(crate) async fn identify(
     let bound_elsewhere = k.pod.is_some() || k.secret.is_some();
     let pod = ("pod", PODS, k.namespace.as_str(), k.pod.as_ref());
     let secret = ("secret", SECRETS, k.namespace.as_str(), k.secret.as_ref());
-    // The node of a pod's token is information; only a token bound to the node itself dies with it.
+    // In a pod-bound token the node is informational. Only a node-bound token is revoked with its node.
     let node = ("node", NODES, "", k.node.as_ref().filter(|_| !bound_elsewhere));
     for (what, res, namespace, reference) in [account, pod, secret, node] {
         if let Some(reference) = reference {
@@ -45,7 +46,7 @@ async fn must_live(
     let matches = |object: &Value| uid_of(object) == reference.uid && !is_gone(object, now);
     match live.get(res, namespace, &reference.name) {
         Some(object) if matches(&object) => Ok(()),
-        // The cache may not have seen a replacement yet, or may have one that is already replaced: ask once.
+        // The cache may be stale, so check once with a consistent read.
         _ => match live.fresh(res, namespace, &reference.name).await {
             Some(object) if matches(&object) => Ok(()),
             _ => Err(gone()),
@@ -80,7 +81,7 @@ fn user_of(claims: &Claims) -> UserInfo {
     user
 }
 
-/// The user a service account is, with its groups.
+/// Returns the user and groups of a service account.
 pub(crate) fn account_identity(namespace: &str, name: &str) -> UserInfo {
     authenticated(UserInfo {
         name: account_user(namespace, name),

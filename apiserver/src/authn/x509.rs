@@ -1,7 +1,7 @@
-//! The identity in a client certificate: common name = user, organisations = groups.
+//! Client certificate authentication: the common name is the user, and the organizations are the groups.
 //!
-//! The chain was judged when the connection was made; connections live long, so the validity period is looked at again
-//! for every request.
+//! The chain is verified once per connection. Connections are long-lived, so the validity period is checked on every
+//! request.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -35,7 +35,7 @@ pub(crate) enum CertificateError {
     Renewable(Box<UserInfo>),
 }
 
-/// What the certificate of a connection says, read once. In the extensions of its requests.
+/// The identity in a connection's certificate, parsed once. It is in the extensions of the connection's requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Known {
     subject: Arc<OnceLock<Option<Result<Subject, CertificateError>>>>,
@@ -72,7 +72,7 @@ impl Subject {
     }
 }
 
-/// As [`identity`] now, for a request on a connection with these certificates.
+/// Like [`identity`] at the current time, with the connection's cached subject and revocation policy.
 pub(crate) fn of_request(
     certs: &PeerCerts,
     extensions: &http::Extensions,
@@ -111,17 +111,18 @@ fn subject(certs: &PeerCerts) -> Option<Result<Subject, CertificateError>> {
     }))
 }
 
-/// True if the other end of the request's connection is a server, which its certificate says and no header can.
+/// Returns true if the connection's certificate is a server's. No header can change that.
 pub(crate) fn is_of_server(extensions: &http::Extensions) -> bool {
     let peer = extensions.get().and_then(|certs| of_request(certs, extensions));
     matches!(peer, Some(Ok(peer)) if peer.in_group(SERVERS))
 }
 
-/// Client certificates that are in use and near their end, by user. Nobody else knows of them: they are in people's kubeconfigs.
+/// Tracks client certificates that are in use and expire soon, by user. They exist only in users' kubeconfigs, so
+/// requests are the only way to learn of them.
 #[derive(Default)]
 pub struct Expiring(RwLock<BTreeMap<String, Seen>>);
 
-/// Seconds since 1970.
+/// A certificate's expiry and last use, in Unix seconds.
 struct Seen {
     ends: i64,
     at: i64,
@@ -137,7 +138,7 @@ impl Expiring {
 
     fn note_at(&self, user: &str, valid: &RangeInclusive<i64>, now: i64) {
         let (ends, life) = (*valid.end(), valid.end().saturating_sub(*valid.start()));
-        // Short-lived ones are renewed by programs, and late.
+        // Ignore short-lived certificates, which are renewed automatically and late.
         if life >= limits::CERTIFICATE_LONG_LIFE && ends - now < (life / 10).min(limits::CERTIFICATE_NOTICE) {
             let mut known = self.0.write();
             if known.len() < limits::CERTIFICATES_EXPIRING || known.contains_key(user) {

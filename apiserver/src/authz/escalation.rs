@@ -1,7 +1,8 @@
-//! Nobody can grant more than they hold.
+//! RBAC privilege escalation prevention: nobody can grant permissions that they do not hold.
 //!
-//! Writing a role needs every rule in it, or the verb `escalate` on the role; writing a binding needs every rule of the
-//! role it refers to, or the verb `bind` on that role. Checked on every create and update of the four RBAC kinds.
+//! Writing a role requires every rule in it, or the verb `escalate` on the role. Writing a binding requires every rule
+//! of the referenced role, or the verb `bind` on that role. This is checked on every create and update of the four RBAC
+//! kinds.
 
 use pintle_api::status::Status;
 use serde_json::Value;
@@ -98,7 +99,7 @@ fn message(user: &UserInfo, missing: &[Rule]) -> String {
     )
 }
 
-/// Full authority: what an aggregating role may turn into.
+/// Returns rules for everything, because an aggregated ClusterRole can come to include any rule.
 fn everything() -> [Rule; 2] {
     let star = || vec!["*".to_owned()];
     [

@@ -1,7 +1,7 @@
-//! What authentication, authorization and admission read of the cluster.
+//! The read-only view of the cluster for authentication, authorization and admission, like upstream's listers.
 //!
-//! A narrow view of the watch cache ([`Cached`]), so that their rules can be tested without a store. Objects read here
-//! may be a few milliseconds old; where a stale "absent" would be wrong, [`Live::fresh`] asks the store.
+//! It is a narrow trait over the watch cache ([`Cached`]), so that their rules can be tested without a store. Objects
+//! may be a few milliseconds stale. Where a stale "not found" would be wrong, [`Live::fresh`] makes a consistent read.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -53,21 +53,23 @@ pub(crate) trait Live: Send + Sync {
     /// All objects of the kind, in any order.
     fn list(&self, res: Res, namespace: Option<&str>) -> Vec<Arc<Value>>;
 
-    /// The text of an object's `managedFields`, for those who write it again.
+    /// Returns the JSON of an object's `managedFields`, for callers that rewrite the object.
     fn managers(&self, _: Res, _: &str, _: &str) -> String {
         String::new()
     }
 
-    /// True if a pod of `namespace`, or of any, bound to `node` passes `test`. Pods whose text does not hold `mention` are left out.
+    /// Returns true if a pod on `node`, in `namespace` or in any, passes `test`. Pods whose JSON does not contain
+    /// `mention` are skipped.
     fn pod_on(&self, node: &str, namespace: Option<&str>, mention: &str, test: &dyn Fn(&Value) -> bool) -> bool;
 
     /// A number that differs whenever an object of the kind has changed.
     fn version(&self, res: Res) -> u64;
 
-    /// The object as the store has it now, at the price of a read index round.
+    /// Reads the object consistently, at the cost of a ReadIndex round.
     fn fresh<'a>(&'a self, res: Res, namespace: &'a str, name: &'a str) -> BoxFuture<'a, Option<Arc<Value>>>;
 
-    /// Waits until what is read here is as new as `revision`, or as the store is now. Gives up after a while.
+    /// Waits, with a timeout, until the cache has reached `revision`, or the store's current revision if that is
+    /// `None`.
     fn catch_up(&self, revision: Option<i64>) -> BoxFuture<'_, ()>;
 }
 
@@ -78,8 +80,8 @@ pub(crate) struct Cached {
     recent: Recent,
 }
 
-/// Trees read last, so that every write does not decode its namespace and service account again: the cache shares a tree only while
-/// somebody holds it.
+/// Keeps recently decoded objects alive, so that not every write decodes its Namespace and ServiceAccount again. The
+/// watch cache shares a decoded object only while somebody holds it.
 struct Recent([Mutex<Option<Arc<Value>>>; 64]);
 
 impl Recent {
@@ -89,7 +91,7 @@ impl Recent {
     fn tree(&self, object: &Object) -> Arc<Value> {
         let tree = object.tree();
         if object.size() <= Self::BYTES {
-            // Versions of one object share a place: the newest is the one that is asked for.
+            // All versions of an object share a slot, because only the newest is needed.
             let mut hasher = DefaultHasher::new();
             (object.slot, &object.key).hash(&mut hasher);
             let place = usize::try_from(hasher.finish() % self.0.len() as u64).unwrap_or_default();
@@ -172,7 +174,7 @@ fn holds(text: &[u8], part: &[u8]) -> bool {
     part.is_empty() || text.windows(part.len()).any(|window| window == part)
 }
 
-/// The cache's word, or the store's if the cache has none: for objects that may have been created a moment ago.
+/// Reads from the cache, and consistently on a miss. Use it for objects that may have just been created.
 pub(crate) async fn get_or_fresh(live: &dyn Live, res: Res, namespace: &str, name: &str) -> Option<Arc<Value>> {
     match live.get(res, namespace, name) {
         Some(object) => Some(object),
@@ -232,7 +234,7 @@ pub(crate) mod tests {
             self.version.fetch_add(1, Ordering::Relaxed);
         }
 
-        /// Puts `object` where one of its name is.
+        /// Replaces the object of the same name.
         pub(crate) fn replace(&self, res: Res, object: Value) {
             self.objects.write().retain(|(of, old)| *of != res || name_of(old) != name_of(&object));
             self.put(res, object);

@@ -1,8 +1,8 @@
-//! Authorization: who may do what. Default-deny (I13).
+//! Authorization, denying by default (I13).
 //!
-//! Order: `system:masters` and fellow servers may everything; node agents what the [`node`] table says; everybody what
-//! RBAC grants ([`rbac`], rules in [`rules`]). Nothing here can take away what another part grants. All answers come from
-//! memory: the RBAC index is rebuilt when the watch cache says that a role or binding has changed.
+//! `system:masters` and peer servers may do everything. Then come the Node authorizer ([`node`]) and RBAC ([`rbac`],
+//! with its matching in [`rules`]). Each can only allow, never deny. All decisions are made from memory: the RBAC index
+//! is rebuilt when a role or binding changes in the watch cache.
 
 pub(crate) mod escalation;
 pub(crate) mod live;
@@ -93,7 +93,7 @@ impl Authorizer {
     }
 }
 
-/// The answer to one question.
+/// An authorization decision with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub allowed: bool,
@@ -102,7 +102,7 @@ pub(crate) struct Verdict {
 
 impl Authorize for Authorizer {
     fn authorize(&self, user: &UserInfo, info: &RequestInfo) -> Decision {
-        // Rules come from the store: a server that cannot read it yet must be able to say so.
+        // RBAC rules come from the store, and a server that cannot read it yet must still report its health.
         if !info.is_resource && ALWAYS_ALLOWED.contains(&info.path.as_str()) {
             return Decision::Allow;
         }
@@ -131,7 +131,7 @@ pub(crate) fn action_of(info: &RequestInfo) -> Action<'_> {
     }
 }
 
-/// The sentence of a Forbidden answer, without its prefix.
+/// Formats upstream's Forbidden message, without its prefix.
 pub(crate) fn refusal(user: &UserInfo, action: &Action<'_>, reason: &str) -> String {
     let mut text = match action.path {
         Some(path) => format!("User {:?} cannot {} path {:?}", user.name, action.verb, path),
@@ -155,7 +155,7 @@ pub(crate) fn refusal(user: &UserInfo, action: &Action<'_>, reason: &str) -> Str
     text
 }
 
-/// The Forbidden answer for an action that was refused.
+/// Builds the 403 status for a denied action.
 pub(crate) fn forbidden(user: &UserInfo, action: &Action<'_>, reason: &str) -> Status {
     Status::forbidden(action.group, action.resource, action.name, &refusal(user, action, reason))
 }

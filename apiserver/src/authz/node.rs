@@ -1,8 +1,9 @@
-//! What a node agent may do: its own Node, its Lease, the pods bound to it, and only the secrets those pods name.
+//! The Node authorizer: a node may access its own Node and Lease, its pods, and only the Secrets that those pods
+//! reference.
 //!
-//! The identity is user `system:node:NAME` in group `system:nodes`. One table says who may do what; a check per row says
-//! for which objects. A node that is taken over can read the secrets of the pods placed on it, and the certificates that agents show to clients from outside.
-//! What the table does not allow may still be allowed by a binding; it is never refused here.
+//! A node is the user `system:node:NAME` in the group `system:nodes`. A table lists the allowed verbs per resource,
+//! each with a scope that restricts the objects. A compromised node can read the Secrets of its pods, and the TLS
+//! certificates that agents serve to external clients. This authorizer never denies, so RBAC may still allow more.
 
 use serde_json::Value;
 
@@ -19,7 +20,7 @@ pub(crate) const NODES_GROUP: &str = "system:nodes";
 pub(crate) const NODE_USER_PREFIX: &str = "system:node:";
 pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// For which objects a row of the table holds.
+/// The objects that a row of the table applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
     /// All of them.
@@ -34,7 +35,7 @@ enum Scope {
     SelectedPods,
     /// An object named by a pod bound to the node.
     Referenced(Reference),
-    /// A volume bound to a claim of a pod bound to the node.
+    /// A PersistentVolume bound to a PVC of one of the node's pods.
     ClaimedVolume,
     /// A secret that such a volume names: its driver needs it to mount the volume.
     VolumeSecret,
@@ -43,7 +44,8 @@ enum Scope {
 }
 
 impl Reference {
-    /// What the text of a referring pod must hold. The claims of ephemeral volumes have composed names.
+    /// Returns the text that a referencing pod's JSON must contain. There is none for PVCs, because those of ephemeral
+    /// volumes have derived names.
     fn mention(self, name: &str) -> &str {
         if self == Self::Claim { "" } else { name }
     }
@@ -59,7 +61,7 @@ const TABLE: &[(&str, &str, &[&str], Scope)] = &[
     ("", "nodes", CHANGE, Scope::OwnName),
     ("", "nodes/status", CHANGE, Scope::OwnName),
     ("", "pods", &["get"], Scope::OwnPod),
-    // For a pod that is gone the agent must read 404, so whose pod it is is looked at in admission (NodeRestriction).
+    // A pod that is gone must give 404, not 403, so NodeRestriction checks whose pod it is.
     ("", "pods", &["delete"], Scope::Any),
     ("", "pods", &["list", "watch"], Scope::SelectedPods),
     ("", "pods", &["create"], Scope::Any),
@@ -159,14 +161,14 @@ fn claimed(live: &dyn Live, node: &str, volume: &str) -> bool {
 /// The secrets that a node needs for a volume. Those for attaching it are not among them.
 const VOLUME_SECRETS: [&str; 3] = ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"];
 
-/// True if a volume of the pod's claims names the secret.
+/// Returns true if the PersistentVolume of one of the pod's PVCs references the Secret.
 fn opens(live: &dyn Live, pod: &Value, namespace: &str, secret: &str) -> bool {
     let claims = references::of(pod).filter(|(what, _)| *what == Reference::Claim);
     let of_pod = text(pod, "/metadata/namespace");
     let mut volumes = claims.filter_map(|(_, claim)| {
         let claim = live.get(CLAIMS, of_pod, &claim)?;
         let volume = live.get(VOLUMES, "", text(&claim, "/spec/volumeName"))?;
-        // A claim may name a volume that is another's.
+        // A PVC may name a volume that is bound to another PVC.
         let is_bound = text(&volume, "/spec/claimRef/namespace") == of_pod
             && text(&volume, "/spec/claimRef/name") == name_of(&claim);
         is_bound.then_some(volume)
@@ -187,7 +189,7 @@ pub(crate) fn is_own_ingress(live: &dyn Live, ingress: &Value) -> bool {
     class.is_some_and(|class| text(&class, "/spec/controller") == ingress::CONTROLLER)
 }
 
-/// True if an Ingress that agents serve names the secret, or the Service of a Gateway.
+/// Returns true if the Secret is referenced by an Ingress that agents serve, or by the Service of a Gateway.
 fn certifies(live: &dyn Live, namespace: &str, secret: &str) -> bool {
     let names = |ingress: &Value| items(ingress, "/spec/tls").any(|tls| text(tls, "/secretName") == secret);
     let names_it = |text: &str| ingress::names_secret(text, namespace, secret);
@@ -337,7 +339,7 @@ mod tests {
         assert!(reads("get", "a", "cert-web") && reads("get", "a", "cert-gateway"));
         for (verb, namespace, name) in [
             ("get", "a", "cert-other"),
-            // Whoever may make Services in another namespace opens nothing.
+            // A Service in another namespace grants no access.
             ("get", "a", "cert-mine"),
             ("get", "b", "cert-web"),
             ("list", "a", "cert-web"),

@@ -1,8 +1,8 @@
-//! Role-based authorization: an index over roles and bindings, and the two walks over it.
+//! RBAC: an index of roles and bindings, used to authorize requests and to list a user's rules.
 //!
-//! The index is immutable and built from the watch cache; [`super::Rbac`] replaces it when one of the four kinds has
-//! changed. A question costs two hash lookups per group of the user and then only the rules bound to that user.
-//! Default-deny (I13): nothing here can refuse, it can only find a rule that allows.
+//! The index is immutable and built from the watch cache. [`super::Authorizer`] replaces it when one of the four kinds
+//! changes. A check costs two hash lookups per group of the user, plus the rules bound to that user. RBAC cannot deny;
+//! it can only find a rule that allows (I13).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::terms::UserInfo;
 
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Where a role is kept: cluster roles have no namespace.
+/// Identifies a role. ClusterRoles have no namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct RoleKey {
     namespace: Option<String>,
@@ -47,7 +47,7 @@ pub(crate) struct Index {
     namespaced: HashMap<String, BySubject>,
 }
 
-/// What a walk over the rules of a user found on its way besides rules.
+/// The errors found while visiting a user's rules.
 #[derive(Debug, Default)]
 pub(crate) struct Walk {
     /// Bindings whose role does not exist, as text.
@@ -80,7 +80,7 @@ impl Index {
         index
     }
 
-    /// Finds a rule that allows `action`; the text says which. `Err` carries what was odd on the way.
+    /// Finds a rule that allows `action`, and returns the reason. `Err` carries the errors found on the way.
     pub fn decide(&self, user: &UserInfo, action: &Action<'_>) -> Result<String, Walk> {
         let mut found = None;
         let walk = self.visit(user, action.namespace, &mut |bound, kind, rules| {
@@ -92,7 +92,8 @@ impl Index {
         found.ok_or(walk)
     }
 
-    /// All rules that hold for the user in `namespace` (cluster-wide ones included; empty = only those).
+    /// Returns all rules of the user in `namespace`, including the cluster-wide ones. An empty `namespace` gives only
+    /// those.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<Rule>, Walk) {
         let mut all = Vec::new();
         let walk = self.visit(user, namespace, &mut |_, _, rules| {

@@ -1,8 +1,8 @@
-//! What a pod names: the secrets, config maps, claims and the account that its node needs to run it.
+//! Lists the Secrets, ConfigMaps, PVCs and the ServiceAccount that a pod references.
 //!
-//! The one list of the places where a pod can name something. The node authorizer grants a node what its pods name
-//! ([`super::node`]); admission refuses pods of a node's own making that name anything
-//! ([`crate::admission`]). Always holds: what one side grants the other can refuse, because both come here.
+//! The Node authorizer grants a node what its pods reference ([`super::node`]), and NodeRestriction rejects mirror pods
+//! that reference anything ([`crate::admission`]). Both use this one list, so a node cannot grant itself access through
+//! a field that only one of them knows.
 
 use std::borrow::Cow;
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::live::{items, name_of, text};
 
-/// What sort of object is named. All live in the pod's namespace.
+/// The kind of a referenced object. All are in the pod's namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reference {
     Secret,
@@ -21,11 +21,11 @@ pub(crate) enum Reference {
 
 use Reference::{Claim, ConfigMap, Secret, ServiceAccount};
 
-/// Places in the pod itself.
+/// Reference fields of the pod itself.
 const POD: &[(Reference, &str)] =
     &[(ServiceAccount, "/spec/serviceAccountName"), (ServiceAccount, "/spec/serviceAccount")];
 
-/// Places in one volume.
+/// Reference fields of a volume.
 const VOLUME: &[(Reference, &str)] = &[
     (Secret, "/secret/secretName"),
     (Secret, "/csi/nodePublishSecretRef/name"),
@@ -41,10 +41,10 @@ const VOLUME: &[(Reference, &str)] = &[
     (Claim, "/persistentVolumeClaim/claimName"),
 ];
 
-/// Places in one source of a projected volume.
+/// Reference fields of a projected volume's source.
 const SOURCE: &[(Reference, &str)] = &[(Secret, "/secret/name"), (ConfigMap, "/configMap/name")];
 
-/// Places in one entry of `env`, and in one of `envFrom`.
+/// Reference fields of an entry of `env` and of `envFrom`.
 const ENV: &[(Reference, &str)] =
     &[(Secret, "/valueFrom/secretKeyRef/name"), (ConfigMap, "/valueFrom/configMapKeyRef/name")];
 const ENV_FROM: &[(Reference, &str)] = &[(Secret, "/secretRef/name"), (ConfigMap, "/configMapRef/name")];
@@ -63,7 +63,7 @@ pub(crate) fn of(pod: &Value) -> impl Iterator<Item = (Reference, Cow<'_, str>)>
         .chain(containers().flat_map(|one| items(one, "/envFrom")).flat_map(|entry| named(entry, ENV_FROM)));
     let made = volumes()
         .filter(|volume| volume.get("ephemeral").is_some_and(|claim| !claim.is_null()))
-        // The claim of an ephemeral volume is made for the pod, under a composed name.
+        // The PVC of an ephemeral volume is named after the pod and the volume.
         .map(move |volume| (Claim, Cow::Owned(format!("{}-{}", name_of(pod), text(volume, "/name")))));
     named.filter(|(_, name)| !name.is_empty()).map(|(reference, name)| (reference, Cow::Borrowed(name))).chain(made)
 }
@@ -81,7 +81,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Parts of a pod's spec that name one object each, called `x` or, for the claim of an ephemeral volume, `p-x`.
+    /// Parts of a pod's spec that each reference one object, named `x`, or `p-x` for the PVC of an ephemeral volume.
     pub(crate) fn examples() -> Vec<(Reference, Value)> {
         let volume = |source: Value| {
             let mut volume = source;

@@ -1,10 +1,10 @@
-//! Policy rules in a form that is quick to match, and the questions they answer.
+//! RBAC policy rules: matching a request, and checking whether one set of rules covers another.
 //!
-//! Pure. [`Rule`] is compiled once per role version from its JSON; a request is matched without allocation.
+//! A [`Rule`] is compiled once per role version, and matching does not allocate.
 
 use serde_json::Value;
 
-/// What is asked: may `verb` be done on this resource or path? All fields as the rules see them.
+/// The attributes of an authorization check: a verb on a resource or on a non-resource path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Action<'a> {
     pub verb: &'a str,
@@ -15,7 +15,7 @@ pub struct Action<'a> {
     /// Empty for cluster scope.
     pub namespace: &'a str,
     pub name: &'a str,
-    /// Set for requests outside the resource tree; then only `verb` counts besides.
+    /// Set for non-resource requests, for which only this and `verb` count.
     pub path: Option<&'a str>,
     /// Raw field selector of a list, watch or deletecollection.
     pub field_selector: &'a str,

@@ -1,6 +1,6 @@
-//! Which IPAddress objects are missing, and which belong to no Service. Pure.
+//! Finds missing and orphaned IPAddress objects.
 //!
-//! [`crate::services`] writes each Service with its own; objects that somebody else made are left alone.
+//! [`crate::services`] writes them together with their Service. Those that others created are left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

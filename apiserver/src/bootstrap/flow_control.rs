@@ -1,4 +1,4 @@
-//! The flow schemas and priority levels that every cluster has, and what schemas say of their levels.
+//! The default APF FlowSchemas and priority levels, and the `Dangling` condition of FlowSchemas.
 
 use pintle_api::flow_control;
 use pintle_api::meta::{Meta, format_time};
@@ -12,7 +12,7 @@ use crate::context::Ctx;
 use crate::registry::{WriteOptions, now};
 use crate::throttle::fairness::{LEVELS, SCHEMAS};
 
-/// What every cluster has is there.
+/// Ensures that the default objects exist.
 pub(super) async fn objects(ctx: &Ctx, options: &WriteOptions) -> Done {
     for (res, all) in [(LEVELS, flow_control::levels()), (SCHEMAS, flow_control::schemas())] {
         for object in all {
@@ -22,7 +22,8 @@ pub(super) async fn objects(ctx: &Ctx, options: &WriteOptions) -> Done {
     Ok(())
 }
 
-/// Flow schemas and priority levels are ours until somebody says otherwise or changes them; the mandatory ones stay ours.
+/// Creates the object, and resets its spec unless a user has modified it or turned off `autoupdate-spec`. Mandatory
+/// objects are always reset.
 async fn ensure(ctx: &Ctx, res: Res, object: Value, options: &WriteOptions) -> Done {
     let wanted = object.clone();
     let change = move |stored: &Value| {
@@ -32,7 +33,7 @@ async fn ensure(ctx: &Ctx, res: Res, object: Value, options: &WriteOptions) -> D
             Some("false") => false,
             _ => stored.pointer("/metadata/generation").and_then(Value::as_i64) == Some(1),
         };
-        // Its figures are the administrators'.
+        // Administrators own the values of the exempt level.
         let theirs = name_of(stored) == flow_control::EXEMPT && stored.pointer("/spec/exempt").is_some();
         if !ours || theirs || tree::same(stored.get("spec"), wanted.get("spec")) {
             return None;
@@ -44,7 +45,7 @@ async fn ensure(ctx: &Ctx, res: Res, object: Value, options: &WriteOptions) -> D
     ensure_with(ctx, res, object, change, options).await
 }
 
-/// Every flow schema says whether its priority level exists. `seen` are the versions of both kinds that were looked at last.
+/// Sets the `Dangling` condition of every FlowSchema. `seen` holds the cache versions of both kinds at the last pass.
 pub(super) async fn conditions(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>) -> Done {
     let (schemas, levels) = (kind_of(SCHEMAS)?, kind_of(LEVELS)?);
     let version = [schemas, levels].map(|kind| ctx.cache.version(kind));
@@ -76,7 +77,7 @@ pub(super) async fn conditions(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>
     Ok(())
 }
 
-/// What a flow schema's condition says of its level.
+/// Returns the fields of a FlowSchema's `Dangling` condition.
 fn dangling(level: &str, exists: bool) -> [(&'static str, Value); 4] {
     let about = format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
     let (status, reason, text) = match exists {

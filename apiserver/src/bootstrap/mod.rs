@@ -1,8 +1,9 @@
-//! What a cluster must have before anybody can use it: namespaces, roles and bindings, priority classes, the `kubernetes`
-//! Service and its endpoints, and the published CA. Kept by the leader, fenced by its term (I9).
+//! Creates and reconciles the objects that every cluster needs: system namespaces, RBAC roles and bindings,
+//! PriorityClasses, the `kubernetes` Service with its endpoints, and the published CA. The leader does this, fenced by
+//! its term (I9).
 //!
-//! [`objects`] and [`roles`] say what must be (pure tables), [`reconcile`] makes it so. Everything is written through the
-//! registry like any other write. What people add to these objects stays; what is missing comes back.
+//! [`objects`] and [`roles`] define the objects, and [`reconcile`] writes them through the registry. Users' additions
+//! to these objects are preserved, and missing parts are restored.
 
 mod addresses;
 mod endpoints;
@@ -40,12 +41,12 @@ use crate::services::{Ranges, ranges, repair};
 use crate::tokens::{Issuer, KeyError};
 use crate::webhook;
 
-/// Between two looks at the endpoints of the servers: half the time a dead server's entry lives.
+/// Interval of the endpoint reconciliation: well below the TTL of a dead server's directory entry.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// Between two full rounds. Upstream repairs allocations every three minutes.
+/// Interval of a full reconciliation. Upstream repairs allocations every three minutes.
 const ROUND_EVERY: Duration = Duration::from_secs(180);
 
-/// Why a configuration cannot be served.
+/// An invalid server configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
     #[error("service account keys")]
@@ -152,7 +153,7 @@ async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
     }
 }
 
-/// Full rounds now and then, looks at the endpoints between; ends only by being dropped.
+/// Reconciles until dropped: periodically everything, and in between only the endpoints.
 async fn keep(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let (mut round_due, mut seen, mut flows_seen) = (clock::now(), None, None);

@@ -37,7 +37,8 @@ pub(super) fn priority_classes() -> Vec<Value> {
     PRIORITIES.into_iter().map(class).collect()
 }
 
-/// The class of claims that name none, unless somebody makes another one the default: directories on the node of the claim's first pod.
+/// The default StorageClass, unless a user makes another one the default. It provisions directories on the node of a
+/// PVC's first pod.
 pub(super) fn storage_class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
@@ -47,8 +48,8 @@ pub(super) fn storage_class() -> Value {
     })
 }
 
-/// The class of Ingresses that the agents serve. It is for those that name none if it is the `first` class of the cluster: others may have been
-/// made for controllers that serve Ingresses without one.
+/// The IngressClass that the agents serve. It is the default only if it is the cluster's `first` class, because
+/// existing controllers may already serve Ingresses without a class.
 pub(super) fn ingress_class(first: bool) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
@@ -76,7 +77,7 @@ pub(super) fn kubernetes_service(config: &Config) -> Value {
     })
 }
 
-/// The range that cluster addresses come from, as an object.
+/// The default ServiceCIDR.
 pub(super) fn service_range(config: &Config) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": { "name": "kubernetes" },
@@ -84,7 +85,8 @@ pub(super) fn service_range(config: &Config) -> Value {
     })
 }
 
-/// ConfigMaps: what a new machine must know to join, and what servers of aggregated APIs must know to trust us.
+/// The ConfigMaps `cluster-info`, for joining nodes, and `extension-apiserver-authentication`, for aggregated API
+/// servers.
 pub(super) fn config_maps(config: &Config, ca_pem: &str) -> Vec<Value> {
     let server = (config.peers)().into_iter().find(|peer| peer.id == config.server_id);
     let address = server.map_or_else(|| config.advertise.to_string(), |peer| peer.api_addr);
@@ -109,12 +111,12 @@ pub(super) fn config_maps(config: &Config, ca_pem: &str) -> Vec<Value> {
     ]
 }
 
-/// How a server of an aggregated API knows whom a request is from: by certificate, or by headers from one of our servers.
-/// Both have certificates of the same authority, so the servers are named.
+/// Tells aggregated API servers how to authenticate requests: by client certificate, or by request headers from one of
+/// our servers. Both use the same CA, so the servers are listed by name.
 fn extension_authentication(config: &Config, ca_pem: &str) -> Value {
     let mut servers: Vec<String> = (config.peers)().iter().map(|peer| format!("{SERVER_NAME}{}", peer.name)).collect();
     if servers.is_empty() {
-        servers.push(format!("{SERVER_NAME}{}", config.server_name)); // an empty list would stand for everybody
+        servers.push(format!("{SERVER_NAME}{}", config.server_name)); // an empty list would allow any name
     }
     servers.sort();
     json!({

@@ -1,7 +1,7 @@
-//! Makes the cluster hold what [`super::objects`] and [`super::roles`] say, one object after the other.
+//! Reconciles the objects of [`super::objects`] and [`super::roles`], one at a time.
 //!
-//! Reads come from the watch cache after a barrier, so a new leader sees what the old one wrote. An object that somebody
-//! else creates meanwhile is as good.
+//! It reads from the watch cache after a read barrier, so a new leader sees what the old one wrote. An object that
+//! someone else creates meanwhile counts as created.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ use crate::registry::{DeleteOptions, WriteOptions, now};
 use crate::services::repair;
 use crate::storage::status_of;
 
-/// Rules compared when a role is looked at; see [`uncovered`].
+/// Limit on the rules compared per role; see [`uncovered`].
 const RULES_MAX: usize = 20_000;
 const CONFIG_MAPS: Res = Res("", "configmaps");
 const ENDPOINTS: Res = Res("", "endpoints");
@@ -77,7 +77,8 @@ async fn catch_up(ctx: &Ctx) -> Done {
     }
 }
 
-/// The endpoints of `default/kubernetes` follow the servers that live, and what others are told of the servers those there are.
+/// Reconciles the endpoints of `default/kubernetes` with the live servers, and the published ConfigMaps with the member
+/// list.
 pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     let options = WriteOptions::fenced(term);
     for config in objects::config_maps(&ctx.config, ca_pem) {
@@ -104,7 +105,7 @@ pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     Ok(())
 }
 
-/// The default range exists and says that it is ready, unless somebody has said otherwise.
+/// Ensures that the default ServiceCIDR exists, and marks it ready unless it already has a `Ready` condition.
 async fn service_range(ctx: &Ctx, options: &WriteOptions) -> Done {
     let range = objects::service_range(&ctx.config);
     let (kind, name) = (kind_of(SERVICE_RANGES)?, name_of(&range).to_owned());
@@ -136,9 +137,9 @@ async fn service_range(ctx: &Ctx, options: &WriteOptions) -> Done {
     ctx.registry.update_with(kind, "", &name, "status", ready, options).await.map(|_| ())
 }
 
-/// Gives Services the IPAddress objects they lack, and takes away those that belong to none: each Service is written with its
-/// own, but some were stored by servers that did not do that, or were deleted by people. `seen` are the versions of both that
-/// were looked at last.
+/// Creates missing IPAddress objects and deletes orphaned ones. They are normally written with their Service, but
+/// earlier releases did not do that, and users may delete them. `seen` holds the cache versions of both kinds at the
+/// last pass.
 pub(super) async fn addresses(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>) -> Done {
     let (services, ips) = (kind_of(SERVICES)?, kind_of(IP_ADDRESSES)?);
     let now = Some([services, ips].map(|kind| ctx.cache.version(kind)));
@@ -146,7 +147,7 @@ pub(super) async fn addresses(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>)
         return Ok(());
     }
     let all = |kind| ctx.cache.list(kind, "").iter().map(|object| object.tree()).collect::<Vec<_>>();
-    // First the addresses: the Service of one that is seen is in the cache, or gone with it.
+    // List the addresses first. The Service of a listed address is then in the cache, unless both were deleted.
     let held = all(ips);
     let found = addresses::compare(&all(services), &held);
     let options = WriteOptions::fenced(term);
@@ -198,7 +199,7 @@ async fn ensure(ctx: &Ctx, res: Res, object: Value, options: &WriteOptions) -> D
     ignore(created.map(|_| ()), Reason::AlreadyExists)
 }
 
-/// Creates the object, or brings it to what `change` makes of the stored one. `None`: it is right as it is.
+/// Creates the object, or updates the stored one with `change`, which returns `None` if no update is needed.
 pub(super) async fn ensure_with(
     ctx: &Ctx,
     res: Res,
@@ -219,7 +220,7 @@ pub(super) async fn ensure_with(
     }
 }
 
-/// These fields are ours alone.
+/// Creates the object, or overwrites `fields` of the stored one.
 async fn ensure_fields(ctx: &Ctx, res: Res, object: Value, fields: &'static [&str], options: &WriteOptions) -> Done {
     let wanted = object.clone();
     let change = move |stored: &Value| {

@@ -1,8 +1,8 @@
-//! The roles and bindings of a new cluster, as one table.
+//! The default RBAC roles and bindings (upstream's bootstrap policy), as tables.
 //!
-//! Names, verbs and resources are what Kubernetes users and tools expect. A grant is (verbs, groups, resources), each a
-//! list with commas; the group `url` stands for non-resource paths. Roles marked for aggregation make up admin, edit and
-//! view together with whatever users mark the same way.
+//! Names, verbs and resources are those that Kubernetes users and tools expect. A grant is (verbs, groups, resources),
+//! each a comma-separated list. The group `url` stands for non-resource URLs. `admin`, `edit` and `view` are aggregated
+//! ClusterRoles, which also include the roles that users label for them.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ const R: &str = "get,list,watch";
 const W: &str = "create,delete,deletecollection,patch,update";
 const RW: &str = "create,delete,deletecollection,get,list,patch,update,watch";
 const EVENTS: Grant = ("create,patch,update", ",events.k8s.io", "events");
-/// Group of everybody who has proven an identity.
+/// The group of all authenticated users.
 const ALL: &str = "system:authenticated";
 const CERTIFICATES: &str = "certificates.k8s.io";
 
@@ -112,16 +112,16 @@ const CLUSTER_ROLES: &[(&str, &[Grant])] = &[
     ]),
 ];
 
-/// Roles made of others: name, and the labels that select the parts.
+/// Aggregated ClusterRoles: the name, and the suffix of the `aggregate-to-` label that it selects.
 const AGGREGATES: &[(&str, &str)] = &[("admin", "admin"), ("edit", "edit"), ("view", "view")];
-/// Parts of aggregates, and of which: an admin may what an editor may, an editor what a viewer may.
+/// Roles that are aggregated, each with its target.
 const PARTS: &[(&str, &str)] = &[
     ("system:aggregated-metrics-reader", "view"),
     ("system:aggregate-to-view", "view"),
     ("system:aggregate-to-edit", "edit"),
     ("system:aggregate-to-admin", "admin"),
 ];
-/// Aggregates that are part of the next bigger one.
+/// Aggregated roles that are included in the next larger one: `admin` includes `edit`, which includes `view`.
 const NESTED: &[(&str, &str)] = &[("view", "edit"), ("edit", "admin")];
 
 /// Roles of our controllers; each is bound to its service account and to the user all of them run as.
@@ -244,7 +244,7 @@ const ROLES: &[NamespacedRole] = &[
         &[("User", CONTROLLER_USER), ("User", "system:kube-scheduler")]),
     ("kube-system", "system:controller:token-cleaner", ("delete,get,list,watch", "", "secrets"), &[], &[("User", CONTROLLER_USER)]),
     ("kube-system", "pintle:scheduler", ("get,patch,update", "", "configmaps"), &["pintle-scheduler"], &[("User", "system:kube-scheduler")]),
-    // The name of a new object is in the body of the request, where no rule sees it.
+    // RBAC cannot restrict `create` by name, because the name is only in the request body.
     ("kube-system", "pintle:scheduler-create", ("create", "", "configmaps"), &[], &[("User", "system:kube-scheduler")]),
 ];
 
@@ -280,7 +280,7 @@ fn cluster_role(name: &str, grants: &[Grant]) -> Value {
     json!({ "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": metadata, "rules": rules })
 }
 
-/// An aggregate selects its parts and the aggregates below it.
+/// Builds an aggregated ClusterRole, which selects its parts and the smaller aggregated roles.
 fn aggregate(name: &str, target: &str) -> Value {
     let mut metadata = metadata(name);
     for (_, above) in NESTED.iter().filter(|(nested, _)| *nested == name) {

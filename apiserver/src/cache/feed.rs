@@ -1,9 +1,11 @@
-//! Keeps the cache at the store's revision: fills it once, then follows one watch over the whole key space.
+//! Keeps the watch cache up to date: lists the store once, then follows one watch over the whole key space.
 //!
-//! The fill starts [`limits::HISTORY_REVISIONS`] in the past and replays from there, so that watches which another
-//! server began resume here after a restart or a failover. Always holds: that past is nobody's to see; the state becomes
-//! the cache's when it has caught up with the store. An object that does not decode is left out and raises an alert; one that cannot be
-//! decrypted is remembered as that, and looked at again now and then.
+//! The list is read [`limits::HISTORY_REVISIONS`] in the past and replayed from there, so that watches from another
+//! server can resume here after a restart or failover. Readers never see that past state: it is published only after it
+//! has caught up with the store.
+//!
+//! An object that does not decode is skipped and raises an alert. One that cannot be decrypted is marked and retried
+//! periodically.
 
 use std::sync::Arc;
 
@@ -34,7 +36,7 @@ enum FeedError {
     Decode(#[source] tokio::task::JoinError),
 }
 
-/// Runs until `stop`. A broken feed makes the cache unready and starts anew, each time with events of up to `history`
+/// Runs until `stop`. If the feed fails, the cache becomes unready and is refilled, with the events of up to `history`
 /// revisions.
 pub async fn run(cache: Arc<Cache>, store: Store, history: i64, stop: CancellationToken) {
     let mut backoff =
@@ -46,7 +48,7 @@ pub async fn run(cache: Arc<Cache>, store: Store, history: i64, stop: Cancellati
             result = follow(&cache, &store, history) => result,
         };
         if let Err(error) = result {
-            tracing::warn!(error = %Chain(&error), "watch cache starts anew");
+            tracing::warn!(error = %Chain(&error), "watch cache failed, refilling");
         }
         cache.invalidate();
         tokio::select! {
@@ -66,8 +68,8 @@ async fn follow(cache: &Cache, store: &Store, history: i64) -> Result<(), FeedEr
         filled => filled?,
     };
     let options = WatchOptions {
-        // Everything, also keys that are no objects: else the cache could not tell that it has reached a revision
-        // which changed none of its own.
+        // Watch all keys, including those that are not objects. Otherwise the cache would not learn of a revision that
+        // changed no object, and consistent reads would wait for it.
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
         start_revision: state.revision + 1,
@@ -78,7 +80,7 @@ async fn follow(cache: &Cache, store: &Store, history: i64) -> Result<(), FeedEr
     replay(cache, state, newest, watcher, Some(store)).await
 }
 
-/// What a watch of the store gives.
+/// A source of watch batches from the store.
 trait Batches {
     fn next(&mut self) -> impl Future<Output = Result<WatchBatch, WatchError>> + Send;
 }
@@ -89,7 +91,8 @@ impl Batches for Watcher {
     }
 }
 
-/// Brings `state` to `newest`, makes it the cache's, and keeps it current. What cannot be decrypted is read again from `store`.
+/// Advances `state` to `newest`, installs it in the cache and keeps it current. Undecryptable objects are reread from
+/// `store`.
 async fn replay(
     cache: &Cache,
     mut state: State,
@@ -131,7 +134,7 @@ async fn replay(
     }
 }
 
-/// Reads what could not be decrypted: there may be a new key, or the plugin that has it answers again.
+/// Retries undecryptable objects: a new key may have been added, or the KMS plugin may have recovered.
 async fn look_again(cache: &Cache, store: &Store) {
     let (revision, mut all) = cache.all_sealed();
     let Some(first) = all.first() else { return };
@@ -140,7 +143,7 @@ async fn look_again(cache: &Cache, store: &Store) {
         error = %first,
         "objects in the store cannot be decrypted here: this server needs the keys of the others (--encryption-provider-config)"
     );
-    // Another one first each time, so that those that stay as they are hold up no others.
+    // Start at a random object, so that permanent failures do not use up the time budget every round.
     let middle = usize::try_from(rng::below(all.len() as u64)).unwrap_or(0);
     all.rotate_left(middle);
     let (mut revealed, ends) = (Vec::new(), clock::now() + limits::SEALED_TIME);
@@ -163,7 +166,7 @@ async fn look_again(cache: &Cache, store: &Store) {
     }
 }
 
-/// All objects at `revision`, page by page; what was read is decoded on other cores meanwhile.
+/// Lists all objects at `revision`, page by page. Pages are decoded on other tasks meanwhile.
 async fn fill(cache: &Cache, store: &Store, revision: i64) -> Result<State, FeedError> {
     cache.unreadable.clear();
     let (mut state, mut sealed, mut pages) = (State::filled(revision, Vec::new()), Vec::new(), FuturesOrdered::new());
@@ -197,7 +200,7 @@ async fn fill(cache: &Cache, store: &Store, revision: i64) -> Result<State, Feed
     Ok(state)
 }
 
-/// The objects of a page, and what of it cannot be decrypted.
+/// Decodes a page. Returns its objects, and the entries that cannot be decrypted.
 async fn decode(
     encryption: &Encryption,
     unreadable: &Unreadable,
@@ -228,7 +231,7 @@ pub fn after(key: &[u8]) -> Bytes {
     next.into()
 }
 
-/// The object of a stored key; `None` if it is none of ours or does not decode.
+/// Decrypts and decodes a stored value; `None` if the key is not an API object or the value does not decode.
 ///
 /// # Errors
 /// [`Sealed`] if the value cannot be decrypted.

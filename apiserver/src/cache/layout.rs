@@ -1,7 +1,7 @@
-//! Which stored keys belong to which kind: upstream's key layout.
+//! Maps store keys to kinds, using upstream's `/registry/` key layout.
 //!
-//! Several served kinds can share one storage (events of two groups, autoscalers of two versions, the versions of a custom
-//! kind): they share a [`Slot`]. Always holds: a prefix has the same slot for the life of the process.
+//! Served kinds that share storage also share a [`Slot`]: the Events of two groups, the HPA versions, and the versions
+//! of a CRD. A prefix keeps its slot for the life of the process.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -15,8 +15,8 @@ pub const ROOT: &str = "/registry/";
 /// First key after all objects.
 pub const ROOT_END: &str = "/registry0";
 
-/// Name of one stored collection: its place in the table of built-in ones, or a hash of a custom kind's prefix. So nothing
-/// has to be remembered of custom kinds, and nothing given back.
+/// Identifies a stored collection: an index into the table of built-in kinds, or a hash of a custom resource's key
+/// prefix. With a hash, no slot has to be allocated or freed per CRD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Slot(u64);
 
@@ -27,20 +27,20 @@ impl Slot {
         self.0 & CUSTOM != 0
     }
 
-    /// Place in the table of built-in collections.
+    /// Index in the table of built-in collections.
     pub(super) fn index(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
 
     fn custom(prefix: &str) -> Self {
-        /// Keyed by chance: nobody can choose names that meet.
+        /// The hash is randomly keyed, so that users cannot craft colliding names.
         static KEYS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         Self(KEYS.hash_one(prefix) | CUSTOM)
     }
 }
 
 struct Layout {
-    /// The kind that gives the stored form.
+    /// The storage kind of each slot.
     slots: Vec<&'static Arc<Kind>>,
     by_prefix: HashMap<&'static str, Slot>,
 }
@@ -87,7 +87,7 @@ pub fn store_key(kind: &Kind, namespace: &str, name: &str) -> String {
     }
 }
 
-/// Splits a stored key into its slot and local key. `None` for keys that are no object of ours.
+/// Splits a store key into its slot and local key. Returns `None` if the key is not an API object.
 pub fn split(key: &[u8]) -> Option<(Slot, &str)> {
     let key = std::str::from_utf8(key).ok()?;
     // A prefix is two or three segments deep: /registry/pods, /registry/services/specs, /registry/apps.example/things.
@@ -106,7 +106,7 @@ pub fn split(key: &[u8]) -> Option<(Slot, &str)> {
     within(end, Slot::custom(&key[..end]))
 }
 
-/// Group and resource of what is stored under a key. `None` for keys that are no object of ours.
+/// Returns the group and resource of a store key, or `None` if the key is not an API object.
 pub fn resource(key: &[u8]) -> Option<(&str, &str)> {
     let (slot, _) = split(key)?;
     if let Some(kind) = stored_kind(slot) {

@@ -1,8 +1,10 @@
-//! The watch cache: every kind's objects at one revision of the store, and their recent events.
+//! The watch cache (upstream's cacher): the objects of every kind at one store revision, and their recent events.
 //!
-//! One watch over the whole key space feeds all kinds ([`feed`]), so "the cache's revision has reached the store's"
-//! makes any list consistent. Reads are local and never block on the store; [`Cache::wait`] is the bridge.
-//! Always holds: a snapshot and the watcher registered with it meet without gap or overlap (I8).
+//! A single watch over the whole key space feeds all kinds ([`feed`]). Once the cache has reached the store's revision,
+//! any list from it is therefore consistent, even for a kind that has not changed. Reads are local and never block on
+//! the store; consistent reads call [`Cache::wait`] first.
+//!
+//! Invariant: a snapshot and the watcher registered with it have no gap and no overlap (I8).
 
 pub mod feed;
 pub mod layout;
@@ -33,10 +35,10 @@ pub use watcher::{Next, Watcher};
 
 #[derive(Default)]
 pub struct Cache {
-    /// How values are opened on their way here.
+    /// Decrypts stored values before they enter the cache.
     pub(crate) encryption: Encryption,
     state: RwLock<State>,
-    /// Some objects cannot be decrypted here.
+    /// True if some objects cannot be decrypted on this server.
     hides: AtomicBool,
     unreadable: unreadable::Unreadable,
     /// The revision of `state`; 0 while it is being filled.
@@ -49,7 +51,7 @@ pub struct Snapshot {
     pub objects: Vec<Arc<Object>>,
 }
 
-/// The cache did not reach the asked revision in time.
+/// The cache did not reach the requested revision in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("revision {asked} not reached, cache is at {current}")]
 pub struct Behind {
@@ -85,19 +87,19 @@ impl Cache {
         }
     }
 
-    /// The object as this server last heard of it.
+    /// Returns the cached object, which may be stale.
     pub fn get(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Arc<Object>> {
         let slot = layout::slot(kind)?;
         self.state.read().kind(slot)?.objects.get(layout::local_key(namespace, name).as_str()).cloned()
     }
 
-    /// Objects of `namespace` (all, if empty) as this server last heard of them, in key order.
+    /// Returns the cached objects of `namespace` (of all, if empty) in key order. They may be stale.
     pub fn list(&self, kind: &Kind, namespace: &str) -> Vec<Arc<Object>> {
         let interest = if namespace.is_empty() { Interest::All } else { Interest::Namespace(namespace.into()) };
         self.snapshot(kind, &interest, None).map(|snapshot| snapshot.objects).unwrap_or_default()
     }
 
-    /// Changes with every event of the kind; for indexes derived from it.
+    /// Returns a counter that changes with every event of the kind, to invalidate derived indexes.
     pub fn version(&self, kind: &Kind) -> u64 {
         let Some(slot) = layout::slot(kind) else { return 0 };
         self.state.read().kind(slot).map_or(0, |kind| kind.version)
@@ -116,7 +118,7 @@ impl Cache {
         self.at(kind, revision, |kind| kind.objects_at(part, revision, most))
     }
 
-    /// How many objects `part` had at `revision`; `None` likewise.
+    /// Counts the objects of `part` at `revision`; `None` if the recent events do not reach back to it.
     pub fn count_at(&self, kind: &Kind, part: &Part<'_>, revision: i64) -> Option<usize> {
         self.at(kind, revision, |kind| kind.count_at(part, revision))
     }
@@ -136,7 +138,8 @@ impl Cache {
         layout::slot(kind).and_then(|slot| self.state.read().kind(slot).map(|kind| kind.objects.len())).unwrap_or(0)
     }
 
-    /// Something in `interest` that is stored and cannot be decrypted here. To be asked after reading, so that nobody takes it for absent.
+    /// Returns an object in `interest` that is stored but cannot be decrypted. Call this after a read, so that such an
+    /// object is not mistaken for absent.
     pub fn sealed(&self, kind: &Kind, interest: &Interest) -> Option<Arc<Sealed>> {
         if !self.hides.load(Ordering::Acquire) {
             return None;
@@ -150,7 +153,8 @@ impl Cache {
         self.unreadable.keys().into_iter().chain(undecryptable).collect()
     }
 
-    /// An object that decides about writes of others, and cannot be decrypted here.
+    /// Returns an undecryptable object that governs other writes: a Namespace, ResourceQuota, LimitRange, admission
+    /// configuration or CRD.
     pub fn sealed_rule(&self) -> Option<Arc<Sealed>> {
         if !self.hides.load(Ordering::Acquire) {
             return None;
@@ -176,7 +180,8 @@ impl Cache {
         Ok(Watcher { queue, cache: Arc::downgrade(self), slot, interest })
     }
 
-    /// The objects of now, and a watcher of everything after.
+    /// Returns the current objects and a watcher of all later events, under one lock so that no event falls between
+    /// them.
     pub fn watch_from_now(self: &Arc<Self>, slot: Slot, interest: Interest) -> (Snapshot, Watcher) {
         let mut state = self.state.write();
         let revision = state.revision;
@@ -192,7 +197,7 @@ impl Cache {
         (Snapshot { revision, objects }, Watcher { queue, cache: Arc::downgrade(self), slot, interest })
     }
 
-    /// A cache that holds `objects` and hears of nothing more.
+    /// Creates a cache that holds `objects` and has no feed.
     #[cfg(test)]
     pub(crate) fn stuck(revision: i64, objects: Vec<Arc<Object>>) -> Arc<Self> {
         let cache = Self::default();
@@ -231,7 +236,7 @@ impl Cache {
         state.apply(revision, inputs);
     }
 
-    /// What cannot be decrypted here, and the revision at which that is so.
+    /// Returns the current revision and all objects that cannot be decrypted.
     fn all_sealed(&self) -> (i64, Vec<Arc<Sealed>>) {
         if !self.hides.load(Ordering::Acquire) {
             return (0, Vec::new());
@@ -240,14 +245,14 @@ impl Cache {
         (state.revision, state.sealed().cloned().collect())
     }
 
-    /// Takes in objects that can be decrypted by now.
+    /// Inserts objects that have become decryptable.
     fn reveal(&self, objects: Vec<Arc<Object>>) {
         let mut state = self.state.write();
         objects.into_iter().for_each(|object| state.reveal(object));
         self.hides.store(state.sealed().next().is_some(), Ordering::Release);
     }
 
-    /// False if there is more to do.
+    /// Drops one batch of old events. Returns false if more remain.
     fn age(&self) -> bool {
         self.state.write().age(limits::AGED_AT_ONCE)
     }

@@ -1,11 +1,11 @@
-//! One version of one stored object, shared by every reader.
+//! One version of a stored object, shared by all readers.
 //!
-//! Kept as the JSON text that is served (with its resourceVersion in place) plus the few fields that selectors look
-//! at; the tree is decoded when somebody needs it and shared while anybody holds it. A tree costs about eight times
-//! its text, and most versions are only ever copied to a socket. Managers of fields are a text of their own, which is
-//! joined to the object's where somebody wants to see them. In a large kind both are [packed](super::packed) once they are old.
+//! It is held as the JSON that is served, including its resourceVersion, plus the few fields that selectors use. The
+//! decoded tree takes about eight times as much memory, and most versions are only copied to a socket. The tree is
+//! therefore decoded on demand and shared while in use. `managedFields` is held as separate JSON and spliced in on
+//! request. In a large kind, both are [compressed](super::packed) once they are old.
 //!
-//! Always holds: the version stands last in the text's metadata ([`text`]).
+//! Invariant: resourceVersion is the last member of the JSON's metadata ([`text`]).
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -40,17 +40,18 @@ pub struct Object {
     pub key: Box<str>,
     /// Revision of the store that made this version; for a deleted object the revision of the deletion.
     pub revision: i64,
-    /// It is encrypted in the store in another way than it would be now: to be written, also if nothing else changes.
+    /// True if the stored value was not encrypted with the current write key, so even a no-op update must rewrite it.
     pub stale: bool,
     texts: Texts,
-    /// From the opening brace of `metadata` in the text to its closing one, before which the managers belong.
+    /// Byte range from the opening to the closing brace of `metadata`. `managedFields` is inserted before the closing
+    /// one.
     metadata: Range<usize>,
-    /// Where the text goes on after kind and version; 0 if it does not begin with them.
+    /// Offset after the leading `kind` and `apiVersion`; 0 if the JSON does not start with them.
     typed: usize,
     selected: Selected,
     tree: Mutex<Weak<Value>>,
     protobuf: OnceLock<Bytes>,
-    /// Of a custom object: how the versions of its kind that were asked for last serve it.
+    /// For a custom resource, its conversions to the most recently requested versions.
     presented: Mutex<Vec<Presented>>,
 }
 
@@ -58,25 +59,25 @@ pub struct Object {
 enum Texts {
     Plain(Plain),
     Packed {
-        /// The object's text, then its managers.
+        /// The object's JSON, followed by its `managedFields`.
         both: Packed,
-        /// Length of the first.
+        /// Length of the object's JSON.
         json: usize,
-        /// Made for those who borrow a text, which the server itself does not.
+        /// Decompressed on demand for callers that borrow the JSON. The server itself does not.
         plain: OnceLock<Box<Plain>>,
     },
 }
 
 #[derive(Debug)]
 struct Plain {
-    /// Without managers.
+    /// The object without `managedFields`.
     json: Bytes,
     /// Text of `metadata.managedFields`; empty if there are none.
     managers: Box<str>,
 }
 
 impl Texts {
-    /// Lends the object's text and its managers for a moment.
+    /// Calls `read` with the object's JSON and its `managedFields`.
     fn read<T>(&self, read: impl FnOnce(&[u8], &str) -> T) -> T {
         match self {
             Self::Plain(plain) => read(&plain.json, &plain.managers),
@@ -106,7 +107,7 @@ impl Texts {
         }
     }
 
-    /// Lengths of the object's text and of its managers.
+    /// Returns the lengths of the object's JSON and of its `managedFields`.
     fn lengths(&self) -> (usize, usize) {
         match self {
             Self::Plain(plain) => (plain.json.len(), plain.managers.len()),
@@ -115,7 +116,8 @@ impl Texts {
     }
 }
 
-/// What rules made of an object; `None` if it is served as it is. The reference keeps the rules' address from being used again.
+/// An object as converted for one CRD version's rules; `None` if it is served unchanged. The weak reference keeps the
+/// address of the rules from being reused.
 #[derive(Debug)]
 struct Presented {
     rules: Weak<dyn Rules>,
@@ -149,7 +151,7 @@ impl Object {
         Ok(Self::written(slot, key, revision, &read.text, &read.tree)?.managed_by(&read.managers))
     }
 
-    /// This object with the managers of its fields.
+    /// Returns this object with the given `managedFields`.
     pub fn managed_by(self, managers: &str) -> Self {
         Self { texts: Texts::Plain(Plain { json: self.text(false), managers: managers.into() }), ..self }
     }
@@ -160,7 +162,7 @@ impl Object {
         Self::written(slot, key, revision, &Text::of(&tree).map_err(DecodeError::Json)?, &tree)
     }
 
-    /// An object whose text is known. Of `tree` only what selectors may name is looked at.
+    /// Builds an object from JSON that is already encoded. Only the selectable fields of `tree` are read.
     ///
     /// # Errors
     /// [`DecodeError::Shape`] if it has no metadata.
@@ -184,7 +186,7 @@ impl Object {
         })
     }
 
-    /// This version as the last one of a deleted object: same content at the revision of the deletion.
+    /// Returns the final state of a deleted object: the same content, at the revision of the deletion.
     pub fn deleted_at(&self, revision: i64) -> Self {
         self.texts.read(|json, managers| {
             let (json, end) = text::renumbered(json, self.metadata.end, self.revision, revision)
@@ -194,7 +196,8 @@ impl Object {
         })
     }
 
-    /// This version in less memory, if it is like one of the packed `neighbours`. `None` if it is too long for that, or packed already.
+    /// Returns a compressed copy, which is smaller if it resembles one of the packed `neighbours`. `None` if the object
+    /// is too large or already packed.
     pub(super) fn packed(&self, neighbours: [Option<&Self>; 2]) -> Option<Self> {
         let Texts::Plain(Plain { json, managers }) = &self.texts else { return None };
         (self.size() <= packed::LONGEST).then(|| {
@@ -208,7 +211,7 @@ impl Object {
         self.texts.packed().is_some()
     }
 
-    /// A copy with `texts`, without what was made of the old ones.
+    /// Returns a copy with `texts`, without the values cached from the old ones.
     fn with(&self, texts: Texts) -> Self {
         Self {
             slot: self.slot,
@@ -225,14 +228,14 @@ impl Object {
         }
     }
 
-    /// The object in its stored version, with resourceVersion, without managers. A packed object stays unpacked after this; not so after
-    /// [`text`](Self::text).
+    /// Returns the JSON in the storage version, with resourceVersion and without `managedFields`. Unlike
+    /// [`text`](Self::text), this keeps a packed object decompressed.
     pub fn json(&self) -> &Bytes {
         &self.texts.plain().json
     }
 
-    /// The text of `metadata.managedFields`; empty if there are none. A packed object stays unpacked after this; not so after
-    /// [`managers_text`](Self::managers_text).
+    /// Returns the JSON of `metadata.managedFields`, which may be empty. Unlike [`managers_text`](Self::managers_text),
+    /// this keeps a packed object decompressed.
     pub fn managers(&self) -> &str {
         &self.texts.plain().managers
     }
@@ -249,7 +252,7 @@ impl Object {
         self.texts.lengths().1 > 0
     }
 
-    /// The object in its stored version, with managers if `managed`.
+    /// Returns the JSON in the storage version, with `managedFields` if `managed`.
     pub fn text(&self, managed: bool) -> Bytes {
         if let Texts::Plain(plain) = &self.texts
             && !(managed && self.has_managers())
@@ -261,13 +264,13 @@ impl Object {
         out.into()
     }
 
-    /// Appends the text of the object's metadata, with managers if `managed`.
+    /// Appends the JSON of the object's metadata, with `managedFields` if `managed`.
     pub fn write_metadata(&self, managed: bool, out: &mut Vec<u8>) {
         self.write(self.metadata.start..self.metadata.end + 1, managed, out);
     }
 
-    /// Appends the text of the object without kind and version, as an element of a list, with managers if `managed`.
-    /// False if that is not how the text is laid out.
+    /// Appends the JSON as a list item: without `kind` and `apiVersion`, and with `managedFields` if `managed`. Returns
+    /// false if the JSON does not start with those two members.
     pub fn write_untyped(&self, managed: bool, out: &mut Vec<u8>) -> bool {
         if self.typed > 0 {
             out.push(b'{');
@@ -276,7 +279,7 @@ impl Object {
         self.typed > 0
     }
 
-    /// Appends a `part` of the text that has the end of the metadata.
+    /// Appends a `part` of the JSON, which must include the end of the metadata.
     fn write(&self, part: Range<usize>, managed: bool, out: &mut Vec<u8>) {
         self.texts.read(|json, managers| {
             let json = &json[..part.end.min(json.len())];
@@ -284,7 +287,7 @@ impl Object {
         });
     }
 
-    /// The whole object with managers.
+    /// Returns the decoded object with `managedFields`.
     pub fn managed_tree(&self) -> Value {
         let mut tree = (*self.tree()).clone();
         if self.has_managers()
@@ -296,7 +299,8 @@ impl Object {
         tree
     }
 
-    /// True if the definition of a custom kind says what can be selected: only the whole object has that.
+    /// Returns true for a custom resource. Its CRD defines the selectable fields, so they must be read from the whole
+    /// object.
     pub fn is_custom(&self) -> bool {
         self.slot.is_custom()
     }
@@ -305,7 +309,7 @@ impl Object {
         self.selected.label(name)
     }
 
-    /// The text of a field that objects of this kind can be selected by, metadata included, by its pointer.
+    /// Returns the value of a selectable field, including those in metadata, by JSON pointer.
     pub fn field(&self, pointer: &str) -> Option<&str> {
         match pointer {
             "/metadata/name" => Some(self.name()),
@@ -314,7 +318,7 @@ impl Object {
         }
     }
 
-    /// The whole object. Decoded once while anybody holds it.
+    /// Returns the decoded object, which is shared for as long as any caller holds it.
     pub fn tree(&self) -> Arc<Value> {
         let mut weak = self.tree.lock();
         if let Some(tree) = weak.upgrade() {
@@ -326,14 +330,14 @@ impl Object {
         tree
     }
 
-    /// This object as `rules` serve it, if that is known.
+    /// Returns the cached conversion of this object for `rules`.
     pub fn presented(self: &Arc<Self>, rules: &Arc<dyn Rules>) -> Option<Arc<Self>> {
         let presented = self.presented.lock();
         let known = presented.iter().find(|known| known.is_by(rules))?;
         Some(known.object.clone().unwrap_or_else(|| Arc::clone(self)))
     }
 
-    /// Remembers how `rules` serve this object; `None`: as it is.
+    /// Caches the conversion of this object for `rules`. `None` means that it is served unchanged.
     pub fn present_as(&self, rules: &Arc<dyn Rules>, object: Option<Arc<Self>>) {
         let mut presented = self.presented.lock();
         presented.retain(|known| !known.is_by(rules) && known.rules.strong_count() > 0);
@@ -343,7 +347,8 @@ impl Object {
         presented.push(Presented { rules: Arc::downgrade(rules), object });
     }
 
-    /// The protobuf form of the stored kind with managers, made at most once per version.
+    /// Returns the protobuf encoding in the storage version, with `managedFields`. It is made at most once per object
+    /// version.
     pub fn protobuf(&self, make: impl FnOnce(&Value) -> Bytes) -> Bytes {
         self.protobuf.get_or_init(|| make(&self.managed_tree())).clone()
     }
@@ -361,7 +366,7 @@ impl Object {
         self.selected.field("/spec/nodeName")
     }
 
-    /// Bytes of its texts, managers included.
+    /// Size of the JSON in bytes, including `managedFields`.
     pub fn size(&self) -> usize {
         let (json, managers) = self.texts.lengths();
         json + managers

@@ -1,6 +1,7 @@
-//! The text of an object as its difference from that of a neighbour. Pods of one ReplicaSet, and their Events, differ in names and times only. Pure.
+//! Compresses an object's JSON with LZ4, using a neighbouring object as the dictionary. The pods of one ReplicaSet, and
+//! their Events, differ only in names and times.
 //!
-//! Always holds: a packed text takes at most 2.5 times its length with the dictionary that it keeps alive.
+//! Invariant: a packed text, with the dictionary that it keeps alive, takes at most 2.5 times its length.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ pub struct Packed {
 }
 
 impl Packed {
-    /// `text` with the dictionary of one of `neighbours`, or as a new dictionary if it is like none of them.
+    /// Compresses `text` with the dictionary of one of `neighbours`. If it resembles none of them, it becomes a new
+    /// dictionary.
     pub fn new<'a>(text: &[u8], neighbours: impl IntoIterator<Item = &'a Self>) -> Self {
         let (length, mut tried) = (text.len(), None);
         for Self { dictionary, .. } in neighbours {

@@ -1,6 +1,7 @@
-//! What selectors see of a cached object: its labels, and the fields that its kind can be selected by, as texts.
+//! The labels and selectable fields of a cached object, for label and field selectors.
 //!
-//! All of it is in one allocation. A kind may have a hundred thousand objects, and as a tree these few fields took more memory than the object's text.
+//! They are held in one allocation. A kind may have a hundred thousand objects, and as a tree these few fields would
+//! take more memory than the object's JSON.
 
 use std::sync::LazyLock;
 
@@ -9,7 +10,7 @@ use pintle_api::selector::fields;
 use pintle_api::tree;
 use serde_json::Value;
 
-/// Fields of events that `events.k8s.io` names otherwise than the stored kind.
+/// Event fields whose names differ between `events.k8s.io` and the storage version.
 const RENAMED: [(&str, &str); 2] =
     [("/regarding/", "/involvedObject/"), ("/reportingController", "/reportingComponent")];
 
@@ -24,7 +25,8 @@ static POINTERS: LazyLock<Vec<&str>> = LazyLock::new(|| {
 /// Stands for a length that follows in four bytes.
 const LONG: u8 = u8::MAX;
 
-/// Names and texts in turns, each behind its length. A field's name is its [`code`], or its pointer, which begins with `/` as no label does.
+/// Alternating names and values, each prefixed with its length. A field's name is its [`code`] or its JSON pointer,
+/// which starts with `/` and so cannot clash with a label.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Selected(Box<[u8]>);
 
@@ -79,7 +81,7 @@ fn put(name: &str, value: &Value, out: &mut Vec<u8>) {
 }
 
 fn push(name: &str, text: &str, out: &mut Vec<u8>) {
-    // An absent field is selected by the empty text; a label with it is there.
+    // An empty field is the same as an absent one, but a label with an empty value exists.
     if text.is_empty() && name.starts_with('/') {
         return;
     }
@@ -95,7 +97,7 @@ fn push(name: &str, text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// One byte for one of [`POINTERS`]. It is no UTF-8, so no other name is like it.
+/// Returns the one-byte code of one of [`POINTERS`]. The byte is invalid UTF-8, so it cannot clash with a name.
 fn code(name: &str) -> Option<[u8; 1]> {
     let place = name.starts_with('/').then(|| POINTERS.binary_search(&name).ok())??;
     Some([u8::try_from(0x80 + place).ok()?])

@@ -1,7 +1,9 @@
-//! The text of an object, and what stands at the end of its metadata: its version, which is that of the key in the store, and its managers.
-//! `metadata.managedFields` is often half of an object, and only those who ask for it and those who write need to look at it.
+//! Splices `resourceVersion` and `managedFields` into an object's JSON without parsing it.
 //!
-//! Always holds: a text written here has both last in `metadata`, managers behind the version.
+//! The resourceVersion is the mod revision of the store key. `managedFields` is often half of an object, and only
+//! writers and clients that ask for it need it.
+//!
+//! Invariant: JSON written here has both at the end of `metadata`, `managedFields` last.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,14 +16,14 @@ use serde_json::{Map, Value};
 const METADATA: &str = "metadata";
 const MANAGERS: &str = "managedFields";
 const VERSION: &str = "resourceVersion";
-/// Members of `metadata` that no text has.
+/// Members of `metadata` that are stripped from the JSON.
 const LEFT_OUT: [&str; 2] = [VERSION, "selfLink"];
 /// Deeper texts than this are left to the parser, which has a limit.
 const DEPTH: usize = 100;
 /// Objects with more members than this are left to the parser.
 const MEMBERS: usize = 100;
 
-/// The text of an object without version and managers.
+/// An object's JSON without `resourceVersion` and `managedFields`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Text {
     pub bytes: Vec<u8>,
@@ -31,7 +33,7 @@ pub struct Text {
 
 impl Text {
     /// # Errors
-    /// Those of serde, for what is no JSON.
+    /// If serde cannot serialize the value.
     pub fn of(object: &Value) -> Result<Self, serde_json::Error> {
         let Value::Object(members) = object else {
             return Ok(Self { bytes: serde_json::to_vec(object)?, metadata: 0..0 });
@@ -78,14 +80,14 @@ impl Text {
         Ok(())
     }
 
-    /// This text with the managers, to be stored.
+    /// Returns the JSON with `managedFields`, as it is stored.
     pub fn managed(&self, managers: &str) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.bytes.len() + managers.len() + MANAGERS.len() + 4);
         join(&self.bytes, 0, self.metadata.end, managers, &mut out);
         out
     }
 
-    /// This text with the version of the object; 0 for one that was never stored.
+    /// Returns the JSON with `resourceVersion`. Revision 0, for an object that was never stored, adds none.
     pub fn versioned(&self, revision: i64) -> Self {
         if revision == 0 || self.metadata.is_empty() {
             return self.clone();
@@ -97,7 +99,7 @@ impl Text {
     }
 }
 
-/// `text`, in which the version says `from`, with `to` in its place.
+/// Replaces the resourceVersion `from` in `text` with `to`.
 pub fn renumbered(text: &[u8], end: usize, from: i64, to: i64) -> Option<(Vec<u8>, usize)> {
     let (head, tail) = text.split_at_checked(end)?;
     let head = head.strip_suffix(format!("\"{from}\"").as_bytes())?;
@@ -109,7 +111,7 @@ pub fn renumbered(text: &[u8], end: usize, from: i64, to: i64) -> Option<(Vec<u8
     Some((out, end))
 }
 
-/// `text` from `from` on with `managers` (nothing, if empty) as the last of metadata, which ends at `end`.
+/// Appends `text[from..]`, inserting `managers`, unless empty, at `end`, the end of the metadata.
 pub fn join(text: &[u8], from: usize, end: usize, managers: &str, out: &mut Vec<u8>) {
     if managers.is_empty() || end <= from {
         return out.extend_from_slice(text.get(from..).unwrap_or_default());
@@ -128,7 +130,7 @@ fn insert(text: &[u8], from: usize, end: usize, (name, value): (&str, &str), out
     out.extend_from_slice(tail);
 }
 
-/// A stored object: its text and managers apart, and a tree of what was asked for.
+/// A stored object, split into its JSON, its `managedFields` and a tree of the requested fields.
 pub struct Read<'t> {
     pub text: Text,
     pub managers: Cow<'t, str>,
@@ -156,8 +158,8 @@ pub fn read<'t, 'w>(
     Ok(Read { text: Text::of(&tree)?, managers, tree })
 }
 
-/// True for text that can be served as it stands if it is JSON at all: on one line, which readers of watches rely on, and without what
-/// only a parser that makes values refuses.
+/// Returns true if `text`, provided that it is valid JSON, can be served verbatim. It must be on one line, which watch
+/// clients rely on, and contain nothing that only a full parse would reject.
 fn is_plain(text: &[u8]) -> bool {
     let (mut depth, mut at) = (0usize, 0);
     while let Some(byte) = text.get(at) {
@@ -184,7 +186,7 @@ fn is_plain(text: &[u8]) -> bool {
     true
 }
 
-/// Reads without making values of what nobody asks for, which is most of an object.
+/// Copies the JSON and parses only the `wanted` fields, which are a small part of an object.
 fn copied<'t, 'w>(
     stored: &'t [u8],
     wanted: impl Iterator<Item = &'w str> + Clone,
@@ -225,7 +227,7 @@ fn copied<'t, 'w>(
     Ok(Read { text, managers: managers.into(), tree: Value::Object(tree) })
 }
 
-/// What `pointer` says below the member `name`, if it leads there.
+/// Returns the rest of `pointer` below the member `name`, if it starts with that member.
 fn below<'p>(pointer: &'p str, name: &str) -> Option<&'p str> {
     let rest = pointer.strip_prefix('/')?.strip_prefix(name)?;
     Some(rest).filter(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -236,7 +238,7 @@ fn picked(members: &[(&str, &RawValue)], wanted: impl Fn(&str) -> bool) -> Resul
     members.iter().filter(|(name, _)| wanted(name)).map(of).collect::<Result<Map<_, _>, _>>().map(Value::Object)
 }
 
-/// The members of an object as they stand. An error also if they are many, or one is there twice.
+/// The unparsed members of a JSON object. Deserialization fails on too many members or on a duplicate.
 struct Members<'t>(Vec<(&'t str, &'t RawValue)>);
 
 impl<'de> Deserialize<'de> for Members<'de> {

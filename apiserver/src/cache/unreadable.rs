@@ -1,4 +1,4 @@
-//! The keys whose stored value is no object. The API treats them as absent, so an alert has to name them.
+//! Tracks store keys whose values do not decode. The API treats them as absent, so an alert has to name them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

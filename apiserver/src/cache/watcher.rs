@@ -1,8 +1,8 @@
-//! One watcher: a bounded queue that the cache fills and a stream that a connection empties.
+//! A cache watcher: a bounded queue that the cache fills and a watch stream drains.
 //!
-//! Always holds: every event of the watcher's interest after its start is in the queue or was taken, in order, once (I8);
-//! or the queue has ended and says so. A watcher that falls [`limits::WATCHER_EVENTS`] or [`limits::WATCHER_BYTES`] behind
-//! is ended, not waited for.
+//! Invariant: every matching event after the start is delivered in order and exactly once, or the queue reports that it
+//! has ended (I8). As in upstream's cacher, a slow watcher must not stall the others: one that falls
+//! [`limits::WATCHER_EVENTS`] or [`limits::WATCHER_BYTES`] behind is closed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -26,7 +26,7 @@ struct Inner {
     events: VecDeque<Arc<Event>>,
     /// Events at the front that the queue started with; the bounds do not count them.
     initial: usize,
-    /// Object text kept by the other events.
+    /// Bytes of object JSON held by the other events.
     bytes: usize,
     ended: bool,
 }
@@ -34,7 +34,7 @@ struct Inner {
 impl Inner {
     fn has_room_for(&self, event: &Event) -> bool {
         let waiting = self.events.len() - self.initial;
-        // One event is always taken: the client would come back for it.
+        // An empty queue accepts any event. Otherwise the client would resume and fail on the same event again.
         waiting == 0 || (waiting < limits::WATCHER_EVENTS && self.bytes + event.size() <= limits::WATCHER_BYTES)
     }
 
@@ -89,22 +89,22 @@ pub struct Watcher {
     pub(super) interest: Interest,
 }
 
-/// What a poll of a watcher gives.
+/// The result of polling a watcher.
 #[derive(Debug)]
 pub enum Next {
     Event(Arc<Event>),
-    /// Nothing waits; everything up to this revision has been delivered.
+    /// The queue is empty, and all events up to this revision have been delivered.
     Idle {
         revision: i64,
     },
-    /// The watcher was too slow, or the cache starts anew. The client resumes from its last revision.
+    /// The watcher was too slow, or the cache is being refilled. The client resumes from its last revision.
     Ended,
 }
 
 impl Watcher {
-    /// Takes what is there, without waiting.
+    /// Returns the next event without waiting.
     pub fn take(&self) -> Next {
-        // The revision is read first: whatever it covers is already in the queue.
+        // Read the revision first. All events up to it are then already queued, so a bookmark cannot skip one.
         let revision = self.cache.upgrade().map_or(0, |cache| cache.revision());
         let mut inner = self.queue.inner.lock();
         match inner.pop() {

@@ -1,6 +1,7 @@
-//! `pods/binding`: puts a pod on a node, once.
+//! `pods/binding`: assigns a pod to a node, once.
 //!
-//! The only way a node name gets into a pod. Two schedulers that disagree: the first wins, the other reads 409.
+//! This is the only way to set the node name of an existing pod. If two schedulers race, the first wins and the second
+//! gets 409.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::contract::VirtualCall;
 use crate::registry::{Registry, WriteOptions};
 
 const RESOURCE: &str = "pods/binding";
-/// The registry's name for the write: everything but metadata identity may change.
+/// The subresource that the registry is given. It lets everything but the object's identity change.
 const SUBRESOURCE: &str = "binding";
 
 pub(crate) async fn bind(
@@ -34,7 +35,7 @@ pub(crate) async fn bind(
         tracing::debug!(node, pod = name, "pod bound to a node that is not known");
     }
     let kind = PODS.kind().ok_or_else(Status::no_such_path)?;
-    // Admission has passed the binding.
+    // The Binding has already passed admission.
     let user = call.user.clone();
     let options =
         WriteOptions { user, dry_run: call.dry_run, fence: call.fence, admitted: true, ..WriteOptions::internal() };
@@ -69,7 +70,7 @@ fn check(binding: &Value, name: &str, namespace: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// The pod on its node; refuses a pod that is already on one, goes away, or is not the one meant.
+/// Returns the pod bound to its node. Rejects a pod that is already bound, is terminating, or fails the preconditions.
 fn assign(pod: &Value, binding: &Value) -> Result<Value, Status> {
     let name = name_of(pod);
     let (meant, version) = (uid_of(binding), text(binding, "/metadata/resourceVersion"));

@@ -32,7 +32,7 @@ pub(super) const PROTOCOLS: [Protocol; 5] = [
     Protocol { name: "base64.channel.k8s.io", version: 1, base64: true },
 ];
 
-/// Clients that name no protocol mean the first one.
+/// The protocol for clients that name none: version 1.
 const UNNAMED: Protocol = PROTOCOLS[3];
 
 impl Protocol {
@@ -67,13 +67,13 @@ impl Protocol {
         Some((channel, rest))
     }
 
-    /// The error channel's content for a Status the agent sent. `None`: nothing is said.
+    /// Returns the error channel's payload for a Status from the agent; `None` if nothing is sent.
     pub fn error(self, status: &[u8]) -> Option<Vec<u8>> {
         if self.version >= 4 { Some(status.to_vec()) } else { failure(status).map(String::into_bytes) }
     }
 }
 
-/// What a Status object in JSON says went wrong, if anything did.
+/// Returns the message of a JSON Status if it reports a failure.
 pub(super) fn failure(status: &[u8]) -> Option<String> {
     let status: pintle_api::status::Status = serde_json::from_slice(status).ok()?;
     (status.status == "Failure").then_some(status.message)

@@ -1,7 +1,7 @@
-//! Reads that a server repeats every few seconds in its own name: of agents, and of servers.
+//! The client with which a server polls agents and peer servers for metrics and logs, under its own identity.
 //!
-//! They take the ways of `nodes/NAME/proxy` and of requests that are passed on, over connections that are kept.
-//! Always holds: they are `GET`s, and they leave no audit events, which would be collected in turn without end.
+//! It uses the same routes as `nodes/NAME/proxy` and forwarded requests, over pooled connections. It sends only `GET`s
+//! and creates no audit events, because those would be collected in turn, without end.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::handlers::{Handler, Identity};
 use crate::request::{self, Query};
 use crate::terms::{Body, Request, Response, UserInfo};
 
-/// It has no character that a header would have to escape.
+/// The collector's user name. It needs no escaping in a header.
 const USER: &str = "pintle-collector";
 
 /// Cheap to clone. Callers set deadlines.
@@ -31,10 +31,10 @@ impl Collector {
         Self { handler, idle: Idle::default() }
     }
 
-    /// What the agent of `node` answers at `path`, up to `most` bytes.
+    /// Fetches `path` from the agent of `node`, up to `most` bytes.
     ///
     /// # Errors
-    /// The code of its answer, or why there is none.
+    /// The status code of an error response, or the reason why there is no response.
     pub async fn of_node(&self, node: &str, path: &str, most: usize) -> Result<Bytes, Status> {
         let (ctx, mut request) = (&self.handler.ctx, self.request(&format!("/api/v1/nodes/{node}/proxy{path}"))?);
         let kinds = ctx.registry.kinds();
@@ -45,7 +45,7 @@ impl Collector {
         body(ctx.hooks().streams.connect(kind, request).await, most).await
     }
 
-    /// What the server of this name answers at `path`, up to `most` bytes. It may be this one.
+    /// Fetches `path` from the named server, which may be this one, up to `most` bytes.
     ///
     /// # Errors
     /// As [`Collector::of_node`].
@@ -73,14 +73,15 @@ fn user() -> UserInfo {
 async fn body(response: Response, most: usize) -> Result<Bytes, Status> {
     let code = response.status();
     let body = Limited::new(response.into_body(), most).collect().await;
-    let body = body.map_err(|error| Status::service_unavailable(format!("read the answer: {error}")))?.to_bytes();
+    let body = body.map_err(|error| Status::service_unavailable(format!("read the response: {error}")))?.to_bytes();
     match code.is_success() {
         true => Ok(body),
-        false => Err(Status { code: code.as_u16(), ..Status::service_unavailable(format!("the answer is {code}")) }),
+        false => Err(Status { code: code.as_u16(), ..Status::service_unavailable(format!("the response status is {code}")) }),
     }
 }
 
-/// Whether a collector has made this request, here or on another server. A user of the same name is audited where their request comes in.
+/// Returns true if a collector on this or another server made the request. A user of the same name is audited by the
+/// server that first receives their request.
 pub(crate) fn is_own(request: &Request) -> bool {
     let is_named = request.headers().get(proxied::USER).is_some_and(|name| name == USER);
     request.extensions().get::<Idle>().is_some() || (is_named && x509::is_of_server(request.extensions()))

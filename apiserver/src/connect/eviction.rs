@@ -1,8 +1,10 @@
-//! `pods/eviction`: deletes a pod if its disruption budget allows it.
+//! `pods/eviction`: deletes a pod if its PodDisruptionBudget (PDB) allows it.
 //!
-//! Flow: read the pod and its budgets → take from the budget's allowance, in one conditional write → mark the pod → delete it.
-//! Always holds: two evictions at once cannot both take the last allowance; a pod that goes without costing any, because it
-//! serves nobody, goes only in the version that was seen not to serve.
+//! It reads the pod and its PDBs, decrements `disruptionsAllowed` in a conditional write, sets the pod's
+//! `DisruptionTarget` condition, and deletes the pod.
+//!
+//! Invariants: two concurrent evictions cannot both take the last allowed disruption. A pod that bypasses the PDB
+//! because it is pending or unhealthy is deleted only at the resourceVersion that was checked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +21,13 @@ use crate::authz::live::{DISRUPTION_BUDGETS, Live, PODS, items, name_of, text, u
 use crate::contract::VirtualCall;
 use crate::registry::{DeleteOptions, Propagation, Registry, WriteOptions};
 
-/// Evictions a budget remembers until its controller has seen them. Upstream's figure.
+/// Maximum size of a PDB's `disruptedPods`. Upstream's value.
 const DISRUPTED_MAX: usize = 2000;
-/// Tries of an eviction that others get in the way of, and the longest pause between two: a whole node's pods may take from
-/// one budget at the same moment, and each must get its turn.
+/// Attempts of an eviction that conflicts, and the longest pause between two. A drain may evict all pods of a node
+/// against one PDB at once, and each must get through.
 const TRIES: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
-/// Singular, as upstream's refusals have it.
+/// Singular, as in upstream's errors.
 const BUDGET: (&str, &str) = ("policy", "poddisruptionbudget");
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
@@ -42,7 +44,7 @@ pub(crate) async fn evict(
     let wishes = wishes(&call)?;
     let kind = PODS.kind().ok_or_else(Status::no_such_path)?;
     for attempt in 1..=TRIES {
-        // Waits for everything that was acknowledged before, so the budgets read after it are as new.
+        // This is a consistent read, so the PDBs read from the cache afterwards are at least as new.
         let pod = registry.get(kind, namespace, name).await?.tree();
         let how = for_pod(&wishes, &pod)?;
         let ground = judge(registry, live, &call, &pod, how.dry_run).await?;
@@ -51,7 +53,7 @@ pub(crate) async fn evict(
         match (mark_and_delete(registry, &call, &pod, how, version).await, ground) {
             (Ok(()), _) => return Ok((StatusCode::CREATED, Status::created().to_value())),
             (Err(status), _) if status.code != 409 || wishes.resource_version.is_some() => return Err(status),
-            // It may have begun to serve: it is judged anew.
+            // The pod may have become ready, so evaluate it again.
             (Err(_), Ground::Waiting) if attempt < TRIES => pause(attempt).await,
             (Err(_), Ground::Unhealthy(budget)) => return Err(still_processed(&budget)),
             (Err(status), _) => return Err(status),
@@ -65,21 +67,21 @@ async fn pause(attempt: u32) {
     clock::sleep(rng::jitter(longest / 2, 1.0)).await;
 }
 
-/// Why a pod may go.
+/// The reason why a pod may be evicted.
 #[derive(Debug, PartialEq, Eq)]
 enum Ground {
-    /// It has ended, or is being deleted.
+    /// The pod has terminated or is being deleted.
     Over,
-    /// It does not run yet.
+    /// The pod is still pending.
     Waiting,
-    /// It is not ready, and the budget of this name does not count it.
+    /// The pod is not ready, and the named PDB does not count it.
     Unhealthy(String),
-    /// No budget protects it, or its disruption was taken from the budget.
+    /// No PDB selects the pod, or its PDB was decremented.
     Granted,
 }
 
 impl Ground {
-    /// True if the ground is gone once the pod becomes ready.
+    /// Returns true if the reason stops applying once the pod becomes ready.
     fn only_as_seen(&self) -> bool {
         matches!(self, Self::Waiting | Self::Unhealthy(_))
     }
@@ -108,7 +110,7 @@ async fn judge(
     Ok(Ground::Granted)
 }
 
-/// Pods that serve nobody: their going disrupts nothing.
+/// Returns the reason why a pod that serves no traffic can be evicted regardless of PDBs.
 fn without_budget(pod: &Value) -> Option<Ground> {
     match text(pod, "/status/phase") {
         "Succeeded" | "Failed" => Some(Ground::Over),
@@ -151,7 +153,7 @@ fn wishes(call: &VirtualCall) -> Result<DeleteOptions, Status> {
     })
 }
 
-/// How `pod` is deleted: never another one of its name.
+/// Returns the delete options for `pod`, with a UID precondition so that a recreated pod is not deleted.
 fn for_pod(wishes: &DeleteOptions, pod: &Value) -> Result<DeleteOptions, Status> {
     if let Some(uid) = wishes.uid.as_deref().filter(|uid| *uid != uid_of(pod)) {
         return Err(Status::precondition_failed("", "pods", name_of(pod), "UID", uid, uid_of(pod)));
@@ -161,7 +163,7 @@ fn for_pod(wishes: &DeleteOptions, pod: &Value) -> Result<DeleteOptions, Status>
     Ok(DeleteOptions { uid, ..wishes.clone() })
 }
 
-/// The pod must be the version `wanted`, if one is.
+/// Checks the resourceVersion precondition, if any.
 fn check_version(wanted: Option<&str>, pod: &Value) -> Result<(), Status> {
     let found = text(pod, "/metadata/resourceVersion");
     match wanted.filter(|wanted| *wanted != found) {
@@ -200,7 +202,8 @@ fn count(budget: &Value, field: &str) -> i64 {
     budget.get("status").and_then(|status| status.get(field)).and_then(Value::as_i64).unwrap_or(0)
 }
 
-/// A pod that is not ready costs nothing, always or as long as enough others are healthy, as the budget says.
+/// Applies `unhealthyPodEvictionPolicy`: an unready pod uses no budget, either always or while enough other pods are
+/// healthy.
 fn is_unhealthy_and_free(pod: &Value, budget: &Value) -> bool {
     let ready = items(pod, "/status/conditions").any(|c| text(c, "/type") == "Ready" && text(c, "/status") == "True");
     let (healthy, desired) = (count(budget, "currentHealthy"), count(budget, "desiredHealthy"));
@@ -211,7 +214,7 @@ fn is_unhealthy_and_free(pod: &Value, budget: &Value) -> bool {
     }
 }
 
-/// A refusal that ends: the client tries again.
+/// Builds the 429 that tells the client to retry.
 fn refusal(cause: String, retry_after_seconds: u32) -> Status {
     let mut status = Status::too_many_requests(REFUSED, retry_after_seconds);
     if let Some(details) = &mut status.details {
@@ -224,7 +227,7 @@ fn still_processed(budget: &str) -> Status {
     refusal(format!("The disruption budget {budget} is still being processed by the server."), 10)
 }
 
-/// Why a budget without an allowance has none.
+/// Builds the error for a PDB that allows no disruptions.
 fn exhausted(budget: &Value) -> Status {
     let (name, healthy, desired) = (name_of(budget), count(budget, "currentHealthy"), count(budget, "desiredHealthy"));
     let told = items(budget, "/status/conditions").find(|condition| {
@@ -246,7 +249,8 @@ fn exhausted(budget: &Value) -> Status {
     refusal(cause, 0)
 }
 
-/// The budget with one disruption less, and the pod noted until the controller has counted it.
+/// Returns the PDB with one allowed disruption less, and the pod in `disruptedPods` until the controller has counted
+/// it.
 fn decrement(budget: &Value, pod: &str, now: i64) -> Result<Value, Status> {
     let name = name_of(budget);
     let forbidden = |why: &str| Err(Status::forbidden(BUDGET.0, BUDGET.1, name, why));
@@ -282,7 +286,7 @@ fn decrement(budget: &Value, pod: &str, now: i64) -> Result<Value, Status> {
     Ok(taken)
 }
 
-/// Says in the pod's status why it goes, and deletes it; only as `version`, if one is given.
+/// Sets the pod's `DisruptionTarget` condition and deletes it, with `version` as an optional precondition.
 async fn mark_and_delete(
     registry: &Registry,
     call: &VirtualCall,
@@ -292,7 +296,7 @@ async fn mark_and_delete(
 ) -> Result<(), Status> {
     let kind = PODS.kind().ok_or_else(Status::no_such_path)?;
     let (namespace, name) = (call.info.namespace.as_str(), call.info.name.as_str());
-    // Admission has passed the eviction, and is not asked about its parts.
+    // The Eviction has passed admission, so the writes that carry it out skip admission.
     let user = call.user.clone();
     let options =
         WriteOptions { user, dry_run: how.dry_run, fence: call.fence, admitted: true, ..WriteOptions::internal() };

@@ -1,7 +1,7 @@
-//! Passing a stream request on to the server that holds the node's session, upgrades included.
+//! Forwards a stream request, including upgrades, to the server that holds the node's session.
 //!
-//! The connection is ours (mutual TLS as `system:pintle:server:NAME`), the user is named in headers. A request is passed
-//! on again by a server that has lost the session meanwhile, a few times at most.
+//! The connection is authenticated by mutual TLS as `system:pintle:server:NAME`, and the user is passed in headers. A
+//! server that has lost the session meanwhile forwards the request again, up to a few hops.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,19 +26,19 @@ use crate::context::Config;
 use crate::limits;
 use crate::terms::{Body, PeerServer, Request, Response, UserInfo};
 
-/// The servers that have passed a request on, by name.
+/// Names of the servers that have forwarded a request.
 const FORWARDED: HeaderName = HeaderName::from_static("pintle-forwarded");
-/// The host the client has asked, where the request is for somebody behind the other server.
+/// The host that the client originally addressed, for requests that are proxied to a backend.
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("pintle-forwarded-host");
-/// Time to connect: servers are near each other, and the client waits.
+/// Connect timeout. It is short because servers are close to each other and a client is waiting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How many servers have passed the request on.
+/// Counts the servers that have forwarded the request.
 pub(super) fn passes(request: &Request) -> usize {
     request.headers().get(FORWARDED).map_or(0, |names| names.as_bytes().split(|byte| *byte == b',').count())
 }
 
-/// The host the client has asked, with its port if it named one.
+/// Returns the host that the client addressed, with the port if it gave one.
 pub(super) fn host_of(request: &Request) -> Option<String> {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let authority = || request.uri().authority().map(|authority| authority.as_str().to_owned());
@@ -53,28 +53,29 @@ enum ForwardError {
     Address(String),
     #[error("connect")]
     Connect(#[source] std::io::Error),
-    #[error("no connection in time")]
+    #[error("connect timed out")]
     Timeout,
     #[error("talk to the server")]
     Http(#[source] hyper::Error),
-    #[error("the server answered {0}")]
+    #[error("the server responded with {0}")]
     Answer(StatusCode),
 }
 
-/// Sends the request to `peer` and returns its answer; after a 101 the two connections become one.
+/// Sends the request to `peer` and returns its response. After a 101, the two connections are spliced together.
 pub(super) async fn pass(
     config: &Config,
     peer: &PeerServer,
     user: &UserInfo,
     request: Request,
 ) -> Result<Response, Status> {
-    // Those are repeated every few seconds, and their caller tells of a server that is gone.
+    // Collector requests repeat every few seconds, and their caller reports an unreachable server.
     let is_quiet = request.extensions().get::<Idle>().is_some();
     let answer = passed(config, peer, user, request).await;
     answer.map_err(|error| if is_quiet { out_of_reach(peer) } else { unreachable(peer, &error) })
 }
 
-/// Asks `peer` to make a connection of this request, in this server's own name. `protocol` is what both speak then.
+/// Sends `peer` an upgrade request for `protocol` under this server's own identity, and returns the upgraded
+/// connection.
 pub(super) async fn join_at(
     config: &Config,
     peer: &PeerServer,
@@ -94,7 +95,7 @@ pub(super) async fn join_at(
 }
 
 fn unreachable(peer: &PeerServer, error: &ForwardError) -> Status {
-    tracing::warn!(peer = %peer.name, error = %Chain(error), "request not passed on");
+    tracing::warn!(peer = %peer.name, error = %Chain(error), "forwarding a request failed");
     out_of_reach(peer)
 }
 
@@ -124,9 +125,10 @@ async fn passed(
     Ok(response.map(Body::new))
 }
 
-/// Connections that wait for their next request, by address. A request that has this in its extensions uses them, and saves a handshake.
+/// A pool of idle connections by address. A request with this in its extensions reuses them and saves a handshake.
 ///
-/// It must have no body and a deadline of its own: a connection to a machine that is gone says nothing.
+/// Such a request must have no body, and must have its own deadline, because a connection to a dead machine reports no
+/// error.
 #[derive(Clone, Default)]
 pub(super) struct Idle(Arc<Mutex<HashMap<String, Vec<SendRequest<Body>>>>>);
 
@@ -139,7 +141,7 @@ impl Idle {
             if let Ok(response) = connection.send_request(request()).await {
                 return Ok(self.keep(peer, connection, response));
             }
-            // The others are as old.
+            // The other pooled connections are probably stale too.
             self.0.lock().remove(&peer.api_addr);
         }
         let mut connection = connect(config, peer).await?;
@@ -147,7 +149,7 @@ impl Idle {
         Ok(self.keep(peer, connection, response))
     }
 
-    /// Takes the connection back once `response` has been read to its end.
+    /// Returns the connection to the pool once `response` has been read to its end.
     fn keep(
         self,
         peer: &PeerServer,
@@ -170,7 +172,7 @@ impl Idle {
 
 async fn connect(config: &Config, peer: &PeerServer) -> Result<SendRequest<Body>, ForwardError> {
     let mut tls = rustls::ClientConfig::clone(&config.peer_tls.as_ref().ok_or(ForwardError::NoCertificate)?.get());
-    tls.alpn_protocols = vec![b"http/1.1".to_vec()]; // upgrades are of HTTP/1
+    tls.alpn_protocols = vec![b"http/1.1".to_vec()]; // upgrades need HTTP/1
     let connecting = async {
         let stream = TcpStream::connect(&peer.api_addr).await.map_err(ForwardError::Connect)?;
         let _ = stream.set_nodelay(true);
@@ -196,7 +198,7 @@ fn server_name(address: &str) -> Result<ServerName<'static>, ForwardError> {
     ServerName::try_from(host.to_owned()).map_err(|_| wrong())
 }
 
-/// The same request in HTTP/1.1, in the name of `user`, with `own_name` among those who have passed it on.
+/// Rewrites the request as HTTP/1.1 on behalf of `user`, and adds `own_name` to the servers that forwarded it.
 fn prepare(mut request: Request, peer: &PeerServer, user: &UserInfo, own_name: &str) -> Result<Request, ForwardError> {
     let host = host_of(&request);
     let target = request.uri().path_and_query().map_or("/", |target| target.as_str()).to_owned();
@@ -219,7 +221,7 @@ fn prepare(mut request: Request, peer: &PeerServer, user: &UserInfo, own_name: &
     Ok(request)
 }
 
-/// Makes two connections one once both have been upgraded.
+/// Splices two connections together once both have been upgraded.
 pub(super) async fn join(upstream: hyper::upgrade::OnUpgrade, downstream: hyper::upgrade::OnUpgrade) {
     let Ok((upstream, downstream)) = tokio::try_join!(upstream, downstream) else { return };
     let (mut upstream, mut downstream) = (TokioIo::new(upstream), TokioIo::new(downstream));

@@ -21,10 +21,10 @@ use crate::node_session::AgentStream;
 use crate::request::Query;
 use crate::terms::{Body, Request, Response};
 
-/// An error of the agent that comes this soon is still told with its code; later the answer has begun.
+/// An agent error within this time becomes the HTTP status. After it, the response has already started.
 const FIRST_WORD: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// Protocols over WebSocket. Without one the messages are bytes as well.
+/// WebSocket subprotocols. Without one, messages are binary.
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
 
@@ -62,7 +62,7 @@ async fn respond(request: Request, text: Text) -> Result<Response, Status> {
     Ok(upgrade.on_upgrade(move |socket| send(socket, text, is_base64)))
 }
 
-/// Sends the text until it ends or the client leaves. An empty message first says that the log is there.
+/// Sends the log until it ends or the client disconnects. An empty first message signals that the stream is open.
 async fn send(socket: WebSocket, text: Text, is_base64: bool) {
     let (mut sink, mut source) = socket.split();
     let message =
@@ -75,7 +75,7 @@ async fn send(socket: WebSocket, text: Text, is_base64: bool) {
             }
         }
     };
-    // Whatever the client says is not for us.
+    // Discard all input from the client.
     let left = async { while let Some(Ok(_)) = source.next().await {} };
     let all_sent = tokio::select! {
         () = sending => true,
@@ -86,10 +86,10 @@ async fn send(socket: WebSocket, text: Text, is_base64: bool) {
     }
 }
 
-/// The agent's text.
+/// Returns the log stream from the agent.
 ///
 /// # Errors
-/// What the agent could not do, if it says so at once.
+/// The agent's error, if it arrives at once.
 async fn text_of(mut agent: AgentStream, wanted: &'static [u32]) -> Result<Text, Status> {
     let mut first = None;
     if let Ok(Ok(Some(frame))) = clock::timeout(FIRST_WORD, agent.inbound.message()).await {

@@ -1,7 +1,8 @@
-//! Subresources that act on a running pod: binding, eviction, and the streams log, exec, attach, port-forward and proxy.
+//! Pod subresources that are not stored: binding, eviction, and the streaming ones (log, exec, attach, port-forward and
+//! proxy).
 //!
-//! A stream goes to the pod's node through the session its agent holds: with this server ([`crate::node_session`]), or
-//! with another one, to which the request is passed on whole ([`forward`]).
+//! A stream reaches the pod's node through the session of the node's agent. The session is either with this server
+//! ([`crate::node_session`]) or with another, to which the whole request is then forwarded ([`forward`]).
 
 pub(crate) mod binding;
 mod channels;
@@ -40,7 +41,7 @@ use crate::terms::{Body, Request, RequestInfo, Response, UserInfo};
 use crate::tokens::{Issuer, discovery};
 use crate::{limits, negotiate, terms};
 
-/// What every stream needs of the server.
+/// The server state that streaming subresources need.
 pub struct Reach {
     pub(crate) config: Config,
     pub(crate) live: Arc<dyn Live>,
@@ -118,7 +119,8 @@ impl Reach {
         self.sessions.open(node, open).await.map_err(|error| open_status(node, &error))
     }
 
-    /// The server that holds the node's session. `None`: it is this one. An agent that is on its way to another server is waited for.
+    /// Returns the peer that holds the node's session, or `None` if this server does. Waits for an agent that is
+    /// reconnecting.
     async fn elsewhere(&self, node: &str, passes: usize) -> Result<Option<terms::PeerServer>, Status> {
         let deadline = clock::now() + limits::AGENT_MOVES;
         loop {
@@ -139,7 +141,7 @@ impl Reach {
         }
         let holder = self.directory.look_up(node, read).await.map_err(|error| crate::storage::status_of(&error))?;
         if holder == Some(self.config.server_id) {
-            // Whoever holds the session enters it as soon as this is gone.
+            // The entry is stale. Once it is removed, the server that holds the session writes its own.
             let _ = self.directory.disown(node, &self.sessions).await;
         }
         let holder = holder.filter(|id| *id != self.config.server_id).ok_or_else(unreachable)?;
@@ -148,8 +150,8 @@ impl Reach {
     }
 }
 
-/// Whoever runs something in a pod must be allowed to `create`, also where a WebSocket has to ask with GET: roles that only
-/// read grant `get`.
+/// Requires the `create` verb for exec, attach and port-forward, even when a WebSocket uses GET. Otherwise read-only
+/// roles would allow them.
 fn may_act(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
     let acts = matches!(info.subresource.as_str(), "exec" | "attach" | "portforward");
     if !acts || info.verb == "create" {
@@ -160,30 +162,30 @@ fn may_act(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo) -> Resu
     if verdict.allowed { Ok(()) } else { Err(authz::forbidden(user, &action, &verdict.reason)) }
 }
 
-/// A stream request, read.
+/// A parsed stream request.
 struct Ask {
     info: RequestInfo,
     user: UserInfo,
     query: Query,
-    /// How many servers have passed it on until it came here.
+    /// Number of servers that have forwarded the request so far.
     passes: usize,
 }
 
-/// Why a node cannot be reached, as the client reads it.
+/// Converts a failure to reach a node into the status for the client.
 fn open_status(node: &str, error: &OpenError) -> Status {
     match error {
         OpenError::NoSession => {
             Status::service_unavailable(format!("the agent of node {node:?} is not connected to any server"))
         }
         OpenError::Refused(refused) => refused_status(refused),
-        OpenError::Timeout => Status::timeout(format_args!("the agent of node {node:?} did not answer in time"), 1),
+        OpenError::Timeout => Status::timeout(format_args!("the agent of node {node:?} did not respond in time"), 1),
         OpenError::TooMany => {
             Status::too_many_requests(format!("too many streams to node {node:?} are being opened"), 1)
         }
     }
 }
 
-/// The agent's own words, as far as they are a proper error.
+/// Converts the agent's refusal into a status. A code that is not an HTTP error becomes 500.
 fn refused_status(refused: &pintle_proto::node_v1::Refused) -> Status {
     let code = u16::try_from(refused.http_code).ok().filter(|code| (400..600).contains(code)).unwrap_or(500);
     let reason = serde_json::from_value(refused.reason.clone().into()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Which container of which pod on which node a stream is for.
+//! Resolves the pod, container and node of a stream request.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ impl Target {
         Ok(Self { pod, node })
     }
 
-    /// The node, which the pod must have.
+    /// Returns the pod's node, or an error if it has none.
     pub fn host(&self, name: &str) -> Result<&str, Status> {
         match self.node.as_str() {
             "" => Err(Status::bad_request(format!("pod {name} does not have a host assigned"))),

@@ -1,4 +1,4 @@
-//! How a request becomes a two-way stream: the WebSocket and SPDY handshakes, and a WebSocket used as plain bytes.
+//! HTTP upgrades for streams: the WebSocket and SPDY handshakes, and an adapter from a WebSocket to a byte stream.
 
 use std::future::ready;
 use std::io;
@@ -40,7 +40,7 @@ pub(super) fn required() -> Status {
     Status::bad_request("Upgrade request required")
 }
 
-/// The words of a list that may stand in several headers.
+/// Returns the items of a comma-separated list that may span several headers.
 fn listed<'a>(request: &'a Request, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
     let lines = request.headers().get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     lines.flat_map(|line| line.split(',')).map(str::trim).filter(|word| !word.is_empty())
@@ -67,7 +67,7 @@ pub(super) fn selected(upgrade: &WebSocketUpgrade) -> Option<String> {
     upgrade.selected_protocol().and_then(|name| name.to_str().ok()).map(str::to_owned)
 }
 
-/// A request for SPDY whose client and we speak a common protocol.
+/// A SPDY upgrade request with a negotiated protocol.
 pub(super) struct SpdyUpgrade {
     pub protocol: &'static str,
     coming: OnUpgrade,
@@ -99,7 +99,7 @@ impl SpdyUpgrade {
         Ok(Self { protocol, coming })
     }
 
-    /// The answer that switches protocols; `serve` gets the connection once the client has it.
+    /// Returns the 101 response. `serve` gets the connection once it is upgraded.
     pub fn on_upgrade<F>(
         self,
         judge: fn(&spdy::Headers) -> Result<(), String>,

@@ -1,5 +1,5 @@
-//! OpenAPI documents of custom kinds: one for each group and version, and all of them in the one document of the second
-//! edition. Built when first asked for, kept compressed until their definitions change.
+//! OpenAPI documents of CRDs: one v3 document per group version, and a single v2 document for all. They are built on
+//! first request and cached compressed until their CRDs change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use super::{DEFINITIONS, Served};
 use crate::cache::Cache;
 
-/// Kinds with their definitions, to be described.
+/// The kinds to describe, with their CRDs.
 pub(crate) type Parts = Vec<(Arc<Value>, Arc<Kind>)>;
 
 /// The documents built so far, each with the tag it was built for.
@@ -30,7 +30,8 @@ fn path_of(group: &str, version: &str) -> String {
 }
 
 impl Served {
-    /// A tag that changes with the definitions in `group`, or with any if that is empty. `None` if there are none.
+    /// Returns an ETag that changes with the CRDs in `group`, or with all CRDs if that is empty; `None` if there are
+    /// none.
     pub fn tag(&self, group: &str) -> Option<String> {
         let concerned = self.known.iter().filter(|(_, known)| {
             known.definition.as_ref().is_some_and(|one| one.established && (group.is_empty() || one.group == group))
@@ -59,7 +60,7 @@ impl Served {
         places.into_iter().filter_map(entry).collect()
     }
 
-    /// The custom kinds that `wanted` selects, with their definitions.
+    /// Returns the custom kinds that `wanted` selects, with their CRDs.
     pub fn parts(&self, cache: &Cache, wanted: impl Fn(&Kind) -> bool) -> Parts {
         let Some(of) = DEFINITIONS.kind() else { return Parts::new() };
         let kinds = self.kinds.custom().filter(|kind| wanted(kind));
@@ -78,7 +79,7 @@ fn described(parts: &Parts, grammar: Grammar) -> [Map<String, Value>; 2] {
 }
 
 impl Documents {
-    /// The document of the third edition for one group and version. Takes time: call from where blocking is allowed.
+    /// Returns the OpenAPI v3 document of one group version. This may be slow, so call it on a blocking thread.
     pub fn v3(&self, group: &str, version: &str, tag: String, parts: &Parts) -> Document {
         let path = path_of(group, version);
         let known = self.v3.lock().get(&path).filter(|document| document.hash == tag).cloned();
@@ -90,8 +91,8 @@ impl Documents {
         })
     }
 
-    /// The document of the second edition, built-in kinds and parts of `others` included, as JSON and as protobuf. Takes time as
-    /// well.
+    /// Returns the OpenAPI v2 document as JSON and as protobuf, including the built-in kinds and `others`. This may be
+    /// slow too.
     pub fn v2(&self, tag: &str, parts: &Parts, others: impl Iterator<Item = Value>) -> [Document; 2] {
         let mut built = self.v2.lock();
         if let Some(documents) = built.as_ref().filter(|documents| documents[0].hash == tag) {
@@ -110,7 +111,7 @@ impl Documents {
         self.v3.lock().retain(|path, _| entries.contains_key(path));
     }
 
-    /// Forgets the document of the second edition: it is that of the built-in kinds again.
+    /// Drops the cached OpenAPI v2 document, once only the built-in kinds remain.
     pub fn forget_v2(&self) {
         *self.v2.lock() = None;
     }

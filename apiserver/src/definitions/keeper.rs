@@ -1,8 +1,8 @@
-//! Gives definitions their names and conditions, and empties those that are deleted. Run by the leader, fenced by its term.
+//! The CRD controllers (naming, establishing and finalizer): sets accepted names and conditions, and deletes the custom
+//! resources of deleted CRDs. The leader runs this, fenced by its term.
 //!
-//! A definition is called established as soon as its names are accepted: a server that is asked for a kind it does not know
-//! looks whether it has missed something, so that every server serves what any client can have heard of.
-//! Always holds: a definition that cannot be brought to where it belongs keeps no other from that.
+//! A CRD is established as soon as its names are accepted. That is safe because a server that gets a request for an
+//! unknown kind first catches up with the store. A failing CRD never blocks the others.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -29,27 +29,27 @@ use crate::limits;
 use crate::registry::{DeleteOptions, ListOptions, WriteOptions, now};
 use crate::storage::status_of;
 
-/// Between two looks whether the objects of a deleted definition have gone: their finalizers may take a while.
+/// Poll interval while a deleted CRD's objects wait for their finalizers.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// Longest pause after a failure with one definition.
+/// Longest backoff after a failure with one CRD.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Definitions whose status is written at the same time.
+/// Concurrent status writes.
 const WRITES: usize = 16;
 
-/// Works until dropped.
+/// Runs until dropped.
 pub(crate) async fn keep(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         match follow(ctx, term).await {
             Ok(()) => backoff.reset(),
-            Err(error) => tracing::warn!(error = %Chain(&error), "custom resource definitions not kept, will retry"),
+            Err(error) => tracing::warn!(error = %Chain(&error), "CRD controller failed, will retry"),
         }
         clock::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Follows the definitions until the cache begins anew.
+/// Watches the CRDs until the cache is refilled.
 async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
     let (Some(kind), options) = (DEFINITIONS.kind(), WriteOptions::fenced(term)) else { return Ok(()) };
     let Some(slot) = layout::slot(kind) else { return Ok(()) };
@@ -57,7 +57,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
     let (present, watcher) = ctx.cache.watch_from_now(slot, Interest::All);
     let mut due: BTreeSet<String> = present.objects.iter().map(|object| object.name().to_owned()).collect();
     let (mut failed, mut retry) = (BTreeSet::new(), clock::now());
-    // The deleted ones, whose objects go beside everything else.
+    // Deleted CRDs are cleaned up concurrently with the rest.
     let places = Semaphore::new(limits::CLEANUPS);
     let (mut ending, mut ends) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
@@ -72,7 +72,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
         if !unsettled.is_empty() {
             failed.append(&mut unsettled);
             retry = clock::now() + RETRY;
-            // They may have been written all the same, and the names of others are held against them.
+            // The failed writes may have committed, and other CRDs' names are checked against them.
             catch_up(ctx).await?;
         }
         tokio::select! {
@@ -87,7 +87,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
                 Next::Event(event) => {
                     let name = event.object.name();
                     due.insert(name.to_owned());
-                    // Names that it had may be free for others.
+                    // Its previous names may now be free for other CRDs.
                     let group = name.split_once('.').map_or("", |(_, group)| group);
                     let served = ctx.registry.served();
                     let others =
@@ -110,7 +110,7 @@ async fn reach(ctx: &Ctx, revision: i64) -> Result<(), Status> {
     ctx.cache.wait(revision, limits::CACHE_WAIT).await.map(|_| ()).map_err(|behind| Status::timeout(behind, 1))
 }
 
-/// True if the definition is deleted, and its objects are still to be.
+/// Returns true if the CRD is terminating and still has the cleanup finalizer.
 fn is_ending(ctx: &Ctx, kind: &Kind, name: &str) -> bool {
     ctx.cache.get(kind, "", name).is_some_and(|object| {
         let tree = object.tree();
@@ -119,10 +119,10 @@ fn is_ending(ctx: &Ctx, kind: &Kind, name: &str) -> bool {
     })
 }
 
-/// Gives definitions their names and conditions. Returns those for which that has failed.
+/// Sets the accepted names and conditions of CRDs. Returns those for which that failed.
 ///
 /// # Errors
-/// If the cache does not follow: names that were just given could be given again.
+/// If the cache does not catch up, because names that were just accepted could then be accepted again.
 async fn settle(
     ctx: &Ctx,
     kind: &Arc<Kind>,
@@ -130,7 +130,8 @@ async fn settle(
     options: &WriteOptions,
 ) -> Result<BTreeSet<String>, Status> {
     let served = ctx.registry.served();
-    // For each group, the names that definitions have and those that they get now. What one gives up is free once that is stored.
+    // The names in use per group, including those accepted in this pass. A released name is free only once that is
+    // stored.
     let mut groups: HashMap<String, Taken> = HashMap::new();
     let mut plans = Vec::new();
     for name in names {
@@ -156,28 +157,28 @@ async fn settle(
     while let Some((name, result)) = written.next().await {
         match result {
             Ok(revision) => newest = newest.max(revision),
-            // Its new version is on its way here.
+            // The CRD has changed, and its event will queue it again.
             Err(status) if matches!(status.reason, Reason::NotFound | Reason::Conflict) => (),
             Err(status) => {
-                tracing::warn!(name, error = %Chain(&status), "definition has no names and conditions yet, will retry");
+                tracing::warn!(name, error = %Chain(&status), "CRD status update failed, will retry");
                 failed.insert(name);
             }
         }
     }
-    // The names of the next ones are held against those that these got.
+    // Wait for the cache, because the next pass checks names against those just accepted.
     reach(ctx, newest).await?;
     Ok(failed)
 }
 
-/// The status that a definition is to have.
+/// The desired status of a CRD.
 struct Plan {
     name: String,
-    /// What it was worked out from.
+    /// The CRD that the status was computed from.
     judged: Arc<Value>,
     status: Value,
 }
 
-/// Writes a status, unless the definition has changed since. Returns the name and the revision.
+/// Writes a status, unless the CRD has changed since. Returns the name and the revision.
 async fn write(ctx: &Ctx, kind: &Arc<Kind>, plan: Plan, options: &WriteOptions) -> (String, Result<i64, Status>) {
     let Plan { name, judged, status } = plan;
     let change = |old: &Value| {
@@ -193,7 +194,7 @@ async fn write(ctx: &Ctx, kind: &Arc<Kind>, plan: Plan, options: &WriteOptions) 
     (name, written)
 }
 
-/// What tells others which names are taken.
+/// Builds a stub CRD with only the accepted names, for conflict checks.
 fn named(definition: &Definition) -> Value {
     let names = &definition.accepted;
     json!({
@@ -205,7 +206,7 @@ fn named(definition: &Definition) -> Value {
     })
 }
 
-/// Deletes the objects of a deleted definition until there are none left and it could be let go; returns its name.
+/// Retries the cleanup of a deleted CRD until its finalizer is removed, and returns its name.
 async fn end(ctx: &Ctx, kind: &Arc<Kind>, name: String, options: &WriteOptions, places: &Semaphore) -> String {
     let mut backoff = Backoff::new(LOOK_AGAIN, RETRY);
     loop {
@@ -217,21 +218,21 @@ async fn end(ctx: &Ctx, kind: &Arc<Kind>, name: String, options: &WriteOptions, 
             Ok(true) => return name,
             Ok(false) => backoff.reset(),
             Err(error) => {
-                tracing::warn!(name, error = %Chain(&error), "objects of a deleted definition remain, will retry");
+                tracing::warn!(name, error = %Chain(&error), "cleanup of a deleted CRD failed, will retry");
             }
         }
         clock::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Deletes the objects of a definition, and lets it go when there are none left. False if there are.
+/// Deletes a CRD's objects, and removes its finalizer once none are left. Returns false if some remain.
 pub(crate) async fn empty(ctx: &Ctx, kind: &Arc<Kind>, name: &str, options: &WriteOptions) -> Result<bool, Status> {
     let served = ctx.registry.served();
     let definition = served.by_name(name).filter(|definition| definition.established);
     if let Some((definition, storage)) = definition.and_then(|definition| Some((definition, definition.storage()?))) {
         let custom = definition.kind(storage);
         let how = DeleteOptions::default();
-        // As upstream, past admission: a webhook that was deleted before its kinds would keep them for ever.
+        // As upstream, bypass admission. A webhook whose server was deleted first would block the cleanup forever.
         let admitted = WriteOptions { admitted: true, ..options.clone() };
         ctx.registry.delete_collection(&custom, &ListOptions::default(), &how, &admitted).await?;
         let left = ctx.registry.list(&custom, &ListOptions::default()).await?;

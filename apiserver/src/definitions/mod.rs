@@ -1,8 +1,8 @@
-//! Which custom kinds this server serves: the definitions in the watch cache, compiled.
+//! The served CustomResourceDefinitions (CRDs), compiled from the watch cache.
 //!
-//! Made anew when somebody asks after a definition has changed, so that what is served is never older than the cache.
-//! Always holds: a definition that did not change is not compiled again; without a change of what is served the set of kinds
-//! stays the same one, by which others know that their documents still hold.
+//! The set is rebuilt on the first access after a CRD changes, so it is never older than the cache. An unchanged CRD is
+//! not recompiled. If the served kinds do not change, neither does their `Arc`, which tells discovery that its
+//! documents are still valid.
 
 pub(crate) mod documents;
 pub(crate) mod keeper;
@@ -24,27 +24,27 @@ use crate::cache::{Cache, Object};
 
 pub(crate) const DEFINITIONS: Res = Res("apiextensions.k8s.io", "customresourcedefinitions");
 
-/// Finalizer under which the objects of a deleted definition are deleted.
+/// The finalizer that holds a deleted CRD until its custom resources are gone.
 pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 pub(crate) fn is_definition(kind: &Kind) -> bool {
     kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
 }
 
-/// What is served at one state of the cache.
+/// The served CRDs and kinds at one version of the cache.
 #[derive(Default)]
 pub(crate) struct Served {
-    /// Of the definitions in the cache.
+    /// The cache version of the CRDs that this was built from.
     version: u64,
     pub kinds: Arc<Kinds>,
     known: HashMap<Box<str>, Known>,
 }
 
-/// A definition as it was when it was compiled.
+/// A compiled CRD.
 #[derive(Clone)]
 struct Known {
     revision: i64,
-    /// Everything that decides what it compiles to.
+    /// A fingerprint of all inputs of the compilation.
     marks: Arc<str>,
     /// `None`: it cannot be served.
     definition: Option<Arc<Definition>>,
@@ -57,7 +57,7 @@ pub(crate) struct Definitions {
 }
 
 impl Served {
-    /// The definition that `kind` comes from.
+    /// Returns the CRD of `kind`.
     pub fn definition(&self, kind: &Kind) -> Option<&Arc<Definition>> {
         kind.rules()?;
         self.by_name(&format!("{}.{}", kind.resource(), kind.group()))
@@ -73,7 +73,7 @@ impl Served {
 }
 
 impl Definitions {
-    /// What is served by the cache as it is now.
+    /// Returns the served CRDs for the current state of the cache.
     pub fn served(&self, cache: &Cache) -> Arc<Served> {
         let Some(kind) = DEFINITIONS.kind() else { return self.current.load_full() };
         let is_current = |served: &Served| served.version == cache.version(kind);
@@ -86,7 +86,7 @@ impl Definitions {
         if is_current(&current) {
             return current;
         }
-        // Read before the objects: what changes between them is seen the next time.
+        // Read the version before the objects, so that a change in between triggers another rebuild.
         let version = cache.version(kind);
         let served = Arc::new(current.next(version, &cache.list(kind, "")));
         self.current.store(Arc::clone(&served));
@@ -124,7 +124,7 @@ impl Served {
         let definition = match Definition::parse(&tree) {
             Ok(definition) => Some(Arc::new(definition)),
             Err(error) => {
-                tracing::warn!(name = object.name(), error = %Chain(&error), "stored definition cannot be served");
+                tracing::warn!(name = object.name(), error = %Chain(&error), "stored CRD cannot be served");
                 None
             }
         };

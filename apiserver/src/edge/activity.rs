@@ -1,7 +1,7 @@
-//! Whether a connection has requests in work, and since when it has not.
+//! Tracks a connection's in-flight requests for the idle timeout.
 //!
-//! Always holds: a request is in work until the last byte of its answer was handed over or its stream was dropped; a
-//! connection with a request in work is never silent, however quiet that is (watches, logs that are followed).
+//! A request is in flight until the last byte of its response is handed over or its stream is dropped. A connection
+//! with a request in flight is never idle, however quiet it is (watches, followed logs).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use crate::terms::Response;
 
 pub(super) struct Activity {
     state: Mutex<State>,
-    /// Told when the last request ends.
+    /// Notified when the last request ends.
     rested: Notify,
 }
 
 struct State {
     in_work: usize,
     begun: bool,
-    /// Since when nothing is in work.
+    /// When the connection became idle.
     since: Instant,
 }
 
-/// One request in work.
+/// Counts one request as in flight until dropped.
 pub(super) struct InWork(Arc<Activity>);
 
 impl Activity {
@@ -41,12 +41,12 @@ impl Activity {
         InWork(Arc::clone(self))
     }
 
-    /// Counts silence anew from now.
+    /// Restarts the idle timer.
     pub fn rest(&self) {
         self.state.lock().since = clock::now();
     }
 
-    /// Waits until nothing has been in work for so long: for `first` before the first request, then for `idle`.
+    /// Waits until the connection has been idle for `first` before its first request, or for `idle` after it.
     pub async fn silent_for(&self, first: Duration, idle: Duration) {
         loop {
             let until = {
@@ -77,7 +77,7 @@ impl Drop for InWork {
 }
 
 impl InWork {
-    /// Keeps the request in work until the body of `response` ends or is dropped.
+    /// Counts the request as in flight until the body of `response` ends or is dropped.
     pub fn until_end_of(self, response: Response) -> Response {
         held::until_end_of(response, self)
     }

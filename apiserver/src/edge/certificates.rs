@@ -1,8 +1,8 @@
-//! Client certificates, judged after the handshake, so that a bad one is answered with 401 and a Status, as Kubernetes
-//! does, instead of a TLS alert that no client explains.
+//! Verifies client certificates after the handshake. As in Kubernetes, a bad one then gets a 401 with a Status, instead
+//! of a TLS alert that no client explains.
 //!
-//! Always holds: TLS still makes the client prove that it holds the certificate's key; a certificate that the cluster's
-//! authority did not sign, identifies nobody. Validity period and [`CertificatePolicy`] are checked with each request.
+//! TLS still makes the client prove that it holds the certificate's key. A certificate that the cluster's CA did not
+//! sign authenticates nobody. The validity period and [`CertificatePolicy`] are checked on every request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::policy::{CertificatePolicy, issued_at};
 
 pub(super) type VerifierChanges = watch::Receiver<Arc<dyn ClientCertVerifier>>;
 
-/// Which client certificates identify somebody.
+/// Decides which client certificates are trusted.
 #[derive(Clone, Debug)]
 pub struct ClientCertificates {
     judge: watch::Sender<Arc<dyn ClientCertVerifier>>,
@@ -26,7 +26,7 @@ pub struct ClientCertificates {
 }
 
 impl ClientCertificates {
-    /// `judge` is asked once per connection, after the handshake.
+    /// `verifier` is called once per connection, after the handshake.
     pub fn judged_by(judge: Arc<dyn ClientCertVerifier>) -> Self {
         Self { judge: watch::Sender::new(judge), policy: Arc::default() }
     }
@@ -41,7 +41,7 @@ impl ClientCertificates {
         while changes.changed().await.is_ok() && self.trusts(chain) {}
     }
 
-    /// To be taken before [`Self::trusts`], so that no change is missed.
+    /// Subscribes to verifier changes. Call this before [`Self::trusts`], so that no change is missed.
     pub(super) fn changes(&self) -> VerifierChanges {
         self.judge.subscribe()
     }
@@ -58,12 +58,13 @@ impl ClientCertificates {
         self.policy.load().is_revoked(user.unwrap_or_default(), issued_at(&parsed))
     }
 
-    /// The verifier to build the listener's TLS with: takes any certificate whose key the client holds, or none.
+    /// Returns the verifier for the listener's TLS configuration. It accepts no certificate, or any whose key the
+    /// client holds.
     pub fn for_tls(&self) -> Arc<dyn ClientCertVerifier> {
         Arc::new(AnySigner { judge: Arc::clone(&self.judge.borrow()) })
     }
 
-    /// Whether the chain, leaf first, leads to the cluster's authority now, or did when the leaf expired.
+    /// Returns true if the chain, leaf first, leads to the cluster's CA now, or did when the leaf expired.
     pub(super) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
         let Some((leaf, rest)) = chain.split_first() else { return false };
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(leaf) else { return false };

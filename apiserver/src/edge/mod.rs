@@ -1,8 +1,8 @@
-//! The network edge: accepts connections, speaks TLS and HTTP/1.1 or HTTP/2, and hands requests to the handler.
+//! The HTTPS listener: accepts connections, serves HTTP/1.1 and HTTP/2 over TLS, and passes requests to the handler.
 //!
-//! HTTP only inside TLS. Always holds: a handshake, the first request, a header and a connection without requests
-//! have deadlines, so that silence holds no place; no address takes all places; a client that does not read holds nothing
-//! but its own stream; a panic ends one connection, not the process. Streams are never cut for being quiet.
+//! The handshake, the first request, request headers and idle connections all have timeouts, so a silent client cannot
+//! hold a connection slot. No single address can take all slots. A client that does not read blocks only its own
+//! stream, and a panic ends one connection, not the process. Streams are never closed for being quiet.
 
 mod activity;
 mod certificates;
@@ -38,23 +38,24 @@ pub use certificates::ClientCertificates;
 use places::{Place, Places};
 pub use policy::{CertificatePolicy, serial_number};
 
-/// Serves until `stop`, then drains: HTTP/2 clients get GOAWAY, watches end, and after [`limits::DRAIN`] the rest is dropped.
+/// Serves until `stop`, then drains: HTTP/2 clients get GOAWAY, watches end, and the remaining connections are dropped
+/// after [`limits::DRAIN`].
 ///
 /// # Errors
-/// Only if the listener itself breaks; errors of single connections are theirs.
+/// Only if the listener itself fails, not for errors of single connections.
 pub async fn serve(handler: Arc<Handler>, listener: TcpListener, tls: Tls, stop: CancellationToken) -> io::Result<()> {
     serve_within(Deadlines::default(), handler, listener, tls, stop).await
 }
 
-/// How the listener speaks TLS. Without `clients` no certificate identifies anybody.
+/// The listener's TLS configuration. Without `clients`, client certificates authenticate nobody.
 #[derive(Clone)]
 pub struct Tls {
-    /// Asked for with each connection, so that certificates are renewed without a restart.
+    /// Loaded for each connection, so that certificates can be renewed without a restart.
     pub server: Current<rustls::ServerConfig>,
     pub clients: Option<ClientCertificates>,
 }
 
-/// How long a connection may be silent. Fixed; tests have shorter ones.
+/// Connection timeouts. They are fixed, except that tests shorten them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadlines {
     pub handshake: Duration,
@@ -201,7 +202,7 @@ impl Connection {
                 Ok::<_, std::convert::Infallible>(in_work.until_end_of(response))
             }
         });
-        // The place goes with the stream: an upgraded one outlives its HTTP connection.
+        // The stream owns the permit, because an upgraded stream outlives its HTTP connection.
         let stream = TokioIo::new(place.held_by(stream));
         let builder = builder();
         let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
@@ -222,7 +223,7 @@ impl Connection {
                 () = self.stop.cancelled(), if !ending => (),
                 () = activity.silent_for(first, idle) => if ending { return },
             }
-            // GOAWAY, or no further request after the one in work. Who does not go then is left.
+            // Send GOAWAY, or accept no request after the current one. A client that stays idle after that is dropped.
             connection.as_mut().graceful_shutdown();
             activity.rest();
             ending = true;

@@ -1,6 +1,6 @@
-//! Places for connections: so many in all, and so many for one address.
+//! Limits connections, in total and per client address.
 //!
-//! Always holds: a place is given back when its stream is dropped, also one that was upgraded and left HTTP.
+//! A permit is released when its stream is dropped, even if the stream was upgraded from HTTP.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -19,10 +19,10 @@ pub(super) struct Places {
     per_address: usize,
 }
 
-/// A place that nobody has yet.
+/// A connection slot that is not yet assigned to an address.
 pub(super) struct Vacancy(OwnedSemaphorePermit);
 
-/// A place that is taken.
+/// A connection slot in use, released on drop.
 pub(super) struct Place {
     _permit: OwnedSemaphorePermit,
     by_address: Arc<Mutex<HashMap<IpAddr, usize>>>,
@@ -34,7 +34,7 @@ impl Places {
         Self { all: Arc::new(Semaphore::new(all)), by_address: Arc::default(), per_address }
     }
 
-    /// Waits for a place.
+    /// Waits for a free slot.
     pub async fn vacancy(&self) -> io::Result<Vacancy> {
         Arc::clone(&self.all).acquire_owned().await.map(Vacancy).map_err(io::Error::other)
     }
@@ -52,7 +52,7 @@ impl Places {
     }
 }
 
-/// The address that counts as one client: of IPv6 the network, whose every address is one machine's to choose.
+/// Returns the address that counts as one client. For IPv6 that is the /64, in which one machine can pick any address.
 fn client(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((u128::from(address) >> 64 << 64).into()),
@@ -73,13 +73,13 @@ impl Drop for Place {
 }
 
 impl Place {
-    /// Ties the place to `stream`.
+    /// Ties the permit to `stream`.
     pub fn held_by<S>(self, stream: S) -> Held<S> {
         Held { stream, _place: self }
     }
 }
 
-/// A stream with its place.
+/// A stream with its permit.
 pub(super) struct Held<S> {
     stream: S,
     _place: Place,

@@ -1,4 +1,4 @@
-//! What an administrator has decided about client certificates, beyond their signature and validity period.
+//! The administrator's policy for client certificates: revocations, and renewal after expiry.
 
 use std::collections::BTreeMap;
 

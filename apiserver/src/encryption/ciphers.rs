@@ -1,7 +1,8 @@
-//! The ciphers of stored values, each laid out as upstream has it. Pure, but for the random numbers that every value begins with.
+//! The ciphers for stored values, with upstream's layouts.
 //!
-//! `aescbc` is IV and padded text. `aesgcm` is nonce, text and tag; it also proves under which key of the store the value was written, so that
-//! nobody can put it under another. `secretbox` is nonce, tag and text. Always holds: no number is used for two values.
+//! `aescbc` is IV and padded ciphertext. `aesgcm` is nonce, ciphertext and tag; it authenticates the store key too, so
+//! a value cannot be moved to another key. `secretbox` is nonce, tag and ciphertext. Every value gets a fresh random
+//! nonce or IV.
 
 use aes::cipher::consts::{U12, U16};
 use aes::cipher::generic_array::GenericArray;
@@ -23,11 +24,11 @@ const NONCE: usize = 12;
 const TAG: usize = 16;
 const BOX_NONCE: usize = 24;
 
-/// What is wrong with a value. Upstream's texts, where it has any.
+/// A cipher error, with upstream's text where there is one.
 pub(super) type Fault = &'static str;
 
 pub(super) trait Cipher: Send + Sync {
-    /// `place` is the value's key in the store.
+    /// `store_key` is the value's key in the store.
     fn seal(&self, plain: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault>;
     fn open(&self, sealed: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault>;
 }
@@ -50,12 +51,12 @@ pub(super) fn aes_gcm(key: &[u8]) -> Option<Box<dyn Cipher>> {
     })
 }
 
-/// `None` for a key that has not 32 bytes.
+/// `None` if the key is not 32 bytes long.
 pub(super) fn secretbox(key: &[u8]) -> Option<Box<dyn Cipher>> {
     Some(Box::new(Secretbox(key.try_into().ok()?)))
 }
 
-/// Fills `bytes` with numbers that nobody can guess.
+/// Fills `bytes` from the system's secure random generator.
 pub(super) fn fill(bytes: &mut [u8]) -> Result<(), Fault> {
     SystemRandom::new().fill(bytes).map_err(|_| "unable to read sufficient random bytes")
 }

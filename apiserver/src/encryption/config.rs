@@ -1,4 +1,4 @@
-//! `EncryptionConfiguration`: what administrators write, held against upstream's rules. Pure.
+//! `EncryptionConfiguration`: its schema, and validation by upstream's rules.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::settings;
 pub(super) const KIND: &str = "EncryptionConfiguration";
 pub(super) const VERSIONS: [&str; 1] = ["apiserver.config.k8s.io/v1"];
 
-/// Time for a call of a KMS plugin, where the file names none. Upstream's.
+/// Default timeout of a KMS plugin call. Upstream's value.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 const AES_KEYS: &[usize] = &[16, 24, 32];
@@ -90,7 +90,7 @@ pub(super) fn group_resource(text: &str) -> (&str, &str) {
     (group, resource)
 }
 
-/// Everything that is wrong with a configuration.
+/// Returns all validation errors of a configuration.
 pub(super) fn check(config: &Configuration) -> Vec<FieldError> {
     let root = Path::new("resources");
     let mut errors = Vec::new();
@@ -159,7 +159,7 @@ fn wrong_name(name: &str) -> Option<&'static str> {
     }
 }
 
-/// Why a name comes too late: an entry before it holds for all that it names.
+/// Returns the error for a resource that an earlier wildcard entry masks.
 fn masked(earlier: &HashSet<(&str, &str)>, name: &str) -> Option<String> {
     let (group, _) = group_resource(name);
     let rule = match () {
@@ -258,7 +258,7 @@ fn check_plugin(kms: &Kms, path: &Path, plugins: &HashSet<&str>, errors: &mut Ve
     match kms.api_version.as_str() {
         "v2" if kms.cachesize.is_some() => invalid("cachesize", "", "cachesize is not supported in v2".into()),
         "v2" => (),
-        // What upstream takes a missing version for, and refuses unless a feature gate is set.
+        // Upstream treats a missing version as v1, and rejects v1 unless a feature gate is set.
         "" | "v1" => invalid("apiVersion", "v1", "KMSv1 is deprecated. Use KMSv2 instead: apiVersion: v2".into()),
         other => invalid(
             "apiVersion",

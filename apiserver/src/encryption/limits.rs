@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-/// Between two questions for a plugin's state, while it is well and while it is not. Upstream's.
+/// Poll interval for a KMS plugin's status, while it is healthy and while it is not. Upstream's values.
 pub const STATUS_EVERY: Duration = Duration::from_secs(60);
 pub const STATUS_AGAIN: Duration = Duration::from_secs(10);
-/// A data key may write for so long after the plugin last said that its own key is still the same. Upstream's: a migration to a new key that
-/// begins later either uses it or fails.
+/// How long a data encryption key (DEK) may encrypt after the plugin last confirmed its key ID. Upstream's value: a
+/// later migration to a new key either uses that key or fails.
 pub const WRITES_ALONE: Duration = Duration::from_secs(180);
-/// Unwrapped data keys are kept for so long, and no more of them than this. There is one for each start of a server, and for each key of the
-/// plugin. Upstream's time.
+/// TTL and size of the cache of unwrapped DEKs. There is one DEK per server start and per plugin key. The TTL is
+/// upstream's.
 pub const KEPT: Duration = Duration::from_secs(24 * 3600);
 pub const KEPT_KEYS: usize = 10_000;
-/// A plugin that did not answer, or refused a key, is not asked again for so long: a list that needs it ends soon all the same.
+/// Backoff after a plugin did not respond or rejected a key, so that a list that needs it fails quickly.
 pub const PAUSE: Duration = Duration::from_secs(3);
-/// Longest message of a plugin: twice what it may say, see the next ones. Upstream's figures.
+/// Largest plugin message: twice the sum of the following limits, which are upstream's.
 pub const MESSAGE_BYTES: usize = 2 * (ANNOTATIONS_BYTES + KEY_ID_BYTES + WRAPPED_BYTES);
 pub const KEY_ID_BYTES: usize = 1024;
 pub const WRAPPED_BYTES: usize = 1024;

@@ -1,9 +1,10 @@
-//! Encryption at rest: what `EncryptionConfiguration` says is encrypted on its way into the store, and decrypted on its way out.
+//! Encryption at rest, as configured by an `EncryptionConfiguration`.
 //!
-//! Sits between the store and everything that knows objects: `storage` seals, `cache::feed` opens. The store, its log, snapshots, backups and
-//! etcd clients see sealed values only. Values have upstream's form: `k8s:enc:PROVIDER:VERSION:KEY:` and what the cipher made. The first
-//! provider's first key writes; all read. Always holds: a value that cannot be opened is an error, never an absence, and is never
-//! written over.
+//! `storage` encrypts (seals) values on their way into the store, and `cache::feed` decrypts (opens) them. The store,
+//! its log, snapshots, backups and etcd clients see only ciphertext. Values have upstream's format:
+//! `k8s:enc:PROVIDER:VERSION:KEY:` and the ciphertext. The first key of the first provider encrypts; all keys decrypt.
+//!
+//! Invariant: a value that cannot be decrypted is an error. It is never treated as absent and never overwritten.
 
 mod ciphers;
 mod config;
@@ -30,12 +31,12 @@ use config::{Configuration, Keys};
 use kms::Plugin;
 pub use rotated::{InvalidKey, RotatedKey, RotatedKeys};
 
-/// What every sealed value begins with, and no other.
+/// The prefix of all encrypted values, and of no others.
 const SEALED: &[u8] = b"k8s:enc:";
 
 const ANY_SECRET: &[u8] = b"/registry/secrets/default/any";
 
-/// Prefix of all keys of a provider, and what is wrong with a value that has it and none of their names.
+/// The common prefix of a provider's keys, and the error for a value with that prefix that matches none of them.
 type Family = (&'static str, &'static str);
 const NO_AES_KEY: &str = "no matching key was found for the provided AES transformer";
 const AES_GCM: Family = ("k8s:enc:aesgcm:v1:", NO_AES_KEY);
@@ -54,14 +55,14 @@ pub struct Encryption {
     sources: Arc<Mutex<Sources>>,
 }
 
-/// What the rules in force are made of.
+/// The inputs from which the active rules are built.
 #[derive(Default)]
 struct Sources {
     file: Rules,
     rotated: rotated::Layer,
 }
 
-/// A value that this server cannot read, or cannot write as it should be.
+/// The error for a value that this server cannot decrypt or encrypt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unable to transform key {key:?}: {why}")]
 pub struct Sealed {
@@ -75,7 +76,7 @@ impl From<&Sealed> for Status {
     }
 }
 
-/// A value as it was before it was sealed.
+/// A decrypted value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Opened {
     pub value: Bytes,
@@ -83,7 +84,7 @@ pub(crate) struct Opened {
     pub stale: bool,
 }
 
-/// Providers in their order, by group and resource; `*` stands for all.
+/// The ordered providers by group and resource. `*` is a wildcard.
 #[derive(Clone, Default)]
 struct Rules {
     providers: HashMap<Box<str>, HashMap<Box<str>, Vec<Arc<Provider>>>>,
@@ -119,16 +120,16 @@ enum How {
 }
 
 impl Encryption {
-    /// What the file at `path` says. With `reload` it is followed, and replaced by what works.
+    /// Loads the configuration at `path`. With `reload`, the file is watched and valid changes are applied.
     ///
     /// # Errors
-    /// [`FileError`]. A KMS plugin that does not answer yet is none.
+    /// [`FileError`]. A KMS plugin that is not reachable yet is not an error.
     pub async fn load(path: &Path, reload: bool, group: &Group) -> Result<Self, FileError> {
         let text = Text::read(path)?;
         let rules = Rules::read(&text)?;
         for plugin in &rules.plugins {
             if let Err(why) = plugin.renew().await {
-                tracing::error!(why, "KMS plugin is not well");
+                tracing::error!(why, "KMS plugin is unhealthy");
             }
         }
         let encryption = Self::default();
@@ -169,7 +170,7 @@ impl Encryption {
         self.rules.store(Arc::new(sources.rotated.over(&sources.file)));
     }
 
-    /// Layers `keys` over the file, in place of those before.
+    /// Layers `keys` over the file, replacing the previous rotated keys.
     ///
     /// # Errors
     /// [`InvalidKey`]; nothing changes then.
@@ -179,8 +180,8 @@ impl Encryption {
         Ok(())
     }
 
-    /// What to put in [`RotatedKeys::replaces`]. `None` if the file leaves Secrets to a KMS plugin or in plain text, and
-    /// encrypts nothing with a key of its own.
+    /// Returns the fingerprints for [`RotatedKeys::replaces`]. `None` if the file leaves Secrets to a KMS plugin or in
+    /// plain text, and encrypts nothing with a key of its own.
     pub fn replaceable_keys(&self) -> Option<Vec<String>> {
         rotated::replaceable(&self.sources.lock().file)
     }
@@ -200,7 +201,7 @@ impl Encryption {
         }
     }
 
-    /// How the KMS plugins are; `None` without any.
+    /// Returns the health of the KMS plugins; `None` if there are none.
     pub(crate) fn plugins(&self) -> Option<Result<(), String>> {
         let rules = self.rules.load();
         let mut all = rules.plugins.iter().map(|plugin| plugin.health());
@@ -208,7 +209,7 @@ impl Encryption {
         Some(all.fold(first, Result::and))
     }
 
-    /// `value` as it is to be stored under `key`.
+    /// Encrypts `value` for storage under `key`.
     pub(crate) fn seal(&self, key: &[u8], value: Bytes) -> Result<Bytes, Sealed> {
         let rules = self.rules.load();
         let Some(provider) = rules.of(key).and_then(<[_]>::first) else { return Ok(value) };
@@ -224,7 +225,7 @@ impl Encryption {
         Ok(out.into())
     }
 
-    /// `value` as it is to be stored under `key`, for a store that does not run yet.
+    /// Encrypts `value` for storage under `key`, for a store that is not running yet.
     pub fn encrypt(&self, key: &[u8], value: Bytes) -> Result<Bytes, Sealed> {
         self.seal(key, value)
     }
@@ -234,7 +235,7 @@ impl Encryption {
         self.open(key, value).await.map(|opened| opened.value)
     }
 
-    /// What was stored under `key` as `value`.
+    /// Decrypts a `value` that was stored under `key`.
     pub(crate) async fn open(&self, key: &[u8], value: &Bytes) -> Result<Opened, Sealed> {
         let rules = self.rules.load_full();
         let Some(providers) = rules.of(key) else {
@@ -322,7 +323,7 @@ impl Rules {
         all
     }
 
-    /// The providers of what is stored under `key`; `None` if nothing is said of it.
+    /// Returns the providers for a store key; `None` if no rule covers it.
     fn of(&self, key: &[u8]) -> Option<&[Arc<Provider>]> {
         if self.providers.is_empty() {
             return None;

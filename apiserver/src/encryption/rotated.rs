@@ -21,7 +21,8 @@ pub struct RotatedKeys {
     pub keys: Vec<RotatedKey>,
     /// The name of the key that encrypts.
     pub active: Option<String>,
-    /// Fingerprints of the file's keys whose place the active key takes. A key that is put first in the file later wins.
+    /// Fingerprints of the file's keys that the active key replaces. A key that is put first in the file later takes
+    /// precedence.
     pub replaces: Vec<String>,
 }
 

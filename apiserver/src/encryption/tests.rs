@@ -1,4 +1,4 @@
-//! Configurations against values: upstream's, and those of other keys.
+//! Tests of configurations against values from upstream and from other keys.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -46,7 +46,7 @@ async fn open(encryption: &Encryption, value: &Bytes) -> Result<bool, String> {
     }
 }
 
-/// What upstream's code in v1.36.3 made of PLAIN with KEY, or with as much of its beginning as the cipher takes.
+/// PLAIN as encrypted by upstream v1.36.3 with KEY, truncated to the cipher's key length.
 fn vectors() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     let lines = include_str!("vectors.txt").lines().filter_map(|line| line.split_once(' '));
     lines.map(|(name, value)| (name, STANDARD.decode(value).expect("base64")))

@@ -1,4 +1,5 @@
-//! Receives and decodes request bodies: bounded in size, time and memory, typed by the path, strict as the client asked.
+//! Receives and decodes request bodies, within limits on size, time and memory, and with the requested field
+//! validation.
 
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
@@ -17,13 +18,12 @@ use crate::request::Query;
 use crate::terms::Body;
 use crate::throttle::{self, Share};
 
-/// Receives the body of a request, which then holds its bytes in memory until it is answered; `share` grows with them.
-/// One that is too long is read on for a while and thrown away: many clients look at the answer only after they have
-/// sent everything.
+/// Reads a request body into memory and charges its size to `share`. An oversized body is drained for a while, because
+/// many clients read the response only after sending everything.
 ///
 /// # Errors
-/// 413 above [`limits::BODY_BYTES`], 400 if the client broke off, 504 if it has not come within
-/// [`limits::BODY_DEADLINE`], 429 if the user's bodies take too much.
+/// 413 above [`limits::BODY_BYTES`], 400 if the client aborted, 504 after [`limits::BODY_DEADLINE`], 429 if the user's
+/// bodies exceed their budget.
 pub(super) async fn receive(body: Body, share: &mut Share) -> Result<Bytes, Status> {
     let received = clock::timeout(limits::BODY_DEADLINE, receive_all(body, share)).await;
     received.unwrap_or_else(|_| Err(Status::timeout("the request body did not arrive in time", 0)))
@@ -50,17 +50,17 @@ async fn receive_all(mut body: Body, share: &mut Share) -> Result<Bytes, Status>
     if seen > limits::BODY_BYTES { Err(Status::too_large(limits::BODY_BYTES)) } else { Ok(kept.freeze()) }
 }
 
-/// The body that [`receive`] has read before.
+/// Returns the body that [`receive`] has buffered.
 ///
 /// # Errors
-/// 413 if nobody has, and it is longer than it would have allowed.
+/// 413 if the body was not buffered and exceeds the size limit.
 pub async fn read(call: &Call) -> Result<Bytes, Status> {
     let body = Limited::new(call.take_body(), limits::BODY_BYTES).collect().await;
     body.map(Collected::to_bytes).map_err(|_| Status::too_large(limits::BODY_BYTES))
 }
 
 /// # Errors
-/// 400 for a `fieldValidation` that does not exist.
+/// 400 for an unsupported `fieldValidation`.
 pub fn validation(query: &Query) -> Result<FieldValidation, Status> {
     let word = query.text("fieldValidation");
     FieldValidation::parse(word).ok_or_else(|| {

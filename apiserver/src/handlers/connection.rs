@@ -1,4 +1,5 @@
-//! Admission of connections into pods and to what is behind the API: its object is what the query asks for.
+//! Admission of CONNECT requests (exec, attach, port-forward, proxy). The admitted object holds the options from the
+//! query.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ enum Field {
 
 use Field::{Flag, Numbers, Text, Texts};
 
-/// Subresources that connect, the kind of their options, and its fields. Logs are read, not connected to.
+/// The CONNECT subresources with the fields of their options. `log` is a read, not a CONNECT.
 const CONNECTIONS: &[(&str, &[Field])] = &[
     ("attach", &[Flag("stdin"), Flag("stdout"), Flag("stderr"), Flag("tty"), Text("container")]),
     ("exec", &[Flag("stdin"), Flag("stdout"), Flag("stderr"), Flag("tty"), Text("container"), Texts("command")]),
@@ -31,7 +32,7 @@ const CONNECTIONS: &[(&str, &[Field])] = &[
     ("proxy", &[Text("path")]),
 ];
 
-/// Asks admission whether the connection may be made. A server that passes a request on has asked already.
+/// Runs admission for a connection. A request from another server has already been admitted there.
 pub(super) async fn admit(
     handler: &Handler,
     call: &Call,

@@ -1,5 +1,5 @@
-//! Requests that a page of another site has a browser send. A browser shows its client certificate by itself, whichever page asks: without this check any
-//! site could open a shell in a container for who visits it.
+//! CSRF protection. A browser sends its client certificate automatically, whichever site triggers the request. Without
+//! this check, any site could open a shell in a container as its visitor.
 
 use http::header::{HOST, ORIGIN, USER_AGENT};
 use http::request::Parts;
@@ -8,7 +8,7 @@ use pintle_api::status::Status;
 use crate::terms::PeerCerts;
 
 /// # Errors
-/// 403 if the request comes from a foreign page, over a connection with a certificate.
+/// 403 for a cross-origin browser request over a connection with a client certificate.
 pub(super) fn refuse(parts: &Parts) -> Result<(), Status> {
     if parts.extensions.get::<PeerCerts>().is_none() || !is_foreign(parts) {
         return Ok(());
@@ -20,8 +20,8 @@ pub(super) fn refuse(parts: &Parts) -> Result<(), Status> {
 fn is_foreign(parts: &Parts) -> bool {
     let header = |name| parts.headers.get(name).map(http::HeaderValue::as_bytes);
     let Some(origin) = header(ORIGIN.as_str()) else { return false };
-    // Libraries for WebSockets name any origin. Proxies such as `kubectl proxy` pass on that of a page which never saw this server. A page can forge
-    // neither header without asking first, and that question is refused here.
+    // WebSocket libraries send arbitrary origins, and proxies such as `kubectl proxy` forward the origin of a page that
+    // never saw this server. A page cannot forge either header without a CORS preflight, which is rejected here.
     if !header(USER_AGENT.as_str()).is_some_and(|agent| agent.starts_with(b"Mozilla/"))
         || header("x-forwarded-for").is_some()
     {

@@ -1,7 +1,7 @@
-//! The answer to a list. That of 100,000 pods has hundreds of megabytes, and takes seconds in some forms.
+//! List responses. A list of 100,000 pods has hundreds of megabytes, and takes seconds to encode in some formats.
 //!
-//! Always holds: a long list keeps no thread from other requests; as JSON it is written as the client reads it, and never held whole; a client
-//! that stops reading holds no turn, and the list's objects for a minute.
+//! A long list never blocks a runtime thread. As JSON it is encoded as the client reads it, and never held in full. A
+//! client that stops reading holds no permit, and holds the list's objects for at most a minute.
 
 use bytes::Bytes;
 use futures::stream;
@@ -43,12 +43,13 @@ pub(super) async fn answer(form: Form, page: Page) -> Result<Response, Status> {
     Ok(response)
 }
 
-/// A task of its own, since the body of a client that does not read is not polled: it would notice no deadline, and keep its turn.
+/// Runs as its own task. The body of a client that does not read is not polled, so it would miss its deadline and keep
+/// its permit.
 async fn write_pieces(form: Form, page: Page, send: mpsc::Sender<Bytes>) {
     let count = page.objects.len();
     for first in (0..count).step_by(limits::LIST_PIECE) {
         let Ok(Ok(room)) = clock::timeout(limits::REQUEST_DEADLINE, send.reserve()).await else { return };
-        // The request has given up its seat: this is what keeps a hundred lists from taking the threads.
+        // The request has released its APF seat, so this permit is what keeps many lists from occupying all threads.
         let _turn = PIECES.acquire().await;
         tokio::task::yield_now().await;
         room.send(form.list_piece(&page, first..count.min(first + limits::LIST_PIECE)));
@@ -96,7 +97,7 @@ mod tests {
         let told = read.extensions().get::<InPieces>().expect("in pieces").bytes;
         let whole = read.into_body().collect().await.expect("whole").to_bytes().len();
         assert!(told.abs_diff(whole) < whole / 10, "{told} for {whole}");
-        // The other test may have the turns for a moment, during which this clock runs ahead.
+        // The other test may hold the permits for a moment, during which this clock runs ahead.
         let let_go = async {
             while Arc::strong_count(&page.objects[0]) > 1 {
                 clock::sleep(limits::REQUEST_DEADLINE).await;

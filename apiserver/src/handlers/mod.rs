@@ -1,8 +1,11 @@
-//! From a request whose body is not yet read to an answer: identity, permission, dispatch.
+//! The handler chain: from an HTTP request with an unread body to a response.
 //!
-//! The order: what is asked and until when, who asks, permission, the body, a place among the requests in work, then the
-//! handler, or the API server that answers for the group. Whatever goes wrong, also a panic, becomes a `Status`. Always holds: no handler runs before authorization
-//! allowed its request ([`crate::mounts`] ask for themselves), and nobody holds a place while their body is still on its way.
+//! The order is: resolve the request and its timeout, authenticate, authorize, read the body, take an in-flight permit
+//! and an APF seat, and dispatch to a handler or an aggregated API server. Every failure, including a panic, becomes a
+//! `Status`.
+//!
+//! Invariants: no handler runs before its request is authorized ([`crate::mounts`] authorize for themselves), and no
+//! request holds a permit while its body is still arriving.
 
 mod body;
 mod connection;
@@ -36,7 +39,7 @@ use crate::terms::{AUTHENTICATED, Body, Decision, PeerCerts, Request, RequestInf
 use crate::throttle::{Class, Marks, Throttle};
 use crate::{aggregation, audit, authz, discovery, health, held, limits, usage};
 
-/// What all requests share.
+/// State shared by all requests.
 pub struct Handler {
     pub ctx: Arc<Ctx>,
     pub metrics: Metrics,
@@ -49,13 +52,13 @@ pub struct Handler {
     pub stop: CancellationToken,
 }
 
-/// A request on its way through.
+/// An authenticated and authorized request.
 pub(crate) struct Call {
     pub user: UserInfo,
     pub info: RequestInfo,
     pub query: Query,
     pub parts: http::request::Parts,
-    /// Taken by whoever reads it. Behind a lock only so that calls can be shared across awaits.
+    /// The body, until a handler takes it. The lock only makes `Call` shareable across awaits.
     body: Mutex<Body>,
 }
 
@@ -68,16 +71,16 @@ impl Call {
         std::mem::replace(&mut *self.body.lock(), Body::empty())
     }
 
-    /// The request again, for those who stream.
+    /// Rebuilds the HTTP request, for streaming handlers.
     fn into_request(self) -> Request {
         Request::from_parts(self.parts, self.body.into_inner())
     }
 }
 
 impl Handler {
-    /// Answers one request. Never fails and never panics.
+    /// Handles one request. Never fails and never panics.
     ///
-    /// Boxed, or each crate that awaits it would compile every handler again.
+    /// The future is boxed, or each crate that awaits it would compile every handler again.
     pub fn handle(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
         Box::pin(self.handle_request(request))
     }
@@ -104,7 +107,7 @@ impl Handler {
         let seen = Seen::of(&kinds, &info, &query, request.method(), &headers);
         let record = self.ctx.config.audit.begin(&request);
         let this = Arc::clone(&self);
-        // In a box: what is wrapped around it would hold it once more each.
+        // Boxed, because each wrapping future would otherwise hold another copy of its state.
         let work = AssertUnwindSafe(Box::pin(this.answer(request, info.clone(), query, class))).catch_unwind();
         let running = self.metrics.begin(class, &seen);
         let work = bounded(limit, work);
@@ -138,7 +141,7 @@ impl Handler {
         // A stream is open until its last byte.
         let response = match class {
             Class::LongRunning => held::until_end_of(response, running),
-            // Ours are whole by now; that of another server may still come.
+            // Local responses are complete by now, but an aggregated server's body may still be arriving.
             Class::Read | Class::Mutating if is_passed_on => held::ends_by(started + limit, response),
             Class::Read | Class::Mutating => response,
         };
@@ -173,7 +176,7 @@ impl Handler {
         if let Some(mount) = mount.as_ref().filter(|mount| mount.access == Access::Anybody) {
             return Ok((mount.serve)(Request::from_parts(parts, body)).await);
         }
-        // Identities, permissions and admission are read from the cache: without it nothing can be decided.
+        // Authentication, authorization and admission read from the cache, so they cannot run without it.
         if !self.ctx.cache.is_ready() && !health::owns(&info.path) {
             return Err(Status::too_many_requests("storage is (re)initializing", 1));
         }
@@ -190,14 +193,15 @@ impl Handler {
         } else if let Decision::Deny { reason } = self.ctx.hooks().authz.authorize(&user, &info) {
             return Err(authz::forbidden(&user, &authz::action_of(&info), &reason));
         }
-        // Quotas and webhooks that nobody can read here must not be passed by. They ask nothing of nodes, whose signs of life must come through.
+        // Fail closed: quotas and webhooks that cannot be decrypted must not be bypassed. Nodes are exempt, because
+        // their heartbeats must get through.
         if class == Class::Mutating
             && !user.in_group(authz::node::NODES_GROUP)
             && let Some(sealed) = self.ctx.cache.sealed_rule()
         {
             return Err(Status::from(&*sealed));
         }
-        // Streams read theirs as they go.
+        // Streams read their bodies as they go.
         let (body, _bytes) = match class {
             Class::Mutating => {
                 let mut share = self.throttle.body(&user)?;
@@ -205,11 +209,12 @@ impl Handler {
             }
             Class::Read | Class::LongRunning => (body, None),
         };
-        // Who supervises a loaded server must not be told that it is loaded, but how it is.
+        // Health probes bypass the limits: an overloaded server must report its health, not 429.
         let place = if health::probe(&info.path).is_some() { None } else { Some(self.throttle.enter(class, &user)?) };
         let claim = self.ctx.aggregation.claim(&self.ctx.cache, &info);
         let _seat = match class {
-            // What another server does takes no turn here, however long it lasts. A mount's own calls of the API take theirs.
+            // Aggregated requests take no seat, however long they last. Neither do mounts, whose own API calls take
+            // seats.
             Class::Read | Class::Mutating if place.is_some() && claim.is_none() && mount.is_none() => {
                 Some(self.throttle.fairness.enter(&self.ctx.cache, &user, &info, marks).await?)
             }
@@ -226,7 +231,7 @@ impl Handler {
             _ if call.info.is_resource => resource::serve(&self, call).await?,
             _ => Box::pin(self.non_resource(call)).await?,
         };
-        // A place in the long-running class is held until the stream ends, as is that of an answer which comes from elsewhere.
+        // Long-running and aggregated requests hold their permit until the response body ends.
         Ok(match place {
             Some(place) if class == Class::LongRunning || is_passed_on => place.until_end_of(response),
             _ => response,
@@ -242,7 +247,7 @@ impl Handler {
         Ok(found.unwrap_or_else(UserInfo::anonymous))
     }
 
-    /// Has the request answered by the API server that `claim` names.
+    /// Proxies the request to the aggregated API server that `route` names.
     async fn pass_on(&self, claim: &Claim, call: Call) -> Response {
         let user = call.user.clone();
         aggregation::proxy::serve(&self.ctx, claim, &user, call.into_request()).await

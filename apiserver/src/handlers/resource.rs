@@ -1,4 +1,4 @@
-//! Requests for resources: which kind, is the verb served, then the registry, then the answer in the accepted form.
+//! Resource requests: looks up the kind, checks the verb, calls the registry and encodes the response.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::request::Query;
 use crate::terms::{Body, Operation, Response};
 use crate::watch;
 
-/// Where a request points, after the path was held against the kinds table.
+/// The kind, namespace and name that a request addresses, validated against the served kinds.
 pub(super) struct Place {
     pub kind: Arc<Kind>,
     pub namespace: String,
@@ -36,7 +36,7 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call) -> Result<Response
     let find = |kinds: &Kinds| kinds.by_resource(&info.api_group, &info.version, &info.resource).cloned();
     let kind = match find(&kinds) {
         Some(kind) => kind,
-        // The client may have heard of a definition, or of an APIService, from another server.
+        // The client may have just created a CRD or APIService through another server.
         None if info.api_group.contains('.') => {
             let found = find(&*handler.ctx.registry.newest_kinds().await?);
             if let Some(claim) = handler.ctx.aggregation.claim(&handler.ctx.cache, info) {
@@ -61,7 +61,8 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call) -> Result<Response
     }
 }
 
-/// Each in a box of its own: a write has many times the state of a read, which every request would carry.
+/// Dispatches by verb. Each future is boxed: that of a write is many times larger than that of a read, and every
+/// request would carry it.
 async fn verb(handler: &Arc<Handler>, call: Call, place: Place) -> Result<Response, Status> {
     match call.info.verb.as_str() {
         "create" if !place.kind.is_stored() => {
@@ -80,7 +81,7 @@ async fn verb(handler: &Arc<Handler>, call: Call, place: Place) -> Result<Respon
     }
 }
 
-/// A request for a custom kind: what its definition says of the version, and of its own end, comes on top.
+/// Serves a custom resource. Also rejects creates while the CRD is terminating, and warns about a deprecated version.
 async fn custom(handler: &Arc<Handler>, call: Call, place: Place) -> Result<Response, Status> {
     let served = handler.ctx.registry.served();
     let definition = served.definition(&place.kind);
@@ -97,7 +98,7 @@ async fn custom(handler: &Arc<Handler>, call: Call, place: Place) -> Result<Resp
     Ok(response)
 }
 
-/// Holds scope and name of the path against the kind.
+/// Checks the namespace and name in the path against the kind's scope.
 fn place(call: &Call, kind: &Arc<Kind>) -> Result<Place, Status> {
     let info = &call.info;
     // `/namespaces/x` is an object of a cluster-scoped kind, not something inside a namespace.
@@ -122,7 +123,7 @@ fn place(call: &Call, kind: &Arc<Kind>) -> Result<Place, Status> {
     Ok(Place { kind: Arc::clone(kind), namespace: namespace.to_owned(), name: name.to_owned() })
 }
 
-/// The form of the answer, from Accept and query.
+/// Negotiates the response format from `Accept` and the query.
 pub(super) fn form(call: &Call, kind: &Arc<Kind>) -> Result<Form, Status> {
     let pretty = call.query.flag("pretty");
     let accepted = match kind.rules() {
@@ -182,7 +183,7 @@ async fn get(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Respo
     Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), form.object(&object)))
 }
 
-/// What a list or watch selects. Never more than was authorised: where the request was about one name, that name.
+/// Returns the options of a list or watch. If the request was authorized for one name, it is restricted to that name.
 fn selection(call: &Call, place: &Place, watching: bool) -> Result<ListOptions, Status> {
     let mut list = ListOptions::of_query(&place.kind, &place.namespace, &call.query, watching)?;
     let name = call.info.name.as_str();
@@ -202,7 +203,7 @@ async fn list(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Resp
     let window = Window::take(&call.query, &mut options)?;
     let mut page = match place.kind.is_stored() {
         true => handler.ctx.registry.list(&place.kind, &options).await?,
-        // The one kind that is made when somebody asks.
+        // ComponentStatus is the only listable kind that is computed on request.
         false => components::list(&handler.ctx, &options).await?,
     };
     if let Some(window) = window {
@@ -251,7 +252,7 @@ async fn patch(handler: &Arc<Handler>, call: &Call, place: &Place, sub: &str) ->
     Ok(written(&form, &result, &[]))
 }
 
-/// The patch of a request; its content type says of which kind.
+/// Parses the patch in the request body. The content type gives the patch type.
 pub(super) async fn patch_body(call: &Call) -> Result<Patch, Status> {
     let kind = PatchKind::of_media_type(&negotiate::content_type(call.headers()))?;
     check_apply_options(kind, &call.query)?;
@@ -283,7 +284,7 @@ async fn subresource(
 ) -> Result<Response, Status> {
     let verb = call.info.verb.clone();
     let streamed = matches!(sub.name, "log" | "exec" | "attach" | "portforward" | "proxy");
-    // OPTIONS has no verb; for a server behind a proxy it is a request like any other.
+    // OPTIONS maps to no verb, but the proxy passes it to the backend like any other request.
     let is_options = sub.name == "proxy" && call.parts.method == http::Method::OPTIONS;
     if !sub.allows(&verb) && !is_options {
         return Err(Status::method_not_allowed());
@@ -311,7 +312,7 @@ async fn subresource(
     }
 }
 
-/// A POST that is answered with an object but stores none of its own.
+/// Handles a POST to a virtual resource, which returns an object without storing it.
 async fn virtual_create(
     handler: &Arc<Handler>,
     call: Call,

@@ -56,7 +56,7 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call, place: Place) -> R
     value_response(&call, scale_kind, StatusCode::OK, &scale_of(&place.kind, &object.tree()))
 }
 
-/// A custom object need not have the field that its definition names; without it there is no number to show.
+/// Fails if a custom resource lacks the `specReplicasPath` field that its CRD names.
 fn check_replicas(kind: &Kind, object: &Value) -> Result<(), Status> {
     match kind.rules().and_then(|rules| rules.scale()) {
         Some(places) if tree::int(object, &places.wanted).is_none() => {
@@ -67,7 +67,7 @@ fn check_replicas(kind: &Kind, object: &Value) -> Result<(), Status> {
     }
 }
 
-/// What an applied scale says about the object itself.
+/// Translates an applied Scale into an apply configuration for the parent object.
 fn configuration(kind: &Kind, old: &Value, scale: &Value) -> Value {
     let meta = Meta::of(old);
     let mut object = json!({

@@ -1,7 +1,8 @@
-//! A window into a list, for tables that people scroll and search: the parameters `pintle.offset`, `pintle.search` and `pintle.order`.
+//! Offset paging, search and sorting of lists for the dashboard's tables: the parameters `pintle.offset`,
+//! `pintle.search` and `pintle.order`.
 //!
-//! Upstream's pages only go forward and, with a selector, do not count. Always holds: a window shows nothing that the same list without it would not, and
-//! `remainingItemCount` counts what follows it.
+//! Upstream's pagination only goes forward, and gives no count with a selector. A window shows nothing that the full
+//! list would not, and `remainingItemCount` counts the items after it.
 
 use pintle_api::status::Status;
 
@@ -17,14 +18,14 @@ pub(super) struct Window {
     is_newest_first: bool,
 }
 
-/// Words of a search. Each is looked for in every name.
+/// Maximum number of search words. Each is matched against every name.
 const WORDS: usize = 16;
 
 impl Window {
-    /// The window that `query` asks for, if any; `options` then ask for the whole list.
+    /// Returns the window that `query` requests, if any, and removes the limit from `options`.
     ///
     /// # Errors
-    /// 400 for parameters that cannot be read.
+    /// 400 for invalid parameters.
     pub fn take(query: &Query, options: &mut ListOptions) -> Result<Option<Self>, Status> {
         let Some(offset) = query.number("pintle.offset")? else { return Ok(None) };
         let offset = usize::try_from(offset).map_err(|_| Status::bad_request("pintle.offset may not be negative"))?;

@@ -1,6 +1,7 @@
-//! `componentstatuses`: the parts of the control plane as objects, made when somebody asks. Deprecated, and still asked for.
+//! `componentstatuses`, computed on request. The API is deprecated but still used.
 //!
-//! Scheduler and controllers are healthy while somebody holds their Lease, each member of the store while it lives.
+//! The scheduler and the controller manager are healthy while their Lease is held, and a store member while it is
+//! alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +21,10 @@ use crate::registry::{ListOptions, Page};
 use crate::storage::status_of;
 
 const LEASES: Res = Res("coordination.k8s.io", "leases");
-/// Whose selectors look at metadata alone, as those of component statuses do.
+/// A kind that, like ComponentStatus, is selectable only by metadata.
 const NAMESPACES: Res = Res("", "namespaces");
 
-/// The parts that `wanted` selects.
+/// Lists the components that `wanted` selects.
 pub(crate) async fn list(ctx: &Ctx, wanted: &ListOptions) -> Result<Page, Status> {
     let revision = ctx.cache.revision();
     let mut parts = vec![
@@ -42,7 +43,7 @@ pub(crate) async fn list(ctx: &Ctx, wanted: &ListOptions) -> Result<Page, Status
     Ok(Page { revision, objects, ..Page::default() })
 }
 
-/// One part by its name.
+/// Returns one component by name.
 pub(crate) async fn get(ctx: &Ctx, name: &str) -> Result<Arc<Object>, Status> {
     let wanted = ListOptions { fields: Fields::named(name), ..ListOptions::default() };
     let found = list(ctx, &wanted).await?.objects.into_iter().next();
@@ -87,7 +88,7 @@ async fn members(ctx: &Ctx) -> Result<Vec<Value>, Status> {
     peers.sort_by_key(|peer| peer.id);
     let member = |(at, peer): (usize, &crate::terms::PeerServer)| {
         let health =
-            if lives(peer.id) { Ok("ok") } else { Err(format!("server {:?} gives no sign of life", peer.name)) };
+            if lives(peer.id) { Ok("ok") } else { Err(format!("server {:?} sends no heartbeat", peer.name)) };
         component(&format!("etcd-{at}"), health)
     };
     Ok(peers.iter().enumerate().map(member).collect())

@@ -1,7 +1,7 @@
-//! `/healthz`, `/livez`, `/readyz` (whole, verbose, per check), `/version` and `/metrics`.
+//! `/healthz`, `/livez`, `/readyz` (summary, verbose and per check), `/version` and `/metrics`.
 //!
-//! Live means "need not be restarted"; ready means "send requests here": the cache is filled, the store has a leader and the
-//! server is not draining. Checks have upstream's names, by which people leave some out and tools look for others.
+//! Live means that a restart is not needed. Ready means that the cache is filled, the store has a leader and the server
+//! is not draining. The checks have upstream's names, because users exclude them and tools look for them by name.
 
 pub(crate) mod components;
 
@@ -25,19 +25,19 @@ pub fn owns(path: &str) -> bool {
     matches!(first, "healthz" | "livez" | "readyz" | "version" | "metrics")
 }
 
-/// The root of a path by which a server is supervised.
+/// Returns the probe endpoint that `path` belongs to, if any.
 pub fn probe(path: &str) -> Option<&'static str> {
     let first = path.trim_start_matches('/').split('/').next().unwrap_or("");
     ["/healthz", "/livez", "/readyz"].into_iter().find(|probe| &probe[1..] == first)
 }
 
-/// What a check asks.
+/// The component that a check tests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum About {
-    /// Whether this process answers at all. Its parts run as long as it does: one that ends takes it along.
+    /// The process responds. If one of its components ends, so does the process.
     Process,
     Store,
-    /// Plugins that encrypt; there is no such check without any.
+    /// The KMS plugins. Without any, the check is omitted.
     Keys,
     Cache,
     Draining,
@@ -46,7 +46,7 @@ enum About {
 struct Check {
     name: &'static str,
     about: About,
-    /// Asked by `/readyz` alone.
+    /// True if only `/readyz` runs the check.
     ready_only: bool,
 }
 
@@ -58,7 +58,7 @@ const fn ready(name: &'static str, about: About) -> Check {
     Check { name, about, ready_only: true }
 }
 
-/// In upstream's order. What upstream starts in many steps begins to work here when the cache is filled.
+/// The checks, in upstream's order. Most of upstream's post-start hooks correspond here to the cache being filled.
 static CHECKS: &[Check] = &[
     check("ping", About::Process),
     check("log", About::Process),
@@ -166,7 +166,7 @@ async fn health(handler: &Handler, path: &str, call: &Call) -> Result<Response, 
                 let _ = writeln!(report, "[+]{name} ok");
             }
             Err(reason) => {
-                // The reason is in the log; anybody may ask for health.
+                // The reason is only logged, because health endpoints are public.
                 tracing::debug!(check = name, reason, "health check failed");
                 let _ = writeln!(report, "[-]{name} failed: reason withheld");
                 failed = true;
@@ -190,7 +190,7 @@ async fn health(handler: &Handler, path: &str, call: &Call) -> Result<Response, 
     Ok(response)
 }
 
-/// Answers for one request, so that the store is asked once.
+/// Check results for one request, so that the store is queried only once.
 struct Verdicts<'a> {
     handler: &'a Handler,
     ready: bool,
@@ -218,12 +218,12 @@ impl Verdicts<'_> {
     }
 }
 
-/// True if a linearizable read is possible now.
+/// Succeeds if a linearizable read is possible.
 async fn store(handler: &Handler) -> Result<(), String> {
     let barrier = pintle_base::clock::timeout(crate::limits::CACHE_WAIT, handler.ctx.store.read_barrier()).await;
     match barrier {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("no answer in time".to_owned()),
+        Err(_) => Err("timed out".to_owned()),
     }
 }

@@ -1,9 +1,10 @@
-//! Gives up the Leases of nodes that have lost their session, so that the controllers hear of it.
+//! Releases the Leases of nodes that have lost their session, so that the controllers notice.
 //!
-//! Every renewal of a Lease is a write on the disk of each server. An agent with a session renews seldom for that reason: that
-//! it has gone is seen by its session, which ends with its process, or falls silent with its machine. Run by the leader, from the
-//! directory's changes, so that also the nodes of a server that died are noticed. Always holds: a Lease that was renewed
-//! after the session ended is left alone.
+//! Every Lease renewal is a disk write on each server, so an agent with a session renews rarely. Its failure is
+//! detected through the session instead, which closes with the process or goes silent with the machine. The leader runs
+//! this from the directory's changes, so it also notices the nodes of a dead server.
+//!
+//! Invariant: a Lease that was renewed after the session ended is not touched.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,24 +34,24 @@ enum AbsenceError {
     Watch(#[source] WatchError),
     #[error("look for a node's session")]
     Read(#[source] StoreError),
-    #[error("give up its Lease")]
+    #[error("release its Lease")]
     Write(#[source] Box<Status>),
 }
 
 /// A node without a session.
 struct Absent {
-    /// When its Lease is given up.
+    /// When to release its Lease.
     due: Instant,
     /// Revision of its Lease when the session ended.
     lease: i64,
 }
 
-/// Works until dropped.
+/// Runs until dropped.
 pub(crate) async fn keep(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         if let Err(error) = follow(ctx, term).await {
-            tracing::warn!(error = %Chain(&error), "sessions of nodes not followed, will retry");
+            tracing::warn!(error = %Chain(&error), "watching node sessions failed, will retry");
         }
         clock::sleep(backoff.next_delay()).await;
     }
@@ -109,7 +110,8 @@ fn note(ctx: &Ctx, kind: &Kind, event: &mvccpb::Event, absent: &mut HashMap<Stri
     }
 }
 
-/// Takes the holder out of the node's Lease, unless it has a session again or the Lease was written after `revision`.
+/// Clears the holder of the node's Lease, unless the node has a session again or the Lease was written after
+/// `revision`.
 async fn look_at(
     ctx: &Ctx,
     kind: &Arc<Kind>,

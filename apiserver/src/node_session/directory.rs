@@ -1,7 +1,8 @@
-//! Which servers live, and which of them holds the session of which node: one key each in the store, on the server's lease.
+//! The session directory: store keys that record the live servers, and which of them holds each node's session.
 //!
-//! Written when a session begins, deleted when it ends, gone by itself some seconds after its server has died. A new
-//! session overwrites the old entry, so the directory follows an agent that has moved at once.
+//! An entry is written when a session begins and deleted when it ends. It is attached to the server's store lease, so
+//! it expires seconds after that server dies. A new session overwrites the old entry, so the directory follows a moved
+//! agent at once.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -21,22 +22,23 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Sessions, limits};
 
-/// Below this stand the nodes that have a session.
+/// Key prefix of the nodes that have a session.
 pub(super) const SESSIONS: &str = "/pintle/sessions/";
 pub(super) const SESSIONS_END: &str = "/pintle/sessions0";
-/// Below this every live server has its API address.
+/// Key prefix of the live servers. The value is the server's API address.
 pub(crate) const SERVERS: &str = "/pintle/servers/";
 pub(crate) const SERVERS_END: &str = "/pintle/servers0";
-/// Below this every live server that gives up the Leases of nodes without a session ([`super::absence`]). Released servers do not.
+/// Key prefix of the live servers that release the Leases of nodes without a session ([`super::absence`]). Servers of
+/// earlier releases do not.
 const ATTENTIVE: &str = "/pintle/attentive/";
 const ATTENTIVE_END: &str = "/pintle/attentive0";
 
-/// How new an answer has to be.
+/// The consistency of a directory read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Read {
-    /// The leader is asked.
+    /// A linearizable read.
     Newest,
-    /// What this server has heard of.
+    /// A serializable read, which may be stale.
     Local,
 }
 
@@ -67,7 +69,7 @@ impl Directory {
         Ok(value.and_then(|text| text.parse().ok()))
     }
 
-    /// Whether every live server notices nodes that have lost their session: then their Leases need not tell it.
+    /// Returns true if every live server detects lost sessions, so that Leases need not signal node failure.
     pub async fn is_attentive(&self) -> bool {
         let count = async |key: &'static str, end: &'static str| {
             let request =
@@ -78,12 +80,12 @@ impl Directory {
         matches!((servers, attentive), (Ok(servers), Ok(attentive)) if servers > 0 && servers == attentive)
     }
 
-    /// Enters a node, on this server's lease.
+    /// Writes a node's entry, attached to this server's lease.
     pub async fn enter(&self, node: &str) -> Result<(), StoreError> {
         self.put(key(node), self.value(), Vec::new()).await
     }
 
-    /// Enters a node that has no entry.
+    /// Writes a node's entry only if it has none.
     async fn enter_missing(&self, node: &str) -> Result<(), StoreError> {
         let absent = Compare {
             result: CompareResult::Equal as i32,
@@ -129,7 +131,7 @@ impl Directory {
         self.store.txn(request, None).await.map(|_| ())
     }
 
-    /// Keeps the lease alive until stopped; if it was lost, enters all nodes again on a new one.
+    /// Keeps the lease alive until stopped. If it is lost, registers all nodes again under a new one.
     pub async fn keep(self, sessions: Sessions, stop: CancellationToken) {
         let renewals = async {
             loop {
@@ -148,7 +150,7 @@ impl Directory {
         let _ = clock::timeout(limits::FAREWELL, self.close()).await;
     }
 
-    /// True if it is done.
+    /// Renews the lease and repairs the entries. Returns true on success.
     async fn renew(&self, sessions: &Sessions) -> bool {
         let lease = *self.lease.lock().await;
         let renewed = match lease {
@@ -163,7 +165,7 @@ impl Directory {
             Ok(()) => {
                 let mended = self.mend(sessions).await;
                 if let Err(error) = &mended {
-                    tracing::debug!(error = %Chain(error), "directory not looked through, will retry");
+                    tracing::debug!(error = %Chain(error), "session directory repair failed, will retry");
                 }
                 mended.is_ok()
             }
@@ -171,8 +173,8 @@ impl Directory {
                 self.forget(lease).await;
                 let entered = self.enter_all(sessions).await;
                 if let Err(error) = &entered {
-                    tracing::warn!(error = %Chain(error), "server not entered in the directory, will retry");
-                    // Without a lease the next round enters everything again.
+                    tracing::warn!(error = %Chain(error), "registering in the session directory failed, will retry");
+                    // Without a lease, the next round registers everything again.
                     *self.lease.lock().await = 0;
                 }
                 entered.is_ok()
@@ -184,8 +186,8 @@ impl Directory {
         }
     }
 
-    /// Takes away an entry of this server for a node that has no session here: the entry was written later than the session ended, as when
-    /// the leader changed in between. It would hide the session that the node has elsewhere.
+    /// Removes this server's entry for a node that has no session here. Such an entry was committed after its session
+    /// ended, for example across a leader change, and would hide the node's session on another server.
     pub async fn disown(&self, node: &str, sessions: &Sessions) -> Result<(), StoreError> {
         if sessions.holds(node) {
             return Ok(());
@@ -195,8 +197,8 @@ impl Directory {
         if sessions.holds(node) { self.enter_missing(node).await } else { Ok(()) }
     }
 
-    /// Enters nodes whose session is here and whose entry is missing: it may have been refused, or the end of an earlier session has
-    /// taken it away. An entry of another server stays: the agent may have moved there.
+    /// Registers local sessions whose entry is missing, because its write failed or the end of an earlier session
+    /// deleted it. Another server's entry is left alone, since the agent may have moved there.
     async fn mend(&self, sessions: &Sessions) -> Result<(), StoreError> {
         let request = RangeRequest {
             key: SESSIONS.into(),
@@ -211,7 +213,7 @@ impl Directory {
         }
         let entered: HashSet<Bytes> = entries.into_iter().map(|kv| kv.key).collect();
         for node in sessions.nodes().into_iter().filter(|node| !entered.contains(&key(node))) {
-            tracing::info!(node, "session entered in the directory again");
+            tracing::info!(node, "session registered in the directory again");
             self.enter_missing(&node).await?;
         }
         Ok(())
@@ -227,7 +229,7 @@ impl Directory {
         Ok(())
     }
 
-    /// At shutdown the entries go at once, if there is a majority that can take them away; else by themselves.
+    /// Revokes the lease at shutdown, which removes the entries at once. Without a quorum, they expire later.
     async fn close(&self) {
         let lease = std::mem::take(&mut *self.lease.lock().await);
         if lease != 0

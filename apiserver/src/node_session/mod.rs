@@ -1,11 +1,11 @@
-//! Sessions of node agents: how a server reaches a node that it cannot dial.
+//! Node sessions: reverse tunnels through which a server reaches nodes that it cannot dial.
 //!
-//! An agent dials one server and holds `Session` open; for each stream the server wants (log, exec, port-forward) it
-//! sends `Open` with an id of 64 random bits, and the agent answers with a `Stream` call of that id. [`Sessions`] knows
-//! the agents of this server, [`directory`] which server holds which node, for the others to find it.
+//! An agent dials one server and holds a `Session` call open. For each stream (log, exec, port-forward), the server
+//! sends `Open` with a random 64-bit ID, and the agent makes a `Stream` call with that ID. [`Sessions`] tracks this
+//! server's agents, and [`directory`] records for the other servers which one holds which node.
 //!
-//! Always holds: a node speaks only for itself (its certificate says who it is), a stream id works once and only for the
-//! node it was made for, and every queue between agent and client is bounded.
+//! Invariants: a node acts only as the identity in its certificate. A stream ID works once, and only for its node.
+//! Every queue between agent and client is bounded.
 
 pub(crate) mod absence;
 pub(crate) mod directory;
@@ -26,7 +26,7 @@ use crate::authz::live::NODES;
 use crate::cache::Cache;
 pub(crate) use service::{PATH_PREFIX, Service};
 
-/// The pace of a cluster with the nodes in `cache`.
+/// Returns the heartbeat timing for the number of nodes in `cache`.
 fn pace(cache: &Cache) -> limits::Pace {
     limits::Pace::of(NODES.kind().map_or(0, |nodes| cache.count(nodes)))
 }
@@ -38,7 +38,7 @@ pub(crate) enum OpenError {
     NoSession,
     #[error("the agent refused: {}", .0.message)]
     Refused(Refused),
-    #[error("the agent did not answer in time")]
+    #[error("the agent did not respond in time")]
     Timeout,
     #[error("too many streams to this node")]
     TooMany,
@@ -50,7 +50,7 @@ pub(crate) struct AgentStream {
     pub outbound: mpsc::Sender<Result<Frame, Status>>,
 }
 
-/// What a waiting open gets.
+/// The result of a pending open.
 type Outcome = Result<AgentStream, Refused>;
 
 struct Waiting {
@@ -87,7 +87,7 @@ impl Sessions {
         self.inner.sessions.lock().contains_key(node)
     }
 
-    /// Enters a session; an earlier one of the node ends. `None` if there are too many.
+    /// Registers a session, which ends the node's previous one. Returns `None` if there are too many.
     fn enter(&self, node: &str, messages: mpsc::Sender<Result<ServerMessage, Status>>) -> Option<u64> {
         let generation = self.inner.generations.fetch_add(1, Ordering::Relaxed) + 1;
         let mut sessions = self.inner.sessions.lock();
@@ -143,7 +143,7 @@ impl Sessions {
         Ok((id, answer))
     }
 
-    /// Takes the open that waits for this id, if it was made for this node.
+    /// Takes the pending open with this ID, if it was made for this node.
     fn claim(&self, node: &str, id: u64) -> Option<oneshot::Sender<Outcome>> {
         let mut waiting = self.inner.waiting.lock();
         if waiting.get(&id).is_none_or(|one| one.node != node) {
@@ -153,7 +153,7 @@ impl Sessions {
     }
 }
 
-/// Forgets an open that nobody waits for any more.
+/// Removes a pending open on drop, when its caller has stopped waiting.
 struct Forget<'a> {
     sessions: &'a Sessions,
     id: u64,

@@ -1,6 +1,6 @@
-//! The gRPC front of the sessions: `pintle.node.v1.Node`, on the API port.
+//! The gRPC service for node sessions, `pintle.node.v1.Node`, on the API port.
 //!
-//! The user of the connection was authenticated by the edge and must be the node that is spoken of.
+//! The caller is already authenticated, and must be the node that it names.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,12 +37,12 @@ pub(crate) struct Service {
     pub cache: Arc<Cache>,
     pub server_name: String,
     pub server_id: u64,
-    /// Where session tasks run and end with the server.
+    /// The group of the session tasks, which end with the server.
     pub tasks: pintle_base::task::Group,
 }
 
 impl Service {
-    /// Answers one HTTP request of the service.
+    /// Handles one HTTP request to the service.
     pub async fn call(&self, request: http::Request<Body>) -> http::Response<Body> {
         let mut server = NodeServer::new(self.clone())
             .max_decoding_message_size(limits::FRAME_BYTES)
@@ -120,12 +120,12 @@ impl Node for Service {
     }
 }
 
-/// What was agreed with an agent.
+/// The parameters negotiated with an agent.
 struct Told {
     /// `None` while some server would not notice the end of its session.
     pace: Option<Pace>,
     tells_life: bool,
-    /// Weak, for the session ends when a newer one takes its place.
+    /// Weak, so that the session ends when a newer one replaces it.
     messages: mpsc::WeakSender<Result<ServerMessage, Status>>,
 }
 
@@ -136,7 +136,7 @@ impl Service {
         ServerMessage { message: Some(server_message::Message::Welcome(welcome)) }
     }
 
-    /// Welcomes the agent again once the cluster has become large. A session never gets quicker.
+    /// Sends a new welcome with the slower timing once the cluster has become large. A session never switches back.
     fn slow_down(&self, told: &mut Told) {
         let Some(pace) = (told.pace == Some(Pace::USUAL)).then(|| super::pace(&self.cache)) else { return };
         if pace != Pace::USUAL
@@ -146,10 +146,10 @@ impl Service {
         }
     }
 
-    /// Enters the session in the directory, then reads what the agent says until it hangs up, or says nothing for too long.
+    /// Registers the session in the directory, then reads the agent's messages until it disconnects or times out.
     async fn listen(&self, node: &str, inbound: &mut Streaming<AgentMessage>, mut told: Told) {
         if let Err(error) = self.directory.enter(node).await {
-            tracing::warn!(node, error = %Chain(&error), "session not entered in the directory");
+            tracing::warn!(node, error = %Chain(&error), "registering the session in the directory failed");
         }
         loop {
             self.slow_down(&mut told);
@@ -189,7 +189,7 @@ impl Service {
         tracing::info!(node, "node session ends");
         let left = tokio::select! {
             left = clock::timeout(limits::LEASE_RENEW, self.directory.leave(node)) => left,
-            // All entries of a server that stops go together.
+            // A stopping server removes all its entries at once.
             () = self.tasks.stopping() => return,
         };
         if let Ok(Err(error)) = left {

@@ -1,5 +1,5 @@
-//! Admission of what stores no object under its own name: bodies of evictions, bindings, token requests and reviews, the
-//! options of connections into pods, and the number of replicas that an object is scaled to.
+//! Admission of requests whose body is not the stored object: evictions, bindings, token requests, reviews, CONNECT
+//! options and the scale subresource.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use crate::contract::Review;
 use crate::terms::{Operation, RequestInfo};
 
 impl Registry {
-    /// Passes the body of a request for `kind`, or for a subresource of it, through admission. Returns it as admission left
-    /// it, and lines for `Warning` headers.
+    /// Runs admission on the body of a request for `kind` or one of its subresources. Returns the mutated body and the
+    /// warnings.
     ///
     /// # Errors
-    /// What admission refuses with.
+    /// The denial from admission.
     pub(crate) async fn admit_call(
         &self,
         operation: Operation,

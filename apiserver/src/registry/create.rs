@@ -1,7 +1,7 @@
-//! Create: defaults and mutating admission once; then metadata, what the server chooses, validation, the rest of admission,
-//! and one transaction "if absent, put".
+//! Create: defaulting and mutating admission run once. Then come system metadata, allocation, validation, validating
+//! admission, quota, and one put-if-absent transaction.
 //!
-//! A lost claim (an address, a quota that changed) repeats only what claims: nobody outside is asked again.
+//! A conflict on an allocation or quota key repeats only allocation and charging. Webhooks are not called again.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Registry {
         self.create_managed(kind, namespace, object.into(), options).await
     }
 
-    /// Creates an object whose managers may be known already.
+    /// Creates an object whose `managedFields` may already have been computed by an apply.
     pub(super) async fn create_managed(
         &self,
         kind: &Arc<Kind>,
@@ -114,7 +114,7 @@ impl Registry {
                 }
             }
         }
-        let why = "something the object needs was taken by other objects again and again; try again";
+        let why = "an allocation or quota update conflicted repeatedly with other writes; try again";
         Err(Status::conflict(kind.group(), kind.resource(), &name, why).into())
     }
 

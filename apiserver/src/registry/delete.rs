@@ -1,4 +1,9 @@
-//! Delete: at once, or by setting the deletion timestamp when a grace period or a finalizer holds the object.
+//! Deletion with finalizers and grace periods.
+//!
+//! An object that nothing holds is removed at once. Otherwise it only gets a `deletionTimestamp`, so that controllers
+//! can clean up and the node can stop a pod. It is removed by the update that clears its last finalizer, or by a later
+//! delete with a grace period of zero. Orphan and foreground propagation are also finalizers, which the garbage
+//! collector acts on.
 
 use std::sync::Arc;
 
@@ -20,12 +25,12 @@ use crate::limits;
 use crate::storage::{Refused, Write};
 use crate::terms::Operation;
 
-/// What a delete left behind.
+/// The outcome of a delete.
 #[derive(Clone, Debug)]
 pub enum Deleted {
     /// The object is gone; this was its last version.
     Gone(Arc<Object>),
-    /// Deletion is under way; this is the object now.
+    /// The object is terminating; this is its current state.
     Pending(Arc<Object>),
 }
 
@@ -37,11 +42,11 @@ impl Deleted {
     }
 }
 
-/// What is to be done to one version of an object.
+/// The action to take on one version of an object.
 #[derive(Debug, PartialEq)]
 enum Step {
     Remove,
-    /// Deletion already runs as asked.
+    /// The object is already terminating as requested.
     Nothing,
     Mark(Value),
 }
@@ -63,7 +68,7 @@ impl Registry {
         let options = &WriteOptions { dry_run: options.dry_run || how.dry_run, ..options.clone() };
         let mut old = self.stored_or_cached(kind, namespace, name).await?.ok_or_else(missing)?;
         let mut fresh = false;
-        // The version that admission has passed: it is asked once about each.
+        // The revision that passed admission, which runs once per revision.
         let mut passed = 0;
         for _ in 0..limits::UPDATE_RETRIES {
             let tree = old.tree();
@@ -71,6 +76,7 @@ impl Registry {
                 true => Ok(()),
                 false => self.check_delete(kind, (namespace, name), how, options, &tree).await,
             };
+            // A stale cache must not cause a rejection, so check once against the store.
             if let (Err(_), false) = (&checked, fresh) {
                 fresh = true;
                 let stored = self.stored(kind, namespace, name).await?.ok_or_else(missing)?;
@@ -83,7 +89,7 @@ impl Registry {
             passed = old.revision;
             let step = plan(kind, &tree, how, strategy::now());
             if !fresh && (step == Step::Nothing || options.dry_run) {
-                // No transaction will compare versions: what is answered must be true of the stored object.
+                // No transaction will check the revision, so confirm with the store that the cached object is current.
                 fresh = true;
                 old = self.stored(kind, namespace, name).await?.ok_or_else(missing)?;
                 continue;
@@ -177,10 +183,10 @@ impl Registry {
         })
     }
 
-    /// Deletes everything that `list` selects, [`limits::DELETE_PARALLEL`] at a time, and returns what it was.
+    /// Deletes all objects that `list` selects, [`limits::DELETE_PARALLEL`] at a time, and returns them.
     ///
     /// # Errors
-    /// The first failure other than "already gone"; what was deleted until then stays deleted.
+    /// The first failure other than 404. Objects deleted before it stay deleted.
     pub async fn delete_collection(
         &self,
         kind: &Arc<Kind>,
@@ -210,9 +216,10 @@ pub fn has_namespace_finalizers(namespace: &Value) -> bool {
     !tree::list(namespace, "/spec/finalizers").is_empty()
 }
 
-/// Decides what deleting `old` as asked means at `now`.
+/// Decides whether to remove `old` or to mark it as terminating, like upstream's `BeforeDelete`.
 fn plan(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions, now: Timestamp) -> Step {
     let finalizers = finalizers(kind, old, how);
+    // A Namespace has its own finalizers in `spec`, which hold it until its content is deleted.
     let held = !finalizers.is_empty() || (strategy::is_namespace(kind) && has_namespace_finalizers(old));
     let mut tree = old.clone();
     let deletion = begin_deletion(kind, &mut tree, how.grace, now);
@@ -232,10 +239,11 @@ fn plan(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions, now: Timestamp) -> S
     if tree == *old { Step::Nothing } else { Step::Mark(tree) }
 }
 
-/// The finalizers the object has once its deletion was asked for with this policy.
+/// Returns the object's finalizers after applying the propagation policy.
 fn finalizers(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions) -> Vec<String> {
     let mut before: Vec<String> = Meta::of(old).finalizers().map(str::to_owned).collect();
-    // Its objects go first. Once that is done nothing adds the finalizer again.
+    // The cleanup finalizer holds a CRD until its custom resources are deleted. Only the first delete adds it, or the
+    // CRD might never go away.
     if definitions::is_definition(kind) && !Meta::of(old).is_deleting() {
         before.push(definitions::CLEANUP.to_owned());
     }
@@ -243,7 +251,7 @@ fn finalizers(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions) -> Vec<String>
     let policy = match (dependents(kind), how.propagation) {
         (Dependents::None, _) => Propagation::Background,
         (_, Some(policy)) => policy,
-        // A policy that the object already carries stands, then the kind's own.
+        // Without an explicit policy, an existing finalizer decides, and then the kind's default.
         _ if has(FINALIZER_ORPHAN) => Propagation::Orphan,
         _ if has(FINALIZER_FOREGROUND) => Propagation::Foreground,
         (Dependents::Orphaned, None) => Propagation::Orphan,

@@ -1,4 +1,4 @@
-//! From the tree that is written to its text, and to the object that is answered once it is stored.
+//! Encodes an object for the store, and builds the response object once it is written.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use serde_json::Value;
 use crate::cache::{Object, Slot, Text};
 use crate::limits;
 
-/// An object as it is written.
+/// An object encoded for writing.
 pub struct Encoded<'m> {
-    /// What is stored.
+    /// The bytes to store.
     pub value: Bytes,
     text: Text,
     managers: &'m str,
@@ -19,7 +19,7 @@ pub struct Encoded<'m> {
 
 impl<'m> Encoded<'m> {
     /// # Errors
-    /// 413 for an object that is too large with the text of its managers.
+    /// 413 if the object is too large, including its `managedFields`.
     pub fn of(object: &Value, managers: &'m str) -> Result<Self, Status> {
         let text = Text::of(object).map_err(Status::internal)?;
         let value = text.managed(managers);
@@ -29,7 +29,8 @@ impl<'m> Encoded<'m> {
         Ok(Self { value: value.into(), text, managers })
     }
 
-    /// The written object, which was made of `tree`, at its revision; revision 0 (dry run of a create) has no resourceVersion.
+    /// Builds the written object, which was encoded from `tree`, at `revision`. Revision 0 (a dry-run create) sets no
+    /// resourceVersion.
     pub fn object(&self, slot: Slot, key: &str, revision: i64, tree: &Value) -> Result<Arc<Object>, Status> {
         let object = Object::written(slot, key, revision, &self.text, tree).map_err(Status::internal)?;
         Ok(Arc::new(object.managed_by(self.managers)))

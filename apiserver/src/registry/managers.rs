@@ -1,8 +1,10 @@
-//! Who manages which fields of an object, kept right by every write.
+//! Updates `metadata.managedFields` on every write (server-side apply).
 //!
-//! Between the decoded body and the object's strategy: what the server adds later belongs to nobody. The rules are
-//! `pintle_api::apply`'s. Always holds: trees on their way through the registry carry no `metadata.managedFields`; their text
-//! goes beside them, and is the old one, unread, where a write changed nothing of it.
+//! This runs after decoding and before the resource's strategy, so fields that the server adds later have no manager.
+//! The rules are in `pintle_api::apply`.
+//!
+//! Invariant: objects inside the registry carry no `metadata.managedFields`. Its JSON is passed alongside, and is
+//! reused unparsed if a write does not change it.
 
 use std::sync::Arc;
 
@@ -18,20 +20,20 @@ use super::finish::Encoded;
 use super::update::{Old, Target};
 use super::{WriteOptions, strategy};
 
-/// What a change makes of an object.
+/// The result of a change: the new object, and how to update its `managedFields`.
 pub struct Changed {
     pub object: Value,
     pub managers: Managers,
 }
 
-/// What becomes of an object's managers.
+/// How a write updates `managedFields`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Managers {
-    /// Whoever writes owns what it changed.
+    /// The writer takes ownership of the fields that it changed.
     Writer,
-    /// Nothing: the server writes what belongs to nobody (a binding, a condition of an eviction).
+    /// No change: the server writes fields that have no manager, such as a binding or an eviction's condition.
     Kept,
-    /// An apply has worked it out.
+    /// Server-side apply has already computed them.
     Applied(String),
 }
 
@@ -41,7 +43,8 @@ impl From<Value> for Changed {
     }
 }
 
-/// Who writes what, kept by changes that are made elsewhere or again. Cheap to clone.
+/// The field manager and target of a write, owned so that it can move to another thread or be reused in a retry. Cheap
+/// to clone.
 #[derive(Clone)]
 pub struct Writer {
     kind: Arc<Kind>,
@@ -70,10 +73,10 @@ impl Writer {
         work(&writer)
     }
 
-    /// Applies a configuration to an object, or to none.
+    /// Applies a configuration to an object, or creates one from it.
     ///
     /// # Errors
-    /// 409 with a cause per field that others hold otherwise, unless `force`; 400 and 500 if it does not fit the kind.
+    /// 409 with one cause per conflicting field, unless `force`. 400 or 500 if the configuration does not fit the kind.
     pub fn apply(&self, old: Option<&Old>, config: &Value, force: bool) -> Result<Changed, Status> {
         let (live, managers) = old.map(|old| (&*old.tree, old.object.managers_text())).unzip();
         let managers = managers.as_deref().unwrap_or_default();
@@ -85,7 +88,8 @@ impl Writer {
         Ok(Changed { object, managers: Managers::Applied(applied.managed) })
     }
 
-    /// Takes what a client sent as managers off `object`, and returns them as they are now. `None`: as they were.
+    /// Removes the `managedFields` that the client sent from `object`, and returns the updated ones; `None` if they are
+    /// unchanged.
     pub fn update(&self, old: Option<&Old>, object: &mut Value, managers: Managers) -> Option<String> {
         let sent = object.get_mut("metadata").and_then(|metadata| tree::remove(metadata, "managedFields"));
         match managers {
@@ -95,14 +99,14 @@ impl Writer {
         }
         let before = old.map(|old| old.object.managers_text());
         let before = before.as_deref().unwrap_or_default();
-        // A subresource does not set them.
+        // A write to a subresource cannot set `managedFields`.
         let sent = sent.filter(|_| self.subresource.is_empty());
         if sent.as_ref().is_some_and(is_reset) {
-            // An object that is created has a first owner all the same.
+            // A newly created object gets its first manager even after a reset.
             let kept = old.is_none().then(|| self.written(None, object, "")).flatten();
             return Some(kept.unwrap_or_default());
         }
-        // Clients that know nothing of managers send none, or broken ones; that must not take them away.
+        // Clients that are unaware of `managedFields` send none, or invalid ones. That must not clear them.
         let sent = sent.as_ref().map(apply::text_of).filter(|text| text != before);
         let sent = sent.and_then(|text| apply::Managers::check(&text).ok().map(apply::Managers::text));
         let sent = sent.filter(|text| !text.is_empty());
@@ -117,16 +121,16 @@ impl Writer {
             None => apply::update(&KindVersions::of(&self.kind, writer), live, object, managers, writer),
         });
         result.unwrap_or_else(|error| {
-            tracing::debug!(kind = %self.kind, %error, "fields of an object have no managers");
+            tracing::debug!(kind = %self.kind, %error, "cannot update managedFields, dropping them");
             Some(String::new())
         })
     }
 }
 
-/// The text to store. Managers are left out of an object that is too large with them, unless an apply needs them.
+/// Encodes the object for the store. Drops `managedFields` if they make it too large, except for an apply.
 ///
 /// # Errors
-/// 413 for an object that is too large without them.
+/// 413 if the object is still too large.
 pub fn stored<'m>(object: &Value, managers: &'m str, applied: bool) -> Result<Encoded<'m>, Status> {
     match Encoded::of(object, managers) {
         Err(status) if status.code == 413 && !applied && !managers.is_empty() => Encoded::of(object, ""),
@@ -134,7 +138,7 @@ pub fn stored<'m>(object: &Value, managers: &'m str, applied: bool) -> Result<En
     }
 }
 
-/// An empty list, or one with an empty entry, makes an object forget its managers.
+/// Returns true for an empty list or a single empty entry, which resets `managedFields`.
 fn is_reset(sent: &Value) -> bool {
     match sent.as_array().map(Vec::as_slice) {
         Some([]) => true,

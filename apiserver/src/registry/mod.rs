@@ -1,9 +1,12 @@
-//! One implementation of create, get, list, update, patch and delete for every kind, over the kinds table.
+//! The generic registry: one implementation of create, get, list, update, patch and delete for all kinds.
 //!
-//! Sits between the handlers and the store. What differs per kind is in [`strategy`]; defaults and validation are
-//! `pintle_api`'s; admission is a hook. Always holds: nothing is stored that did not pass decoding, defaulting, mutating
-//! admission, preparation, validation and validating admission in this order; an object's version is compared in the
-//! transaction that changes it.
+//! It sits between the handlers and the store. Per-kind behaviour is in [`strategy`], defaulting and validation are in
+//! `pintle_api`, and admission is a hook.
+//!
+//! Invariants: every stored object has passed decoding, defaulting, mutating admission, the strategy's preparation,
+//! validation and validating admission, in this order. Concurrency control is optimistic: the resourceVersion is the
+//! key's mod revision, and it is compared in the transaction that writes the key. Servers therefore need no locks
+//! between them.
 
 mod call;
 mod create;
@@ -59,7 +62,7 @@ struct Inner {
     hooks: OnceLock<Hooks>,
 }
 
-/// What a write left behind.
+/// The result of a write.
 #[derive(Clone, Debug)]
 pub struct Written {
     /// As stored, in the stored version of the kind.
@@ -101,13 +104,12 @@ impl Registry {
         Arc::clone(&self.served().kinds)
     }
 
-    /// The definitions of custom kinds served now.
+    /// Returns the CRDs that are currently served.
     pub(crate) fn served(&self) -> Arc<Served> {
         self.inner.definitions.served(&self.inner.cache)
     }
 
-    /// The kinds served by every definition that was there when this was called: one that another server has told of may not have
-    /// arrived here.
+    /// Returns the served kinds after a read barrier, so that they include CRDs just created through another server.
     pub(crate) async fn newest_kinds(&self) -> Result<Arc<Kinds>, Status> {
         self.reach(&ListOptions::default()).await?;
         Ok(self.kinds())
@@ -125,7 +127,7 @@ impl Registry {
         &self.inner.storage
     }
 
-    /// The object as the store has it now, past any cache.
+    /// Reads the object from the store, bypassing the cache.
     async fn stored(&self, kind: &Arc<Kind>, namespace: &str, name: &str) -> Result<Option<Arc<Object>>, Status> {
         let key = Bytes::from(layout::store_key(kind, namespace, name));
         let found = self.storage().read(key).await.map_err(|error| status_of(&error))?;
@@ -135,18 +137,19 @@ impl Registry {
         }
     }
 
-    /// The object that a write has met instead of the one it was to replace.
+    /// Decodes the version that a write conflicted with.
     async fn met(&self, kv: &KeyValue) -> Result<Arc<Object>, Status> {
         let object = cache::feed::object(&self.cache().encryption, kv).await.map_err(|error| Status::from(&error))?;
         object.ok_or_else(|| Status::internal("the stored object is unreadable"))
     }
 
-    /// Refuses to answer for a part of a kind that cannot be decrypted here as a whole.
+    /// Fails if any object in `interest` cannot be decrypted, so that no partial result is served.
     pub(crate) fn check_readable(&self, kind: &Kind, interest: &Interest) -> Result<(), Status> {
         self.cache().sealed(kind, interest).map_or(Ok(()), |sealed| Err(Status::from(&*sealed)))
     }
 
-    /// Refuses an update or apply that would create, unless the user may create: the request was authorised for another verb.
+    /// Authorizes `create` for an update or apply that would create the object. The request itself was authorized for
+    /// another verb.
     fn may_create(&self, kind: &Arc<Kind>, namespace: &str, name: &str, user: &UserInfo) -> Result<(), Status> {
         let info = RequestInfo {
             verb: "create".into(),
@@ -165,7 +168,7 @@ impl Registry {
         }
     }
 
-    /// Runs mutating admission. What it changed gets its defaults again, where somebody did it who does not know them.
+    /// Runs mutating admission, and applies defaults again if a webhook or policy changed the object.
     async fn mutate(&self, review: &mut Review<'_>, options: &WriteOptions) -> Result<(), Status> {
         match review.subresource {
             _ if options.admitted => return Ok(()),
@@ -189,7 +192,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Claims anew, and nothing else, after a claim was lost.
+    /// Repeats only the allocation, after a conflict on an allocation or quota key.
     async fn allocate_again(&self, review: &mut Review<'_>, attempt: u32) -> Result<(), Status> {
         review.attempt = attempt;
         review.extra.clear();
@@ -214,12 +217,12 @@ fn invalid(kind: &Kind, name: &str, errors: &[FieldError]) -> Status {
     Status::invalid(kind.group(), kind.kind(), name, errors)
 }
 
-/// The text of an object as it is stored, with the text of its managers.
+/// Encodes an object with its `managedFields` for the store.
 pub(crate) fn encode_stored(object: &Value, managers: &str) -> Result<Bytes, Status> {
     finish::Encoded::of(object, managers).map(|encoded| encoded.value)
 }
 
-/// A new review of a write.
+/// Builds the admission attributes of a write.
 fn review<'a>(
     operation: Operation,
     kind: &'a Arc<Kind>,
@@ -249,7 +252,7 @@ fn check_place(object: &Value, namespace: &str, name: &str) -> Result<(), Status
     Ok(())
 }
 
-/// Lines for `Warning` headers about what a write holds.
+/// Returns the API warnings for a written object.
 fn warnings_of(kind: &Kind, object: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = warnings::of_write(kind, object, old);
     if definitions::is_definition(kind) {

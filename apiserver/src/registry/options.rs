@@ -1,4 +1,4 @@
-//! What accompanies a write: who, whether for real, under which leadership; and how to delete.
+//! Options of writes (user, dry run, field manager, fencing term) and `DeleteOptions`.
 
 use http::HeaderMap;
 use pintle_api::codec::FieldValidation;
@@ -19,7 +19,7 @@ pub struct WriteOptions {
     pub dry_run: bool,
     pub fence: Option<u64>,
     pub field_manager: String,
-    /// True if admission has passed the request that this write carries out: an eviction, a binding.
+    /// True if the request behind this write, an eviction or binding, has already passed admission.
     pub admitted: bool,
 }
 
@@ -35,14 +35,13 @@ impl WriteOptions {
         }
     }
 
-    /// For this server's own writes that are only right while the leadership of `term` lasts.
+    /// Options for this server's own writes that must fail once the leadership of `term` has ended.
     pub fn fenced(term: u64) -> Self {
         Self { fence: Some(term), ..Self::internal() }
     }
 
     /// # Errors
-    /// 422 for options that do not exist or say nothing sensible, as `kind` (`CreateOptions` and its kin); 400 for a fence
-    /// that is no number.
+    /// 422 for invalid options, reported as `kind` (such as `CreateOptions`). 400 if the fence is not a number.
     pub fn of_request(user: UserInfo, kind: &str, query: &Query, headers: &HeaderMap) -> Result<Self, Status> {
         let fence = match headers.get(FENCE_HEADER) {
             None => None,
@@ -78,14 +77,14 @@ fn dry_run(query: &Query) -> impl Iterator<Item = &str> {
     query.all("dryRun").filter(|value| !value.is_empty())
 }
 
-/// The name goes into `managedFields` and into answers: short, and nothing that a terminal would obey.
+/// Validates a field manager. It appears in `managedFields` and in responses, so it must be short and printable.
 fn field_manager_errors(name: &str) -> Vec<FieldError> {
     let path = Path::new("fieldManager");
     let mut errors = Vec::new();
     if name.len() > limits::FIELD_MANAGER_BYTES {
         errors.push(FieldError::too_long(&path, limits::FIELD_MANAGER_BYTES));
     }
-    // One error tells enough: a name can be as long as a request.
+    // Report only the first bad character: the name can be as long as the request.
     if let Some((at, bad)) = name.char_indices().find(|(_, character)| !is_printable(*character)) {
         let text = format!("invalid character U+{:04X} (at position {at})", u32::from(bad));
         errors.push(FieldError::invalid(&path, name, text));
@@ -93,7 +92,7 @@ fn field_manager_errors(name: &str) -> Vec<FieldError> {
     errors
 }
 
-/// The manager of a request that names none: what its program calls itself, or which part of the cluster it is.
+/// Returns the default field manager: the product in `User-Agent`, or else the name of the cluster component.
 fn default_manager(user: &UserInfo, headers: &HeaderMap) -> String {
     let agent = headers.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     let program = agent.split('/').next().unwrap_or_default();
@@ -107,8 +106,8 @@ fn default_manager(user: &UserInfo, headers: &HeaderMap) -> String {
     }
 }
 
-/// As upstream's `unicode.IsPrint`: what the standard library does not escape when it shows a text. The letter before it
-/// lets marks that combine with a letter pass.
+/// Mirrors Go's `unicode.IsPrint`: true for characters that `escape_debug` leaves alone. The leading letter lets
+/// combining marks pass.
 fn is_printable(character: char) -> bool {
     matches!(character, '"' | '\'' | '\\') || format!("a{character}").escape_debug().count() == 2
 }
@@ -130,10 +129,10 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
-    /// Reads a `DeleteOptions` body (if any); the query says what the body leaves out.
+    /// Parses `DeleteOptions` from the body, if any, and fills the gaps from the query.
     ///
     /// # Errors
-    /// 422 for values that do not exist, 400 for a grace period that is no number.
+    /// 422 for unsupported values, 400 if the grace period is not a number.
     pub fn parse(query: &Query, body: Option<&Value>) -> Result<Self, Status> {
         let mut options = body.cloned().unwrap_or_else(|| json!({}));
         if let Some(grace) = query.number("gracePeriodSeconds")? {
@@ -167,7 +166,7 @@ impl DeleteOptions {
     }
 }
 
-/// The policy of options that were checked.
+/// Returns the propagation policy of validated options.
 fn propagation(options: &Value) -> Option<Propagation> {
     match (tree::text(options, "/propagationPolicy"), tree::at(options, "/orphanDependents")) {
         ("Orphan", _) | (_, Some(Value::Bool(true))) => Some(Propagation::Orphan),

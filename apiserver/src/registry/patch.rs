@@ -1,8 +1,8 @@
-//! Patch: an update whose new object is made from the stored one.
+//! Patch: an update whose new object is computed from the stored one.
 //!
-//! Without a resourceVersion in the patch a lost race is tried again ([`limits::PATCH_RETRIES`]). The result goes through
-//! the same decoding as any body, so that a patch cannot smuggle in what a PUT could not. Large ones are worked out on
-//! threads of their own, few at a time, so that nobody else waits for them.
+//! A patch without a resourceVersion is reapplied after a conflict ([`limits::PATCH_RETRIES`]). The result is decoded
+//! like any request body, so a patch cannot store anything that a PUT could not. Large patches run on blocking threads,
+//! a few at a time, so that they do not delay other requests.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl PatchKind {
         ("application/apply-patch+yaml", Self::Apply),
     ];
 
-    /// Media types of the patches that need no tables, which custom kinds do not have.
+    /// The patch media types for custom resources, which lack the metadata for strategic merge patch.
     pub const WITHOUT_TABLES: [&'static str; 3] =
         [Self::MEDIA_TYPES[0].0, Self::MEDIA_TYPES[1].0, Self::MEDIA_TYPES[3].0];
 
@@ -50,10 +50,10 @@ impl PatchKind {
         found.map(|(_, kind)| *kind).ok_or_else(|| Status::unsupported_media_type(&names))
     }
 
-    /// The object that a patch makes of another.
+    /// Applies `patch` to `object`.
     ///
     /// # Errors
-    /// 422 or 400 if the patch does not fit; 415 for an apply, which is none.
+    /// 422 or 400 if the patch does not apply. 415 for server-side apply, which is handled elsewhere.
     pub fn apply(self, kind: &Arc<Kind>, object: Value, patch: &Value) -> Result<Value, Status> {
         let result = match self {
             Self::Json => patch::json(object, patch),
@@ -65,21 +65,21 @@ impl PatchKind {
     }
 }
 
-/// A patch as it came in. Cheap to clone.
+/// A parsed patch request. Cheap to clone.
 #[derive(Clone)]
 pub struct Patch {
     pub kind: PatchKind,
     pub body: Arc<Value>,
-    /// What there is to say of keys that occur twice in its text.
+    /// Messages about duplicate keys in the body.
     pub notes: Arc<[String]>,
     /// Size of its text.
     pub bytes: usize,
-    /// An apply takes fields from their managers.
+    /// Whether an apply takes over conflicting fields from other managers.
     pub force: bool,
 }
 
 impl Patch {
-    /// What the patch makes of an object; an apply also of none.
+    /// Applies the patch to `old`. Only server-side apply works without an existing object.
     fn changed(&self, writer: &Writer, old: Option<&Old>) -> Result<Changed, Status> {
         let Some(old) = old.filter(|_| self.kind != PatchKind::Apply) else {
             return writer.apply(old, &self.body, self.force);
@@ -88,7 +88,7 @@ impl Patch {
         self.kind.apply(writer.kind(), object, &self.body).map(Changed::from)
     }
 
-    /// What the patch makes of `old`, as a body would have brought it, and what there is to say about that.
+    /// Applies the patch to `old` and decodes the result like a request body. Also returns the warnings.
     async fn worked_out(
         self,
         writer: Writer,
@@ -105,7 +105,7 @@ impl Patch {
         worked_out(bytes, work).await
     }
 
-    /// Only then must the patched object show them.
+    /// Returns true if the patch refers to `managedFields`. Only then must the patched object include them.
     fn names_managers(&self) -> bool {
         const AT: &str = "/metadata/managedFields";
         let names = |operation: &Value| ["/path", "/from"].iter().any(|at| tree::text(operation, at).starts_with(AT));
@@ -114,11 +114,10 @@ impl Patch {
 }
 
 impl Registry {
-    /// Patches an object. Server-side apply creates it if absent, for those who may create it.
+    /// Patches an object. Server-side apply creates a missing object if the user may create it.
     ///
     /// # Errors
-    /// As [`Registry::update`]; 409 if an apply meets fields of others, 422 if the patch does not fit the object, 413 if that
-    /// is too much work.
+    /// As [`Registry::update`]. 409 for an apply conflict, 422 if the patch does not apply, 413 if it is too expensive.
     pub async fn patch(
         &self,
         target: Target<'_>,
@@ -160,7 +159,7 @@ impl Registry {
     }
 }
 
-/// Does the work on objects and patches of so many bytes: here if they are small, else beside the requests.
+/// Runs `work` inline if `bytes` is small, and on a blocking thread otherwise.
 ///
 /// # Errors
 /// Those of `work`.
@@ -173,7 +172,7 @@ pub(crate) async fn worked_out<T: Send + 'static>(
         return work();
     }
     let turn = LARGE.acquire().await.map_err(Status::internal)?;
-    // The work goes on when whoever asked for it has gone: it keeps its turn.
+    // The work continues even if the request is cancelled, so it holds the permit itself.
     let work = move || {
         let result = work();
         drop(turn);
@@ -182,7 +181,8 @@ pub(crate) async fn worked_out<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(Status::internal)?
 }
 
-/// An applied configuration names its kind. It need not name an object that is there: kube-rs leaves the name out.
+/// Checks the `apiVersion` and `kind` of an apply configuration. The name is optional, because kube-rs omits it for an
+/// existing object.
 fn check_applied(kind: &Kind, body: &Value) -> Result<(), Status> {
     let (version, wanted) = (tree::text(body, "/apiVersion"), kind.api_version());
     if version != wanted {
@@ -197,7 +197,7 @@ fn check_applied(kind: &Kind, body: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// The text of an applied configuration is refused as what it is, YAML.
+/// Under strict field validation, rejects duplicate keys in an apply configuration with upstream's YAML error.
 fn check_keys(notes: &[String], validation: FieldValidation) -> Result<(), Status> {
     if notes.is_empty() || validation != FieldValidation::Strict {
         return Ok(());

@@ -1,8 +1,8 @@
-//! Custom objects in the version somebody asks for: converted from the one they are stored in, without fields that the schema
-//! no longer has, and with defaults that it got since.
+//! Converts custom resources from the storage version to the requested one, then prunes and defaults them with the
+//! CRD's current schema.
 //!
-//! Built-in kinds pass unchanged: their two exceptions are converted where they are written out. An object is worked on once
-//! for each version of its definition, and remembers the result.
+//! Built-in kinds pass through unchanged; the two that need conversion get it when they are encoded. Each object caches
+//! the result per version of its CRD.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::cache::{Event, Object};
 use crate::limits;
 
 impl Registry {
-    /// `object` as `kind` serves it.
+    /// Converts `object` to the served version `kind`.
     ///
     /// # Errors
     /// 500 if a conversion webhook fails.
@@ -36,7 +36,7 @@ impl Registry {
         objects.pop().ok_or_else(|| Status::internal("an object was lost in its conversion"))
     }
 
-    /// All of `objects` as `kind` serves them, in their order.
+    /// Converts `objects` to the served version `kind`, keeping their order.
     ///
     /// # Errors
     /// As [`Registry::present`].
@@ -47,7 +47,7 @@ impl Registry {
     ) -> Result<Vec<Arc<Object>>, Status> {
         let Some(rules) = kind.rules() else { return Ok(objects) };
         let api_version = kind.api_version();
-        // Those that nobody has looked at in this version yet.
+        // Objects without a cached conversion to this version.
         let mut places = Vec::new();
         for (place, object) in objects.iter_mut().enumerate() {
             match object.presented(rules) {
@@ -82,7 +82,7 @@ impl Registry {
         Ok(objects)
     }
 
-    /// An event with its objects as `kind` serves them.
+    /// Converts the objects of an event to the served version `kind`.
     pub(crate) async fn present_event(&self, kind: &Arc<Kind>, event: Arc<Event>) -> Result<Arc<Event>, Status> {
         if kind.rules().is_none() {
             return Ok(event);
@@ -119,7 +119,8 @@ impl Registry {
         converted.pop().map(Cow::Owned).ok_or_else(|| Status::internal("an object was lost in its conversion"))
     }
 
-    /// Gives objects another version: by name, or by the definition's webhook.
+    /// Converts objects to `api_version` with the CRD's conversion webhook, or without one by changing only
+    /// `apiVersion`.
     async fn convert(
         &self,
         definition: Option<&Arc<Definition>>,
@@ -152,7 +153,7 @@ impl Registry {
     }
 }
 
-/// How many of the first objects, given their sizes, are converted together: at least one.
+/// Returns how many of the leading objects fit into one conversion call; at least one.
 fn at_once(sizes: impl Iterator<Item = usize>) -> usize {
     let together = sizes.scan(0, |sum: &mut usize, size| {
         *sum = sum.saturating_add(size);

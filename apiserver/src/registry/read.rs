@@ -1,8 +1,10 @@
-//! Get and list, with upstream's rules for resourceVersion, and pages that stay at one revision.
+//! Get and list, with upstream's resourceVersion semantics and pagination at a fixed revision.
 //!
-//! A consistent read waits for a read barrier and then for the cache to have reached it; pages after the first
-//! come from the cache while its recent events reach back, else from the store's history.
-//! Always holds: a page costs what it has looked at, not what follows it.
+//! A consistent read takes a read barrier (ReadIndex) and then waits for the watch cache to reach that revision. Later
+//! pages come from the cache while its recent events reach back far enough, and otherwise from the store's MVCC
+//! history.
+//!
+//! Invariant: the cost of a page depends on the objects that it scans, not on those after it.
 
 use std::sync::Arc;
 
@@ -31,7 +33,7 @@ pub enum VersionMatch {
     Exact,
 }
 
-/// What a list, watch or deletecollection selects.
+/// The selectors and paging options of a list, watch or deletecollection.
 #[derive(Clone, Debug, Default)]
 pub struct ListOptions {
     pub namespace: String,
@@ -55,7 +57,7 @@ pub struct Page {
     pub remaining: Option<i64>,
 }
 
-/// Where a list goes on. Opaque to clients; the form is upstream's.
+/// A continue token, in upstream's format. It is opaque to clients.
 #[derive(Debug, Serialize, Deserialize, PartialEq)]
 struct Token {
     v: String,
@@ -63,12 +65,12 @@ struct Token {
     rv: i64,
     /// Local key the next page starts after, with a NUL behind it.
     start: String,
-    /// Objects from there on, where that is known: each page would count them again. Upstream has no such field.
+    /// Number of remaining objects, if known, so that each page need not count them again. Upstream has no such field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     left: Option<i64>,
 }
 
-/// Where a page begins.
+/// The start position of a page.
 #[derive(Clone, Copy, Default)]
 struct Start<'a> {
     after: Option<&'a str>,
@@ -76,14 +78,14 @@ struct Start<'a> {
 }
 
 impl Start<'_> {
-    /// Objects after `page`, if the token has told enough.
+    /// Returns the number of objects after `page`, if the token carried a count.
     fn left_after(self, page: &Page) -> Option<i64> {
         self.left?.checked_sub(i64::try_from(page.objects.len()).ok()?).filter(|left| *left > 0)
     }
 }
 
 impl Page {
-    /// Says that objects follow, and how many.
+    /// Sets the continue token and the remaining item count.
     fn go_on(&mut self, remaining: Option<i64>) {
         let last = self.objects.last().map_or("", |last| &last.key);
         (self.continue_token, self.remaining) = (Token::encode(self.revision, last, remaining), remaining);
@@ -137,7 +139,7 @@ impl ListOptions {
         }
     }
 
-    /// The asked revision; 0 if none or "any".
+    /// Returns the requested revision; 0 if unset or "any".
     pub fn version(&self) -> Result<i64, Status> {
         match self.resource_version.as_str() {
             "" => Ok(0),
@@ -168,7 +170,7 @@ impl ListOptions {
         if namespace.is_empty() { Interest::All } else { Interest::Namespace(namespace.into()) }
     }
 
-    /// Objects of a page.
+    /// Returns the maximum number of objects in a page.
     fn most(&self) -> usize {
         if self.limit == 0 { usize::MAX } else { self.limit }
     }
@@ -197,7 +199,7 @@ fn bad_match(error: FieldError) -> Status {
 }
 
 impl Registry {
-    /// Reads one object. `resource_version` "" is the newest, "0" whatever is at hand, N not older than N.
+    /// Reads one object. A `resource_version` of "" means the most recent, "0" means any, and N means not older than N.
     ///
     /// # Errors
     /// 404; 504 if this server is too far behind.
@@ -225,7 +227,7 @@ impl Registry {
         self.get_at(kind, namespace, name, "").await
     }
 
-    /// Waits until the cache may answer for the revision that `options` ask for.
+    /// Waits until the cache has reached the revision that `options` require.
     pub(crate) async fn reach(&self, options: &ListOptions) -> Result<(), Status> {
         let asked = match options.resource_version.as_str() {
             "" => self.inner.store.read_barrier().await.map_err(|error| status_of(&error))?,
@@ -253,15 +255,15 @@ impl Registry {
         Ok(page)
     }
 
-    /// True if only the version that is asked for shows what `options` select: versions differ in their fields, and a
-    /// conversion webhook may change labels too.
+    /// Returns true if the selectors must run after conversion: fields differ between versions, and a conversion
+    /// webhook may also change labels.
     fn selects_presented(&self, kind: &Arc<Kind>, options: &ListOptions) -> bool {
         let is_converted = || self.served().definition(kind).is_some_and(|definition| definition.webhook.is_some());
         kind.rules().is_some()
             && (!options.fields.is_about_metadata() || (!options.labels.is_everything() && is_converted()))
     }
 
-    /// As [`Registry::list`], where each object is presented before it is known whether it is selected.
+    /// Like [`Registry::list`], but converts each object before it applies the selectors.
     async fn list_presented(&self, kind: &Arc<Kind>, options: &ListOptions) -> Result<Page, Status> {
         let limit = options.most();
         let mut step = ListOptions { labels: Labels::default(), fields: Fields::default(), ..options.clone() };
@@ -311,7 +313,7 @@ impl Registry {
         let interest = options.interest(kind);
         let page = match self.cached_page(kind, options, self.cache().revision(), Start { after, left: None }) {
             Some(page) => page,
-            // A custom kind without objects, or one whose events have passed meanwhile.
+            // A custom resource without objects, or a kind whose events have been dropped meanwhile.
             None => {
                 let unknown = || Status::method_not_supported(kind.group(), kind.resource(), "list");
                 let all = self.cache().snapshot(kind, &interest, after).ok_or_else(unknown)?;
@@ -326,7 +328,7 @@ impl Registry {
     /// A page as of `version`, if the cache reaches back to it.
     fn cached_page(&self, kind: &Arc<Kind>, options: &ListOptions, version: i64, start: Start<'_>) -> Option<Page> {
         let (cache, interest, limit) = (self.cache(), &options.interest(kind), options.most());
-        // One object more than fits: only then it is known whether anything follows.
+        // Read one object beyond the limit, to learn whether another page follows.
         let (mut selected, mut most) = (Vec::new(), limit.saturating_add(1));
         let mut after = start.after.map(Box::<str>::from);
         while selected.len() <= limit {
@@ -355,7 +357,7 @@ impl Registry {
         if token.rv > 0 {
             return self.page_at(kind, options, token.rv, Start { after: Some(after), left: token.left }).await;
         }
-        // An inconsistent continuation: the rest as it is now.
+        // An inconsistent continue token: return the rest at the current revision.
         self.reach(&ListOptions::default()).await?;
         self.newest_page(kind, options, Some(after))
     }
@@ -368,7 +370,7 @@ impl Registry {
         version: i64,
         start: Start<'_>,
     ) -> Result<Page, Status> {
-        // Whether a version that others have replaced is too old is the store's to say, the same on each server.
+        // The store's compaction decides whether a superseded revision has expired, so that all servers agree.
         let is_kept = version >= self.inner.store.compact_revision()
             || self.cache().changed_at(kind).is_some_and(|changed| changed <= version);
         if is_kept && let Some(page) = self.cached_page(kind, options, version, start) {
@@ -448,7 +450,7 @@ impl Registry {
     }
 }
 
-/// Why the store's history cannot be read.
+/// An error in reading the store's history.
 enum Unread {
     Store(StoreError),
     Sealed(Sealed),
@@ -458,7 +460,7 @@ fn revision(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }
 
-/// Cuts what was selected to the limit. `count` tells how many objects follow the page, given how many of `selected` do.
+/// Truncates `selected` to the limit. `count` returns the number of remaining objects, given how many were cut off.
 fn cut(
     options: &ListOptions,
     revision: i64,

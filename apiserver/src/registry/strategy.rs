@@ -1,4 +1,5 @@
-//! What the server adds to an object beside `pintle_api::strategy`: identity, time, and the little that depends on who asks.
+//! The parts of the create and update strategies that need server state: UID, timestamps and the requesting user. The
+//! rest is in `pintle_api::strategy`.
 
 use jiff::Timestamp;
 use pintle_api::kinds::Kind;
@@ -29,7 +30,7 @@ pub fn now() -> Timestamp {
     Timestamp::try_from(clock::wall()).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-/// Takes from a new object what only the server says, before admission sees it.
+/// Clears the system-populated metadata of a new object before admission sees it.
 pub fn before_admission(kind: &Kind, namespace: &str, object: &mut Value) {
     let mut meta = MetaMut::of(object);
     for field in ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
@@ -46,7 +47,7 @@ fn place(kind: &Kind, namespace: &str, object: &mut Value) {
     }
 }
 
-/// Makes an object that mutating admission has passed the first state of what is stored.
+/// Prepares a new object for storage after mutating admission, like upstream's `BeforeCreate`.
 pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &UserInfo) {
     strategy::prepare_for_create(kind, object);
     let mut meta = MetaMut::of(object);
@@ -69,7 +70,7 @@ pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &Us
     }
 }
 
-/// Says in a definition that its objects go, and then it.
+/// Sets the `Terminating` condition of a CRD.
 pub fn definition_ends(definition: &mut Value, now: Timestamp) {
     let Some(status) = tree::object(definition, "status") else { return };
     let mut conditions = tree::list(status, "/conditions").to_vec();
@@ -81,7 +82,7 @@ pub fn definition_ends(definition: &mut Value, now: Timestamp) {
     tree::set(status, "conditions", conditions);
 }
 
-/// A signing request speaks for the one who made it.
+/// Sets the requester's identity in a CertificateSigningRequest, so that it cannot be forged.
 fn sign_request(object: &mut Value, user: &UserInfo) {
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return };
     spec.insert("username".into(), json!(user.name));
@@ -97,14 +98,14 @@ fn sign_request(object: &mut Value, user: &UserInfo) {
     }
 }
 
-/// Makes a body written to `subresource` (empty for the object itself) the next state of `old`.
+/// Prepares an update of `old` through `subresource` (empty for the main resource), like upstream's `BeforeUpdate`.
 pub fn before_update(kind: &Kind, subresource: &str, object: &mut Value, old: &Value) {
     MetaMut::of(object).clear("managedFields");
     if let Some(namespace) = tree::some_text(old, "/metadata/namespace") {
         MetaMut::of(object).set_namespace(namespace);
     }
     match subresource {
-        // What a scale changes is the object's own wish.
+        // A scale changes the spec, so it is an update of the main resource.
         "" | "scale" => {
             strategy::prepare_for_update(kind, object, old);
             if is_definition(kind) {

@@ -1,8 +1,10 @@
-//! Update: read, change, check, and put only if nobody else wrote meanwhile.
+//! Update with optimistic concurrency, like upstream's `GuaranteedUpdate`: read, change, admit, and write only if the
+//! key's revision is unchanged.
 //!
-//! The first try starts from the cache; whatever it refuses is looked at again if the stored object is another version, so
-//! that a stale cache never decides, and nobody is asked twice about the same. A try that loses the race starts over from
-//! what it lost to; a lost claim (an address, a quota that changed) repeats only what claims.
+//! The first attempt starts from the watch cache, which saves a read. A stale cache must never decide the outcome, so a
+//! rejection or no-op is checked against the store, and admission runs again only if the stored revision differs. After
+//! a conflict, the next attempt starts from the version that won. A conflict on an allocation or quota key repeats only
+//! allocation and charging.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,10 +28,10 @@ use crate::limits;
 use crate::storage::{Refused, Write};
 use crate::terms::Operation;
 
-/// Makes the new object out of the old one. Called again after a lost race.
+/// Computes the new object from the old one. It is called again after a conflict.
 pub type Change<'a> = dyn FnMut(Old) -> BoxFuture<'static, Result<Changed, Status>> + Send + 'a;
 
-/// What a change starts from.
+/// The current object, as the input of a change.
 #[derive(Clone)]
 pub struct Old {
     /// In the served version.
@@ -37,14 +39,14 @@ pub struct Old {
     pub object: Arc<Object>,
 }
 
-/// A change that takes no time worth speaking of.
+/// Wraps a cheap, synchronous change.
 pub(crate) fn at_once<'a>(
     mut change: impl FnMut(&Value) -> Result<Value, Status> + Send + 'a,
 ) -> impl FnMut(Old) -> BoxFuture<'static, Result<Changed, Status>> + Send + 'a {
     move |old| Box::pin(std::future::ready(change(&old.tree).map(Changed::from)))
 }
 
-/// Which part of which object is written.
+/// The object and subresource that a write targets.
 #[derive(Clone, Copy)]
 pub struct Target<'a> {
     pub kind: &'a Arc<Kind>,
@@ -56,7 +58,7 @@ pub struct Target<'a> {
 /// A checked change, ready to be written.
 struct Prepared<'a> {
     review: Review<'a>,
-    /// `None`: as they were.
+    /// The new `managedFields`; `None` if unchanged.
     managers: Option<String>,
     applied: bool,
     outcome: Outcome,
@@ -65,17 +67,18 @@ struct Prepared<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Put,
-    /// Nothing differs: nothing is written.
+    /// A no-op update: nothing is written, so the resourceVersion stays and no watch event is sent.
     Same,
-    /// The change took the last obstacle to the object's deletion away.
+    /// The update removed the last finalizer of a terminating object, which completes its deletion.
     Delete,
 }
 
 impl Registry {
-    /// Replaces an object, or its status, by `object`.
+    /// Replaces an object, or its status, with `object`.
     ///
-    /// With a resourceVersion in `object` only that version is replaced; without, any. Some kinds are created if absent, by
-    /// those who may create them.
+    /// If `object` has a resourceVersion, only that version is replaced; otherwise the update is unconditional. Some
+    /// kinds allow create-on-update, if the user may create them.
+    ///
     /// # Errors
     /// 409 Conflict, 404, 422 Invalid, 403 from authorization or admission; 504 if the outcome is unknown.
     pub async fn update(
@@ -90,7 +93,7 @@ impl Registry {
         check_place(&object, namespace, name)?;
         let target = Target { kind, namespace, name, subresource };
         let create = subresource.is_empty() && allows_create_on_update(kind);
-        // Asked only of an object that is there: one that is not may be created without a version.
+        // Only an existing object requires a resourceVersion. A missing one may be created without.
         let versioned = allows_unconditional_update(kind) || !Meta::of(&object).resource_version().is_empty();
         let replace = |_: &Value| match versioned {
             true => Ok(object.clone()),
@@ -111,11 +114,11 @@ impl Registry {
         }
     }
 
-    /// Reads, changes and writes one object, again if others write between. For this server's own use: what it changes
-    /// keeps its managers.
+    /// Reads, changes and writes one object, retrying on conflict. This is for the server's own writes, and leaves
+    /// `managedFields` unchanged.
     ///
     /// # Errors
-    /// What `change` refuses with, 404, 409 after too many lost races, and as [`Registry::update`].
+    /// The error of `change`, 404, 409 after too many conflicts, and as [`Registry::update`].
     pub async fn update_with(
         &self,
         kind: &Arc<Kind>,
@@ -153,7 +156,7 @@ impl Registry {
             let mut prepared = match self.prepare(target, &old, change, options).await {
                 Ok(prepared) => prepared,
                 Err(status) if cached => {
-                    // The refusal may be due to a stale cache; the store decides.
+                    // The rejection may be due to a stale cache, so check against the store.
                     cached = false;
                     let stored = self.stored(kind, namespace, name).await?.ok_or_else(|| not_found(kind, name))?;
                     if stored.revision == old.revision {
@@ -165,7 +168,7 @@ impl Registry {
                 Err(status) => return Err(status),
             };
             if prepared.outcome == Outcome::Same && cached {
-                // "Nothing to do" must hold for the stored object too.
+                // A no-op sends no transaction that would detect a stale cache, so check against the store.
                 cached = false;
                 let stored = self.stored(kind, namespace, name).await?.ok_or_else(|| not_found(kind, name))?;
                 let known = stored.revision == old.revision;
@@ -175,7 +178,7 @@ impl Registry {
                 }
             }
             if prepared.outcome == Outcome::Same && old.stale {
-                // So all objects get a new key: each is replaced by itself.
+                // Key rotation relies on this: a no-op update rewrites the object with the current key.
                 prepared.outcome = Outcome::Put;
             }
             cached = false;
@@ -186,6 +189,7 @@ impl Registry {
                 }
                 Err(Refused::Claimed) => break,
                 Err(Refused::Changed(None)) => return Err(not_found(kind, name)),
+                // The failed transaction returned the current version, so the retry needs no further read.
                 Err(Refused::Changed(Some(kv))) => {
                     old = self.met(&kv).await?;
                 }
@@ -313,13 +317,13 @@ impl Registry {
     }
 }
 
-/// Without a version an update would overwrite what somebody else wrote meanwhile: a Lease would have two holders.
+/// Rejects an unconditional update, which could overwrite a concurrent write: a Lease could get two holders.
 fn version_missing(kind: &Kind, name: &str) -> Status {
     let error = FieldError::invalid(&metadata_path("resourceVersion"), 0, "must be specified for an update");
     Status::invalid(kind.group(), kind.resource(), name, &[error])
 }
 
-/// Holds the new object against the version and identity it says it replaces.
+/// Checks the UID and resourceVersion in `object` as preconditions against `old`.
 fn check_version(kind: &Kind, name: &str, object: &Value, old: &Value) -> Result<(), Status> {
     let (new, old) = (Meta::of(object), Meta::of(old));
     if !new.uid().is_empty() && new.uid() != old.uid() {
@@ -336,7 +340,7 @@ fn check_version(kind: &Kind, name: &str, object: &Value, old: &Value) -> Result
     }
 }
 
-/// The rules for the part of the object that is written.
+/// Runs the validation for the subresource that is written.
 fn validation(kind: &Arc<Kind>, subresource: &str, new: &Value, old: &Value) -> Vec<FieldError> {
     match subresource {
         "status" if is_definition(kind) => pintle_custom::validate::update_status(new, old),
@@ -345,13 +349,13 @@ fn validation(kind: &Arc<Kind>, subresource: &str, new: &Value, old: &Value) -> 
         "approval" => validate::certificate_approval(kind, new, old),
         "ephemeralcontainers" => validate::pod_ephemeral_containers(new, old),
         "resize" => validate::pod_resize(new, old),
-        // What a binding may change is checked where it is made, in `connect::binding`.
+        // `connect::binding` validates bindings.
         "binding" => Vec::new(),
         _ => validate::update(kind, new, old),
     }
 }
 
-/// True if deletion was asked for and nothing holds the object any more.
+/// Returns true if the object is terminating and no finalizer or grace period holds it any more.
 fn is_released(kind: &Kind, object: &Value) -> bool {
     let meta = Meta::of(object);
     meta.is_deleting()
@@ -360,12 +364,12 @@ fn is_released(kind: &Kind, object: &Value) -> bool {
         && !(strategy::is_namespace(kind) && super::delete::has_namespace_finalizers(object))
 }
 
-/// Equal but for the version.
+/// Compares two objects, ignoring resourceVersion.
 fn same(new: &Value, old: &Value) -> bool {
     same_but(&["metadata", "resourceVersion"], new, old)
 }
 
-/// Equal but for what `path` leads to.
+/// Compares two values, ignoring the member at `path`.
 fn same_but(path: &[&str], new: &Value, old: &Value) -> bool {
     let (Some((name, rest)), Value::Object(new), Value::Object(old)) = (path.split_first(), new, old) else {
         return new == old;

@@ -1,4 +1,4 @@
-//! Access reviews: "may this subject do that?", and "what may I do?".
+//! SubjectAccessReview with its self and local variants, and SelfSubjectRulesReview.
 
 use pintle_api::status::{FieldError, Path, Status};
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ pub(super) fn local(authorizer: &Authorizer, namespace: &str, review: Value) -> 
     Ok(decided(authorizer, &user, review))
 }
 
-/// All rules that hold for the asker in one namespace.
+/// Lists all rules that apply to the caller in one namespace.
 pub(super) fn rules(authorizer: &Authorizer, user: &UserInfo, mut review: Value) -> Result<Value, Status> {
     let namespace = text(&review, "/spec/namespace").to_owned();
     if namespace.is_empty() {
@@ -120,7 +120,7 @@ fn action(review: &Value) -> Action<'_> {
     }
 }
 
-/// The subject of a review. Its groups are taken as they stand: the asker knows whom it asks about.
+/// Returns the subject of a review. Its groups are used as given, without additions.
 fn subject(review: &Value) -> UserInfo {
     let strings = |list: &Value| {
         list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>()

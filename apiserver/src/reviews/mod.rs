@@ -1,7 +1,8 @@
-//! Kinds that are questions: access reviews, token review, self review. Asked by POST, answered with the same object.
+//! Virtual resources that are POSTed and returned with a status, but never stored: access reviews, TokenReview and
+//! SelfSubjectReview.
 //!
-//! Sits behind the registry's hook for virtual kinds; decoding and encoding are the front's. Also dispatches the other
-//! virtual calls (tokens, binding, eviction) to their modules, by one table.
+//! This implements the [`Virtual`] hook; the handlers decode and encode. It also dispatches TokenRequest, Binding and
+//! Eviction to their modules.
 
 mod access;
 mod node_tokens;
@@ -82,7 +83,7 @@ impl Questions {
                 }
                 status
             }
-            // The text names no part of the token.
+            // The message contains no part of the token.
             Err(why) => json!({ "error": why.to_string() }),
         };
         complete(&mut review, status);
@@ -120,7 +121,7 @@ fn identity(user: &UserInfo) -> Value {
     out
 }
 
-/// Puts the answer into the question.
+/// Sets the status of a review.
 fn complete(review: &mut Value, status: Value) {
     if let Some(object) = review.as_object_mut() {
         object.insert("status".into(), status);

@@ -1,4 +1,5 @@
-//! Which service account tokens a node may ask for: bound to pods that run on it, for audiences that those pods ask for.
+//! NodeRestriction for TokenRequests: a node may only request tokens that are bound to its own pods, for audiences that
+//! those pods use.
 
 use pintle_api::status::Status;
 use serde_json::Value;
@@ -9,7 +10,8 @@ use crate::authz::{Authorizer, node};
 use crate::contract::VirtualCall;
 
 const DRIVERS: Res = Res("storage.k8s.io", "csidrivers");
-/// The verb that lets a node ask for an audience which no pod names; the audience stands where resources do.
+/// The RBAC verb that lets a node request an audience that no pod uses. The audience takes the position of the
+/// resource.
 const ANY_AUDIENCE: &str = "request-serviceaccounts-token-audience";
 
 /// # Errors
@@ -70,7 +72,7 @@ fn wants(live: &dyn Live, namespace: &str, pod: &Value, volume: &Value, audience
     driver.is_some_and(|driver| items(&driver, "/spec/tokenRequests").any(|one| text(one, "/audience") == audience))
 }
 
-/// The CSI driver behind a claim; empty if there is none.
+/// Returns the CSI driver of a PVC's volume; empty if there is none.
 fn driver_of(live: &dyn Live, namespace: &str, claim: &str) -> String {
     let volume = live.get(CLAIMS, namespace, claim).map(|claim| text(&claim, "/spec/volumeName").to_owned());
     let volume = volume.filter(|name| !name.is_empty()).and_then(|name| live.get(VOLUMES, "", &name));

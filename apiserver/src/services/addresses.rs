@@ -1,4 +1,4 @@
-//! IPAddress objects, which show who holds a cluster address, and the networks of further ServiceCIDRs.
+//! IPAddress objects, which show the owner of a cluster IP, and the networks of additional ServiceCIDRs.
 
 use bytes::Bytes;
 use pintle_api::family::Family;
@@ -15,10 +15,10 @@ use crate::registry::{encode_stored, now};
 
 pub(crate) const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
-/// What upstream calls whoever gives Services their addresses.
+/// Upstream's `managed-by` value for the Service IP allocator.
 pub(crate) const US: &str = "ipallocator.k8s.io";
 
-/// The object of an address that a Service holds.
+/// Builds the IPAddress for a Service's address.
 pub(crate) fn object(ip: &str, namespace: &str, service: &str) -> Value {
     let family = Family::of_text(ip).name();
     json!({
@@ -28,14 +28,14 @@ pub(crate) fn object(ip: &str, namespace: &str, service: &str) -> Value {
     })
 }
 
-/// The same as it is stored, made now.
+/// Builds and encodes a new IPAddress for the store.
 pub(super) fn stored(ip: &str, namespace: &str, service: &str) -> Result<Bytes, Status> {
     let mut object = object(ip, namespace, service);
     MetaMut::of(&mut object).set_uid(&rng::uuid()).set_creation_timestamp(now());
     encode_stored(&object, "")
 }
 
-/// Before the names of all IPAddress objects in the store.
+/// Returns the store key prefix of IPAddress objects.
 pub(super) fn prefix() -> String {
     IP_ADDRESSES.kind().map(|kind| layout::store_key(kind, "", "")).unwrap_or_default()
 }
@@ -44,8 +44,8 @@ pub(super) fn key(ip: &str) -> Bytes {
     format!("{}{ip}", prefix()).into()
 }
 
-/// The networks of ServiceCIDRs that are ready and stay, but for the `configured` ones, each with the condition that its object
-/// is as it was read.
+/// Returns the networks of ready, non-terminating ServiceCIDRs other than the `configured` ones, each with a guard that
+/// its object is unchanged.
 pub(super) fn further(live: &dyn Live, configured: &[Network]) -> Vec<(Network, Extra)> {
     let Some(kind) = SERVICE_RANGES.kind() else { return Vec::new() };
     let mut all = live.list(SERVICE_RANGES, None);
@@ -62,7 +62,7 @@ pub(super) fn further(live: &dyn Live, configured: &[Network]) -> Vec<(Network, 
     all.iter().flat_map(guarded).collect()
 }
 
-/// Until somebody says otherwise, a range is.
+/// A ServiceCIDR is ready unless a condition says otherwise.
 fn is_ready(range: &Value) -> bool {
     items(range, "/status/conditions").all(|condition| condition["type"] != "Ready" || condition["status"] == "True")
 }

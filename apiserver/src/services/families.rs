@@ -1,6 +1,8 @@
-//! Which families of addresses a Service has: from its policy, the families and addresses that it names, what it had, and what the cluster has. Pure.
+//! Dual-stack: determines a Service's IP families from its `ipFamilyPolicy`, its requested families and addresses, its
+//! previous state and the cluster's families.
 //!
-//! Always holds: the first family is the one of `clusterIP`; a Service gets or loses its second one only if its author asks for that.
+//! Invariants: the first family is that of `clusterIP`. A Service gains or loses its second family only if the user
+//! asks for it.
 
 use std::net::IpAddr;
 
@@ -15,7 +17,7 @@ const PREFER: &str = "PreferDualStack";
 const REQUIRE: &str = "RequireDualStack";
 pub(super) const NONE: &str = "None";
 
-/// What a spec says of families and addresses.
+/// The IP family policy, families and addresses of a Service spec.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Stack {
     pub policy: String,
@@ -87,7 +89,7 @@ impl Stack {
         invalid(&Path::new("spec.ipFamilyPolicy"), json!(self.policy), why)
     }
 
-    /// Whoever changes the policy alone to a single stack gives the second family back.
+    /// Changing only the policy to `SingleStack` releases the second family.
     fn follow_policy(&mut self, before: &Self) -> Result<(), Refusal> {
         let is_single = self.policy == SINGLE;
         if is_single && self.addresses == before.addresses {
@@ -112,7 +114,7 @@ impl Stack {
         Ok(())
     }
 
-    /// An address names its family.
+    /// Derives the families from the addresses.
     fn follow_addresses(&mut self, possible: &[Family]) -> Result<(), Refusal> {
         let (at, all) = (Path::new("spec.clusterIPs"), json!(self.addresses));
         for (n, address) in self.addresses.iter().enumerate() {

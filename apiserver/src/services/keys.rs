@@ -1,4 +1,4 @@
-//! Keys of claims. They stand outside `/registry/`, where no client of the API can write them.
+//! Store keys of allocations. They are outside `/registry/`, so no API client can write them.
 
 use bytes::Bytes;
 use serde_json::json;
@@ -7,7 +7,7 @@ pub(crate) const ALL: &str = "/pintle/alloc/";
 pub(crate) const ADDRESSES: &str = "/pintle/alloc/clusterip/";
 pub(crate) const NODE_PORTS: &str = "/pintle/alloc/nodeport/";
 
-/// Who claims, for people that look into the store.
+/// Returns the value of an allocation key: the owning Service, for people who inspect the store.
 pub(crate) fn owner(namespace: &str, name: &str) -> Bytes {
     json!({ "service": format!("{namespace}/{name}") }).to_string().into()
 }

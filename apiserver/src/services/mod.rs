@@ -1,9 +1,9 @@
-//! Cluster addresses and node ports of Services: chosen, checked, and claimed in the transaction that stores the Service.
+//! Allocates the cluster IPs and node ports of Services, in the transaction that stores the Service.
 //!
-//! A claim is a key of its own ([`keys`]) that must be absent when it is written, so two servers cannot hand out the same
-//! address, and a Service and its claims appear and vanish together; so do the IPAddress objects, which show people who holds
-//! an address ([`addresses`]). Addresses are picked at random without looking; if a pick was taken, the next try looks.
-//! [`repair`] removes what nothing uses and adds what is missing, for stores restored from elsewhere.
+//! Each allocation is a store key ([`keys`]) that must be absent when it is written. Two servers thus cannot hand out
+//! the same address, and a Service appears and disappears together with its allocations and its IPAddress objects
+//! ([`addresses`]). The first attempt picks at random without reading the store; after a conflict, the next one reads
+//! what is taken. [`repair`] fixes the allocations of a store that was restored from elsewhere.
 
 pub(crate) mod addresses;
 mod families;
@@ -25,18 +25,18 @@ use crate::admission::Chain;
 use crate::contract::{Extra, Review};
 use plan::{Holdings, Picker};
 
-/// Reads which addresses and ports are claimed.
+/// Reads which addresses and ports are allocated.
 pub(crate) trait Claims: Send + Sync {
-    /// What follows `prefix` in the keys that start with it.
+    /// Returns the suffixes of the keys that start with `prefix`.
     fn held<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, Status>>;
 }
 
-/// Completes a Service that is created or updated, and claims and releases what changes.
+/// Fills in the addresses and ports of a created or updated Service, and allocates and releases those that change.
 pub(crate) async fn allocate(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     if !review.subresource.is_empty() {
         return Ok(());
     }
-    // What was picked in vain must not look like a wish.
+    // A pick from a failed attempt must not look like a value that the user requested.
     match &review.unallocated {
         Some(object) => review.object = object.clone(),
         None => review.unallocated = Some(review.object.clone()),
@@ -47,7 +47,7 @@ pub(crate) async fn allocate(chain: &Chain, review: &mut Review<'_>) -> Result<(
     if spec.is_none_or(|spec| !spec.is_object()) {
         return Ok(()); // validation says what is missing
     }
-    // The first try claims blindly. After a lost claim, or when nothing will be claimed, the store says what is free.
+    // The first attempt picks blindly. After a conflict, or in a dry run, read from the store what is free.
     let look = review.attempt > 0 || review.dry_run;
     let (taken, ports) = match look {
         true => (taken_addresses(chain).await?, chain.claims.held(keys::NODE_PORTS).await?),
@@ -55,7 +55,7 @@ pub(crate) async fn allocate(chain: &Chain, review: &mut Review<'_>) -> Result<(
     };
     let mut further = addresses::further(&*chain.live, &chain.ranges.networks);
     if look && !further.is_empty() {
-        // What was lost may have been a range that has changed.
+        // The conflict may have been a ServiceCIDR that changed.
         chain.live.catch_up(None).await;
         further = addresses::further(&*chain.live, &chain.ranges.networks);
     }
@@ -70,7 +70,7 @@ pub(crate) async fn allocate(chain: &Chain, review: &mut Review<'_>) -> Result<(
         review.extra.push(Extra::Claim { key, value });
         let holds = |network: &Network| ip.parse().is_ok_and(|ip| network.holds(ip));
         if !chain.ranges.networks.iter().any(holds) {
-            // The range must still be there, and not be on its way out.
+            // The ServiceCIDR must still exist and not be terminating.
             let guard = more.iter().position(holds).and_then(|at| guards.get(at));
             review.extra.extend(guard.cloned());
         }
@@ -81,20 +81,20 @@ pub(crate) async fn allocate(chain: &Chain, review: &mut Review<'_>) -> Result<(
     Ok(())
 }
 
-/// Claimed addresses, and those that somebody keeps by an IPAddress of their own.
+/// Returns the allocated addresses, and those that users reserved with their own IPAddress objects.
 async fn taken_addresses(chain: &Chain) -> Result<BTreeSet<String>, Status> {
     let mut taken = chain.claims.held(keys::ADDRESSES).await?;
     taken.extend(chain.claims.held(&addresses::prefix()).await?);
     Ok(taken)
 }
 
-/// What a Service gives back that held `before` and holds `after`.
+/// Returns the releases for a Service whose allocations change from `before` to `after`.
 fn released_by(before: &Holdings, after: &Holdings) -> Vec<Extra> {
     let objects = before.addresses.difference(&after.addresses).map(|ip| addresses::key(ip));
     objects.chain(before.missing_from(after)).map(|key| Extra::Release { key }).collect()
 }
 
-/// The claims of a Service that goes away.
+/// Returns the releases for a deleted Service.
 pub(crate) fn released(service: &Value) -> Vec<Extra> {
     released_by(&Holdings::of(service), &Holdings::default())
 }
@@ -111,7 +111,7 @@ pub(crate) mod tests {
     use crate::authz::live::tests::Fixed;
     use crate::terms::{Operation, UserInfo};
 
-    /// Claimed keys in memory, with the store's rule: all claims of a write or none.
+    /// Allocation keys in memory. As in the store, a write gets all of its keys or none.
     #[derive(Clone, Default)]
     pub(crate) struct Held(Arc<Mutex<BTreeSet<String>>>);
 
@@ -147,7 +147,7 @@ pub(crate) mod tests {
         Chain { ranges, claims: Arc::new(held.clone()), ..crate::admission::tests::chain(Fixed::default()) }
     }
 
-    /// Writes a Service as the registry does: made ready, then asked again while a claim is lost.
+    /// Writes a Service as the registry does: prepares it, then repeats the allocation on conflict.
     async fn write(chain: &Chain, held: &Held, mut object: Value, old: Option<&Value>) -> Result<Value, Status> {
         let user = UserInfo::internal();
         if let Some(old) = old {

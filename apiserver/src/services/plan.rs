@@ -1,7 +1,7 @@
-//! What a Service needs and has: pure rules over its spec.
+//! Computes which addresses and ports a Service needs, from its spec.
 //!
-//! [`complete`] fills in addresses and ports. What an update leaves out and keeps, and what a new type does not need, was
-//! settled before, by `pintle_api::strategy`.
+//! [`complete`] fills them in. `pintle_api::strategy` has already restored the values that an update omits, and dropped
+//! those that a new type does not need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use super::keys;
 use super::ranges::{Network, Ranges};
 use crate::authz::live::{items, text};
 
-/// The claimed things of one Service.
+/// The allocations of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Holdings {
     pub addresses: BTreeSet<String>,
@@ -35,7 +35,7 @@ impl Holdings {
         }
     }
 
-    /// Keys of what is here and not in `other`.
+    /// Returns the keys of the allocations that `other` lacks.
     pub fn missing_from(&self, other: &Self) -> Vec<Bytes> {
         let addresses = self.addresses.difference(&other.addresses).map(|ip| keys::address(ip));
         let ports = self.ports.difference(&other.ports).map(|port| keys::node_port(*port));
@@ -43,14 +43,15 @@ impl Holdings {
     }
 }
 
-/// What picks are made from. Taken sets may be empty: then picks are blind and the claim decides.
+/// The inputs for picking addresses and ports. If the taken sets are empty, picks are blind and the transaction detects
+/// conflicts.
 pub(super) struct Picker<'a> {
     pub ranges: &'a Ranges,
     /// Networks of further ServiceCIDRs, for when the configured one is full.
     pub more: &'a [Network],
     pub taken_addresses: &'a BTreeSet<String>,
     pub taken_ports: &'a BTreeSet<String>,
-    /// What the Service holds already.
+    /// The Service's existing allocations.
     pub before: &'a Holdings,
 }
 
@@ -89,7 +90,8 @@ fn may_have_node_ports(spec: &Value) -> bool {
     matches!(kind_of(spec), "NodePort" | "LoadBalancer")
 }
 
-/// Load balancers that reach pods directly do without node ports, but for those that are asked for.
+/// Returns false for a LoadBalancer with `allocateLoadBalancerNodePorts: false`, which gets only the node ports that it
+/// requests.
 fn needs_node_ports(spec: &Value) -> bool {
     kind_of(spec) == "NodePort" || spec.get("allocateLoadBalancerNodePorts").and_then(Value::as_bool) != Some(false)
 }
@@ -133,7 +135,7 @@ fn pick_address(family: Family, picker: &Picker<'_>) -> Result<String, Errors> {
 }
 
 fn checked_address(ip: IpAddr, picker: &Picker<'_>) -> Result<String, Errors> {
-    // An IPv6 address has many spellings, and its claim only this one.
+    // An IPv6 address has many spellings; the allocation key uses the canonical one.
     let wanted = &ip.to_string();
     if picker.before.addresses.contains(wanted) {
         return Ok(wanted.to_owned());

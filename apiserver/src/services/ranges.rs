@@ -1,6 +1,7 @@
-//! The address and port ranges of Services, and random picks from what is free in them.
+//! The Service CIDRs and the node port range, and random picks from their free values.
 //!
-//! The low end of each range is kept for people who choose by hand and used for picks only when the rest is full.
+//! The low end of each range is the static band, for values that users choose. It is picked from only when the rest is
+//! full.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,7 +30,7 @@ pub enum RangeError {
 pub struct Network(IpNet);
 
 impl Network {
-    /// `None` for what is no network, or has no address to give.
+    /// Returns `None` if `cidr` is invalid or has no usable address.
     pub fn parse(cidr: &str) -> Option<Self> {
         let network: IpNet = cidr.parse().ok()?;
         (1..=network.max_prefix_len() - 2).contains(&network.prefix_len()).then(|| Self(network.trunc()))
@@ -46,7 +47,7 @@ impl Network {
 
     /// A free address. `None` if all are taken.
     pub fn pick(&self, taken: &BTreeSet<String>) -> Option<IpAddr> {
-        // No cluster has a use for more of a larger network.
+        // No cluster needs more addresses than this, however large the network.
         let size = 1u32 << (self.0.max_prefix_len() - self.0.prefix_len()).min(31);
         let last = size - self.family().choose(2, 1);
         let kept = (size / 16).clamp(16, 256).min(last);
@@ -62,10 +63,10 @@ impl fmt::Display for Network {
     }
 }
 
-/// What every server is configured with.
+/// The configured ranges, which are the same on every server.
 #[derive(Clone, Debug)]
 pub struct Ranges {
-    /// That of IPv4, and with dual stack that of IPv6.
+    /// The IPv4 network, and with dual-stack the IPv6 one.
     pub networks: Vec<Network>,
     ports: RangeInclusive<u16>,
 }
@@ -91,7 +92,7 @@ impl Ranges {
         self.ports.contains(&port)
     }
 
-    /// `30000-32767`
+    /// Formats the node port range, such as `30000-32767`.
     pub fn ports_text(&self) -> String {
         format!("{}-{}", self.ports.start(), self.ports.end())
     }
@@ -107,7 +108,7 @@ impl Ranges {
     }
 }
 
-/// Random tries before every number is looked at, from a random start.
+/// Random picks before falling back to a full scan from a random start.
 const RANDOM_TRIES: u32 = 16;
 
 fn pick(range: RangeInclusive<u32>, free: impl Fn(u32) -> bool) -> Option<u32> {

@@ -1,7 +1,7 @@
-//! Brings claims and Services together again: claims that no Service uses go, Services without their claims get them.
+//! Repairs Service allocations: removes those that no Service uses, and adds the missing ones.
 //!
-//! Claims and Services change in one transaction, so there is nothing to repair in an undisturbed store; restores from
-//! other clusters and hands in the key space are what this is for. Run by the leader, fenced by its term.
+//! Allocations and Services change in one transaction, so this is needed only after a restore from another cluster or a
+//! manual edit of the store. The leader runs it, fenced by its term.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::authz::live::{SERVICES, name_of, namespace_of};
 use crate::cache::Cache;
 use crate::{limits, storage};
 
-/// The claims as the store has them.
+/// The allocations in the store.
 pub(crate) struct Stored(pub Store);
 
 impl Claims for Stored {
@@ -54,7 +54,7 @@ fn end_of(prefix: &str) -> Bytes {
     format!("{}0", prefix.trim_end_matches('/')).into()
 }
 
-/// What is wrong: claims without a Service, and claims a Service lacks, with their owner.
+/// Leaked allocation keys, and missing ones with their owners.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Findings {
     unused: Vec<String>,
@@ -77,29 +77,29 @@ fn compare(claims: &BTreeMap<String, i64>, services: &[Arc<Value>]) -> Findings 
     Findings { unused: unused.into_iter().cloned().collect(), missing }
 }
 
-/// Looks once and repairs what it finds. Each repair is conditional on what was seen.
+/// Runs one repair pass. Each repair is conditional on the revision that was read.
 ///
 /// # Errors
-/// [`StoreError`], with `Fenced` if `term` is over; the rest is left to the next round.
+/// [`StoreError`], with `Fenced` if `term` is over. The rest is left to the next pass.
 pub(crate) async fn run(store: &Store, cache: &Cache, term: u64) -> Result<(), StoreError> {
     let (claims, revision) = claimed(store, keys::ALL).await?;
     let Some(kind) = SERVICES.kind() else { return Ok(()) };
     if cache.wait(revision, limits::CACHE_WAIT).await.is_err() {
         return Ok(());
     }
-    // The cache may be newer than the claims: a Service made since shows claims that were not read. Those are put
-    // "if absent", so they are left alone.
+    // The cache may be newer than the keys that were read, so a new Service may seem to lack its allocations. The
+    // put-if-absent then changes nothing.
     let services: Vec<Arc<Value>> = cache.list(kind, "").iter().map(|service| service.tree()).collect();
     let findings = compare(&claims, &services);
     for key in &findings.unused {
         let seen = claims.get(key).copied().unwrap_or(0);
-        tracing::warn!(key, "claim that no service uses, removed");
+        tracing::warn!(key, "removed an allocation that no Service uses");
         store.txn(conditional(key.clone().into(), seen, None), Some(term)).await?;
     }
     for (key, owner) in findings.missing {
         let response = store.txn(conditional(key.clone(), 0, Some(owner)), Some(term)).await?;
         if response.succeeded {
-            tracing::warn!(key = %String::from_utf8_lossy(&key), "service without its claim, added");
+            tracing::warn!(key = %String::from_utf8_lossy(&key), "restored a Service's missing allocation");
         }
     }
     Ok(())

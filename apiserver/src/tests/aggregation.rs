@@ -1,6 +1,7 @@
-//! Groups that another API server answers for: one that behaves, and some that do not, on 127.0.0.1.
+//! Tests of the aggregation layer against well-behaved and faulty API servers on 127.0.0.1.
 //!
-//! One server of ours serves all tests here, as their leader. Its Services lead to the servers of this file, by name.
+//! One pintle server, acting as leader, serves all tests here. Its Services resolve by name to the mock servers of this
+//! file.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -38,7 +39,7 @@ use crate::{ApiServer, aggregation, hooks};
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const V2: &str = "accept=application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// How a server answers: method and path, with the headers and the body it got.
+/// The request handler of a mock server.
 type Answering = fn(http::Request<Incoming>) -> BoxFuture<'static, http::Response<Body>>;
 
 /// Leads to the servers of this file, by the names of Services.
@@ -62,7 +63,7 @@ struct World {
     pki: Pki,
 }
 
-/// An authority that signs the servers of this file, and ours: they take nobody else's requests.
+/// The CA that signs the mock servers and pintle. The mocks accept no other clients.
 struct Pki {
     issuer: Issuer<'static, KeyPair>,
     root: CertificateDer<'static>,
@@ -133,7 +134,7 @@ fn world() -> &'static World {
     })
 }
 
-/// Starts a server behind the Service `name`, with what the leader wants to see of it.
+/// Starts a server behind the Service `name`, with the objects that the availability check needs.
 fn start(name: &'static str, answer: Answering) {
     let (world, harness) = (world(), harness());
     let tls = TlsAcceptor::from(Arc::new(world.pki.server(&format!("{name}.aggregated.svc"))));
@@ -172,7 +173,7 @@ fn register(group: &str, name: &str) {
     check(&format!("POST {SERVICES}"), &service.to_string(), &["/spec/service/port"], "201 443");
 }
 
-/// Waits until the leader says this of `v1.GROUP`.
+/// Waits until the leader reports this availability for `v1.GROUP`.
 fn said(group: &str, want: &str) {
     let path = format!("GET {SERVICES}/v1.{group}");
     eventually(want, || {
@@ -204,7 +205,7 @@ fn json_answer(value: &Value) -> http::Response<Body> {
     answer.body(Body::from(value.to_string())).expect("answer")
 }
 
-/// Answers `things` of any group, in the plain form of discovery.
+/// Serves `things` in any group, with legacy discovery.
 fn good(request: http::Request<Incoming>) -> BoxFuture<'static, http::Response<Body>> {
     Box::pin(async move {
         let path = request.uri().path().to_owned();
@@ -264,7 +265,7 @@ fn good(request: http::Request<Incoming>) -> BoxFuture<'static, http::Response<B
     })
 }
 
-/// The server that behaves, once it is known to.
+/// Registers the well-behaved server and waits until it is available.
 fn registered() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {

@@ -1,4 +1,4 @@
-//! Server-side apply over the API: who owns what after each kind of write, and what an applier is refused.
+//! Tests of server-side apply: field ownership after each kind of write, and conflicts.
 
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ fn appliers_own_what_they_name() {
     let force = format!("PATCH {at}?fieldManager=two&force=true {APPLY}");
     let taken = check(&force, &map("owned", json!({"a": "2", "c": "1"})), &["/data/a"], "200 2");
     assert_eq!(managers(&taken), ["one Apply -", "two Apply -"]);
-    // What one no longer names goes, but for what two holds; it still names the map itself.
+    // Fields that `one` omits are removed, unless `two` owns them. `one` still owns the map itself.
     let less = apply("one", json!({}));
     assert_eq!(
         (less.json()["data"].clone(), managers(&less)),
@@ -96,7 +96,7 @@ fn every_write_has_a_manager() {
     let scale = r#"{"apiVersion":"autoscaling/v1","kind":"Scale","metadata":{"name":"d"},"spec":{"replicas":3}}"#;
     let line = format!("PATCH {at}/d/scale?fieldManager=applier {APPLY}");
     check(&line, scale, &["/kind", "/spec/replicas"], "200 Scale 3");
-    // Parts of the cluster do not want to see them; nor do lists of columns.
+    // Cluster components and tables get no `managedFields`.
     let bare = ask(&format!("GET {at}/d pintle-without-managers=1"), "");
     assert_eq!((bare.at("/metadata/name"), bare.at(MANAGED)), ("d".into(), "-".into()));
     let partial = "accept=application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";

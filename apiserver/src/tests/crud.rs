@@ -1,4 +1,4 @@
-//! Create, get, update, patch, delete and their refusals.
+//! Tests of create, get, update, patch and delete, and their errors.
 
 use std::sync::Arc;
 
@@ -230,7 +230,7 @@ fn yaml_and_protobuf_bodies_are_taken_and_given() {
     assert!(answer.code == 200 && answer.body.starts_with(b"k8s\0"));
     let body = answer.body.clone();
     ask(&format!("DELETE {at}/yam"), "");
-    // What was read as protobuf cannot be created: it has a version.
+    // The object read as protobuf cannot be created, because it has a resourceVersion.
     let request = super::request(&format!("POST {at} type=application/vnd.kubernetes.protobuf"), body);
     let answer = super::harness().runtime.block_on(send_as(super::admin(), request));
     assert_eq!(answer.code, 500, "{}", String::from_utf8_lossy(&answer.body));
@@ -296,7 +296,7 @@ fn a_stale_fence_is_a_conflict() {
     check(&format!("POST {at} pintle-fence=x"), &config_map("y"), &["/reason"], "400 BadRequest");
 }
 
-/// Everything but one verb.
+/// Allows every verb but one.
 struct AllBut(&'static str);
 
 impl Authorize for AllBut {
@@ -328,7 +328,7 @@ fn who_may_not_create_does_not_create_by_update_or_apply() {
     ] {
         let refused = send(&line, &body);
         assert_eq!((refused.code, refused.at("/message")), (403, message), "{line}");
-        // Who may create does so, and then the other may write.
+        // Once a user who may create the object has done so, the other may update it.
         assert_eq!(ask(&line, &body).code, 201, "{line}");
         let written = || send(&line, &body).code;
         super::eventually("the object is known", || written() == 200);

@@ -1,4 +1,4 @@
-//! Custom kinds from their definition to its end.
+//! Tests of custom resources, from creating the CRD to deleting it.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once};
@@ -24,7 +24,7 @@ use crate::{hooks, limits};
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const MESSAGE: &[&str] = &["/reason", "/message"];
 
-/// A definition of `plural` in `GROUP` with two versions, stored as `v1`.
+/// A CRD for `plural` in `GROUP` with two versions, stored as `v1`.
 fn definition(group: &str, plural: &str, kind: &str) -> String {
     let version = |name: &str, storage: bool| {
         json!({
@@ -56,7 +56,7 @@ fn definition(group: &str, plural: &str, kind: &str) -> String {
     .to_string()
 }
 
-/// Defines a kind, and waits until it is served.
+/// Creates a CRD and waits until it is served.
 pub(super) fn define(group: &str, plural: &str, kind: &str) {
     static KEEPER: Once = Once::new();
     KEEPER.call_once(|| {
@@ -98,7 +98,7 @@ fn a_custom_object_is_scaled_where_its_definition_says() {
     check(&format!("GET {at}/one"), "", &["/spec"], r#"200 {"size":3,"count":3}"#);
 }
 
-/// Has `webhook` convert the objects of a definition, and `storage` be the version they are stored in from now on.
+/// Sets the conversion webhook and the storage version of a CRD.
 fn convert(name: &str, webhook: &Webhook, path: &str, storage: &str) {
     let mut versions = ask(&format!("GET {DEFINITIONS}/{name}"), "").json()["spec"]["versions"].clone();
     for version in versions.as_array_mut().expect("versions") {
@@ -307,7 +307,7 @@ fn objects_are_selected_by_what_the_version_shows_that_is_asked_for() {
     assert_eq!((names(&second).as_str(), &second["metadata"]["continue"]), ("d", &json!(null)));
     check(&format!("DELETE {}?fieldSelector=spec.colour%3DRED", at("v1beta1")), "", &[], "200");
     assert_eq!(names(&ask(&format!("GET {}", at("v1")), "").json()), "b");
-    // Without a webhook the definition takes its objects along.
+    // Without a webhook, deleting the CRD deletes its objects.
     let line = format!("PATCH {DEFINITIONS}/flags.shown.example.com type=application/merge-patch+json");
     check(&line, r#"{"spec":{"conversion":{"strategy":"None","webhook":null}}}"#, &[], "200");
 }

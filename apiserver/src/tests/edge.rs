@@ -1,4 +1,4 @@
-//! The network edge: silence, streams, and bodies that are too long, over real TLS connections.
+//! Tests of the listener over real TLS connections: timeouts, streams and oversized bodies.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::edge::Deadlines;
 use crate::hooks;
 use crate::terms::{Body, PeerCerts, UserInfo};
 
-/// Whoever connects is the administrator.
+/// Authenticates every client as the administrator.
 pub(super) struct Everybody;
 
 impl Authenticate for Everybody {
@@ -98,7 +98,7 @@ fn a_connection_that_says_nothing_is_ended() {
         run(async {
             let mut silent = edge.connect(protocol).await;
             let mut heard = Vec::new();
-            // Its end is what counts, however it comes.
+            // Only the close matters, clean or not.
             let _ = silent.read_to_end(&mut heard).await;
         });
     }

@@ -77,7 +77,7 @@ fn an_object_that_is_replaced_by_itself_gets_the_new_key() {
     let now = ask(&next, &format!("GET {AT}/b"), "");
     assert_eq!(ask(&next, &format!("PUT {AT}/b"), std::str::from_utf8(&now.body).expect("text")).code, 200);
     assert_eq!(stored("b"), renewed, "once");
-    // The first server has lost sight of it, and finds it again when it is written with a key that it knows.
+    // The first server cannot decrypt the object until it is rewritten with a key that it knows.
     eventually("sealed", || ask(encrypting(), &format!("GET {AT}/b"), "").code == 500);
     let back = server(&[cipher("aescbc", &["one", "two"])]);
     assert_eq!(ask(&back, &format!("PUT {AT}/b"), std::str::from_utf8(&now.body).expect("text")).code, 200);

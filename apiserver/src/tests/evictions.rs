@@ -1,4 +1,4 @@
-//! Evictions against a budget: exact, however many ask at once.
+//! Tests that concurrent evictions never exceed a PDB.
 
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ fn set_ready(namespace: &str, name: &str, ready: &str) {
     assert_eq!(answer.code, 200, "{}", answer.at("/message"));
 }
 
-/// Makes a budget whose controller has counted.
+/// Creates a PDB with an up-to-date status.
 fn allow(namespace: &str, name: &str, allowed: i64) {
     let at = format!("/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets");
     let budget =
@@ -38,7 +38,7 @@ fn allow(namespace: &str, name: &str, allowed: i64) {
     assert_eq!(answer.code, 200, "{}", answer.at("/message"));
 }
 
-/// Asks for the eviction of `names` at once; the codes of the answers, sorted.
+/// Evicts `names` concurrently and returns the sorted status codes.
 fn evict_all(namespace: &str, names: &[&str]) -> Vec<u16> {
     let harness = harness();
     let ctx = harness.server.ctx();

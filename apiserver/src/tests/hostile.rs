@@ -1,4 +1,4 @@
-//! Clients that mean harm to others: what they hold back or hold on to must not keep the nodes from their leases.
+//! Tests that slow or greedy clients cannot keep nodes from renewing their Leases.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::edge::Deadlines;
 use crate::hooks;
 use crate::terms::{Body, Decision, PeerCerts, RequestInfo, UserInfo};
 
-/// Everybody is who they say in a header (`name group`), and may do everything.
+/// Trusts the identity in a header (`name group`), and allows everything.
 struct Believed;
 
 impl Authenticate for Believed {

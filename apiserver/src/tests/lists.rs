@@ -55,7 +55,8 @@ fn pages_come_from_the_stores_history_when_the_recent_events_have_passed() {
     pages_of("lists-past", crate::limits::RING_BYTES / 1_000_000 + 2);
 }
 
-/// Reads pages while objects change, and `large` ones of a megabyte come. Of a kind that no other test watches.
+/// Reads pages while objects change and `large` objects of a megabyte are added. Uses a kind that no other test
+/// watches.
 fn pages_of(namespace: &str, large: usize) {
     let at = &format!("/apis/apps/v1/namespaces/{namespace}/controllerrevisions");
     let make = |at: &str, name: &str, size: usize| {

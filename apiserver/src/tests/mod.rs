@@ -1,7 +1,7 @@
-//! Requests and answers of a whole server over a real single-member store, in-process.
+//! In-process tests of a whole server over a real single-member store.
 //!
-//! One server serves all tests of the process; each test uses names of its own. [`ask`] sends one request written as
-//! a line, [`check`] holds code and chosen fields of the answer against what is expected.
+//! One server serves all tests of the process, so each test uses its own names. [`ask`] sends a request written as one
+//! line, and [`check`] compares the status code and chosen fields of the response.
 
 mod aggregation;
 mod applies;
@@ -41,7 +41,7 @@ use crate::services::{Ranges, repair};
 use crate::terms::{Body, ServiceAccountConfig, UserInfo};
 use crate::{ApiServer, hooks};
 
-/// Every wait of a test ends after this.
+/// Timeout of every wait in a test.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 struct Harness {
@@ -86,7 +86,7 @@ async fn start(dir: &std::path::Path, group: &Group) -> (ApiServer, Store) {
     (server, store)
 }
 
-/// Runs a test of what uses the store of that server directly.
+/// Runs a test that uses the shared server's store directly.
 pub(crate) fn with_store<T>(test: impl AsyncFnOnce(Store) -> T) -> T {
     let harness = harness();
     harness.runtime.block_on(test(harness.store.clone()))
@@ -177,7 +177,7 @@ fn admin() -> UserInfo {
     UserInfo { name: "admin".into(), groups: vec![crate::terms::MASTERS.into()], ..UserInfo::default() }
 }
 
-/// An answer: code, headers, body.
+/// A response: code, headers and body.
 struct Answer {
     code: u16,
     headers: http::HeaderMap,
@@ -231,7 +231,7 @@ fn ask(line: &str, body: &str) -> Answer {
     harness().runtime.block_on(send_as(admin(), request(line, body.to_owned())))
 }
 
-/// Sends a request and holds `code` and the fields at `pointers` against `want`: `"201 web 1"`.
+/// Sends a request and compares the code and the fields at `pointers` with `want`, such as `"201 web 1"`.
 #[track_caller]
 fn check(line: &str, body: &str, pointers: &[&str], want: &str) -> Answer {
     let answer = ask(line, body);

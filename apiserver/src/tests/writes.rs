@@ -1,4 +1,4 @@
-//! What a write says, counts and keeps beside storing an object.
+//! Tests of the side effects of writes, such as warnings and metrics.
 
 use super::{ask, check};
 

@@ -1,9 +1,11 @@
-//! Priority and fairness: a request is worked on when its priority level has a seat for it, and waits for that in the queue of
-//! its flow.
+//! API Priority and Fairness (APF): a request executes when its priority level has a free seat, and waits in its flow's
+//! queue until then. A busy client thus delays its own flow, not other clients or the control plane.
 //!
-//! [`schemas`](super::schemas) says which level and flow, [`levels`](super::levels) whose turn it is; here they meet requests,
-//! tasks and time. Whoever waits has a place already ([`Throttle::enter`](super::Throttle::enter)), which bounds how many can.
-//! Always holds: a seat is given back when its request ends, also if that was given up while it waited.
+//! [`schemas`](super::schemas) classifies requests, and [`levels`](super::levels) dispatches them. This module adds the
+//! waiting and the timeouts. A waiting request already holds a permit ([`Throttle::enter`](super::Throttle::enter)),
+//! which bounds the queues.
+//!
+//! Invariant: a seat is released when its request ends, even if the request was cancelled while it waited.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +30,7 @@ use crate::terms::{RequestInfo, UserInfo};
 pub(crate) const SCHEMAS: Res = Res("flowcontrol.apiserver.k8s.io", "flowschemas");
 pub(crate) const LEVELS: Res = Res("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations");
 
-/// Versions of both kinds, and what was made of them.
+/// The cache versions of both kinds, and the configuration built from them.
 type Configured = (Option<[u64; 2]>, Schemas);
 
 pub struct Fairness {
@@ -41,7 +43,7 @@ struct Seats {
     metrics: Flows,
 }
 
-/// Of a request that waits. Changed under the lock of the levels only.
+/// The state of a queued request. It changes only under the lock of the levels.
 #[derive(Default)]
 struct Ticket {
     seated: AtomicBool,
@@ -49,7 +51,7 @@ struct Ticket {
     turn: Notify,
 }
 
-/// Who a request is to the levels.
+/// A request's classification: FlowSchema, priority level and flow.
 #[derive(Clone)]
 struct Guest {
     seats: Arc<Seats>,
@@ -58,7 +60,7 @@ struct Guest {
     flow: u64,
 }
 
-/// The seat of a request that is worked on. Given back when dropped.
+/// The seat of an executing request, released on drop.
 pub struct Seat(Option<(Guest, clock::Instant, Running)>);
 
 impl Fairness {
@@ -67,10 +69,10 @@ impl Fairness {
         Self { schemas: ArcSwap::from_pointee((None, Schemas::of(&[], &[], 0))), seats: Arc::new(seats) }
     }
 
-    /// Waits for a seat. `marks` then say by which objects the request was judged.
+    /// Waits for a seat, and sets `marks` to the UIDs of the matched FlowSchema and priority level.
     ///
     /// # Errors
-    /// 429 if the request may not wait, or has waited for too long.
+    /// 429 if the queue is full or the wait times out.
     pub async fn enter(
         &self,
         cache: &Cache,
@@ -79,7 +81,7 @@ impl Fairness {
         marks: &mut Marks,
     ) -> Result<Seat, Status> {
         let configured = self.configured(cache);
-        // What fellow servers ask has a seat where it came from.
+        // A request from a peer server already holds a seat on that server.
         let found = if user.in_group(SERVERS) { None } else { configured.1.find(user, info) };
         let Some((schema, flow)) = found else { return Ok(Seat(None)) };
         marks.clone_from(&schema.marks);
@@ -91,7 +93,7 @@ impl Fairness {
         Ok(Seat(Some((guest, clock::now(), running))))
     }
 
-    /// Schemas and levels as the cache has them now.
+    /// Returns the current configuration, which is rebuilt when either kind changes in the cache.
     fn configured(&self, cache: &Cache) -> Arc<Configured> {
         let kinds = [SCHEMAS, LEVELS].map(Res::kind);
         let now = Some(kinds.map(|kind| kind.map_or(0, |kind| cache.version(kind))));
@@ -153,7 +155,8 @@ impl Guest {
     }
 }
 
-/// A request that waits, until it has its seat.
+/// Guards a queued request. If the request is cancelled, this dequeues it or releases the seat that it has just been
+/// given.
 struct Wait<'a> {
     guest: &'a Guest,
     ticket: &'a Ticket,
@@ -177,7 +180,7 @@ impl Drop for Wait<'_> {
 }
 
 impl Seats {
-    /// Gives free seats to those who wait.
+    /// Dispatches queued requests to free seats.
     fn call(levels: &mut Levels<Arc<Ticket>>) {
         while let Some(ticket) = levels.seat_next(|ticket| !ticket.given_up.load(Ordering::Relaxed)) {
             ticket.seated.store(true, Ordering::Relaxed);

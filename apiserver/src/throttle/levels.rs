@@ -1,32 +1,31 @@
-//! Seats by priority level: how many requests of each level are worked on at once, who borrows from whom, and whose turn it
-//! is when a seat becomes free.
+//! APF seat accounting: the concurrency of each priority level, borrowing between levels, and dispatch order.
 //!
-//! A level has its *nominal* seats. A part of them it lends while it does not need them; all such seats are one pool. Seats
-//! in use are never taken back, so a level that wants its own waits for the next one that becomes free, and is served
-//! before those who borrow. Within a level flows take turns, measured by the time that their requests took; a flow
-//! borrows no more than is left for others.
+//! Each level has its *nominal* seats. Its idle lendable seats go into one shared pool, so that capacity is not wasted.
+//! Seats in use are never preempted: a level that needs its own seats back waits for the next free one, and is served
+//! before borrowers. Within a level, flows are queued fairly by the time that their requests took. A flow borrows no
+//! more seats than remain for others.
 //!
-//! Pure: no clock, no tasks. Always holds: at most as many seats are in use as there are, but for levels that came or changed
-//! meanwhile.
+//! This module has no clock and no tasks. Invariant: the seats in use never exceed the total, except after levels were
+//! added or changed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use pintle_base::fair::Queue;
 
-/// What a level may do.
+/// The concurrency and queuing limits of a priority level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub nominal: usize,
-    /// Of the nominal seats, for others while they are free.
+    /// Nominal seats that other levels may use while they are idle.
     pub lendable: usize,
     /// Most seats that may be taken from others.
     pub borrowable: usize,
-    /// Most requests that may wait, of the level and of one flow. `None`: nobody waits.
+    /// Maximum queued requests, per level and per flow. `None` rejects instead of queuing.
     pub queue: Option<(usize, usize)>,
 }
 
-/// What becomes of a request that comes.
+/// The outcome for an arriving request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Entry {
     Seated,
@@ -34,22 +33,22 @@ pub enum Entry {
     Refused,
 }
 
-/// `T` is what waits.
+/// All priority levels. `T` is the ticket of a queued request.
 pub struct Levels<T> {
     levels: BTreeMap<Arc<str>, Level<T>>,
-    /// How many wait in all levels.
+    /// Queued requests across all levels.
     waiting: usize,
 }
 
 struct Level<T> {
     limits: Limits,
     seated: usize,
-    /// Whoever has nobody seated is not here.
+    /// Seats in use per flow. Flows without any have no entry.
     by_flow: HashMap<u64, usize>,
     queue: Queue<T>,
-    /// How many of each flow wait. In the queue there may be more: those who gave up.
+    /// Queued requests per flow. `queue` may hold more, because cancelled tickets are removed lazily.
     waiting: HashMap<u64, usize>,
-    /// Is not configured any more: ends with its last request.
+    /// True if the level is no longer configured. It is removed after its last request.
     retired: bool,
 }
 
@@ -70,7 +69,7 @@ impl<T> Level<T> {
         self.limits.nominal - self.limits.lendable
     }
 
-    /// Whether a flow may have one more seat; `pool` are the free ones among those that are lent.
+    /// Returns true if `flow` may take another seat. `pool` is the number of free lendable seats.
     fn may_seat(&self, flow: u64, pool: usize) -> bool {
         let held = || self.by_flow.get(&flow).copied().unwrap_or_default();
         self.seated < self.own()
@@ -99,7 +98,7 @@ fn take_one(of: &mut HashMap<u64, usize>, flow: u64) {
 }
 
 impl<T> Levels<T> {
-    /// Sets what levels there are. Those that are not named any more end with their last request.
+    /// Replaces the configured levels. A removed level stays until its last request ends.
     pub fn configure(&mut self, wanted: &[(Arc<str>, Limits)]) {
         for level in self.levels.values_mut() {
             level.retired = true;
@@ -112,15 +111,15 @@ impl<T> Levels<T> {
         self.levels.retain(|_, level| !level.is_over());
     }
 
-    /// Free seats among those that are lent.
+    /// Returns the number of free lendable seats.
     fn pool(&self) -> usize {
         let lent: usize = self.levels.values().map(|level| level.limits.lendable).sum();
         let used: usize = self.levels.values().map(|level| level.seated.saturating_sub(level.own())).sum();
         lent.saturating_sub(used)
     }
 
-    /// A request of `flow` comes. What `ticket` makes waits if it must: who waits already comes first, if there is a seat for
-    /// them. So ask [`Levels::seat_next`] then.
+    /// Seats, queues or rejects a request of `flow`. It never overtakes queued requests, so after [`Entry::Waits`] the
+    /// caller must call [`Levels::seat_next`].
     pub fn enter(&mut self, name: &str, flow: u64, ticket: impl FnOnce() -> T) -> Entry {
         let pool = self.pool();
         let Some(level) = self.levels.get_mut(name) else { return Entry::Refused };
@@ -139,13 +138,13 @@ impl<T> Levels<T> {
         Entry::Waits
     }
 
-    /// Gives back the seat of a request that took `cost`.
+    /// Releases a seat, and charges the request's duration `cost` to its flow.
     pub fn leave(&mut self, name: &str, flow: u64, cost: u64) {
         let Some(level) = self.levels.get_mut(name) else { return };
         level.seated -= 1;
         take_one(&mut level.by_flow, flow);
         match level.waiting.is_empty() {
-            // Nobody is compared with anybody.
+            // Without contention, past usage does not matter.
             true => level.queue = Queue::default(),
             false => level.queue.charge(flow, cost),
         }
@@ -154,7 +153,7 @@ impl<T> Levels<T> {
         }
     }
 
-    /// Somebody who waits goes away. Their ticket stays in the queue until its turn comes.
+    /// Cancels a queued request. Its ticket stays in the queue until its turn.
     pub fn give_up(&mut self, name: &str, flow: u64) {
         let Some(level) = self.levels.get_mut(name) else { return };
         take_one(&mut level.waiting, flow);
@@ -164,13 +163,14 @@ impl<T> Levels<T> {
         }
     }
 
-    /// Seats whoever is next, if there is a seat. Tickets that are not `wanted` any more are dropped.
+    /// Dispatches the next request if a seat is free. Tickets that are no longer `wanted` are dropped.
     pub fn seat_next(&mut self, wanted: impl Fn(&T) -> bool) -> Option<T> {
         while self.waiting > 0 {
             let pool = self.pool();
             let mut levels: Vec<&mut Level<T>> =
                 self.levels.values_mut().filter(|level| !level.waiting.is_empty()).collect();
-            // Whoever has least of what is theirs. Those who borrow have more than that.
+            // Serve the level that uses the smallest part of its nominal seats. Borrowers use more than all of theirs,
+            // so they come last.
             let part = |level: &Level<T>| level.seated as f64 / (level.limits.nominal as f64).max(0.5);
             levels.sort_by(|a, b| part(a).total_cmp(&part(b)));
             let (level, flow, ticket) = levels.into_iter().find_map(|level| {

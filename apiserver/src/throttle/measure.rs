@@ -1,4 +1,4 @@
-//! What priority levels and flow schemas do, in the measurements that upstream's dashboards read.
+//! APF metrics, under the names that upstream's dashboards read.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::metrics::Running;
 
 const FLOW: [&str; 2] = ["priority_level", "flow_schema"];
 
-/// Cheap to clone; clones are the same measurements.
+/// Cheap to clone; clones share the metrics.
 #[derive(Clone)]
 pub struct Flows {
     seats: IntGaugeVec,
@@ -37,7 +37,7 @@ impl Default for Flows {
             dispatched: counters("dispatched_requests_total", "Requests that got a seat.", &FLOW).expect(valid),
             rejected: counters(
                 "rejected_requests_total",
-                "Requests that were told to come back, by why.",
+                "Requests rejected with 429, by reason.",
                 &["priority_level", "flow_schema", "reason"],
             )
             .expect(valid),

@@ -1,10 +1,11 @@
-//! Bounds on requests in work: reads, writes and long-running streams each have places, and bodies have bytes; who finds
-//! none is told to retry. Among those who have a place, [`fairness`] says whose turn it is, as the cluster's flow schemas and
-//! priority levels want it.
+//! Overload protection: limits on in-flight requests, and API Priority and Fairness (APF).
 //!
-//! A body is read before its request takes a place ([`Throttle::bodies`]), so that a slow sender holds none. Places and
-//! bytes are shared alike, by [`shares`]. Always holds: what was taken is given back when its request, or its stream,
-//! ends, however it ends.
+//! Reads, writes and long-running requests each have a pool of permits, and bodies have a byte budget. A request that
+//! finds its pool exhausted gets 429. [`shares`] divides permits and bytes among users. Among the requests with a
+//! permit, [`fairness`] decides the order by the cluster's FlowSchemas and priority levels.
+//!
+//! A body is read before its request takes a permit ([`Throttle::bodies`]), so a slow sender holds none. Everything is
+//! released when the request or stream ends, for whatever reason.
 
 pub(crate) mod fairness;
 mod levels;
@@ -31,7 +32,7 @@ use shares::Shares;
 pub enum Class {
     Read,
     Mutating,
-    /// Watches, logs that are followed, exec and its kin, proxies, the agents' gRPC service.
+    /// Watches, followed logs, exec, attach, port-forward, proxies and the agents' gRPC service.
     LongRunning,
 }
 
@@ -57,7 +58,7 @@ pub struct Throttle {
     pub(crate) fairness: Fairness,
 }
 
-/// A place that is held.
+/// One in-flight request slot, released on drop.
 pub struct Place(#[expect(dead_code, reason = "held for its drop")] Share);
 
 impl Throttle {
@@ -72,10 +73,10 @@ impl Throttle {
         }
     }
 
-    /// Takes a place.
+    /// Takes a permit.
     ///
     /// # Errors
-    /// 429 with Retry-After when the user has their share or all are taken.
+    /// 429 with Retry-After if the user has reached their share or the pool is exhausted.
     pub fn enter(&self, class: Class, user: &UserInfo) -> Result<Place, Status> {
         let places = match class {
             Class::Read => &self.reading,
@@ -85,7 +86,7 @@ impl Throttle {
         places.take(user, 1).map(Place).ok_or_else(too_many)
     }
 
-    /// Takes the bytes that a body costs before any of it has come. Grows with what comes.
+    /// Charges the minimum cost of a body before it is read. The share grows as data arrives.
     ///
     /// # Errors
     /// As [`Throttle::enter`].
@@ -99,7 +100,7 @@ pub(crate) fn too_many() -> Status {
 }
 
 impl Place {
-    /// Moves the place into the body of `response`, to be given back when that ends.
+    /// Moves the permit into the body of `response`, so that it is released when the body ends.
     pub fn until_end_of(self, response: Response) -> Response {
         held::until_end_of(response, self)
     }

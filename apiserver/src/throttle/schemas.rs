@@ -1,6 +1,7 @@
-//! Which flow schema takes a request, and with it the request's priority level and flow.
+//! APF classification: matches a request to a FlowSchema, which gives its priority level and flow.
 //!
-//! Made from the FlowSchema and PriorityLevelConfiguration objects there are; the mandatory ones count as there. Pure.
+//! It is built from the FlowSchema and PriorityLevelConfiguration objects. The mandatory ones apply even if they are
+//! missing.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use crate::terms::{RequestInfo, UserInfo};
 use crate::tokens::account_of;
 
 pub struct Schemas {
-    /// In the order in which they are asked.
+    /// In matching order.
     all: Vec<Schema>,
     pub levels: Vec<(Arc<str>, Limits)>,
 }
 
-/// The uids of a schema and its level, which clients are told.
+/// The UIDs of a FlowSchema and its priority level, for the response headers.
 #[derive(Clone, Debug, Default)]
 pub struct Marks([Option<HeaderValue>; 2]);
 
@@ -42,7 +43,7 @@ impl Marks {
 
 pub struct Schema {
     pub name: Arc<str>,
-    /// `None`: its requests never wait.
+    /// `None` for an exempt level, whose requests never wait.
     pub level: Option<Arc<str>>,
     pub marks: Marks,
     precedence: i64,
@@ -58,7 +59,7 @@ enum By {
 }
 
 impl Schemas {
-    /// `seats` are shared among the levels as their shares say.
+    /// Builds the configuration. `seats` are divided among the levels by their `nominalConcurrencyShares`.
     pub fn of(schemas: &[Arc<Value>], levels: &[Arc<Value>], seats: usize) -> Self {
         let levels = with_mandatory(levels, flow_control::levels());
         let shares = |level: &Value| {
@@ -71,7 +72,8 @@ impl Schemas {
             let (shares, lendable) = shares(level);
             let nominal = (seats * shares).div_ceil(sum);
             let queuing = |key: &str| tree::int(level, &format!("/spec/limited/limitResponse/queuing/{key}"));
-            // A flow waits in a hand of the level's queues.
+            // Upstream shuffle-shards each flow onto `handSize` queues. Here that only sets how many of its requests
+            // may wait.
             let requests = |queues: i64| {
                 let length = queuing("queueLengthLimit").unwrap_or(0).max(0) as usize;
                 (queues.max(0) as usize).saturating_mul(length)
@@ -91,10 +93,10 @@ impl Schemas {
         Self { all, levels: levels.iter().map(|level| (name_of(level).into(), limits(level))).collect() }
     }
 
-    /// The first schema that takes the request, and the request's flow.
+    /// Returns the first matching FlowSchema, and the request's flow.
     pub fn find(&self, user: &UserInfo, info: &RequestInfo) -> Option<(&Schema, u64)> {
         let schema = self.all.iter().find(|schema| schema.takes(user, info));
-        // Nobody is without a group that the last one names, unless a proxy makes them so.
+        // Every user is in a group that `catch-all` matches, unless an authenticating proxy omits it.
         let schema = schema.or_else(|| self.all.iter().find(|schema| &*schema.name == CATCH_ALL))?;
         Some((schema, schema.flow(user, info)))
     }
@@ -112,7 +114,7 @@ fn with_mandatory(found: &[Arc<Value>], all: Vec<Value>) -> Vec<Arc<Value>> {
 }
 
 impl Schema {
-    /// `None` if its level does not exist: then it takes nothing.
+    /// Returns `None` if the schema's priority level does not exist. It then matches nothing.
     fn of(schema: &Value, levels: &[Arc<Value>]) -> Option<Self> {
         let wanted = tree::text(schema, "/spec/priorityLevelConfiguration/name");
         let level = levels.iter().find(|level| name_of(level) == wanted)?;
@@ -154,7 +156,7 @@ impl Schema {
     }
 }
 
-/// Whether a list names `word`, or everything.
+/// Returns true if the list contains `word` or `*`.
 fn holds(rule: &Value, key: &str, word: &str) -> bool {
     tree::list(rule, key).iter().any(|one| one == word || one == "*")
 }
@@ -187,7 +189,7 @@ fn takes_resource(rule: &Value, info: &RequestInfo) -> bool {
 
 fn takes_path(rule: &Value, info: &RequestInfo) -> bool {
     tree::list(rule, "/nonResourceURLs").iter().filter_map(Value::as_str).any(|url| {
-        // `/healthz` is also what is below it.
+        // `/healthz` also matches the paths below it.
         let below = url.trim_end_matches('*').trim_end_matches('/');
         url == "*" || url == info.path || info.path.strip_prefix(below).is_some_and(|rest| rest.starts_with('/'))
     })

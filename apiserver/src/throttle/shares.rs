@@ -1,10 +1,9 @@
-//! An amount of something that users share: nobody can take all of it, and a part is kept for the nodes.
+//! A budget that users share fairly, with a part reserved for nodes.
 //!
-//! The rule: a user may hold as much as is still free. One greedy user therefore ends with half, two with a third each,
-//! and so on, and there is always something left for the next. The service accounts of a namespace together may hold
-//! twice what is free, so that whoever can make accounts gains little by making many. For everybody but nodes the
-//! reserve does not count as free. `system:masters` and fellow servers are outside of all this: they are the way to
-//! repair an overloaded cluster.
+//! A user may hold as much as is still free. One greedy user thus ends up with half, two with a third each, and so on,
+//! and something is always left for the next. The service accounts of a namespace may together hold twice what is free,
+//! so creating many accounts gains little. The reserve counts as free only for nodes. `system:masters` and peer servers
+//! are exempt, so that an overloaded cluster can be repaired.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use crate::tokens::account_of;
 
 pub(super) struct Shares {
     total: usize,
-    /// Of the total, for nodes alone.
+    /// The part of the total that only nodes may use.
     reserve: usize,
     held: Mutex<Held>,
 }
@@ -26,11 +25,11 @@ pub(super) struct Shares {
 #[derive(Default)]
 struct Held {
     all: usize,
-    /// By [`Holder::user`] and [`Holder::namespace`]. Whoever holds nothing is not here.
+    /// Usage by [`Holder::user`] and [`Holder::namespace`]. Holders without usage have no entry.
     by: HashMap<Arc<str>, usize>,
 }
 
-/// What one request holds. Given back when dropped.
+/// The amount that one request holds, released on drop.
 pub(crate) struct Share(Option<Holding>);
 
 struct Holding {
@@ -41,13 +40,13 @@ struct Holding {
 
 struct Holder {
     user: Arc<str>,
-    /// Of a service account; in a form that no user's name has.
+    /// The namespace of a service account, with a suffix so that it cannot clash with a user name.
     namespace: Option<Arc<str>>,
     is_node: bool,
 }
 
 impl Holder {
-    /// `None` for those who are never refused.
+    /// Returns `None` for exempt users.
     fn of(user: &UserInfo) -> Option<Self> {
         if user.in_group(MASTERS) || user.in_group(SERVERS) {
             return None;
@@ -104,7 +103,7 @@ impl Holder {
 }
 
 impl Share {
-    /// Raises what is held to `amount`, if it is less. False if that is more than the user may hold.
+    /// Raises the held amount to at least `amount`. Returns false if that exceeds the user's share.
     pub fn raise(&mut self, amount: usize) -> bool {
         let Some(holding) = &mut self.0 else { return true };
         let more = amount.saturating_sub(holding.amount);
@@ -134,7 +133,7 @@ mod tests {
         user(&format!("system:serviceaccount:{namespace}:{name}"), "system:serviceaccounts")
     }
 
-    /// Takes single places until refused.
+    /// Takes single permits until refused.
     fn greedy(shares: &Arc<Shares>, user: &UserInfo) -> Vec<Share> {
         std::iter::from_fn(|| shares.take(user, 1)).collect()
     }

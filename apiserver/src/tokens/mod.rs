@@ -1,8 +1,9 @@
-//! Service account tokens: issued by `serviceaccounts/token`, checked at the edge, verifiable by others through OIDC discovery.
+//! Service account tokens: issued by `serviceaccounts/token`, checked during authentication, and verifiable by others
+//! through OIDC discovery.
 //!
-//! Tokens issued here are bound (KEP-1205): audience, expiry, and the objects they live and die with. Those in Secrets
-//! ([`legacy`]) are made by a controller with the same key and only checked here. [`jwt`] knows signatures, [`Issuer`] the
-//! claims, [`request`] the subresource; whether the named objects still live is asked in `authn`.
+//! Tokens issued here are bound (KEP-1205) to an audience, an expiry and objects. Tokens in Secrets ([`legacy`]) are
+//! made by a controller with the same key and only checked here. [`jwt`] handles signatures, [`Issuer`] the JWT claims
+//! and [`request`] the subresource. `authn` checks that the bound objects still exist.
 
 pub(crate) mod discovery;
 pub(crate) mod request;
@@ -23,7 +24,7 @@ pub(crate) use pintle_api::tokens::{account_of, account_user};
 use crate::limits;
 use crate::terms::ServiceAccountConfig;
 
-/// Difference between the clocks of two servers that tokens tolerate at their start.
+/// Clock skew between servers that is tolerated for a token's `nbf`.
 const CLOCK_SKEW_SECONDS: i64 = 60;
 
 /// A named object with its uid, as tokens carry it.
@@ -78,7 +79,7 @@ fn one_or_many<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<
     })
 }
 
-/// Why a token of our issuer was refused. Shown to nobody but the log: the client reads 401.
+/// The reason why a token of this issuer was rejected. It is only logged; the client gets 401.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TokenError {
     #[error("token rejected: {0}")]
@@ -102,13 +103,13 @@ pub(crate) enum Form {
     Legacy,
 }
 
-/// Claims of tokens whose signatures were found to be right: clients show the same one with each request, and checking it takes as long as
-/// reading the request. What passes with time, or with the cluster, is asked each time.
+/// A cache of the JWT claims of verified tokens. Clients send the same token with every request, and checking its
+/// signature costs as much as reading the request. Expiry and bound objects are still checked every time.
 #[derive(Default)]
 struct Verified {
     /// By the SHA-256 of the token.
     recent: HashMap<[u8; 32], Arc<Claims>>,
-    /// Those that were recent before; who is not seen again is forgotten.
+    /// The previous generation. Tokens that are not used again are evicted with it.
     earlier: HashMap<[u8; 32], Arc<Claims>>,
 }
 
@@ -147,7 +148,7 @@ pub(crate) struct Issuer {
     current: ArcSwap<KeySet>,
     /// The `iss` claim and the base of the discovery documents.
     pub issuer: String,
-    /// Audiences this API server answers to.
+    /// The audiences that this API server accepts.
     pub audiences: Vec<String>,
 }
 
@@ -167,7 +168,7 @@ impl Issuer {
         self.current.load().keys.sign(claims)
     }
 
-    /// Which of our kinds the token says it is, `None` if it is not ours; proves nothing.
+    /// Returns the token's form by its unverified issuer; `None` for other issuers. This proves nothing.
     pub fn form(&self, token: &str) -> Option<Form> {
         match jwt::unverified_issuer(token)? {
             issuer if issuer == self.issuer => Some(Form::Bound),
@@ -176,7 +177,7 @@ impl Issuer {
         }
     }
 
-    /// Checks everything that needs no look at the cluster, and returns the claims with the audiences that matched.
+    /// Runs all checks that need no cluster state, and returns the JWT claims with the matching audiences.
     pub fn check(&self, token: &str, audiences: &[String], now: i64) -> Result<(Claims, Vec<String>), TokenError> {
         let claims = self.verify(token)?;
         if claims.iss != self.issuer {
@@ -209,7 +210,8 @@ impl Issuer {
         Ok(claims)
     }
 
-    /// As [`check`](Self::check), for a token out of a Secret. It names no audience: it is meant for this API and no other.
+    /// Like [`check`](Self::check), for a legacy token from a Secret. It has no audience, and is valid only for this
+    /// API server.
     pub fn check_legacy(&self, token: &str, audiences: &[String]) -> Result<(legacy::Claims, Vec<String>), TokenError> {
         let claims: legacy::Claims = self.current.load().keys.verify(token)?;
         if claims.iss != legacy::ISSUER {
@@ -222,7 +224,7 @@ impl Issuer {
         Ok((claims, matched))
     }
 
-    /// This API's audiences among those asked for: what a token that names none is good for.
+    /// Returns this API server's audiences among `audiences`. A token without audiences is valid for these.
     pub fn own_among(&self, audiences: &[String]) -> Result<Vec<String>, TokenError> {
         let matched: Vec<String> = self.audiences.iter().filter(|aud| audiences.contains(aud)).cloned().collect();
         if matched.is_empty() {

@@ -1,7 +1,7 @@
-//! `serviceaccounts/token`: a TokenRequest in, the same object with a signed token in its status out.
+//! `serviceaccounts/token`: takes a TokenRequest and returns it with a signed token in its status.
 //!
-//! A token may be bound to a pod, a secret or a node: it is then refused as soon as that object is gone. The uid of the
-//! bound object is looked up here, so a name that is reused later does not revive a token.
+//! A token may be bound to a Pod, Secret or Node, and is rejected as soon as that object is gone. The object's UID is
+//! recorded, so reusing its name does not revive the token.
 
 use pintle_api::status::{FieldError, Path, Status};
 use serde_json::{Value, json};
@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use super::{Claims, Issuer, KubernetesClaims, ObjectRef, account_user};
 use crate::authz::live::{Live, NODES, PODS, Res, SECRETS, SERVICE_ACCOUNTS, get_or_fresh, items, text, uid_of};
 
-/// Life of a token that asks for nothing, and the shortest and longest that can be asked for (upstream's figures).
+/// Default, minimum and maximum of `expirationSeconds`. Upstream's values.
 const DEFAULT_SECONDS: i64 = 3600;
 const MIN_SECONDS: i64 = 600;
 const MAX_SECONDS: i64 = 1 << 32;
-/// Longest life handed out, whatever was asked: a leaked token without a bound object must die some day.
+/// Longest lifetime granted, whatever was requested, so that a leaked unbound token eventually expires.
 const GRANTED_MAX_SECONDS: i64 = 365 * 24 * 3600;
 /// Audiences in one token; each is a string of the client's choice that is signed and sent with every request.
 const AUDIENCES_MAX: usize = 32;
@@ -24,7 +24,7 @@ pub(crate) struct Stamp {
     pub token_id: String,
 }
 
-/// Issues a token for `namespace/name` as `request` asks and returns the answered TokenRequest.
+/// Issues a token for `namespace/name` and returns the completed TokenRequest.
 pub(crate) async fn issue(
     issuer: &Issuer,
     live: &dyn Live,
@@ -62,7 +62,7 @@ pub(crate) async fn issue(
     Ok(answer(request, audiences, &token, expires, namespace, name))
 }
 
-/// What a TokenRequest asks for, checked.
+/// The validated spec of a TokenRequest.
 struct Wish {
     audiences: Vec<String>,
     seconds: i64,

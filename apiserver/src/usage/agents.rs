@@ -1,6 +1,6 @@
-//! Asks agents what their nodes and pods use, through the same way as `nodes/NAME/proxy`.
+//! Fetches the stats summary from agents, by the same route as `nodes/NAME/proxy`.
 //!
-//! Always holds: each agent is asked at most once in [`limits::USAGE_AGE`], and none is waited for longer than [`limits::USAGE_ANSWER`].
+//! Each agent is queried at most once per [`limits::USAGE_AGE`], with the timeout [`limits::USAGE_TIMEOUT`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::terms::{Body, MASTERS, Request, UserInfo};
 const PATH: &str = "proxy/stats/summary";
 const USER: &str = "system:pintle:usage";
 
-/// What agents said last, by node. `None`: it did not answer.
+/// The latest summary of each node; `None` if its agent did not respond.
 #[derive(Default)]
 pub struct Agents {
     known: Mutex<HashMap<String, (Instant, Option<Arc<Value>>)>>,
 }
 
 impl Agents {
-    /// The answers of those of `nodes` that answer.
+    /// Returns the summaries of those `nodes` that respond.
     pub(super) async fn ask(&self, ctx: &Ctx, nodes: BTreeSet<String>) -> BTreeMap<String, Arc<Value>> {
         let fresh = |at: &Instant| at.elapsed() < limits::USAGE_AGE;
         let mut told = BTreeMap::new();
@@ -66,7 +66,7 @@ async fn get(ctx: &Ctx, node: &str) -> Option<Value> {
     request.extensions_mut().insert(info);
     let response = ctx.hooks().streams.connect(kind, request).await;
     if !response.status().is_success() {
-        tracing::debug!(node, code = response.status().as_u16(), "an agent does not tell what is used");
+        tracing::debug!(node, code = response.status().as_u16(), "agent returned no stats summary");
         return None;
     }
     let body = Limited::new(response.into_body(), limits::USAGE_BYTES).collect().await.ok()?;

@@ -1,4 +1,4 @@
-//! What an agent tells of a node and its pods, as the objects of `metrics.k8s.io`. Pure.
+//! Converts an agent's stats summary into NodeMetrics and PodMetrics.
 
 use pintle_api::tree;
 use serde_json::{Value, json};
@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use super::{GROUP, VERSION};
 use crate::cache::Object;
 
-/// Over which the rates are averaged: agents look this often.
+/// The window over which rates are averaged: the agents' sampling interval.
 const WINDOW: &str = "10s";
 
-/// `None` for a node whose agent has not looked twice yet.
+/// Returns `None` until the node's agent has taken two samples.
 pub fn node(object: &Object, summary: &Value) -> Option<Value> {
     let (usage, at) = usage(summary.get("node")?)?;
     let mut metrics = head(object, "NodeMetrics", at);
@@ -17,7 +17,7 @@ pub fn node(object: &Object, summary: &Value) -> Option<Value> {
     Some(metrics)
 }
 
-/// `None` for a pod of which a container is too new.
+/// Returns `None` if one of the pod's containers is too new to have metrics.
 pub fn pod(object: &Object, summary: &Value) -> Option<Value> {
     let is_same = |pod: &&Value| {
         tree::text(pod, "/podRef/name") == object.name() && tree::text(pod, "/podRef/namespace") == object.namespace()
@@ -45,7 +45,7 @@ fn head(object: &Object, kind: &str, at: &str) -> Value {
     })
 }
 
-/// Amounts as quantities, and when they were taken.
+/// Returns CPU and memory usage as quantities, and the sample time.
 fn usage(of: &Value) -> Option<(Value, &str)> {
     let cpu = tree::at(of, "/cpu/usageNanoCores")?.as_u64()?;
     let memory = tree::at(of, "/memory/workingSetBytes")?.as_u64()?;

@@ -1,7 +1,9 @@
-//! `metrics.k8s.io`: the processor time and memory that nodes and pods use now. `kubectl top` and autoscalers ask for it.
+//! The resource metrics API, `metrics.k8s.io`: current CPU and memory usage of nodes and pods, for `kubectl top` and
+//! the HPA.
 //!
-//! Flow: request → objects that are selected, from the watch cache → their nodes' agents ([`agents`]) → answer ([`answer`]), as metrics-server gives it.
-//! Always holds: an APIService that gives the group to another server has priority; agents are asked only when somebody asks here.
+//! It selects objects from the watch cache, queries their nodes' agents ([`agents`]), and responds as metrics-server
+//! does ([`response`]). Agents are queried only on demand. An APIService that routes the group to another server takes
+//! precedence.
 
 mod agents;
 mod answer;
@@ -25,10 +27,10 @@ pub use agents::Agents;
 
 pub const GROUP: &str = "metrics.k8s.io";
 pub const VERSION: &str = "v1beta1";
-/// Resource, kind, and whether it is in namespaces. The names are those of the objects that the metrics are about.
+/// Resource, kind and whether it is namespaced. The resource names match those of the measured objects.
 const RESOURCES: [(&str, &str, bool); 2] = [("nodes", "NodeMetrics", false), ("pods", "PodMetrics", true)];
 
-/// Whether a request is answered here, unless another server claims it.
+/// Returns true if the request is for this API. An APIService may still route it elsewhere.
 pub fn owns(info: &RequestInfo) -> bool {
     info.is_resource && info.api_group == GROUP && info.version == VERSION
 }
@@ -52,10 +54,11 @@ pub fn aggregated_version() -> Value {
     json!({ "version": VERSION, "resources": resources, "freshness": "Current" })
 }
 
-/// Answers a request that [`owns`] holds for.
+/// Serves a request for which [`owns`] is true.
 ///
 /// # Errors
-/// 404 for what is not there or has no metrics yet, 405 for all but reading, 400 for selectors that cannot be read.
+/// 404 if the object does not exist or has no metrics yet, 405 for verbs other than get and list, 400 for invalid
+/// selectors.
 pub(crate) async fn serve(ctx: &Ctx, agents: &Agents, call: &Call) -> Result<Response, Status> {
     let info = &call.info;
     let known = RESOURCES.iter().find(|(resource, ..)| *resource == info.resource && info.subresource.is_empty());

@@ -1,8 +1,9 @@
 //! Watches: from a resourceVersion to a stream of framed events.
 //!
-//! The start decides what comes first (nothing, the present objects, or what happened since); then the watcher's events
-//! follow, seen through the selectors: an object that starts or stops matching is ADDED or DELETED. Bookmarks only name
-//! revisions whose events have been sent (I8). The stream ends by its own time, a slow client, or the server's shutdown.
+//! A stream starts with nothing, the current objects, or the events since the resourceVersion. Live events follow,
+//! filtered by the selectors: an object that starts or stops matching is sent as ADDED or DELETED. A bookmark names
+//! only a revision whose events have all been sent (I8). The stream ends on its timeout, when the client is too slow,
+//! or at shutdown.
 
 mod past;
 
@@ -24,7 +25,7 @@ use crate::registry::{ListOptions, Registry, VersionMatch};
 use crate::request::Query;
 use past::{Lost, Past};
 
-/// What a watch asks for beside its selectors.
+/// The options of a watch, other than its selectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchOptions {
     pub send_initial: Option<bool>,
@@ -67,7 +68,7 @@ impl WatchOptions {
     }
 }
 
-/// What a stream begins with.
+/// The initial events of a stream.
 enum Start {
     /// The objects of a snapshot, then (if asked) the bookmark that ends them.
     Objects {
@@ -85,24 +86,24 @@ struct Session {
     form: Form,
     list: ListOptions,
     start: Start,
-    /// Events before the watcher's, if the cache does not keep them all.
+    /// Replays events from the store's history, if the cache no longer has them all.
     past: Option<Past>,
     watcher: Option<Watcher>,
     bookmarks: bool,
     next_bookmark: Instant,
     ends: Instant,
     stop: CancellationToken,
-    /// Revision last told to the client.
+    /// The last revision sent to the client.
     told: i64,
-    /// Columns go with the first table only.
+    /// True until the first event. Only the first table carries column definitions.
     first: bool,
     over: bool,
 }
 
-/// Opens a watch. Errors that upstream sends inside the stream come inside the stream.
+/// Opens a watch. Errors that upstream sends as ERROR events are sent that way too.
 ///
 /// # Errors
-/// 504 if this server is behind the asked revision, 405 if the kind cannot be watched.
+/// 504 if this server is behind the requested revision, 405 if the kind cannot be watched.
 pub async fn open(
     registry: &Registry,
     cache: &Arc<Cache>,
@@ -181,7 +182,7 @@ impl Session {
             if matches!(self.start, Start::Objects { .. }) {
                 break;
             }
-            // Looked at before every event: a watch that always has another waiting never comes to wait.
+            // Check before every event, because a busy watch never reaches the wait below.
             if self.is_due() {
                 self.finish(&mut out).await;
                 break;
@@ -215,7 +216,7 @@ impl Session {
         (!out.is_empty()).then(|| Bytes::from(out))
     }
 
-    /// Sends a batch of what the store remembers, and goes over to the cache where that is possible.
+    /// Sends a batch from the store's history, and switches to the cache once it can.
     async fn send_past(&mut self, out: &mut Vec<u8>) {
         let Some(past) = &mut self.past else { return };
         let next = async {
@@ -251,13 +252,13 @@ impl Session {
         }
     }
 
-    /// True if the watch is to end, whatever waits.
+    /// Returns true if the watch must end, even with events pending.
     fn is_due(&self) -> bool {
         self.stop.is_cancelled() || clock::now() >= self.ends
     }
 
-    /// The end: what came meanwhile, as far as it fits, and a bookmark at the revision reached by then, from where the
-    /// client goes on. Objects of the start that were not sent are not: the client knows that it has not seen their end.
+    /// Ends the watch with the pending events that fit, and a bookmark from which the client can resume. Unsent initial
+    /// objects are dropped; the client knows that it has not seen their end.
     async fn finish(&mut self, out: &mut Vec<u8>) {
         self.over = true;
         if matches!(self.start, Start::Objects { .. }) {
@@ -277,7 +278,7 @@ impl Session {
         }
     }
 
-    /// True if the definition of the watched kind has changed or gone: the client is to look anew what there is.
+    /// Returns true if the kind's CRD has changed or been deleted. The watch then ends, so that the client starts over.
     fn is_retired(&self) -> bool {
         let kind = &self.form.kind;
         let Some(rules) = kind.rules() else { return false };
@@ -286,7 +287,8 @@ impl Session {
         now.is_none_or(|now| !Arc::ptr_eq(now, rules))
     }
 
-    /// False if the event could not be shown: the watch is over. A server that stops waits for no webhook.
+    /// Sends an event. Returns false if its conversion failed, which ends the watch. A stopping server does not wait
+    /// for a webhook.
     async fn send(&mut self, event: Arc<Event>, out: &mut Vec<u8>) -> bool {
         let shown = tokio::select! {
             biased;
@@ -305,8 +307,7 @@ impl Session {
         false
     }
 
-    /// Waits for an event, the next bookmark or the end; in watches of custom kinds no longer than until their definition is
-    /// to be looked at.
+    /// Waits for an event, the next bookmark or the end. For custom resources, it also wakes to check the CRD.
     async fn wait(&mut self) {
         let Some(watcher) = &self.watcher else { return };
         let look = match self.form.kind.rules() {
@@ -355,7 +356,7 @@ impl Session {
             (_, false, true) => ("ADDED", Arc::clone(&event.object)),
             (_, true, true) => ("MODIFIED", Arc::clone(&event.object)),
             (Change::Deleted, true, false) => ("DELETED", Arc::clone(&event.object)),
-            // No longer selected: the client sees what it knew go away, at the event's revision.
+            // The object no longer matches: send its previous state as DELETED, at the event's revision.
             (_, true, false) => match &event.previous {
                 Some(previous) => ("DELETED", Arc::new(previous.deleted_at(event.revision))),
                 None => return,

@@ -1,9 +1,10 @@
-//! The beginning of a watch that asks for events the cache no longer keeps, but the store does.
+//! Replays a watch from the store's MVCC history when the watch cache no longer has its events.
 //!
-//! Read from the store's history batch by batch, as the client takes them, until the cache can go on: after a start-up or
-//! under heavy writing the cache's history is short, and a watch that began with another server need not list anew.
-//! Always holds: every event between the asked revision and the cache's watcher is given once, in order (I8); one whose
-//! previous version was compacted ends the watch, for selectors could not tell what the client knew.
+//! After startup or under heavy writes, the cache's history is short. Replaying saves a relist for a watch that began
+//! on another server. Batches are read as the client consumes them, until the cache can take over.
+//!
+//! Invariant: every event between the requested revision and the cache's watcher is delivered once, in order (I8). An
+//! event whose previous version was compacted ends the watch, because selectors need that version.
 
 use std::sync::Arc;
 
@@ -23,22 +24,22 @@ pub(super) struct Past {
     cache: Arc<Cache>,
     slot: Slot,
     interest: Interest,
-    /// Everything up to this revision was given.
+    /// All events up to this revision have been delivered.
     given: i64,
     _place: SemaphorePermit<'static>,
 }
 
-/// Why a watch of the past cannot go on.
+/// The reason why a replay cannot continue.
 #[derive(Debug)]
 pub(super) enum Lost {
     /// The history is compacted.
     TooOld,
-    /// The store or the cache cannot go on now; the client may from where it is.
+    /// The store or the cache is temporarily unavailable. The client can resume later.
     Later,
 }
 
 impl Past {
-    /// Events after `revision`; `None` if the store does not have them, or if too many watches read there.
+    /// Starts a replay after `revision`. Returns `None` if the store lacks the events or too many replays are running.
     pub fn after(
         revision: i64,
         kind: &Arc<Kind>,
@@ -71,7 +72,7 @@ impl Past {
         Some(Self { batches, store, cache, slot, interest, given: revision, _place: place })
     }
 
-    /// The next events. The future may be dropped only where the watch ends: it may have taken a batch.
+    /// Returns the next events. Not cancel-safe: drop the future only when the watch ends.
     pub async fn next(&mut self) -> Result<Vec<Event>, Lost> {
         let batch = self.batches.next().await.map_err(|error| match error {
             pintle_store::WatchError::Compacted { .. } => Lost::TooOld,
@@ -83,16 +84,16 @@ impl Past {
         let (encryption, mut events) = (self.cache.encryption.clone(), Vec::with_capacity(batch.events.len()));
         for event in batch.events.iter() {
             tokio::task::coop::consume_budget().await;
-            // Old versions may have a key that is gone.
+            // Old versions may be encrypted with a key that has been removed.
             events.extend(read(&encryption, self.slot, event).await.map_err(|_| Lost::TooOld)?);
         }
         self.given = batch.revision;
         Ok(events)
     }
 
-    /// The cache's watcher from here on, once the cache has kept everything since.
+    /// Returns a cache watcher from the current position, once the cache has all events since.
     pub async fn go_on(&mut self) -> Result<Option<Watcher>, Lost> {
-        // The store may be ahead of the cache: what was given must not come again.
+        // The store may be ahead of the cache. Wait, so that no event is delivered twice.
         self.cache.wait(self.given, limits::CACHE_WAIT).await.map_err(|_| Lost::Later)?;
         match self.cache.watch_after(self.slot, self.interest.clone(), self.given) {
             Ok(watcher) => Ok(Some(watcher)),
@@ -123,7 +124,7 @@ async fn read(encryption: &Encryption, slot: Slot, event: &mvccpb::Event) -> Res
     Ok(Some(Event { change, revision, object, previous }))
 }
 
-/// The keys in which all of `interest` lies.
+/// Returns the key range that contains `interest`.
 fn range(kind: &Kind, interest: &Interest) -> (Bytes, Bytes) {
     let prefix = kind.storage_prefix();
     match interest {

@@ -1,4 +1,4 @@
-//! The client that all calls share. Keeps the servers that were called last, with their connections.
+//! The shared webhook client. It caches the most recently used servers with their connections.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,16 +17,17 @@ use super::server::{Answer, Question, Server};
 use super::target::Target;
 use super::{Connection, Services, limits, refusal};
 
-/// Why a call brought no document. The texts are those of upstream's client, as far as there are any.
+/// The error of a webhook call. The texts match upstream's client where it has an equivalent.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The configuration names nothing that may be called.
+    /// The client configuration is invalid.
     #[error("{0}")]
     Config(String),
-    /// The server cannot be reached, is not who it should be, or did not answer properly in time. It may have got the call.
+    /// The server is unreachable, failed verification, or sent no proper response in time. It may have received the
+    /// call.
     #[error("{method} {url:?}: {why}")]
     NoAnswer { method: &'static str, url: String, why: String },
-    /// The server answered with an error, or with something that is no document.
+    /// The server responded with an error or with invalid JSON.
     #[error("{0}")]
     Refused(String),
 }
@@ -39,13 +40,13 @@ pub struct Client {
 
 struct Inner {
     services: Arc<dyn Services>,
-    /// How this server presents itself to API servers.
+    /// This server's client certificate for aggregated API servers.
     own: Option<Current<rustls::ClientConfig>>,
-    /// With the time of the last call.
+    /// Cached servers, each with the time of its last call.
     servers: Mutex<HashMap<Target, (Arc<Server>, Instant)>>,
 }
 
-/// No way into the cluster.
+/// A resolver that reaches no Services.
 struct Outside;
 
 impl Services for Outside {
@@ -59,20 +60,20 @@ impl Client {
         Self { inner: Arc::new(Inner { services, own, servers: Mutex::default() }) }
     }
 
-    /// Asks an API server. Its answer is returned whatever it says, but for one that is too long.
+    /// Sends a request and returns the response, whatever its status.
     ///
     /// # Errors
-    /// Why there is none after `timeout` at the latest.
+    /// If the response is too large, or none arrives within `timeout`.
     pub(crate) async fn ask(&self, target: &Target, question: &Question, timeout: Duration) -> Result<Answer, String> {
         let server = self.server(target.clone())?;
         let asked = clock::timeout(timeout, server.ask(&*self.inner.services, question)).await;
         asked.unwrap_or_else(|_| Err("context deadline exceeded".into()))
     }
 
-    /// A connection to an API server that nobody else gets.
+    /// Opens a dedicated connection to an API server.
     ///
     /// # Errors
-    /// Why there is none after `timeout` at the latest.
+    /// If connecting fails or exceeds `timeout`.
     pub(crate) async fn dial(&self, target: &Target, timeout: Duration) -> Result<Box<dyn Connection>, String> {
         let server = self.server(target.clone())?;
         match clock::timeout(timeout, server.dial(&*self.inner.services)).await {
@@ -86,11 +87,13 @@ impl Client {
         Self::new(Arc::new(Outside), None)
     }
 
-    /// Posts `body` to what `client_config` names (`url`, or `service`; `caBundle`) and returns the document that answers it.
+    /// Posts `body` to the `url` or `service` in `client_config`, verified by its `caBundle`, and returns the JSON
+    /// response.
     ///
-    /// The call may be dropped at any time. The server may get it twice if a connection ends meanwhile.
+    /// The call is cancel-safe. The server may receive it twice if a connection closes meanwhile.
+    ///
     /// # Errors
-    /// [`CallError`]; nothing takes longer than `timeout`.
+    /// [`CallError`], after `timeout` at the latest.
     pub async fn call(
         &self,
         client_config: &Value,
@@ -101,7 +104,7 @@ impl Client {
         self.call_at(&target, body, timeout).await
     }
 
-    /// Posts `body` to `target` and returns the document that answers it.
+    /// Posts `body` to `target` and returns the JSON response.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -116,7 +119,7 @@ impl Client {
         refusal::read(code, &headers, &body).map_err(CallError::Refused)
     }
 
-    /// Posts a document that needs no answer but that it was taken.
+    /// Posts a document, and checks only that it was accepted.
     ///
     /// # Errors
     /// As [`Client::call`].
@@ -128,7 +131,7 @@ impl Client {
         }
     }
 
-    /// Reads a document at an `https` URL, which `bundle` (PEM) vouches for, or the machine's own authorities where it is empty.
+    /// Fetches JSON from an `https` URL, verified against `bundle` (PEM), or against the system's CAs if that is empty.
     ///
     /// # Errors
     /// As [`Client::call`].

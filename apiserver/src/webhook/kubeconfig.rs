@@ -1,7 +1,7 @@
-//! Servers that the administrator names in a file of kubeconfig's form: for audit events, tokens and permissions.
+//! Webhook targets from kubeconfig files, as used for audit, authentication and authorization.
 //!
-//! They may be spoken to without TLS and may be shown credentials, unlike those that objects of the cluster name. What would make them
-//! somebody else than the file says (`insecure-skip-tls-verify`, programs that fetch credentials) is refused.
+//! Unlike targets from API objects, they may use plain HTTP and receive credentials. Options that weaken the server's
+//! identity or run commands (`insecure-skip-tls-verify`, credential plugins) are rejected.
 
 use std::fmt;
 use std::path::Path;
@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::target::Target;
 use crate::settings::{FileError, Text};
 
-/// What is shown to a server. Equal ones may share connections.
+/// Client credentials. Targets with equal credentials may share connections.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Credentials {
     /// The value of the Authorization header.
@@ -84,7 +84,7 @@ fn named<'a>(config: &'a Value, list: &str, part: &str, name: &str) -> Result<&'
     found.ok_or_else(|| format!("{part} {name:?} does not exist"))
 }
 
-/// What a field holds in base64 (`NAME-data`), or the file that it names.
+/// Returns the base64 data in `NAME-data`, or the content of the file in `NAME`.
 fn bytes(part: &Value, field: &str, directory: &Path) -> Result<Option<Vec<u8>>, String> {
     match (word(part, &format!("{field}-data")), word(part, field)) {
         ("", "") => Ok(None),
@@ -92,7 +92,7 @@ fn bytes(part: &Value, field: &str, directory: &Path) -> Result<Option<Vec<u8>>,
             let read = text::read(&directory.join(file));
             read.map(|text| Some(text.into_bytes())).map_err(|error| format!("{field}: {error}"))
         }
-        (data, _) => STANDARD.decode(data).map(Some).map_err(|_| format!("{field}-data is no base64")),
+        (data, _) => STANDARD.decode(data).map(Some).map_err(|_| format!("{field}-data is not valid base64")),
     }
 }
 

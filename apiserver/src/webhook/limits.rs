@@ -1,19 +1,19 @@
-//! Bounds of calls to servers outside this program (I11), each with its reason.
+//! Limits of webhook calls (I11), each with its reason.
 
 use std::time::Duration;
 
-/// Longest answer: a patch that replaces the largest object, in base64, with room for escapes. The OpenAPI document of a
-/// large API server fits as well. Upstream has no limit.
+/// Largest response: a base64 patch that replaces the largest object, plus escapes. The OpenAPI document of a large API
+/// server fits too. Upstream has no limit.
 pub const ANSWER_BYTES: usize = 6 * 1024 * 1024;
-/// Text of an answer that is repeated in an error. Upstream's figure.
+/// Bytes of a response that are quoted in an error. Upstream's value.
 pub const SHOWN_BYTES: usize = 2048;
-/// Calls of one server at once: a tenth of the places for writes, so that one that hangs leaves the others theirs.
+/// Concurrent calls per server: a tenth of the write permits, so that a hanging webhook cannot take them all.
 pub const CALLS: usize = 100;
-/// Calls beyond that wait their turn, as long as the server has answered something within this time.
+/// Further calls queue, as long as the server has responded to any call within this time.
 pub const SILENCE: Duration = Duration::from_secs(5);
 /// Connections to one server kept for the next call. More are only used in bursts.
 pub const IDLE_CONNECTIONS: usize = 16;
-/// A connection that nobody has used for this long is closed. Go's figure.
+/// Idle timeout of a pooled connection. Go's value.
 pub const IDLE_TIME: Duration = Duration::from_secs(90);
-/// Servers whose connections are kept; the one not called for longest makes room. Upstream's figure.
+/// Servers whose connections are cached; the least recently used is evicted. Upstream's value.
 pub const SERVERS: usize = 200;

@@ -1,12 +1,12 @@
-//! Calls of webhooks: servers outside this program that are asked about objects, for admission and for the conversion of
-//! custom resources. API servers that answer for groups of their own ([`crate::aggregation`]) are reached the same way.
+//! The HTTP client for admission webhooks, conversion webhooks and aggregated API servers ([`crate::aggregation`]).
 //!
-//! [`Client`] posts a JSON document to what a `clientConfig` names ([`target`]) and returns the answer; [`server`] keeps the
-//! connections to one such server, [`trust`] says whose certificates are believed. What an administrator names in a file of the
-//! server is called by the same client ([`kubeconfig`]).
-//! Always holds: with what objects name HTTPS alone is spoken, with whom the configuration's bundle vouches for; no credential is
-//! shown to webhooks, and to API servers this server's certificate alone; no redirect is followed; answers are bounded in size and
-//! time, and a server that hangs holds up nobody but those who need it.
+//! [`Client`] posts JSON to the target of a `clientConfig` ([`target`]). [`server`] pools the connections to one
+//! target, and [`trust`] verifies its certificate. The same client calls the targets in the server's configuration
+//! files ([`kubeconfig`]).
+//!
+//! Invariants: a target from an API object is called only over HTTPS, and verified against its CA bundle. Such webhooks
+//! get no credentials, and aggregated API servers get only this server's certificate. Redirects are not followed.
+//! Responses are limited in size and time, and a hanging server delays only the requests that need it.
 
 mod client;
 pub(crate) mod kubeconfig;
@@ -28,11 +28,11 @@ pub(crate) use server::{Answer, Question};
 pub(crate) use target::Target;
 pub(crate) use trust::Anybody;
 
-/// Bytes in both directions.
+/// A bidirectional byte stream.
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
 
-/// The way into the cluster: servers cannot dial pods.
+/// Connects to in-cluster Services, because servers cannot dial pods directly.
 pub(crate) trait Services: Send + Sync {
     /// Connects to a ready endpoint behind a port of a Service. The error says why there is none.
     fn connect<'a>(

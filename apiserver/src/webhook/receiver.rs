@@ -1,6 +1,6 @@
-//! A server that the administrator names by a URL, and that is told things: alerts.
+//! A webhook receiver for alert notifications, configured by URL.
 //!
-//! Always holds: no error shows the URL's path or query, which are often the password.
+//! Errors never include the URL's path or query, which often hold a secret.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// `bundle` (PEM) vouches for an `https` URL; the machine's own authorities do if it is empty.
+    /// An `https` URL is verified against `bundle` (PEM), or against the system's CAs if that is empty.
     ///
     /// # Errors
-    /// Why `url` cannot be used.
+    /// If `url` is invalid.
     pub fn new(url: &str, bundle: Vec<u8>) -> Result<Self, String> {
         let target = Target::of_administrator(url, bundle, Credentials::default())?;
         let path = url.parse::<http::Uri>().ok().and_then(|url| url.into_parts().path_and_query);
@@ -30,9 +30,9 @@ impl Receiver {
     /// Posts a JSON document.
     ///
     /// # Errors
-    /// Why it may not have been taken, after `timeout` at the latest.
+    /// If the receiver did not confirm it within `timeout`.
     pub async fn tell(&self, document: Bytes, timeout: Duration) -> Result<(), String> {
         let answer = self.client.ask(&self.target, &Question::post(&self.path, document), timeout).await?;
-        if answer.code.is_success() { Ok(()) } else { Err(format!("it answered {}", answer.code)) }
+        if answer.code.is_success() { Ok(()) } else { Err(format!("it responded with {}", answer.code)) }
     }
 }

@@ -1,4 +1,4 @@
-//! What an answer means that is not the document it should be, in the words of upstream's client. Pure.
+//! Parses webhook responses, with the error messages of upstream's client.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -8,10 +8,10 @@ use serde_json::Value;
 use super::limits;
 use pintle_api::tree::text;
 
-/// Reads the document of an answer.
+/// Parses the JSON body of a response.
 ///
 /// # Errors
-/// Why it is none: the server's own words, where it has some.
+/// For an error status or an invalid body, with the server's own message if it sent one.
 pub(super) fn read(code: StatusCode, headers: &HeaderMap, body: &Bytes) -> Result<Value, String> {
     let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("application/json");
     let document = serde_json::from_slice::<Value>(body);
@@ -34,7 +34,7 @@ fn is_status(document: &Value) -> bool {
     document["kind"] == "Status" && document["apiVersion"] == "v1"
 }
 
-/// The beginning of an answer that is text.
+/// Returns the beginning of a text response.
 fn shown(media_type: &str, body: &[u8]) -> String {
     if !media_type.starts_with("text/") {
         return "unknown".into();

@@ -1,4 +1,4 @@
-//! One server as this one sees it: its connections, and the turns of those who want to ask it.
+//! One webhook server: its connection pool and concurrency limit.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use tokio_rustls::TlsConnector;
 use super::target::Target;
 use super::{Connection, Services, limits, trust};
 
-/// By which name upstream's servers call webhooks.
+/// The user agent with which upstream calls webhooks.
 const AGENT: HeaderValue = HeaderValue::from_static("kube-apiserver-admission");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -32,59 +32,59 @@ pub(super) struct Server {
     name: ServerName<'static>,
     tls: TlsConnector,
     turns: Semaphore,
-    /// When it last answered anybody, or was free.
+    /// When the server last responded or had no calls in flight.
     answered: Mutex<Instant>,
     idle: Mutex<Vec<Link>>,
 }
 
-/// A connection on which nothing is asked.
+/// An idle pooled connection.
 struct Link {
     sender: SendRequest<Full<Bytes>>,
-    /// Set by each use, taken away by the connection's own clock.
+    /// Set on each use, and cleared by the connection's idle timer.
     used: Arc<AtomicBool>,
 }
 
-/// What a server is asked, more than once if its connection ends before it answers.
+/// A buffered request, which is resent if its connection closes before the response.
 #[derive(Clone, Debug)]
 pub(crate) struct Question {
     pub method: Method,
-    /// With its query.
+    /// Path and query.
     pub path: String,
     pub headers: HeaderMap,
     pub document: Bytes,
 }
 
 impl Question {
-    /// A document for a webhook.
+    /// Builds a POST of a JSON document.
     pub fn post(path: &str, document: Bytes) -> Self {
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, JSON), (ACCEPT, JSON), (USER_AGENT, AGENT)]);
         Self { method: Method::POST, path: path.to_owned(), headers, document }
     }
 
-    /// What is at `path`?
+    /// Builds a GET.
     pub fn get(path: &str) -> Self {
         let headers = HeaderMap::from_iter([(ACCEPT, JSON), (USER_AGENT, AGENT)]);
         Self { method: Method::GET, path: path.to_owned(), headers, document: Bytes::new() }
     }
 }
 
-/// An answer, whatever it says.
+/// A buffered response, with any status.
 pub(crate) struct Answer {
     pub code: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-/// Why there is no answer.
+/// The reason why there is no response.
 enum Broken {
-    /// The connection ended before any of the answer came.
+    /// The connection closed before any part of the response arrived.
     Unanswered(String),
     Other(String),
 }
 
 impl Server {
     /// # Errors
-    /// If nobody can be certified under the target's host.
+    /// If the target's host is not a valid TLS server name.
     pub fn new(target: Target, own: Option<&Current<rustls::ClientConfig>>) -> Result<Self, String> {
         let name = ServerName::try_from(target.host.clone()).map_err(|_| format!("{:?} names no host", target.host))?;
         let tls = TlsConnector::from(trust::client_config(&target, own)?);
@@ -93,10 +93,10 @@ impl Server {
         Ok(Self { target, name, tls, turns, answered, idle })
     }
 
-    /// Asks, over a connection that is kept. Can be dropped at any time.
+    /// Sends a request over a pooled connection, or over a new one if that has closed. Cancel-safe.
     ///
     /// # Errors
-    /// Why there is no answer. A call whose connection was an old one that ended is made again on a new one.
+    /// If there is no response.
     pub async fn ask(&self, services: &dyn Services, question: &Question) -> Result<Answer, String> {
         let _turn = self.turn().await?;
         loop {
@@ -112,7 +112,7 @@ impl Server {
         answer.map_err(|(Broken::Unanswered(why) | Broken::Other(why))| why)
     }
 
-    /// Waits for a turn, but not behind calls that nobody answers.
+    /// Waits for a permit, but fails if the server has stopped responding.
     async fn turn(&self) -> Result<SemaphorePermit<'_>, String> {
         if self.turns.available_permits() == limits::CALLS {
             *self.answered.lock() = clock::now();
@@ -122,7 +122,7 @@ impl Server {
             match clock::timeout_at(silent_at, self.turns.acquire()).await {
                 Ok(turn) => return turn.map_err(|error| error.to_string()),
                 Err(_) if *self.answered.lock() + limits::SILENCE > clock::now() => (),
-                Err(_) => return Err(format!("the server does not answer the {} calls it has got", limits::CALLS)),
+                Err(_) => return Err(format!("the server has not responded to the {} calls in flight", limits::CALLS)),
             }
         }
     }
@@ -144,8 +144,8 @@ impl Server {
         }
         let response = link.sender.send_request(request).await.map_err(unanswered)?;
         *self.answered.lock() = clock::now();
-        let too_long = || format!("the answer is longer than {} bytes", limits::ANSWER_BYTES);
-        // Most servers say how long their answer is: what cannot be taken is not waited for.
+        let too_long = || format!("the response is longer than {} bytes", limits::ANSWER_BYTES);
+        // Most servers send a content length, so an oversized response can be rejected at once.
         if usize::try_from(response.body().size_hint().lower()).is_ok_and(|length| length > limits::ANSWER_BYTES) {
             return Err(Broken::Other(too_long()));
         }
@@ -163,10 +163,10 @@ impl Server {
         Ok(Answer { code: parts.status, headers: parts.headers, body: body.to_bytes() })
     }
 
-    /// A new connection, for whoever asks for it alone.
+    /// Opens a new connection outside the pool.
     ///
     /// # Errors
-    /// Why the server cannot be reached, or is not who it should be.
+    /// If the server is unreachable or fails verification.
     pub async fn dial(&self, services: &dyn Services) -> Result<Box<dyn Connection>, String> {
         let Target { host, port, service, .. } = &self.target;
         let stream: Box<dyn Connection> = match service {
@@ -215,7 +215,7 @@ async fn keep(connection: impl Future<Output = hyper::Result<()>>, used: Arc<Ato
     }
 }
 
-/// In the words of Go's clients, as far as people search for them.
+/// Formats a dial error as Go does, where users search for that text.
 fn dial_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),

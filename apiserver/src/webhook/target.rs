@@ -1,4 +1,4 @@
-//! Whom a `clientConfig` names. Pure.
+//! Parses a `clientConfig` into the target of a call.
 
 use std::time::Duration;
 
@@ -13,32 +13,32 @@ use pintle_api::tree::text;
 const PORT: u16 = 443;
 const PLAIN_PORT: u16 = 80;
 
-/// A server, and where on it the webhook is. Equal ones share connections.
+/// A server and the webhook's path on it. Equal targets share connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Target {
-    /// Name by which the server is certified, and dialled unless it is a Service's.
+    /// The TLS server name. It is also the address to dial, unless the target is a Service.
     pub host: String,
     pub port: u16,
     /// `host[:port]` as the configuration has it.
     pub authority: String,
     path: String,
-    /// Namespace and name.
+    /// Namespace and name of the Service.
     pub service: Option<(String, String)>,
-    /// PEM. Empty: the machine's own authorities.
+    /// The CA bundle in PEM. If empty, the system's CAs are used.
     pub bundle: Vec<u8>,
-    /// Whoever answers is believed.
+    /// True for `insecureSkipTLSVerify`.
     pub is_unverified: bool,
-    /// It wants to know by certificate that this server speaks to it.
+    /// True for an aggregated API server, which gets this server's client certificate.
     pub is_api_server: bool,
-    /// Spoken to without TLS. Never what an object names.
+    /// True for plain HTTP. Never set for a target from an API object.
     pub plain: bool,
-    /// Nothing, to what an object names.
+    /// Client credentials. Always empty for a target from an API object.
     pub shown: Credentials,
 }
 
 impl Target {
     /// # Errors
-    /// Why the configuration names nothing that may be called.
+    /// If the configuration is invalid.
     pub fn read(config: &Value) -> Result<Self, String> {
         let bundle = bundle(config)?;
         if config["service"].is_object() {
@@ -92,7 +92,7 @@ impl Target {
         Self::at(&parsed, bundle)
     }
 
-    /// The server of a document, and the document's place on it.
+    /// Splits a URL into its server and its path with query.
     pub(super) fn of_document(url: &str, bundle: &[u8]) -> Result<(Self, String), String> {
         let target = Self::of_url(url, bundle.to_vec())?;
         let parsed: http::Uri = url.parse().map_err(|error| format!("Unparsable URL: {error}"))?;

@@ -166,7 +166,7 @@ async fn answers_are_bounded_and_redirects_are_not_followed() {
     let webhook = Webhook::start(by_path).await;
     let client = Client::new(Arc::new(Endpoint(None)), None);
     for (path, timeout, want) in [
-        ("/long", LONG, "20s\": the answer is longer than 6291456 bytes"),
+        ("/long", LONG, "20s\": the response is longer than 6291456 bytes"),
         ("/moved", LONG, "the server responded with the status code 307 but did not return more information"),
         ("/never", Duration::from_millis(50), "/never?timeout=1s\": context deadline exceeded"),
     ] {
@@ -224,6 +224,6 @@ async fn a_server_that_hangs_takes_no_more_than_its_calls_with_it() {
     assert!(call(&client, &other.at("/x"), LONG).await.starts_with("{\"path\""));
     tokio::time::pause();
     let got = call(&client, &webhook.at("/never"), LONG).await;
-    assert!(got.ends_with("the server does not answer the 100 calls it has got"), "{got}");
+    assert!(got.ends_with("the server has not responded to the 100 calls in flight"), "{got}");
     hanging.iter().for_each(tokio::task::JoinHandle::abort);
 }

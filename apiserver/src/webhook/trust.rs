@@ -1,8 +1,8 @@
-//! Whose certificates a webhook may show: those of the authorities in its bundle, or of the machine's where it has none. And
-//! what is shown to those who want to know who calls.
+//! TLS for webhook calls: verifies the server against its CA bundle, or against the system's CAs without one, and
+//! selects the client certificate.
 //!
-//! As in Go's verification, a certificate that is itself in the bundle is trusted, also if it calls itself an authority:
-//! `openssl req -x509` makes such ones, and people serve with them. Name and time are checked all the same.
+//! As in Go, a leaf certificate that is itself in the bundle is trusted, even if it is marked as a CA.
+//! `openssl req -x509` makes such certificates, and people serve with them. Name and validity period are still checked.
 
 use std::sync::{Arc, LazyLock};
 
@@ -20,15 +20,15 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::target::Target;
 
-/// Where distributions keep the authorities that a machine trusts. The variable is the one that Go and OpenSSL read.
+/// Locations of the system's CA bundle. The variable is the one that Go and OpenSSL read.
 const SYSTEM_VARIABLE: &str = "SSL_CERT_FILE";
 const SYSTEM_AUTHORITIES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// The client's side of TLS for `target`. `own` is how this server presents itself to others.
+/// Builds the TLS client configuration for `target`. `own` holds this server's client certificate.
 ///
 /// # Errors
-/// If the certificate that the target is shown cannot be used.
+/// If the client certificate for the target is unusable.
 pub(super) fn client_config(
     target: &Target,
     own: Option<&Current<rustls::ClientConfig>>,
@@ -59,7 +59,7 @@ pub(super) fn client_config(
     Ok(Arc::new(config))
 }
 
-/// Shows this server's certificate as it is when a connection is made.
+/// Presents this server's current certificate on each new connection.
 #[derive(Debug)]
 struct Own(Current<rustls::ClientConfig>);
 
@@ -87,7 +87,7 @@ fn system_authorities() -> Vec<CertificateDer<'static>> {
 #[derive(Debug)]
 struct Bundle {
     named: Vec<CertificateDer<'static>>,
-    /// `None` if there is no authority to judge by: nobody is trusted.
+    /// `None` if the bundle has no usable CA. No chain is trusted then.
     judge: Option<Arc<WebPkiServerVerifier>>,
     provider: Arc<CryptoProvider>,
 }
@@ -96,7 +96,7 @@ impl Bundle {
     fn of(named: Vec<CertificateDer<'static>>) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
-        // A machine's list may hold some that cannot be used.
+        // The system's bundle may contain unusable certificates.
         roots.add_parsable_certificates(named.iter().cloned());
         let judge = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().ok();
         Self { named, judge, provider }
@@ -143,7 +143,7 @@ impl ServerCertVerifier for Bundle {
     }
 }
 
-/// Takes every certificate, but only from who holds its key.
+/// Accepts any certificate, provided that the server holds its key.
 #[derive(Debug)]
 pub(crate) struct Anybody(pub Arc<CryptoProvider>);
 
@@ -182,7 +182,7 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-/// Whether the certificate may be shown by a server, now.
+/// Checks the certificate's validity period and extended key usage.
 fn check_use(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), CertificateError> {
     let (_, parsed) = X509Certificate::from_der(leaf).map_err(|_| CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
@@ -206,7 +206,7 @@ pub(super) fn explain(error: &rustls::Error, host: &str) -> String {
         NotValidYetContext, UnknownIssuer,
     };
     let why = match error {
-        // A bad signature is that of another authority of the same name.
+        // A bad signature means another CA with the same name.
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             "certificate signed by unknown authority".to_owned()
         }

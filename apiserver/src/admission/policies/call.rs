@@ -1,4 +1,4 @@
-//! Which policies a request meets, and with which parameters.
+//! Matches a request to policies, bindings and parameters.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use crate::contract::Review;
 pub(super) struct Call<'p> {
     pub policy: &'p Policy,
     pub binding: &'p Binding,
-    /// In the version in which the policy wants to see the request.
+    /// The kind in the version that the policy matched.
     pub kind: Arc<Kind>,
     pub parameter: Option<Arc<Value>>,
 }
 
-/// Why a policy has no proper answer.
+/// A configuration or evaluation error of a policy.
 pub(super) struct Problem<'p> {
     pub policy: &'p Policy,
     pub binding: Option<&'p Binding>,
@@ -27,7 +27,7 @@ pub(super) struct Problem<'p> {
 }
 
 impl Call<'_> {
-    /// What tells it from all others.
+    /// Returns a key that identifies this policy, binding and parameter.
     pub fn key(&self) -> String {
         let of = |pointer: &str| self.parameter.as_deref().and_then(|one| one.pointer(pointer)?.as_str());
         let (namespace, name) = (of("/metadata/namespace"), of("/metadata/name"));
@@ -36,8 +36,8 @@ impl Call<'_> {
     }
 }
 
-/// The calls that a policy in use asks for, in order. Problems are those of the policy whose failure policy does not ignore
-/// them.
+/// Returns the evaluations that a policy needs for the request, in order, and its configuration errors. The caller
+/// applies the `failurePolicy` to those.
 pub(super) async fn calls<'p>(
     chain: &Chain,
     review: &Review<'_>,

@@ -1,5 +1,5 @@
-//! What may be written about policies beyond their form: expressions compile, and nobody gets to see parameters by a policy that
-//! they may not read themselves.
+//! Admission checks for policies and bindings themselves: their expressions must compile, and they must not expose
+//! parameters that their author cannot read.
 
 use std::fmt::Write;
 
@@ -18,8 +18,8 @@ use crate::contract::Review;
 use crate::limits;
 use crate::terms::UserInfo;
 
-/// Refuses a policy with expressions that do not compile, or with parameters that its writer may not read. What is written
-/// without a change of its specification passes, whatever that holds.
+/// Rejects a policy whose expressions do not compile, or whose parameters its author may not read. An update that
+/// leaves the spec unchanged always passes.
 pub(in crate::admission) fn check_policy(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
     let (new, old) = (&review.object, review.old.as_deref());
     if !review.subresource.is_empty() || old.is_some_and(|old| old["spec"] == new["spec"]) {
@@ -53,7 +53,7 @@ pub(in crate::admission) fn check_policy(chain: &Chain, review: &Review<'_>) -> 
     refuse(review, &[FieldError::forbidden(&spec.child("paramKind"), why)])
 }
 
-/// Refuses a binding to parameters that its writer may not read.
+/// Rejects a binding whose parameters its author may not read.
 pub(in crate::admission) fn check_binding(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
     let (new, old) = (&review.object, review.old.as_deref());
     let reference = &new["spec"]["paramRef"];
@@ -115,7 +115,7 @@ fn broken(policy: &Policy) -> impl Iterator<Item = FieldError> {
     conditions.chain(variables).chain(validations).chain(annotations).chain(mutations)
 }
 
-/// The resource of a parameter's kind; what is not known of it may be anything.
+/// The resource of a `paramKind`. Unknown parts are wildcards.
 struct Resource {
     group: String,
     version: String,
@@ -145,7 +145,7 @@ impl Resource {
     }
 }
 
-/// As upstream prints a user.
+/// Formats a user as upstream does.
 fn shown(user: &UserInfo) -> String {
     let mut extra = String::new();
     for (key, values) in &user.extra {

@@ -1,5 +1,5 @@
-//! Keeps the status of validating policies: which specification was looked at, and whether its types fit. Run by the leader,
-//! fenced by its term.
+//! The status controller of ValidatingAdmissionPolicies: writes `observedGeneration` and the type-checking warnings.
+//! The leader runs it, fenced by its term.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,22 +20,22 @@ use crate::cache::{Interest, Next, layout};
 use crate::context::Ctx;
 use crate::registry::{ListOptions, Patch, PatchKind, Target, WriteOptions};
 
-/// Under which upstream's controller owns the status.
+/// The field manager of upstream's controller.
 const MANAGER: &str = "validatingadmissionpolicy-status";
 
-/// Works until dropped.
+/// Runs until dropped.
 pub(crate) async fn keep(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         match follow(ctx, term).await {
             Ok(()) => backoff.reset(),
-            Err(error) => tracing::warn!(error = %Chain(&error), "status of admission policies not kept, will retry"),
+            Err(error) => tracing::warn!(error = %Chain(&error), "admission policy status controller failed, will retry"),
         }
         clock::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Follows the policies until the cache begins anew.
+/// Watches the policies until the cache is refilled.
 async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
     let Some((kind, slot)) = VALIDATING.kind().and_then(|kind| Some((kind, layout::slot(kind)?))) else {
         return Ok(());
@@ -49,10 +49,10 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
         while let Some(name) = due.pop_first() {
             match settle(ctx, kind, &name, &options).await {
                 Ok(()) => (),
-                // It may succeed later; the others do not wait for that.
+                // Retry later, without holding up the other policies.
                 Err(status) if status.code >= 500 || status.reason == Reason::Conflict => failed = Some(status),
                 Err(status) => {
-                    tracing::warn!(policy = %name, error = %status, "status of an admission policy is refused")
+                    tracing::warn!(policy = %name, error = %status, "status update of an admission policy was rejected")
                 }
             }
         }

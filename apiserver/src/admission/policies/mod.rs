@@ -1,10 +1,12 @@
-//! Admission policies: expressions that objects of the cluster carry change and refuse requests.
+//! ValidatingAdmissionPolicy and MutatingAdmissionPolicy: in-process admission with CEL.
 //!
-//! A [`policy`] holds them compiled; a binding puts it to use, for some requests and with [`parameters`]. [`call`] says which
-//! policies a request meets, [`mutating`] and [`validating`] what comes of it, [`check`] what may be written. The leader
-//! writes into the status of policies what [`types`] finds ([`keeper`]). Always holds: policies and bindings are
-//! subject to no policy, or a bad one could not be removed; what did not change is not compiled again; without policies a
-//! request costs a few comparisons.
+//! A [`policy`] holds the compiled expressions, and a binding applies it to some requests with [`parameters`]. [`call`]
+//! matches requests to policies, [`mutating`] and [`validating`] evaluate them, and [`check`] validates policies and
+//! bindings when they are written. The leader's [`controller`] writes the results of type checking ([`types`]) to the
+//! policy status.
+//!
+//! Invariants: policies and bindings are exempt from policies, or a bad one could not be removed. An unchanged policy
+//! is not recompiled. Without policies, a request costs a few comparisons.
 
 mod call;
 mod check;
@@ -64,8 +66,8 @@ impl Policies {
     }
 }
 
-/// Policies and bindings; and reviews of identities and permissions, which are how the cluster works at all. Configurations of
-/// webhooks are not: who may write which of them is what policies are good for.
+/// Returns true for policies and bindings, and for authentication and authorization reviews, which the cluster needs in
+/// order to work at all. Webhook configurations are not exempt, because restricting them is a good use of policies.
 fn is_exempt(review: &Review<'_>) -> bool {
     let policies = [MUTATING, MUTATING_BINDINGS, VALIDATING, VALIDATING_BINDINGS];
     let (group, resource) = (review.kind.group(), review.kind.resource());
@@ -73,10 +75,10 @@ fn is_exempt(review: &Review<'_>) -> bool {
         || matches!(group, "authentication.k8s.io" | "authorization.k8s.io")
 }
 
-/// The namespace that the object is in, for `namespaceObject`; a Namespace is in none.
+/// Returns the object's namespace for `namespaceObject`; `None` for a Namespace or another cluster-scoped object.
 ///
 /// # Errors
-/// 404 if it is gone.
+/// 404 if the namespace is gone.
 async fn namespace_of(chain: &Chain, review: &Review<'_>) -> Result<Option<Arc<Value>>, Status> {
     if review.namespace.is_empty() || review.kind.is("", "Namespace") {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Policies that mutate: their expressions give configurations to apply, or JSON patches.
+//! Evaluates MutatingAdmissionPolicies, whose expressions return apply configurations or JSON patches.
 
 use std::sync::Arc;
 
@@ -24,11 +24,11 @@ use crate::contract::Review;
 use crate::registry::worked_out;
 use crate::terms::Operation;
 
-/// Why a mutation is not made.
+/// The reason why a mutation was not applied.
 enum Unmade {
-    /// The policy's failure policy decides.
+    /// An error that the policy's `failurePolicy` applies to.
     Failed(String),
-    /// The request is refused, whatever that says.
+    /// An error that rejects the request regardless of `failurePolicy`.
     Refused(Box<Status>),
 }
 
@@ -43,7 +43,7 @@ pub(in crate::admission) async fn mutate(chain: &Chain, review: &mut Review<'_>)
     if policies.is_empty() || is_exempt(review) || review.operation == Operation::Delete {
         return Ok(());
     }
-    // Who is called is decided by the object as it comes in.
+    // Policies are matched against the object before any of them mutates it.
     let (mut wanted, mut problems) = (Vec::new(), Vec::new());
     for active in policies.iter() {
         for call in calls(chain, review, active).await {
@@ -97,7 +97,7 @@ pub(in crate::admission) async fn mutate(chain: &Chain, review: &mut Review<'_>)
     refusal(review, &problems)
 }
 
-/// Whether the conditions of the policy hold, or what is wrong with them.
+/// Evaluates the policy's match conditions.
 async fn applies(chain: &Chain, review: &Review<'_>, call: &Call<'_>) -> Result<Result<bool, String>, Status> {
     let policy = call.policy;
     if policy.conditions.is_empty() {
@@ -111,7 +111,7 @@ async fn applies(chain: &Chain, review: &Review<'_>, call: &Call<'_>) -> Result<
     })
 }
 
-/// Makes one mutation. True if the object differs now.
+/// Applies one mutation. Returns true if it changed the object.
 async fn make(
     chain: &Chain,
     review: &mut Review<'_>,
@@ -140,7 +140,7 @@ async fn make(
     Ok(replace(chain, review, &call.kind, changed).await?)
 }
 
-/// What the expression gives, as JSON.
+/// Evaluates the mutation's expression to JSON.
 fn patch_of(
     call: &Call<'_>,
     mutation: &Mutation,
@@ -162,7 +162,7 @@ fn patch_of(
     }
 }
 
-/// Lays a configuration over the object. Fields get no owners by that.
+/// Merges an apply configuration into the object, without recording field ownership.
 fn overlaid(kind: &Arc<Kind>, object: Value, mut config: Value) -> Result<Value, Unmade> {
     for key in ["apiVersion", "kind"] {
         tree::set(&mut config, key, object[key].clone());
@@ -175,14 +175,14 @@ fn overlaid(kind: &Arc<Kind>, object: Value, mut config: Value) -> Result<Value,
 fn patched(kind: &Arc<Kind>, object: Value, patch: &Value) -> Result<Value, Unmade> {
     let patched = match patch::json(object.clone(), patch) {
         Ok(patched) => patched,
-        // What the patch was made for is not there.
+        // A failed `test` operation makes the patch a no-op.
         Err(PatchError::TestFailed(_)) => return Ok(object),
         Err(error) => return Err(Unmade::Failed(format!("JSON Patch: {error}"))),
     };
     Ok(codec::conform(kind, patched, FieldValidation::Strict).map_err(Status::internal)?.object)
 }
 
-/// Refuses the request if a policy that must not fail has a problem.
+/// Rejects the request if a policy with `failurePolicy: Fail` had an error.
 fn refusal(review: &Review<'_>, problems: &[(Problem<'_>, Reason)]) -> Result<(), Status> {
     let told = |problem: &Problem<'_>| {
         let Problem { policy, binding, text } = problem;

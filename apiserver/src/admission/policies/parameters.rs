@@ -1,4 +1,4 @@
-//! The objects that a binding gives to its policy.
+//! Resolves a binding's `paramRef` to parameter objects.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ use serde_json::Value;
 use crate::authz::live::text;
 use crate::registry::ListOptions;
 
-/// Where parameters are read.
+/// The source of parameter objects.
 pub(crate) trait Parameters: Send + Sync {
-    /// A kind that is served now, custom ones too.
+    /// Looks up a served kind, including custom resources.
     fn kind(&self, api_version: &str, kind: &str) -> Option<Arc<Kind>>;
 
     /// Objects of `kind` in its version.
@@ -26,10 +26,10 @@ pub(crate) trait Parameters: Send + Sync {
 /// `paramRef` of a binding.
 pub(super) struct Reference {
     name: String,
-    /// Empty: that of the request.
+    /// If empty, the request's namespace.
     namespace: String,
     labels: Result<Labels, String>,
-    /// Without a parameter nothing may pass.
+    /// True for `parameterNotFoundAction: Deny`.
     needed: bool,
 }
 
@@ -43,10 +43,10 @@ impl Reference {
         }
     }
 
-    /// The parameters of `kind` for a request in `namespace`. There may be none.
+    /// Returns the parameters of `kind` for a request in `namespace`. There may be none.
     ///
     /// # Errors
-    /// Why there is no telling, or why there must be one; upstream's words.
+    /// Upstream's message, if the lookup fails or a required parameter is missing.
     pub async fn find(
         &self,
         parameters: &dyn Parameters,
@@ -73,7 +73,7 @@ impl Reference {
         let at_hand = ListOptions { resource_version: "0".into(), ..options.clone() };
         let mut found = parameters.select(Arc::clone(kind), at_hand).await.map_err(|status| status.message)?;
         if found.is_empty() && self.needed {
-            // One that was made a moment ago may not have arrived here: only the store can say that there is none.
+            // The cache may lack a parameter that was just created, so confirm its absence with a consistent read.
             found = parameters.select(Arc::clone(kind), options).await.map_err(|status| status.message)?;
         }
         match found.is_empty() && self.needed {

@@ -13,55 +13,55 @@ use crate::admission::expressions::{BOOL, Expression};
 use crate::admission::matching::Selection;
 use crate::authz::live::{Live, Res, name_of, text};
 
-/// A policy in use.
+/// A policy with its bindings.
 pub(super) struct Active {
     pub policy: Arc<Policy>,
     pub bindings: Vec<Binding>,
 }
 
-/// A policy of either kind: one that validates has no mutations, one that mutates nothing but these.
+/// A compiled validating or mutating policy. Each leaves the other's fields empty.
 pub(super) struct Policy {
     pub name: String,
-    /// What it was made of.
+    /// The spec that it was compiled from.
     spec: Value,
     pub selection: Selection,
     pub ignores_failures: bool,
     /// `apiVersion` and `kind`.
     pub parameters: Option<(String, String)>,
-    /// Named as expressions name them, in order: each sees those before it.
+    /// The variables under their CEL names, in order. Each can refer to those before it.
     pub variables: Vec<(String, Expression)>,
     pub conditions: Vec<Expression>,
     pub validations: Vec<Validation>,
-    /// Keys with what gives their values.
+    /// Audit annotation keys with their value expressions.
     pub annotations: Vec<(String, Expression)>,
     pub mutations: Vec<Mutation>,
-    /// Wants to see what others change after it.
+    /// True for `reinvocationPolicy: IfNeeded`.
     pub reinvoked: bool,
 }
 
 pub(super) struct Validation {
     pub expression: Expression,
-    /// The one for the message, if there is one.
+    /// The optional `messageExpression`.
     pub message_expression: Option<Expression>,
     pub message: String,
     pub reason: Reason,
 }
 
 pub(super) struct Mutation {
-    /// The expression gives a configuration to apply, else a JSON patch.
+    /// True if the expression returns an apply configuration, false for a JSON patch.
     pub applied: bool,
     pub expression: Expression,
 }
 
 pub(super) struct Binding {
     pub name: String,
-    /// `None`: all that the policy selects.
+    /// `None` matches everything that the policy matches.
     pub selection: Option<Selection>,
     pub reference: Option<Reference>,
     pub actions: Vec<String>,
 }
 
-/// All policies of a kind that have bindings, by name. Those in `last` that are still the same are not made again.
+/// Returns all policies of a kind that have bindings, sorted by name. Unchanged ones are reused from `last`.
 pub(super) fn active(live: &dyn Live, policies: Res, bindings: Res, last: &[Active]) -> Vec<Active> {
     let mut bindings = live.list(bindings, None);
     bindings.sort_by(|left, right| name_of(left).cmp(name_of(right)));
@@ -152,7 +152,7 @@ impl Policy {
         }
     }
 
-    /// Adds to what expressions see: the namespace, the parameter, and the variables of the policy.
+    /// Adds the namespace, the parameter and the policy's variables to the CEL variables.
     pub fn complete<'a>(
         &'a self,
         mut given: Variables<'a>,
@@ -179,7 +179,7 @@ impl Policy {
     }
 }
 
-/// The type that later expressions know a variable by: upstream forgets those of objects and of its own libraries.
+/// Returns the type that later expressions see for a variable. As upstream, object and library types become `dyn`.
 pub(super) fn declared(of: &Type) -> Schema {
     match of {
         Type::Bool

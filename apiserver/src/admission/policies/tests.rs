@@ -1,4 +1,4 @@
-//! Requests and the policies that they meet, through the whole chain.
+//! Tests of admission policies through the whole chain.
 
 use futures::future::BoxFuture;
 use pintle_api::kinds::{Kind, by_gvk};
@@ -83,7 +83,7 @@ fn changing(policies: &[Value]) -> Chain {
     chain(objects([MUTATING, MUTATING_BINDINGS], &bound))
 }
 
-/// What becomes of a new ConfigMap.
+/// Returns the outcome of creating a ConfigMap.
 async fn create(chain: &Chain) -> String {
     let user = UserInfo { name: "ann".into(), ..UserInfo::default() };
     outcome(chain, write(kind("", "configmaps"), &user, config_map())).await
@@ -249,7 +249,7 @@ async fn expressions_that_cost_too_much_deny() {
     let costly = format!("{many:?}.all(x, {many:?}.all(y, x + y >= 0))");
     let got = create(&denying(validating(&costly, json!({})), json!({}))).await;
     assert!(got.ends_with("resulted in error: operation cancelled: actual cost limit exceeded"), "{}", got.len());
-    // Conditions have less to spend, of which each of these takes as much as one may.
+    // Match conditions have a smaller budget, and each of these costs the most that one expression may.
     let conditions: Vec<Value> = (0..3).map(|at| json!({"name": format!("c{at}"), "expression": costly})).collect();
     let got = create(&denying(validating("true", json!({ "matchConditions": conditions })), json!({}))).await;
     assert_eq!(got, denied(crate::admission::expressions::OUT_OF_BUDGET));

@@ -1,5 +1,5 @@
-//! Whether the expressions of a policy fit the kinds that it is about. Requests are not held to that: a policy that does not
-//! fit is still a policy, so the finding is a warning in its status.
+//! Type-checks a policy's expressions against the kinds that it matches. The result does not affect requests; it is
+//! only reported as warnings in the policy's status.
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use super::policy::declared;
 use crate::authz::live::text;
 use crate::limits;
 
-/// A kind, for a custom one with its definition.
+/// A kind, with its CRD if it is a custom resource.
 pub(super) type Known = (Arc<Kind>, Option<Arc<Value>>);
 
-/// The kinds that a policy names, without those that it may mean by a wildcard; by group, version and kind.
+/// Returns the kinds that a policy names explicitly, ignoring wildcards, sorted by group, version and kind.
 pub(super) fn kinds_of(policy: &Value, kinds: &Kinds) -> Vec<Arc<Kind>> {
     let mut found: Vec<Arc<Kind>> = Vec::new();
     for rule in tree::list(policy, "/spec/matchConstraints/resourceRules") {
@@ -48,7 +48,7 @@ pub(super) fn kind_of_parameters(policy: &Value, kinds: &Kinds) -> Option<Arc<Ki
     kinds.by_gvk(group, version, text(kind, "/kind")).cloned()
 }
 
-/// What expressions know of an object of the kind.
+/// Returns the CEL schema of a kind.
 fn schema((kind, definition): &Known) -> Option<Schema> {
     let schema = match definition {
         None => openapi::schema_of(kind)?,
@@ -60,7 +60,7 @@ fn schema((kind, definition): &Known) -> Option<Schema> {
     Schema::from_openapi(&schema, kind.kind(), true)
 }
 
-/// `expressionWarnings` for a policy about `kinds`. Takes time: call from where blocking is allowed.
+/// Returns the `expressionWarnings` of a policy for `kinds`. This is slow, so call it on a blocking thread.
 pub(super) fn warnings(policy: &Value, kinds: &[Known], parameters: Option<&Known>) -> Vec<Value> {
     let with_parameters = policy["spec"]["paramKind"].is_object();
     let parameters = parameters.and_then(schema);

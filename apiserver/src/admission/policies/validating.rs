@@ -1,4 +1,4 @@
-//! Policies that validate: they deny a request, warn about it, or note it for the audit log.
+//! Evaluates ValidatingAdmissionPolicies, with the actions Deny, Warn and Audit.
 
 use pintle_api::status::{Cause, Details, Reason, Status};
 use pintle_cel::limits::OBJECT_COST_MAX;
@@ -21,28 +21,28 @@ const ANNOTATION_BYTES: usize = 10 * 1024;
 const ANNOTATIONS: usize = 100;
 const FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
 
-/// A validation that does not hold.
+/// A failed validation.
 struct Denial {
-    /// Its place in the policy.
+    /// Its index in the policy.
     index: usize,
     message: String,
     reason: Reason,
 }
 
-/// What one call says.
+/// The result of one evaluation.
 #[derive(Default)]
 struct Said {
     denials: Vec<Denial>,
     /// Keys and values for the audit log.
     annotations: Vec<(String, String)>,
-    /// Annotations that have no value. They deny whatever the binding's actions are.
+    /// Errors of audit annotation expressions. They deny the request regardless of the binding's actions.
     broken: Vec<String>,
 }
 
-/// What all policies say.
+/// The combined result of all policies.
 #[derive(Default)]
 struct Verdict {
-    /// The first denial, which the client is told of.
+    /// The first denial, which is returned to the client.
     denied: Option<(Reason, String)>,
     warnings: Vec<String>,
 }
@@ -84,7 +84,7 @@ pub(in crate::admission) async fn judge(chain: &Chain, review: &Review<'_>) -> R
     verdict.done(review)
 }
 
-/// Evaluates a policy. What goes wrong is a denial, unless the policy ignores it.
+/// Evaluates a policy. An error is a denial, unless the `failurePolicy` is `Ignore`.
 fn evaluate(call: &Call<'_>, scene: &Scene<'_>, namespace: Option<&Value>) -> Said {
     let (policy, parameter) = (call.policy, call.parameter.as_deref());
     let failed = |message: String| {
@@ -116,13 +116,13 @@ fn evaluate(call: &Call<'_>, scene: &Scene<'_>, namespace: Option<&Value>) -> Sa
     said
 }
 
-/// The validations that do not hold; `None` if they cost too much.
+/// Returns the failed validations; `None` if the cost budget ran out.
 fn denials<'a>(policy: &'a Policy, variables: &Variables<'a>) -> Option<Vec<Denial>> {
     let (mut budget, mut denials) = (Budget::new(OBJECT_COST_MAX), Vec::new());
     for (index, validation) in policy.validations.iter().enumerate() {
         match validation.expression.evaluate(variables, &mut budget) {
             Ok(CelValue::Bool(true)) => (),
-            // Its message comes from what the validations leave of the budget.
+            // The message is evaluated later, with the budget that the validations leave.
             Ok(_) => denials.push(Denial { index, message: String::new(), reason: validation.reason }),
             Err(Fault::OutOfBudget) => return None,
             Err(Fault::Failed(_)) if policy.ignores_failures => (),
@@ -135,7 +135,7 @@ fn denials<'a>(policy: &'a Policy, variables: &Variables<'a>) -> Option<Vec<Deni
     Some(denials)
 }
 
-/// What is said of a validation that does not hold: the best there is.
+/// Returns the message of a failed validation: from `messageExpression`, else `message`, else the expression itself.
 fn message<'a>(validation: &'a Validation, variables: &Variables<'a>, budget: &mut Budget) -> String {
     let own = match validation.message.as_str() {
         "" => format!("failed expression: {}", validation.expression.text.trim()),
@@ -168,7 +168,8 @@ impl Verdict {
         });
     }
 
-    /// Does with what a call says as its binding wants. Annotations are gathered: those of a policy are published together.
+    /// Applies the binding's `validationActions` to a result. Annotations are collected, to be published together per
+    /// policy.
     fn add(&mut self, call: &Call<'_>, said: Said, annotations: &mut Vec<(String, String)>) {
         let (policy, binding) = (call.policy.name.as_str(), call.binding.name.as_str());
         for Denial { index, message, reason } in &said.denials {
@@ -212,7 +213,7 @@ impl Verdict {
     }
 }
 
-/// Several bindings may give the same key different values.
+/// Adds a policy's audit annotations, joining the values that several bindings gave one key.
 fn publish(policy: &str, annotations: &[(String, String)]) {
     for (at, (key, _)) in annotations.iter().enumerate() {
         if annotations[..at].iter().all(|(before, _)| before != key) {
@@ -222,7 +223,7 @@ fn publish(policy: &str, annotations: &[(String, String)]) {
     }
 }
 
-/// The status with causes.
+/// Adds `messages` to the status as causes.
 pub(super) fn caused(mut status: Status, messages: impl IntoIterator<Item = String>) -> Status {
     let causes = messages.into_iter().map(|message| Cause { message, ..Cause::default() });
     let details: &mut Details = status.details.get_or_insert_default();

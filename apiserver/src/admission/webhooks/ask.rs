@@ -1,4 +1,4 @@
-//! One question to one webhook: the AdmissionReview that is sent, and what its answer means.
+//! Calls one admission webhook: builds the AdmissionReview and interprets the response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use crate::audit;
 use crate::contract::Review;
 use crate::registry::worked_out;
 
-/// Why a webhook has not let a request pass.
+/// The reason why a webhook did not admit a request.
 pub(super) enum Failure {
-    /// There is no proper answer: the webhook's failure policy decides.
+    /// The call failed, so the webhook's `failurePolicy` applies.
     Calling(String),
     Refused(Box<Status>),
 }
@@ -65,7 +65,7 @@ struct Response {
     audit_annotations: BTreeMap<String, String>,
 }
 
-/// Asks a validating webhook. Returns lines for `Warning` headers.
+/// Calls a validating webhook, and returns its warnings.
 pub(super) async fn for_verdict(
     chain: &Chain,
     review: &Review<'_>,
@@ -75,7 +75,7 @@ pub(super) async fn for_verdict(
     Ok(ask(chain, review, hook, kind, false).await?.warnings)
 }
 
-/// Asks a mutating webhook and changes the object as it says. True if that made a difference.
+/// Calls a mutating webhook and applies its patch. Returns true if the object changed.
 pub(super) async fn for_changes(
     chain: &Chain,
     review: &mut Review<'_>,
@@ -151,7 +151,7 @@ async fn ask(
     }
 }
 
-/// Reads the response of a webhook, and holds it against what was asked.
+/// Parses a webhook's response and validates it against the request.
 fn read(mut answer: Value, version: &str, uid: &str, mutating: bool) -> Result<Response, String> {
     let response = answer.get_mut("response").map(Value::take).filter(|response| !response.is_null());
     let mut response = response.ok_or("webhook response was absent")?;
@@ -159,7 +159,7 @@ fn read(mut answer: Value, version: &str, uid: &str, mutating: bool) -> Result<R
         fields.retain(|_, value| !value.is_null());
     }
     let mut response: Response = serde_json::from_value(response).map_err(|error| error.to_string())?;
-    // The older version was never held against anything.
+    // v1beta1 responses are not validated.
     if version == "v1beta1" {
         response.patch_type = None;
         if !mutating {
@@ -186,7 +186,7 @@ fn read(mut answer: Value, version: &str, uid: &str, mutating: bool) -> Result<R
     }
 }
 
-/// The refusal as the client reads it: the webhook's own status, with a text that says whose it is.
+/// Builds the denial for the client: the webhook's own status, with a message that names the webhook.
 fn denied(name: &str, said: Option<Value>) -> Status {
     let said = said.unwrap_or_default();
     let by = format!("admission webhook {name:?} denied the request");

@@ -9,7 +9,7 @@ use crate::admission::expressions::{BOOL, Expression, OF_WEBHOOKS};
 use crate::admission::matching::Selection;
 use crate::authz::live::{Live, Res, name_of, text};
 
-/// Longest time a webhook gets, and what one without a timeout has.
+/// Maximum and default timeout of a webhook, in seconds.
 const TIMEOUT_MAX: i64 = 30;
 
 pub(super) struct Hook {
@@ -20,15 +20,15 @@ pub(super) struct Hook {
     pub conditions: Vec<Expression>,
     pub ignores_failures: bool,
     pub reinvoked: bool,
-    /// May be asked about requests that change nothing.
+    /// True if `sideEffects` allows calls for dry-run requests.
     pub dry_run: bool,
-    /// Version of the AdmissionReview. `None`: it knows none of ours.
+    /// The AdmissionReview version; `None` if the webhook accepts no supported one.
     pub version: Option<&'static str>,
     pub timeout: Duration,
 }
 
 impl Hook {
-    /// All webhooks of one kind of configuration, by the names of these.
+    /// Returns all webhooks of one kind of configuration, ordered by configuration name.
     pub fn all(live: &dyn Live, res: Res) -> Vec<Self> {
         let mut configurations = live.list(res, None);
         configurations.sort_by(|left, right| name_of(left).cmp(name_of(right)));
@@ -56,7 +56,7 @@ impl Hook {
         }
     }
 
-    /// What tells it from all others.
+    /// Returns a key that identifies this webhook.
     pub fn key(&self) -> String {
         format!("{}/{}", self.configuration, self.name)
     }

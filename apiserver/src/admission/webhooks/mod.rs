@@ -1,10 +1,11 @@
-//! Webhooks in the admission chain: servers that configurations name change and refuse requests.
+//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook.
 //!
-//! A [`hook`] says which requests it wants to see, [`ask`] asks. Mutating webhooks are asked one after another, in the order
-//! of their configurations' names; if one of them changes the object, everything that changes objects runs once more, and with
-//! it the webhooks that want to see what others did. Validating ones are asked at the same time. Always holds: configurations
-//! of webhooks and policies are never shown to webhooks, or a bad one could not be removed; without a configuration a request
-//! costs two comparisons.
+//! [`hook`] holds a webhook's configuration, and [`dispatch`] calls it. Mutating webhooks run one after another,
+//! ordered by the names of their configurations. If one changes the object, all mutating steps run once more, including
+//! the webhooks with `reinvocationPolicy: IfNeeded`. Validating webhooks run concurrently.
+//!
+//! Invariants: webhook configurations and policies are never sent to webhooks, or a bad one could not be removed.
+//! Without a configuration, a request costs two comparisons.
 
 mod ask;
 mod hook;
@@ -60,10 +61,10 @@ impl Default for Webhooks {
     }
 }
 
-/// The kind, in the version in which the webhook wants to see the request. `None`: it does not want to.
+/// Returns the kind in the version that the webhook matches, or `None` if it does not match.
 ///
 /// # Errors
-/// If that cannot be decided: the namespace is gone, a condition fails.
+/// If the namespace is gone or a match condition fails to evaluate.
 async fn form(chain: &Chain, review: &Review<'_>, hook: &Hook) -> Result<Option<Arc<Kind>>, Status> {
     let kind = hook.selection.form(chain, review).await?;
     let Some(kind) = kind else { return Ok(None) };
@@ -139,7 +140,7 @@ pub(super) async fn judge(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
             });
         }
     }
-    // All are heard, as upstream does: those that log requests see also what others refuse.
+    // As upstream, call all of them, so that webhooks that log requests also see those that others deny.
     let verdicts: Vec<Result<Vec<String>, Status>> = join_all(asked).await;
     let (mut warnings, mut refusal) = (Vec::new(), None);
     for verdict in verdicts {
@@ -158,13 +159,13 @@ pub(super) async fn judge(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
 }
 
 impl Failure {
-    /// What becomes of the request.
+    /// Applies the webhook's `failurePolicy`.
     fn judged_by(self, hook: &Hook) -> Result<(), Status> {
         match self {
             Self::Refused(status) => Err(*status),
             Self::Calling(why) if hook.ignores_failures => {
                 tracing::warn!(webhook = %hook.name, configuration = %hook.configuration, %why,
-                    "webhook failed, the request goes on without it");
+                    "webhook call failed, failing open");
                 Ok(())
             }
             Self::Calling(why) => Err(Status::internal(format!("failed calling webhook {:?}: {why}", hook.name))),
@@ -172,8 +173,8 @@ impl Failure {
     }
 }
 
-/// Refuses configurations with conditions that do not compile. The other rules are those of `pintle_api::validate`, which
-/// knows no expressions.
+/// Rejects configurations whose match conditions do not compile. The other rules are in `pintle_api::validate`, which
+/// has no CEL.
 pub(super) fn check_conditions(_: &Chain, review: &Review<'_>) -> Result<(), Status> {
     let mut errors = Vec::new();
     for (at, hook) in tree::list(&review.object, "/webhooks").iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Real webhooks on 127.0.0.1, asked by the whole chain.
+//! Tests of the whole chain against real webhooks on 127.0.0.1.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +14,7 @@ use crate::contract::Admit;
 use crate::terms::{Operation, UserInfo};
 use crate::webhook::tests::{Answer, Webhook};
 
-/// Answers by the first segment of its path.
+/// Responds according to the first segment of the path.
 async fn answer(path: String, review: Value) -> Answer {
     let request = &review["request"];
     let patch = |patch: Value| {
@@ -110,7 +110,7 @@ async fn a_webhook_that_fails_refuses_or_is_left_out() {
     let gone = json!({"service": {"namespace": "a", "name": "web"}});
     let cases = [
         (server.at("/never"), "?timeout=1s\": context deadline exceeded"),
-        (server.at("/long"), "the answer is longer than 6291456 bytes"),
+        (server.at("/long"), "the response is longer than 6291456 bytes"),
         (server.at("/none"), "failed to call webhook: the server could not find the requested resource"),
         (server.at("/stranger"), "received invalid webhook response: expected response.uid="),
         (server.at("/untyped"), "webhook returned response.patch but not response.patchType"),
@@ -131,7 +131,7 @@ async fn a_webhook_that_fails_refuses_or_is_left_out() {
         assert_eq!(passed, r#"k="v" []"#, "{want}");
     });
     join_all(each).await;
-    // A patch that does not fit is the webhook's fault, not one of calling it.
+    // A patch that does not apply is not a call failure, so `Ignore` does not cover it.
     let misfit = hook("one", server.at("/misfit"), json!({"failurePolicy": "Ignore"}));
     assert!(create(&cluster(MUTATING, &[misfit]), false).await.starts_with("500 Internal error occurred: "));
 }

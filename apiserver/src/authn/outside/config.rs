@@ -1,4 +1,5 @@
-//! `AuthenticationConfiguration`, and what the older `--oidc-*` flags make of one, held against upstream's rules. Pure.
+//! `AuthenticationConfiguration`: its schema, its equivalent from the older `--oidc-*` flags, and validation by
+//! upstream's rules.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -129,10 +130,10 @@ impl Flags {
             || self.oidc_required_claim.is_some()
     }
 
-    /// The authenticator that they mean. `bundle` is what the CA file holds.
+    /// Builds the equivalent JWT authenticator. `bundle` is the content of the CA file.
     ///
     /// # Errors
-    /// Upstream's text about flags that need each other.
+    /// Upstream's message if a required flag is missing.
     pub fn authenticator(&self, bundle: String) -> Result<Authenticator, String> {
         let text = |flag: &Option<String>| flag.clone().unwrap_or_default();
         let (url, client) = (text(&self.oidc_issuer_url), text(&self.oidc_client_id));
@@ -165,7 +166,8 @@ impl Flags {
     }
 }
 
-/// Everything that is wrong with a configuration, and what maps claims to users, by authenticator. `own` is the issuer of this cluster.
+/// Validates a configuration. Returns the claim mapper of each authenticator, and all errors. `own` is this cluster's
+/// issuer.
 pub(super) fn check(config: &Configuration, own: &str) -> (Vec<Mapper>, Vec<FieldError>) {
     let (root, mut errors, mut mappers) = (Path::new("jwt"), Vec::new(), Vec::new());
     if config.jwt.len() > ISSUERS {
@@ -264,7 +266,7 @@ fn check_url(url: &str, path: &Path, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// What is wrong with a key of `extra`.
+/// Validates a key of `extra`.
 pub(super) fn check_extra_key(key: &str, path: &Path, errors: &mut Vec<FieldError>) {
     let (domain, rest) = key.split_once('/').unwrap_or((key, ""));
     if key.is_empty() {
@@ -284,7 +286,7 @@ pub(super) fn check_extra_key(key: &str, path: &Path, errors: &mut Vec<FieldErro
     }
 }
 
-/// The expressions of an authenticator that decide about a user's name, for the rule about unproven addresses.
+/// Returns true if the username expression uses `claims.email` and no expression checks `claims.email_verified`.
 pub(super) fn uses_email_unproven(one: &Authenticator) -> bool {
     let names = |text: &str, field: &str| {
         let mut words = text

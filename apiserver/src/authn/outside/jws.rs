@@ -1,6 +1,6 @@
-//! Signed tokens of outside issuers: reading, and checking them against an issuer's published keys. Pure.
+//! Parses the JWTs of external issuers and verifies their signatures against the issuer's JWKS.
 //!
-//! Always holds: the token chooses the algorithm only among those of the key that is tried.
+//! A token can select only an algorithm that matches the type of the key.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,7 +18,7 @@ enum Algorithm {
     Ec(&'static dyn VerificationAlgorithm, &'static str),
 }
 
-/// What upstream takes, but ES512, for which there is no cipher here.
+/// Upstream's algorithms, except ES512, which ring lacks.
 static ALGORITHMS: [(&str, Algorithm); 8] = [
     ("RS256", Algorithm::Rsa(&RSA_PKCS1_2048_8192_SHA256)),
     ("RS384", Algorithm::Rsa(&RSA_PKCS1_2048_8192_SHA384)),
@@ -42,7 +42,7 @@ struct Header {
     kid: String,
 }
 
-/// A token in parts. Nothing in it is proven.
+/// A parsed token that has not been verified.
 pub(super) struct Token<'a> {
     signed: &'a [u8],
     signature: Vec<u8>,
@@ -51,7 +51,7 @@ pub(super) struct Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// `None` for what is no signed token.
+    /// Returns `None` if `token` is not a compact JWS.
     pub fn read(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;

@@ -1,6 +1,6 @@
-//! The published keys of an issuer: found by its discovery document, fetched again when a token names one that is not there.
+//! An issuer's JWKS, found through OIDC discovery and fetched again when no known key verifies a token.
 //!
-//! Always holds: whatever tokens come, an issuer is asked no more often than every [`PAUSE`], and nobody waits longer than [`TIMEOUT`].
+//! Whatever tokens arrive, the issuer is queried at most once per [`PAUSE`], and no wait exceeds [`TIMEOUT`].
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -16,21 +16,21 @@ use crate::webhook::Client;
 
 /// Time for both documents together.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two questions, also while the issuer does not answer. Upstream's.
+/// Minimum interval between fetches, including failed ones. Upstream's value.
 const PAUSE: Duration = Duration::from_secs(10);
-/// Keys that the issuer has withdrawn are forgotten after this, although no token asked for new ones.
+/// Refresh interval, so that withdrawn keys are dropped even if no token triggers a fetch.
 const REFRESH: Duration = Duration::from_secs(3600);
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 pub(super) struct Keys {
     issuer: String,
-    /// Where the discovery document is.
+    /// URL of the discovery document.
     place: String,
-    /// PEM of who vouches for the issuer; empty: the machine's own authorities.
+    /// The issuer's CA bundle in PEM. If empty, the system's CAs are used.
     bundle: Vec<u8>,
     client: Client,
     known: ArcSwap<Vec<Key>>,
-    /// When the issuer was last asked. Held while it is.
+    /// The time of the last fetch. The lock is held during a fetch.
     asked: Mutex<Option<Instant>>,
 }
 
@@ -50,12 +50,12 @@ impl Keys {
         }
     }
 
-    /// Keeps the keys current for as long as somebody else holds them.
+    /// Refreshes the keys until `holder` is dropped.
     pub async fn keep<T>(holder: Weak<T>, keys: impl Fn(&T) -> &Self) {
         while let Some(held) = holder.upgrade() {
             let result = keys(&held).refresh().await;
             if let Err(why) = &result {
-                tracing::error!(issuer = keys(&held).issuer, why, "the keys of an issuer of tokens cannot be fetched");
+                tracing::error!(issuer = keys(&held).issuer, why, "fetching the keys of an OIDC issuer failed");
             }
             drop(held);
             clock::sleep(if result.is_ok() { REFRESH } else { PAUSE }).await;
@@ -77,7 +77,7 @@ impl Keys {
 
     /// Fetches the keys, unless that was tried a moment ago.
     async fn refresh(&self) -> Result<(), String> {
-        let late = |_| format!("the issuer does not answer within {TIMEOUT:?}");
+        let late = |_| format!("the issuer did not respond within {TIMEOUT:?}");
         let mut asked = clock::timeout(TIMEOUT, self.asked.lock()).await.map_err(late)?;
         if asked.is_some_and(|at| at.elapsed() < PAUSE) {
             return Ok(());

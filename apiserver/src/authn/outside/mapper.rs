@@ -1,4 +1,4 @@
-//! From the claims of a proven token to a user: by the names of claims, or by expressions. Pure.
+//! Maps the JWT claims of a verified token to a user, by claim name or by CEL expression.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::LazyLock;
@@ -38,7 +38,7 @@ enum Source {
     Expression(Program),
 }
 
-/// An expression that must hold, and what is said if it does not.
+/// A validation rule with its failure message.
 struct Rule {
     program: Program,
     expression: String,
@@ -56,7 +56,7 @@ pub(super) struct Mapper {
     user_rules: Vec<Rule>,
 }
 
-/// Compiles what an authenticator says, and adds what is wrong with it to `errors`.
+/// Compiles an authenticator's mappings and rules, and adds their validation errors to `errors`.
 pub(super) fn compile(one: &Authenticator, path: &Path, errors: &mut Vec<FieldError>) -> Mapper {
     let mut mapper = Mapper { required: config::required(one), ..Mapper::default() };
     let rules = path.child("claimValidationRules");
@@ -176,10 +176,10 @@ fn source(source: &config::Source, path: &Path, prefixed: bool, errors: &mut Vec
 }
 
 impl Mapper {
-    /// The user that `claims` describe.
+    /// Maps `claims` to a user.
     ///
     /// # Errors
-    /// Which part of them does not do, without its value.
+    /// Names the claim or rule that failed, without its value.
     pub fn user(&self, claims: &Value) -> Result<UserInfo, String> {
         let mut budget = Budget::new(OBJECT_COST_MAX);
         let user = UserInfo {
@@ -217,7 +217,7 @@ impl Mapper {
             },
             Source::Claim { name, prefix } => {
                 let text = claims.get(name).and_then(Value::as_str);
-                let text = text.ok_or_else(|| format!("parse username claims {name:?}: it is absent, or no string"))?;
+                let text = text.ok_or_else(|| format!("parse username claims {name:?}: it is absent or not a string"))?;
                 let verified = claims.get("email_verified").filter(|_| name == "email");
                 if verified.is_some_and(|verified| *verified != true) {
                     return Err("email not verified".into());
@@ -232,7 +232,7 @@ impl Mapper {
             Source::Nowhere => Ok(String::new()),
             Source::Claim { name, .. } => {
                 let text = claims.get(name).and_then(Value::as_str);
-                text.map(str::to_owned).ok_or_else(|| format!("parse uid claim {name:?}: it is absent, or no string"))
+                text.map(str::to_owned).ok_or_else(|| format!("parse uid claim {name:?}: it is absent or not a string"))
             }
             Source::Expression(program) => match evaluate(program, "claims", claims, budget)? {
                 CelValue::String(uid) => Ok(uid.to_string()),

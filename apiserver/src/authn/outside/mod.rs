@@ -1,7 +1,7 @@
-//! Users whom others vouch for: issuers of signed tokens (OpenID Connect), and a webhook that knows tokens. Also who may come without any.
+//! External authentication: OIDC issuers, the token webhook, and the rules for anonymous requests.
 //!
-//! Settings are kube-apiserver's: `--authentication-config`, which is followed while the server runs, or the older `--oidc-*`; and
-//! `--authentication-token-webhook-*`. Sits behind the cluster's own tokens: those never leave this server.
+//! The flags are kube-apiserver's: `--authentication-config`, which is reloaded at runtime, or the older `--oidc-*`,
+//! and `--authentication-token-webhook-*`. The cluster's own tokens are checked first, so they never leave this server.
 
 mod config;
 mod jws;
@@ -31,10 +31,10 @@ use keys::Keys;
 use mapper::Mapper;
 use webhook::Webhook;
 
-/// What clocks of issuers may be ahead. Upstream's.
+/// How far an issuer's clock may be ahead. Upstream's value.
 const SKEW_SECONDS: i64 = 300;
 
-/// By the flags' names.
+/// The authentication flags.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Options {
@@ -47,7 +47,7 @@ pub struct Options {
     oidc: Flags,
 }
 
-/// Cheap to clone. The default knows nobody, and lets everybody come without a name.
+/// The external authenticators. Cheap to clone. The default has none, and allows anonymous requests.
 #[derive(Clone, Default)]
 pub struct Outside {
     in_force: Arc<ArcSwap<InForce>>,
@@ -57,19 +57,19 @@ pub struct Outside {
 #[derive(Default)]
 struct InForce {
     issuers: Vec<Arc<Issuer>>,
-    /// `None`: always.
+    /// `None` allows anonymous requests everywhere.
     anonymous: Option<Anonymous>,
 }
 
 struct Issuer {
     config: config::Issuer,
-    /// By which its tokens may be signed.
+    /// The accepted signing algorithms.
     algorithms: Vec<String>,
     mapper: Mapper,
     keys: Keys,
 }
 
-/// Why the settings cannot be used.
+/// An error in the authentication options.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -79,10 +79,10 @@ pub enum StartError {
 }
 
 impl Outside {
-    /// Brings `options` into force. `own` is the issuer of the cluster's own tokens.
+    /// Applies `options`. `own` is the issuer of the cluster's own tokens.
     ///
     /// # Errors
-    /// [`StartError`]. An issuer that does not answer yet is none.
+    /// [`StartError`]. An issuer that is not reachable yet is not an error.
     pub fn start(options: &Options, own: &str, group: &Group) -> Result<Self, StartError> {
         let outside = Self { webhook: webhook_of(options)?.map(Arc::new), ..Self::default() };
         let flag = options.anonymous_auth.map(|enabled| Anonymous { enabled, conditions: Vec::new() });
@@ -159,7 +159,7 @@ impl Outside {
         }
     }
 
-    /// Whose token it is, if somebody outside knows it. `own` are the audiences of this API.
+    /// Authenticates a token with the OIDC issuers, then with the webhook. `own` are this API server's audiences.
     pub(crate) async fn identify(
         &self,
         token: &str,
@@ -224,7 +224,7 @@ impl Issuer {
             return Err(format!("expected audience in {:?}", self.config.audiences));
         }
         let user = authenticated(self.mapper.user(claims)?);
-        // Its own audiences are those of its client: to others in the cluster it says what any token for this API does.
+        // The token's `aud` names the OIDC client. Within the cluster, it is valid for this API server's audiences.
         let audiences: Vec<String> = asked.iter().filter(|audience| own.contains(audience)).cloned().collect();
         match audiences.is_empty() {
             true => Err("the token is meant for this API only".into()),

@@ -1,4 +1,4 @@
-//! An issuer and a webhook on 127.0.0.1, and what their word is worth.
+//! Tests against an OIDC issuer and a token webhook on 127.0.0.1.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Token authentication by a webhook: a server that answers TokenReviews. Its answers are kept for a while.
+//! Webhook token authentication: sends a TokenReview to an external server and caches the result.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use crate::authn::{RefusedToken, TokenUser, authenticated};
 use crate::terms::UserInfo;
 use crate::webhook::{Client, Target};
 
-/// Time for an answer: clients wait for it.
+/// Timeout of a call, during which the client waits.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Answers that are kept. Upstream's figure.
+/// Size of the result cache. Upstream's value.
 const KEPT: usize = 4096;
 
 pub(super) struct Webhook {
@@ -24,7 +24,7 @@ pub(super) struct Webhook {
     /// `v1` or `v1beta1`.
     pub version: String,
     pub keep: Duration,
-    /// By a hash of token and audiences, until when.
+    /// Cached results with their expiry, by a hash of token and audiences.
     pub kept: Mutex<HashMap<[u8; 32], (Option<TokenUser>, Instant)>>,
 }
 
@@ -46,7 +46,8 @@ struct User {
 }
 
 impl Webhook {
-    /// Whose token it is, for which of the asked audiences. `own` are those of this API, meant where the webhook names none.
+    /// Authenticates a token for the requested audiences. If the webhook returns none, this API server's `own` are
+    /// assumed.
     pub async fn identify(&self, token: &str, asked: &[String], own: &[String]) -> Result<TokenUser, RefusedToken> {
         let mut hash = Sha256::new_with_prefix(token);
         asked.iter().for_each(|audience| hash.update([&b"\0"[..], audience.as_bytes()].concat()));
@@ -76,7 +77,7 @@ impl Webhook {
         let mut status = answer.get_mut("status").map(Value::take).unwrap_or_default();
         crate::settings::drop_nulls(&mut status);
         let status: Status =
-            serde_json::from_value(status).map_err(|_| failed("its answer is no TokenReview".into()))?;
+            serde_json::from_value(status).map_err(|_| failed("its response is not a TokenReview".into()))?;
         let named = if status.audiences.is_empty() { own } else { &status.audiences };
         let audiences: Vec<String> = asked.iter().filter(|audience| named.contains(audience)).cloned().collect();
         if !status.authenticated || audiences.is_empty() {

@@ -1,4 +1,4 @@
-//! The servers under test, made once per process, and the ways to ask them.
+//! The servers under test, created once per process, and helpers to send requests to them.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -152,7 +152,7 @@ impl Cluster {
         &self.servers[0].ctx().config.server_name
     }
 
-    /// Waits until the last thing of a bootstrap round is there.
+    /// Waits until the last object of a bootstrap pass exists.
     pub async fn bootstrapped(&self) {
         self.appears("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes").await;
     }
@@ -174,7 +174,7 @@ impl Cluster {
         self.ask("admin", &[MASTERS], method, path, body).await
     }
 
-    /// Asks the first server in-process.
+    /// Sends a request to the first server in-process.
     pub async fn ask(&self, user: &str, groups: &[&str], method: &str, path: &str, body: Value) -> (u16, Value) {
         self.ask_as(user, groups, method, path, body, "application/json").await
     }
@@ -227,7 +227,7 @@ impl Cluster {
         (code, serde_json::from_slice(&body).unwrap_or(Value::Null))
     }
 
-    /// Asks with an administrator's certificate; the answer as text.
+    /// Sends a request with an administrator's certificate, and returns the response as text.
     pub async fn admin_over_tls(&self, server: usize, path: &str) -> (u16, String) {
         let request = http::Request::builder().uri(path).header("host", "api").body(Body::empty()).expect("request");
         let (code, body) = self.send(server, Some(("admin", MASTERS)), request).await;
@@ -302,7 +302,7 @@ impl Cluster {
         self.servers[0].local(UserInfo { name: format!("system:node:{node}"), groups, ..UserInfo::default() })
     }
 
-    /// An agent that tells each log its pod's name and echoes the first input of each command.
+    /// Runs an agent that serves the pod's name as its log and echoes the first input of each command.
     pub async fn agent(&'static self, node: &'static str) {
         let (out, messages) = mpsc::channel(4);
         let hello = Hello { node_name: node.into(), agent_version: "test".into(), tells_life: false };
@@ -348,7 +348,7 @@ impl Cluster {
                 assert_eq!(input.channel, 0);
                 out.send(frame(1, input.data.to_vec())).await.expect("client");
             }
-            // Port 1 is closed; the others say what they have heard once the client has sent all.
+            // Port 1 is closed; the others echo their input once the client has finished sending.
             Some(open::Kind::PortForward(PortForward { port: 1 })) => {
                 let failure = json!({"status": "Failure", "message": "connection refused"}).to_string();
                 out.send(frame(3, failure.into_bytes())).await.expect("client");

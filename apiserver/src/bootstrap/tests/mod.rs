@@ -1,5 +1,5 @@
-//! Two whole servers over one real single-member store: bootstrap, identities, services, binding, and streams to a node
-//! that is connected to one of them, asked through either.
+//! Tests of two complete servers over a real single-member store: bootstrap, identities, Services, binding, and streams
+//! through either server to a node that is connected to one of them.
 //!
 //! Servers, certificates and connections are real; the agent is a gRPC client in this process.
 
@@ -255,7 +255,7 @@ fn ports_are_forwarded_side_by_side_through_any_server() {
             let refused = String::from_utf8(client.read(5).await).expect("text");
             assert!(refused.starts_with("error forwarding port 1 to pod served, uid "), "{refused}");
             assert!(refused.ends_with(": connection refused"), "{refused}");
-            // The others go on, and answer after the client has sent all.
+            // The other streams continue, and reply once the client has finished sending.
             client.data(11, b"b", true).await;
             assert_eq!(client.read(11).await, b"81:b");
             client.data(3, b"a", true).await;

@@ -1,7 +1,10 @@
-//! The cached key space at one revision, and who must hear of its changes. Pure: values in, values out.
+//! The state of the watch cache: all objects at one revision, a ring buffer of recent events per kind, and the
+//! registered watchers. It does no I/O.
 //!
-//! Always holds: under the lock of the owner, `kinds` is exactly the store's content at `revision` (restricted to
-//! objects that decode); each ring holds every event of its kind after `floor`, in revision order (I8).
+//! The ring lets a watch resume, and a paginated list continue, without reading the store.
+//!
+//! Invariants, under the owner's lock: `kinds` equals the store's content at `revision`, minus objects that do not
+//! decode. Each ring holds every event of its kind after `floor`, in revision order (I8).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
@@ -28,7 +31,7 @@ pub struct Event {
     pub revision: i64,
     /// The new version; for a deletion the last one, at the revision of the deletion.
     pub object: Arc<Object>,
-    /// The version before, if there was one.
+    /// The previous version, if any.
     pub previous: Option<Arc<Object>>,
 }
 
@@ -39,7 +42,7 @@ impl Event {
     }
 }
 
-/// What part of a kind a watcher wants to hear of. Events outside never touch it.
+/// The index key of a watcher. Events are dispatched by it, so unrelated events cost the watcher nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Interest {
     All,
@@ -86,8 +89,8 @@ fn nodes_of(event: &Event) -> impl Iterator<Item = &str> {
     new.into_iter().chain(old)
 }
 
-/// One write as the store reports it, decoded. `object` is `None` for a deletion, or if the value does not decode; an error if it cannot be
-/// decrypted.
+/// One decoded store event. `object` is `None` for a deletion or a value that does not decode, and an error if the
+/// value cannot be decrypted.
 pub struct Input {
     pub slot: Slot,
     pub key: Box<str>,
@@ -98,15 +101,16 @@ pub struct Input {
 #[derive(Default)]
 pub(super) struct KindState {
     pub objects: BTreeMap<Box<str>, Arc<Object>>,
-    /// What is stored and cannot be decrypted here. Who would see any of it gets an error, never a list without it.
+    /// Stored objects that cannot be decrypted. A read that would include one fails, because a controller would take an
+    /// incomplete list as a deletion.
     sealed: BTreeMap<Box<str>, Arc<Sealed>>,
     by_node: HashMap<Box<str>, BTreeSet<Box<str>>>,
-    /// The revision of each node's last event; others have had none after `nodes_floor`.
+    /// The revision of each node's last event. Nodes that are not listed have had none after `nodes_floor`.
     node_changed: HashMap<Box<str>, i64>,
     nodes_floor: i64,
     ring: VecDeque<Arc<Event>>,
     ring_bytes: usize,
-    /// Events up to and with this revision are not in the ring.
+    /// Events up to and including this revision are not in the ring.
     floor: i64,
     watchers: HashMap<Interest, Vec<Arc<Queue>>>,
     /// Changes with every event and every fill, and never returns to an earlier value.
@@ -119,19 +123,19 @@ pub(super) struct State {
     /// `revision` at the end of the last round of [`State::age`].
     aged: i64,
     kinds: Vec<KindState>,
-    /// Collections of custom kinds that have objects, recent events or watchers.
+    /// Custom resource collections that have objects, recent events or watchers.
     custom: HashMap<Slot, KindState>,
     /// No collection missing in `custom` has changed after this revision.
     custom_floor: i64,
 }
 
-/// The watch asks for events that are no longer kept; `oldest` is the oldest revision it could start after.
+/// The watch needs events that have left the ring. `oldest` is the oldest revision that it could start after.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TooOld {
     pub oldest: i64,
 }
 
-/// Counts the collections' beginnings in all caches of this process.
+/// Counts cache fills and new collections across the process.
 static FILLS: AtomicU64 = AtomicU64::new(0);
 
 fn first_version() -> u64 {
@@ -139,11 +143,11 @@ fn first_version() -> u64 {
 }
 
 impl State {
-    /// A state filled with the objects of one revision. Watchers of a state before must have been ended.
+    /// Creates a state from the objects of one revision. The watchers of any previous state must have been ended.
     pub fn filled(revision: i64, objects: Vec<Arc<Object>>) -> Self {
         let mut state = Self { revision, aged: revision, custom_floor: revision, ..Self::default() };
         state.kinds.resize_with(layout::slots(), KindState::default);
-        // No two fills of this process share versions: what was derived from an older state is never taken for current.
+        // No two fills share versions, so an index derived from an older state is never mistaken for current.
         let version = first_version();
         for kind in &mut state.kinds {
             (kind.floor, kind.nodes_floor) = (revision, revision);
@@ -153,7 +157,7 @@ impl State {
         state
     }
 
-    /// Takes in more objects of that revision.
+    /// Adds more objects of the same revision.
     pub fn fill(&mut self, objects: Vec<Arc<Object>>) {
         for object in objects {
             if let Some(kind) = self.kind_mut(object.slot) {
@@ -191,7 +195,8 @@ impl State {
         self.revision = self.revision.max(revision);
     }
 
-    /// Drops up to `most` of the events that were there at the end of the last round. True if this round is over with that.
+    /// Drops up to `most` events that already existed at the end of the last round. Returns true if that completes this
+    /// round.
     pub fn age(&mut self, mut most: usize) -> bool {
         for kind in self.kinds.iter_mut().chain(self.custom.values_mut()) {
             while kind.ring.front().is_some_and(|event| event.revision <= self.aged) {
@@ -216,17 +221,17 @@ impl State {
         true
     }
 
-    /// Tells every watcher that its stream is over.
+    /// Closes all watchers.
     pub fn end_watchers(&mut self) {
         self.kinds.iter_mut().chain(self.custom.values_mut()).for_each(KindState::end_watchers);
     }
 
-    /// Everything that cannot be decrypted here.
+    /// Returns all objects that cannot be decrypted.
     pub fn sealed(&self) -> impl Iterator<Item = &Arc<Sealed>> {
         self.kinds.iter().chain(self.custom.values()).flat_map(|kind| kind.sealed.values())
     }
 
-    /// Takes in an object of the present revision that can be decrypted by now.
+    /// Inserts an object of the current revision that has become decryptable.
     pub fn reveal(&mut self, object: Arc<Object>) {
         let revision = self.revision;
         if let Some(kind) = self.kind_mut(object.slot)
@@ -270,7 +275,7 @@ impl KindState {
             }
         };
         if self.sealed.remove(&input.key).is_some() {
-            // What it was before is not known, so there is no event to tell. Nobody has watched it.
+            // The previous version is unknown, so no event can be built. No watcher covers the key.
             if let Some(object) = written {
                 self.index(&object);
                 self.objects.insert(input.key, object);
@@ -300,14 +305,14 @@ impl KindState {
         }
     }
 
-    /// Forgets the last events of nodes without objects, as far as they are older than the ring.
+    /// Drops the `node_changed` entries of nodes without objects once they are older than the ring.
     fn age_nodes(&mut self) {
         let gone = self.node_changed.extract_if(|node, at| *at <= self.floor && !self.by_node.contains_key(node));
         self.nodes_floor = gone.map(|(_, at)| at).fold(self.nodes_floor, i64::max);
     }
 
-    /// True if it is known without the ring that `interest` has had no event after `revision`. Each of thousands of agents watches a few objects,
-    /// and they come back together when their server dies.
+    /// Returns true if `interest` is known, without the ring, to have had no event after `revision`. Thousands of
+    /// agents each watch a few objects, and all reconnect at once when their server dies. This saves them a relist.
     fn is_unchanged(&self, revision: i64, interest: &Interest) -> bool {
         let changed = match interest {
             Interest::Node(node) => Some(self.node_changed.get(node).copied().unwrap_or(self.nodes_floor)),
@@ -317,6 +322,7 @@ impl KindState {
         changed.is_some_and(|changed| changed <= revision)
     }
 
+    /// Dispatches an event through the index of interests, so its cost does not grow with unrelated watchers.
     fn deliver(&mut self, event: &Arc<Event>) {
         if self.watchers.is_empty() {
             return;
@@ -336,6 +342,7 @@ impl KindState {
         }
     }
 
+    /// Appends an event to the ring, and evicts the oldest ones beyond the count and byte limits.
     fn remember(&mut self, event: Arc<Event>) {
         self.ring_bytes += event.object.size();
         self.ring.push_back(event);
@@ -352,8 +359,8 @@ impl KindState {
         }
     }
 
-    /// Replaces `object` with its packed form, if it is still the newest version and the kind is large. Most versions are gone before that,
-    /// and the readers of a new one, who are many, have not had to unpack it.
+    /// Compresses `object` if it is still the latest version and the kind is large. This is deferred because most
+    /// versions are soon replaced, and a new version has many readers that would have to decompress it.
     fn pack(&mut self, object: &Arc<Object>) {
         let key = &*object.key;
         if self.objects.len() < limits::PACKED_FROM
@@ -373,7 +380,7 @@ impl KindState {
         }
     }
 
-    /// Begins the history anew: watches from before `revision` read the store's.
+    /// Clears the ring. Watches from before `revision` then read the store's history.
     fn forget_all(&mut self, revision: i64) {
         self.ring.clear();
         self.ring_bytes = 0;
@@ -386,7 +393,7 @@ impl KindState {
         self.watchers.drain().flat_map(|(_, queues)| queues).for_each(|queue| queue.end());
     }
 
-    /// Something in `interest` that cannot be decrypted here.
+    /// Returns an undecryptable object in `interest`, if any.
     pub fn sealed(&self, interest: &Interest) -> Option<Arc<Sealed>> {
         let found = match interest {
             Interest::All | Interest::Node(_) => self.sealed.values().next(),
@@ -448,7 +455,7 @@ impl KindState {
         Some(objects)
     }
 
-    /// How many there were, without a look at each.
+    /// Counts the objects of `part` at `revision`, without checking each one.
     pub fn count_at(&self, part: &Part<'_>, revision: i64) -> Option<usize> {
         let then = self.changed_since(revision)?;
         let were = then.values().flatten().filter(|object| part.holds(object)).count();
@@ -456,7 +463,8 @@ impl KindState {
         Some(self.walk(part.interest, part.after).count() + were - are)
     }
 
-    /// The keys that have changed after `revision`, each with what it held then.
+    /// Returns the keys that changed after `revision`, each with its object at that revision. Undoing these changes
+    /// rebuilds the older snapshot.
     fn changed_since(&self, revision: i64) -> Option<BTreeMap<&str, Option<&Arc<Object>>>> {
         let from = self.ring.partition_point(|event| event.revision <= revision);
         let mut then = BTreeMap::new();

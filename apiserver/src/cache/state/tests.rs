@@ -1,4 +1,4 @@
-//! What the cache's state holds after writes and after ageing.
+//! Tests of the cache state after writes and after events age out.
 
 use super::*;
 use crate::authz::live::PODS;

@@ -75,7 +75,7 @@ pub(super) async fn serve(reach: &Reach, ask: Ask, request: Request) -> Result<R
     Ok(upgrade.on_upgrade(move |socket| carry(socket, protocol, open, ports, agents)))
 }
 
-/// What a client reads when a port cannot be reached, in upstream's words.
+/// Formats upstream's error for a port that cannot be reached.
 fn error_text(open: &Open, port: u16, why: &str) -> String {
     format!("error forwarding port {port} to pod {}, uid {}: {why}", open.pod, open.pod_uid)
 }

@@ -1,7 +1,7 @@
-//! Port-forward as kubectl speaks it: for every local connection a pair of SPDY streams, one for data and one for an error.
+//! Port-forward over SPDY, as kubectl uses it: one pair of streams, data and error, per local connection.
 //!
-//! Always holds: what happens to one connection does not touch the others. kubectl gives the whole forward up when it reads
-//! an error, so a client that hangs up is none.
+//! One connection never affects the others. kubectl aborts the whole port-forward when it reads an error, so a client
+//! that hangs up is not reported as one.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -31,7 +31,7 @@ const REQUEST_ID: &str = "requestid";
 pub(super) struct Pod {
     pub sessions: Sessions,
     pub node: String,
-    /// Without its kind.
+    /// The open message, without its kind.
     pub open: Open,
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn carry(mut client: Connection, pod: Pod) {
     }
 }
 
-/// Streams whose counterpart has not come yet, by the request they belong to.
+/// Streams whose counterpart has not arrived yet, by request ID.
 #[derive(Default)]
 struct Waiting {
     streams: HashMap<String, (Stream, bool)>,
@@ -89,7 +89,7 @@ impl Waiting {
         }
     }
 
-    /// Drops those that were here at the last call already.
+    /// Drops the streams that were already waiting at the previous call.
     fn forget_old(&mut self) {
         self.streams.retain(|_, (_, seen)| !std::mem::replace(seen, true));
     }
@@ -99,7 +99,8 @@ fn is_error(stream: &Stream) -> bool {
     stream.headers.get(TYPE).is_some_and(|kind| kind == "error")
 }
 
-/// Clients before 1.2 number no requests; they open the error stream and then, two ids later, the one for data.
+/// Returns a stream's request ID. Clients before 1.2 send none; they open the error stream and, two IDs later, the data
+/// stream.
 fn request_of(headers: &Headers, id: u32) -> String {
     let of_data = headers.get(TYPE).is_some_and(|kind| kind == "data");
     let given = headers.get(REQUEST_ID).filter(|id| !id.is_empty()).cloned();
@@ -125,7 +126,7 @@ async fn serve(pod: Pod, data: Stream, error: Stream) {
     error.output.finish().await;
 }
 
-/// Moves bytes until the port has said all, or the client has given the connection up.
+/// Copies bytes until the port closes or the client aborts the connection.
 async fn exchange(agent: AgentStream, mut input: Input, output: &Output) -> Result<(), String> {
     let AgentStream { mut inbound, outbound } = agent;
     tokio::select! {
@@ -134,7 +135,7 @@ async fn exchange(agent: AgentStream, mut input: Input, output: &Output) -> Resu
     }
 }
 
-/// Returns when the client gives the connection up; one that has only sent all still reads.
+/// Returns when the client aborts the connection. A client that has only half-closed it can still read.
 async fn to_agent(input: &mut Input, agent: &mpsc::Sender<Result<Frame, tonic::Status>>) {
     while let Some(piece) = input.next().await {
         let (channel, data) = match piece {
@@ -143,7 +144,7 @@ async fn to_agent(input: &mut Input, agent: &mpsc::Sender<Result<Frame, tonic::S
         };
         let ends = channel == u32::from(CLOSE);
         if agent.send(Ok(Frame { stream_id: 0, channel, data })).await.is_err() || ends {
-            // What the port still has to say decides when it is over.
+            // The connection now ends when the port has finished sending.
             return std::future::pending().await;
         }
     }

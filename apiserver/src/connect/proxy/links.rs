@@ -1,17 +1,16 @@
-//! Links of a proxied page that lead back through the proxy: addresses on the page's own host get the proxy's path before
-//! theirs, in the `Location` header and in the attributes of HTML that hold URLs.
+//! Rewrites the links of a proxied page to point back through the proxy. URLs on the page's own host get the proxy's
+//! path as a prefix, in the `Location` header and in HTML attributes.
 //!
-//! Pure. Everything else of a page passes byte for byte. Always holds: no more than one tag is kept back, and none longer
-//! than [`TAG_BYTES`].
+//! Everything else passes byte for byte. At most one tag is buffered, up to [`TAG_BYTES`].
 
 use std::io::{self, Write};
 use std::ops::Range;
 
 use flate2::write::{GzDecoder, GzEncoder};
 
-/// Longest tag whose links are rewritten; what is longer holds a picture, not a link.
+/// Longest tag whose links are rewritten. A longer one holds an inline image, not a link.
 const TAG_BYTES: usize = 16 * 1024;
-/// Compressed pages are unpacked by this much at a time: a byte can become a thousand.
+/// Bytes of gzip input decompressed per step, because one byte can expand to a thousand.
 const PACKED_STEP: usize = 1024;
 
 /// Attributes that hold a URL, by tag.
@@ -45,19 +44,19 @@ const ATTRIBUTES: &[(&str, &[&str])] = &[
 /// Elements whose content is text, whatever it looks like.
 const RAW: [&str; 8] = ["script", "style", "textarea", "title", "iframe", "noembed", "noframes", "xmp"];
 
-/// Whose links are meant, and what they become.
+/// The hosts whose links are rewritten, and the prefix that they get.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     /// Path of the proxy, without a slash at its end.
     pub prefix: String,
     /// Host and port of the server behind the proxy.
     pub server: String,
-    /// The host the client has asked.
+    /// The host that the client addressed.
     pub client: String,
 }
 
 impl Links {
-    /// The URL as the client must ask for it. `None`: as it is.
+    /// Returns the rewritten URL, or `None` if it stays unchanged.
     pub fn rewrite(&self, url: &str) -> Option<String> {
         let end_of_host = |text: &str| text.find(['/', '?', '#']).unwrap_or(text.len());
         let behind_scheme = match url.split_once(':') {
@@ -96,7 +95,7 @@ pub(super) fn clean(path: &str) -> String {
     format!("/{}{end}", kept.join("/"))
 }
 
-/// A page on its way through.
+/// A streaming rewriter for one HTML page.
 pub(super) struct Page {
     links: Links,
     held: Vec<u8>,
@@ -111,10 +110,10 @@ impl Page {
         Self { links, held: Vec::new(), raw: None, packed: is_gzip.then(packer) }
     }
 
-    /// The next part of the page, as far as it can be told.
+    /// Feeds in more of the page, and returns the output that is complete so far.
     ///
     /// # Errors
-    /// If the page is not compressed as it says.
+    /// If the page is not valid gzip although its header says so.
     pub fn push(&mut self, data: &[u8]) -> io::Result<Vec<u8>> {
         let Some((mut unpack, mut pack)) = self.packed.take() else {
             let ends_something = self.held.is_empty() || data.contains(&b'>');
@@ -133,7 +132,7 @@ impl Page {
         Ok(out)
     }
 
-    /// What was kept back.
+    /// Returns the remaining buffered output.
     ///
     /// # Errors
     /// See [`Page::push`].
@@ -144,7 +143,7 @@ impl Page {
         pack.finish()
     }
 
-    /// Takes from `held` what is complete; at the end of the page, everything.
+    /// Takes the complete part of `held`, or all of it at the end of the page.
     fn passed(&mut self, is_end: bool) -> Vec<u8> {
         let held = std::mem::take(&mut self.held);
         let mut out = Vec::with_capacity(held.len() + self.links.prefix.len());
@@ -166,7 +165,7 @@ impl Page {
         out
     }
 
-    /// Writes the tag, comment or character at the beginning of `text` and returns its length. `None`: it goes on.
+    /// Writes the tag, comment or character at the start of `text` and returns its length; `None` if it is incomplete.
     fn markup(&mut self, text: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         if let Some(element) = self.raw {
             let end = format!("</{element}");
@@ -229,7 +228,7 @@ struct Tag {
 impl Tag {
     /// `None` if the tag does not end in `text`.
     fn read(text: &[u8]) -> Option<Self> {
-        // The first place from `at` on whose byte passes `test`.
+        // Finds the first offset from `at` whose byte passes `test`.
         let find = |at: usize, test: fn(&u8) -> bool| Some(at + text.get(at..)?.iter().position(test)?);
         let ends_name = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>');
         let name_end = find(1, ends_name)?;

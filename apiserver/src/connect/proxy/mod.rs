@@ -1,9 +1,12 @@
-//! `pods/proxy`, `services/proxy`, `nodes/proxy`: HTTP requests to a server inside the cluster, upgrades included.
+//! `pods/proxy`, `services/proxy` and `nodes/proxy`: HTTP requests, including upgrades, to a backend inside the
+//! cluster.
 //!
-//! [`place`] finds the address, [`pipe`] is the way there through the node's agent, [`links`] makes redirects and pages lead
-//! back; [`service`] goes the same way for this server's own calls. Bodies stream in both directions.
-//! Always holds: who asked is never told to the server behind the proxy, neither by token nor by name. An API server that
-//! answers for a group of ours ([`relay`]) hears the name, and no token either.
+//! [`backend`] resolves the address, [`pipe`] reaches it through the node's agent, and [`links`] rewrites redirects and
+//! HTML to point back through the proxy. [`service`] uses the same route for this server's own calls. Bodies are
+//! streamed in both directions.
+//!
+//! Invariant: the backend never receives the user's token or name. An aggregated API server ([`relay`]) receives the
+//! name, but no token.
 
 mod links;
 mod pipe;
@@ -33,7 +36,7 @@ use pipe::Pipe;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
-/// Headers of one connection, not of the request.
+/// Hop-by-hop headers.
 const HOP: [HeaderName; 9] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -45,7 +48,7 @@ const HOP: [HeaderName; 9] = [
     TRANSFER_ENCODING,
     UPGRADE,
 ];
-/// A server behind the proxy may not open the API to other web pages.
+/// CORS headers are removed, so that a backend cannot open the API to other origins.
 const CORS: [HeaderName; 4] = [
     http::header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
     http::header::ACCESS_CONTROL_ALLOW_HEADERS,
@@ -55,7 +58,8 @@ const CORS: [HeaderName; 4] = [
 
 pub(super) async fn serve(reach: &Reach, ask: Ask, mut request: Request) -> Result<Response, Status> {
     let info = &ask.info;
-    // Who passed the request on has chosen an endpoint behind this server. A free choice again would send it back and forth.
+    // The forwarding server chose an endpoint behind this one. Choosing freely again would bounce the request between
+    // servers.
     let preferred = |node: &str| ask.passes == 0 || reach.sessions.holds(node);
     let place = place::find(&*reach.live, &info.resource, &info.namespace, &info.name, preferred).await?;
     let path = request.uri().path().to_owned();
@@ -67,7 +71,7 @@ pub(super) async fn serve(reach: &Reach, ask: Ask, mut request: Request) -> Resu
     if ask.passes == 0 {
         add_client(&mut request);
     }
-    // A collector comes again by itself, so it waits neither for an agent that is on its way nor for the leader.
+    // A collector retries by itself, so it waits neither for a reconnecting agent nor for the leader.
     let holder = match collecting::is_own(&request) {
         true => reach.holder(&place.node, ask.passes, Read::Local).await,
         false => reach.elsewhere(&place.node, ask.passes).await,
@@ -84,11 +88,11 @@ pub(super) async fn serve(reach: &Reach, ask: Ask, mut request: Request) -> Resu
     incoming(response, links)
 }
 
-/// Passes a request of `user` on to an API server whose paths are the same as ours, known as `server` (`host:port`), over a
-/// connection that ends with the request.
+/// Proxies a request of `user` to the aggregated API server at `server` (`host:port`), under the same path and over a
+/// single-use connection.
 ///
 /// # Errors
-/// 503 if the server does not answer, 502 if it sends the client elsewhere, where the client could be asked for its
+/// 503 if the server does not respond. 502 if it redirects, because the redirect's target could get the client's
 /// credentials.
 pub(crate) async fn relay(
     connection: Box<dyn Connection>,
@@ -122,7 +126,7 @@ fn words<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = 
     lines.flat_map(|line| line.split(',')).map(str::trim).filter(|word| !word.is_empty())
 }
 
-/// Relative links of a page need a path that ends in a slash.
+/// Redirects to the path with a trailing slash, which relative links need.
 fn moved(path: &str, query: Option<&str>) -> Response {
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = http::Response::new(Body::empty());
@@ -133,7 +137,7 @@ fn moved(path: &str, query: Option<&str>) -> Response {
     response
 }
 
-/// Adds the client's address to those that have passed the request on.
+/// Appends the client's address to `X-Forwarded-For`.
 fn add_client(request: &mut Request) {
     let Some(PeerAddr(address)) = request.extensions().get::<PeerAddr>().copied() else { return };
     let mut passed: Vec<String> = words(request.headers(), &FORWARDED_FOR).map(str::to_owned).collect();
@@ -143,7 +147,7 @@ fn add_client(request: &mut Request) {
     }
 }
 
-/// The request as the server behind the proxy gets it.
+/// Rewrites the request for the backend.
 fn outgoing(mut request: Request, prefix: &str, rest: &str, host: &str, is_upgrade: bool) -> Result<Request, Status> {
     let path = links::clean(rest);
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -192,7 +196,7 @@ fn strip_identity(headers: &mut HeaderMap) {
     }
 }
 
-/// Asks over a connection of its own, which ends with the answer; after a 101 it becomes one with the client's.
+/// Sends the request over a single-use connection. After a 101, that connection is spliced with the client's.
 async fn exchange(
     connection: Box<dyn Connection>,
     mut request: Request,
@@ -220,10 +224,10 @@ async fn exchange(
     Ok(response)
 }
 
-/// The answer as the client gets it.
+/// Rewrites the backend's response for the client.
 fn incoming(response: http::Response<hyper::body::Incoming>, links: Links) -> Result<Response, Status> {
     let (mut parts, body) = response.into_parts();
-    // Servers of HTTP/1.0 are answered for in our own version.
+    // The backend may speak HTTP/1.0, but the client gets HTTP/1.1.
     parts.version = Version::HTTP_11;
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         return Ok(Response::from_parts(parts, Body::empty()));
@@ -257,7 +261,7 @@ fn incoming(response: http::Response<hyper::body::Incoming>, links: Links) -> Re
     }
 }
 
-/// The response with a body of unknown length, which nobody on its way gathers whole. Its header still says the length.
+/// Hides the body's size hint, so that no later layer buffers it. The `Content-Length` header stays.
 fn streamed(response: Response) -> Response {
     response.map(|body| Body::from_stream(body.into_data_stream()))
 }

@@ -33,7 +33,7 @@ impl Pipe {
         Self { inbound, outbound: PollSender::new(outbound), read: Bytes::new(), is_shut: false }
     }
 
-    /// Waits for room for one frame.
+    /// Waits for capacity for one frame.
     fn reserve(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.outbound.poll_reserve(context).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
@@ -86,7 +86,7 @@ impl AsyncWrite for Pipe {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_shut {
-            // An agent that has left needs no end.
+            // If the agent is gone, no close frame is needed.
             if ready!(self.reserve(context)).is_ok() {
                 let _ = self.send(CLOSE, Bytes::from_static(&[STDIN]));
             }
@@ -96,8 +96,8 @@ impl AsyncWrite for Pipe {
     }
 }
 
-/// Speaks TLS over the pipe. The certificate may be anybody's: pods are asked by address, under which nobody certifies
-/// them, and the way to them is the agent's own.
+/// Wraps the pipe in TLS without verifying the certificate. Pods are addressed by IP, for which they have no
+/// certificate, and the agent connects to them directly.
 pub(super) async fn secured(pipe: Pipe) -> io::Result<Box<dyn Connection>> {
     static CONFIG: LazyLock<Arc<rustls::ClientConfig>> = LazyLock::new(|| {
         let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -1,7 +1,7 @@
-//! Where a proxied request goes: `[SCHEME:]NAME[:PORT]` of a pod, a service or a node becomes an address behind an agent.
+//! Resolves the `[SCHEME:]NAME[:PORT]` of a pod, Service or node to a backend address behind an agent.
 //!
-//! Always holds: only addresses that belong to a pod or to the node itself are named, never one that a Service or its
-//! endpoints merely claim.
+//! Invariant: only an address of a pod or of the node itself is used, never one that a Service or its endpoints merely
+//! list.
 
 use pintle_api::status::Status;
 use pintle_base::rng;
@@ -11,10 +11,10 @@ use serde_json::Value;
 use crate::authz::live::{Live, NODES, PODS, Res, SERVICES, get_or_fresh, items, namespace_of, text, uid_of};
 
 const SLICES: Res = Res("discovery.k8s.io", "endpointslices");
-/// Where a kubelet listens; an agent's own API stands in its place.
+/// The kubelet's port, which is mapped to the agent's own API.
 const KUBELET_PORT: i64 = 10_250;
 
-/// What the path names.
+/// The scheme, name and port in the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Asked<'a> {
     pub is_tls: bool,
@@ -62,11 +62,10 @@ impl Place {
     }
 }
 
-/// Finds what the request names. Of a service's endpoints, those on nodes that are `preferred` come first.
+/// Resolves the backend of a request. Among a Service's endpoints, those on `preferred` nodes come first.
 ///
 /// # Errors
-/// Upstream's: 400 for what cannot be meant or may not be reached, 404 for what is not there, 503 for a service without
-/// endpoints.
+/// As upstream: 400 for an invalid or forbidden target, 404 if it does not exist, 503 for a Service without endpoints.
 pub(super) async fn find(
     live: &dyn Live,
     resource: &str,
@@ -190,7 +189,8 @@ fn of_node(node: &Value, asked: Asked<'_>) -> Result<Place, Status> {
     Ok(Place::new(asked.name, None, address, port, asked.is_tls))
 }
 
-/// Loopback and link-local addresses are those of whoever connects, not of the pod.
+/// Rejects addresses that are not global unicast. Loopback and link-local ones would reach the connecting host, not the
+/// pod.
 fn check(address: &str) -> Result<(), Status> {
     let global = match address.parse() {
         Ok(std::net::IpAddr::V4(ip)) => {

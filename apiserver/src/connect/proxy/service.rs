@@ -1,8 +1,8 @@
-//! Connections of this server's own to what is behind a Service, for webhooks: bytes, over which the caller speaks TLS with
-//! the endpoint itself.
+//! This server's own connections to a Service's endpoints, for webhooks. They carry raw bytes, so the caller speaks TLS
+//! with the endpoint itself.
 //!
-//! If the agent of the endpoint's node is connected to another server, that one is asked for the connection ([`PATH`]).
-//! Always holds: nobody but a server is given one, which its certificate says.
+//! If the endpoint's node has its session with another server, the connection is requested from that server ([`PATH`]).
+//! Only a client with a server's certificate may request one.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -24,7 +24,7 @@ use crate::request::Query;
 use crate::terms::{Body, Request, Response};
 use crate::webhook::{Connection, Services};
 
-/// Where servers ask each other for connections.
+/// The path at which servers request connections from each other.
 pub(in crate::connect) const PATH: &str = "/pintle.server/connection";
 const PROTOCOL: HeaderValue = HeaderValue::from_static("pintle-bytes");
 
@@ -55,7 +55,7 @@ async fn connect(reach: &Reach, place: Place) -> Result<Box<dyn Connection>, Sta
     Ok(Box::new(forward::join_at(&reach.config, &peer, &target, PROTOCOL).await?))
 }
 
-/// Answers another server that asks for a connection to a node of ours.
+/// Serves a peer's request for a connection to one of this server's nodes.
 pub(in crate::connect) async fn serve(reach: &Reach, request: Request) -> Response {
     let headers = request.headers().clone();
     joined(reach, request).await.unwrap_or_else(|status| negotiate::status_for(&headers, &status))

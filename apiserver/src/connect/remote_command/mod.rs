@@ -20,9 +20,9 @@ use crate::node_session::AgentStream;
 use crate::request::Query;
 use crate::terms::{Request, Response};
 
-/// Data is cut to this for the agent.
+/// Largest data frame sent to the agent.
 pub(super) const FRAME_DATA: usize = 32 * 1024;
-/// Words and bytes of a command line: the kernel's own limit is 128 KiB for one word.
+/// Total bytes of a command line. The kernel's own limit is 128 KiB per argument.
 const COMMAND_BYTES: usize = 128 * 1024;
 /// Time for the client to answer the closing handshake.
 const FAREWELL: std::time::Duration = std::time::Duration::from_secs(5);
@@ -46,7 +46,7 @@ impl Wanted {
     fn of(query: &Query) -> Result<Self, Status> {
         let flag = |name| query.flag(name);
         let tty = flag("tty");
-        // A terminal has one output. Whoever asks for both gets it, as from a kubelet.
+        // A TTY merges stderr into stdout. As with a kubelet, requesting both is not an error.
         let stderr = flag("stderr") && !tty;
         let wanted = Self { stdin: flag("stdin"), stdout: flag("stdout"), stderr, tty };
         if !wanted.stdin && !wanted.stdout && !wanted.stderr {
@@ -80,7 +80,7 @@ pub(super) async fn serve(reach: &Reach, verb: Verb, ask: Ask, request: Request)
     }
     let mut open = target.open(&ask, container);
     open.kind = Some(kind);
-    // Nothing is run for a client that cannot be spoken to.
+    // Negotiate the protocol first, so that no command runs for a client that cannot connect.
     if is_spdy {
         let upgrade = SpdyUpgrade::of(request, &spdy::PROTOCOLS)?;
         let agent = reach.open(node, open).await?;
@@ -164,7 +164,7 @@ async fn client_to_agent(
     Ended::Client
 }
 
-/// Returns when the agent has said its last word, or the client cannot be reached any more.
+/// Returns when the agent ends the stream or the client is gone.
 async fn agent_to_client(inbound: &mut Streaming<Frame>, sink: &mut SplitSink<WebSocket, Message>, protocol: Protocol) {
     loop {
         let frame = match inbound.message().await {

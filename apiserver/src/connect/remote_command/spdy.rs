@@ -1,5 +1,5 @@
-//! Exec and attach over SPDY, as kubectl before 1.31 and client-go's SPDY executor ask for them: one stream each for the
-//! error, for every wanted output and input, and from v3 on for the terminal's size.
+//! Exec and attach over SPDY, as used by kubectl before 1.31 and by client-go's SPDY executor. There is one stream for
+//! the error, one per requested input and output, and from v3 on one for the terminal size.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub(super) async fn carry(mut client: Connection, agent: AgentStream, protocol: 
     let mut take = |channel| streams.remove(&channel).map(|stream| (stream.input, stream.output));
     let (stdin, size) = (take(STDIN), take(RESIZE));
     let [error, stdout, stderr] = [ERROR, STDOUT, STDERR].map(|channel| take(channel).map(|(_, output)| output));
-    // Their own halves are open until the end: closing one would reset the stream.
+    // Keep the output halves until the end, because dropping one would reset its stream.
     let (stdin, _stdin) = stdin.unzip();
     let (size, _size) = size.unzip();
     let inputs = async {

@@ -1,4 +1,4 @@
-//! The words that header blocks of SPDY/3 refer to without spelling them out: "Appendix: zlib dictionary" of its draft.
+//! The zlib dictionary of SPDY/3 header blocks, from the appendix of its draft.
 
 /// Adler-32 of the dictionary, by which a zlib stream names it.
 pub(super) const ID: u32 = 0xe3c6_a7c2;

@@ -15,7 +15,7 @@ pub(super) const GO_AWAY: u16 = 7;
 pub(super) const HEADERS: u16 = 8;
 
 pub(super) const FLAG_FIN: u8 = 1;
-/// Of a new stream: its maker expects nothing back.
+/// Set on a new stream whose sender expects no data back.
 pub(super) const FLAG_UNIDIRECTIONAL: u8 = 2;
 
 /// Reasons of a reset.
@@ -68,11 +68,11 @@ pub(super) fn put_ping(out: &mut BytesMut, id: u32) {
     out.put_u32(id);
 }
 
-/// Says that no more streams are taken; `last` is the newest one that was.
+/// Writes a GOAWAY. `last` is the last accepted stream.
 pub(super) fn put_go_away(out: &mut BytesMut, last: u32) {
     control(out, GO_AWAY, 8);
     out.put_u32(last);
-    out.put_u32(0); // all is well
+    out.put_u32(0); // status OK
 }
 
 /// `data` must be shorter than 16 MiB.

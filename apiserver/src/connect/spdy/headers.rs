@@ -35,10 +35,10 @@ impl Reader {
         Self { inflate: Box::default(), window: Vec::new(), place: 0, begun: false }
     }
 
-    /// The headers of the next block.
+    /// Decompresses and parses the next block.
     ///
     /// # Errors
-    /// [`Broken`] for what is no block; the stream cannot be read on.
+    /// [`Broken`] for an invalid block, after which the zlib stream is unusable.
     pub fn read(&mut self, block: &[u8]) -> Result<Headers, Broken> {
         let block = if self.begun { block } else { self.begin(block)? };
         parse(&self.inflate(block)?).ok_or(Broken("malformed header block"))
@@ -100,7 +100,7 @@ fn parse(plain: &[u8]) -> Option<Headers> {
         rest = after;
         String::from_utf8(text.to_vec()).ok()
     };
-    // Each takes eight bytes at least, so a count that lies ends with the block.
+    // Each header takes at least eight bytes, so a false count fails at the end of the block.
     for _ in 0..count {
         let (name, value) = (text()?.to_ascii_lowercase(), text()?);
         headers.entry(name).or_insert(value);
@@ -108,7 +108,7 @@ fn parse(plain: &[u8]) -> Option<Headers> {
     Some(headers)
 }
 
-/// A block without headers, which is all that a server has to say. `first` opens the zlib stream.
+/// Returns a block without headers, the only kind that a server sends. `first` opens the zlib stream.
 pub(super) fn empty(first: bool) -> Bytes {
     let mut block = BytesMut::new();
     if first {

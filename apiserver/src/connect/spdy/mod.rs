@@ -1,11 +1,11 @@
-//! The server's side of SPDY/3.1 as client-go speaks it: streams of bytes that the client opens, many over one connection.
+//! The server side of SPDY/3.1 as client-go speaks it: client-opened byte streams, multiplexed over one connection.
 //!
-//! [`Connection::open`] moves frames in two tasks; [`Connection::accept`] hands out the streams. Like spdystream, with
-//! which all clients of Kubernetes are built, it knows no windows: a stream that nobody reads holds up the connection
-//! behind it once its short queue is full, and what we write waits for the client's end of the connection.
+//! [`Connection::open`] starts a reader and a writer task, and [`Connection::accept`] returns the streams. Like
+//! spdystream, which Kubernetes clients are built on, it has no flow control. A stream that nobody reads blocks the
+//! connection once its short queue is full, and writes wait for the client's socket.
 //!
-//! Always holds: memory is bounded whatever the client sends, long frames pass in pieces; a stream is answered before
-//! anything is written to it; bytes that are no SPDY end the connection and nothing else.
+//! Invariants: memory is bounded whatever the client sends, because long frames pass in chunks. A stream gets its
+//! SYN_REPLY before any data. Invalid bytes end only their own connection.
 
 mod dictionary;
 mod frame;
@@ -28,13 +28,13 @@ pub(super) use headers::Headers;
 
 /// Streams of one connection at a time. A forwarded connection takes two.
 const STREAMS: usize = 512;
-/// Data is handed on in pieces of at most this.
+/// Largest chunk of data that is passed on.
 const PIECE: usize = 32 * 1024;
 /// Pieces that wait for the reader of a stream.
 const PIECES: usize = 4;
 /// Data frames that wait for the client, of all streams.
 const OUTGOING: usize = 16;
-/// Short frames that wait for the client: two for each stream, and answers to pings.
+/// Queued control frames: two per stream, plus ping replies.
 const ANSWERS: usize = 2 * STREAMS + 64;
 /// Largest control frame. Those of clients have some tens of bytes.
 const CONTROL_BYTES: usize = 16 * 1024;
@@ -43,7 +43,7 @@ const ARRIVALS: usize = 8;
 /// Time for the client to end the connection after we have.
 const FAREWELL: Duration = Duration::from_secs(5);
 
-/// Why a connection cannot be read on.
+/// A protocol error that ends the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct Broken(&'static str);
@@ -54,7 +54,7 @@ impl From<Broken> for io::Error {
     }
 }
 
-/// The client can no longer be told anything on this stream.
+/// The stream can no longer be written to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Gone;
 
@@ -66,7 +66,7 @@ pub(super) struct Stream {
     pub output: Output,
 }
 
-/// What the client sends on a stream.
+/// The receiving half of a stream.
 pub(super) struct Input(mpsc::Receiver<Piece>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub(super) enum Piece {
 }
 
 impl Input {
-    /// `None`: the client has given the stream up.
+    /// Returns `None` if the client has reset the stream or disconnected.
     pub async fn next(&mut self) -> Option<Piece> {
         self.0.recv().await
     }
@@ -102,7 +102,7 @@ impl Output {
         Ok(())
     }
 
-    /// Says that nothing more will come.
+    /// Sends FIN.
     pub async fn finish(mut self) {
         self.finished = true;
         let _ = self.shared.data.send(Outgoing::End(self.id)).await;
@@ -118,14 +118,14 @@ impl Drop for Output {
     }
 }
 
-/// Waits in line behind the data of all streams.
+/// A frame that queues in order behind the data of all streams.
 enum Outgoing {
     Data(u32, Bytes),
     End(u32),
     GoAway,
 }
 
-/// Passes data that waits.
+/// A control frame, which overtakes queued data.
 enum Answer {
     Reply(u32),
     Reset(u32, u32),
@@ -145,7 +145,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// A client that reads nothing, and so fills the queue, is owed no answer.
+    /// Queues a control frame. It is dropped if the client reads nothing and the queue is full.
     fn answer(&self, answer: Answer) {
         let _ = self.answers.try_send(answer);
     }
@@ -179,7 +179,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Starts to move frames. Streams whose headers `judge` refuses are reset and not handed out.
+    /// Starts the reader and writer tasks. Streams whose headers `validate` rejects are reset.
     pub fn open(
         reader: impl AsyncRead + Unpin + Send + 'static,
         writer: impl AsyncWrite + Unpin + Send + 'static,
@@ -330,12 +330,12 @@ impl<R: AsyncRead + Unpin> Receiver<R> {
         let word = u32::from_be_bytes(*word);
         match kind {
             frame::SYN_STREAM => {
-                // Behind the stream's id: the one it belongs to, its priority and a slot.
+                // Skip the associated stream ID, the priority and the slot.
                 let block = rest.get(6..).ok_or(Broken("control frame is too short"))?;
                 let headers = self.headers.read(block)?;
                 self.arrive(word, flags, headers).await;
             }
-            // Nothing in them is of use, but the blocks after them cannot be read without.
+            // These headers are not needed, but must be decompressed to keep the zlib stream in sync.
             frame::SYN_REPLY | frame::HEADERS => {
                 self.headers.read(rest)?;
             }
@@ -370,7 +370,7 @@ impl<R: AsyncRead + Unpin> Receiver<R> {
         }
         self.shared.answer(Answer::Reply(id));
         let output = Output { id, shared: Arc::clone(&self.shared), finished: !writing };
-        // Whoever accepts no more streams lets this one go, which resets it.
+        // If no more streams are accepted, this one is dropped, which resets it.
         let _ = self.arrived.send(Stream { id, headers, input: Input(pieces), output }).await;
         if flags & frame::FLAG_FIN != 0 {
             self.shared.end_input(id, Some(input)).await;

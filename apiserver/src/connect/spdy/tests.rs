@@ -1,4 +1,4 @@
-//! A client of SPDY/3.1, as small as can be, and what a connection does with it.
+//! A minimal SPDY/3.1 client, and tests of the connection.
 
 use tokio::io::{DuplexStream, ReadHalf, WriteHalf};
 
@@ -10,7 +10,7 @@ pub(crate) struct Client<T> {
     has_opened: bool,
 }
 
-/// What a server says.
+/// A frame from the server.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Said {
     Reply(u32),
@@ -76,7 +76,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Client<T> {
         })
     }
 
-    /// All that is said on `stream` until its end.
+    /// Reads all data of `stream` until its end.
     pub async fn read(&mut self, stream: u32) -> Vec<u8> {
         let mut all = Vec::new();
         loop {

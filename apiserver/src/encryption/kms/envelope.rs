@@ -1,4 +1,4 @@
-//! What is stored of a value that was written with a plugin's help: the value under a data key, and the data key as the plugin wrapped it. Pure.
+//! The stored KMS v2 envelope: the value encrypted with a DEK, and the DEK as wrapped by the plugin.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use sha2::{Digest, Sha256};
 use crate::encryption::ciphers::{self, Cipher, Fault};
 use crate::encryption::limits;
 
-/// The data key is the one of AES-GCM.
+/// The DEK source is the AES-GCM key itself.
 const KEY: i32 = 0;
-/// Each value has a key of its own, derived from this one and the value's first bytes.
+/// The DEK source is a seed. Each value's key is derived from it and the value's first bytes.
 pub const SEED: i32 = 1;
-/// Length of a seed, and of what is derived with.
+/// Length of a seed, and of the HKDF info.
 pub const SEED_BYTES: usize = 32;
 
 /// `v2.EncryptedObject` of upstream.
@@ -43,7 +43,7 @@ impl Envelope {
         Ok(envelope)
     }
 
-    /// Holds all but the data against upstream's limits.
+    /// Validates all fields but the data against upstream's limits.
     pub fn check(&self) -> Result<(), String> {
         if !matches!(self.source, KEY | SEED) {
             return Err(format!("unknown encryptedDEKSourceType: {}", self.source));
@@ -84,7 +84,7 @@ pub fn check_key_id(id: &str) -> Result<(), String> {
     }
 }
 
-/// A data key as the plugin gave it back.
+/// An unwrapped DEK source.
 pub enum DataKey {
     Key(Box<dyn Cipher>),
     Seed(Prk),
@@ -100,7 +100,7 @@ impl DataKey {
         }
     }
 
-    /// Only seeds write.
+    /// Encrypts a value. Only a seed can encrypt.
     pub fn seal(&self, plain: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault> {
         let Self::Seed(seed) = self else { return Err("the data key is no seed") };
         let mut out = vec![0; SEED_BYTES];

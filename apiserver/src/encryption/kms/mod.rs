@@ -1,8 +1,11 @@
-//! A KMS plugin (v2): a program on this machine that wraps data keys with one that never leaves it.
+//! Envelope encryption with a KMS v2 plugin: a local process that wraps data encryption keys (DEKs) with a key that
+//! never leaves it.
 //!
-//! The server writes with one data key until the plugin names another key of its own, and keeps the data keys that it has had unwrapped: reading
-//! asks the plugin once for each of them, whatever the number of values. Always holds: nothing is written with a data key that the plugin
-//! has not stood by for [`limits::WRITES_ALONE`]; a plugin that does not answer holds nobody up for longer than one call.
+//! The server encrypts with one DEK until the plugin reports a new key ID. Unwrapped DEKs are cached, so reads call the
+//! plugin once per DEK, not per value.
+//!
+//! Invariants: a DEK encrypts only if the plugin has confirmed its key within [`limits::DEK_VALIDITY`]. An unresponsive
+//! plugin delays a request by at most one call.
 
 mod envelope;
 #[cfg(test)]
@@ -31,20 +34,20 @@ pub(super) struct Plugin {
     name: String,
     service: Service,
     writing: ArcSwapOption<Writing>,
-    /// By fingerprint, until when.
+    /// Cached DEKs by fingerprint, with their expiry.
     keys: Mutex<HashMap<[u8; 32], (Unwrapped, Instant)>>,
-    /// Why the plugin is not asked, until when.
+    /// The last failure, and the end of the backoff that it caused.
     silent: Mutex<Option<(String, Instant)>>,
     health: Mutex<Result<(), String>>,
 }
 
 type Unwrapped = Result<Arc<DataKey>, String>;
 
-/// The data key that new values get.
+/// The DEK that encrypts new values.
 #[derive(Clone)]
 struct Writing {
     key: Arc<DataKey>,
-    /// Without data.
+    /// The envelope template, without data.
     envelope: Envelope,
     until: Instant,
 }
@@ -65,7 +68,7 @@ impl Plugin {
         self.health.lock().clone()
     }
 
-    /// Asks for the plugin's state from now on, for as long as somebody else holds it.
+    /// Polls the plugin's status until the plugin is dropped.
     pub async fn supervise(plugin: Weak<Self>) {
         loop {
             let Some(held) = plugin.upgrade() else { return };
@@ -74,12 +77,12 @@ impl Plugin {
             clock::sleep(pause).await;
             let Some(held) = plugin.upgrade() else { return };
             if let Err(why) = held.renew().await {
-                tracing::error!(plugin = held.name, why, "KMS plugin is not well");
+                tracing::error!(plugin = held.name, why, "KMS plugin is unhealthy");
             }
         }
     }
 
-    /// Asks for the plugin's state, and has a new data key wrapped if its own key has changed.
+    /// Checks the plugin's status, and generates a new DEK if its key ID has changed.
     pub async fn renew(&self) -> Result<(), String> {
         let result = self.look().await;
         (*self.health.lock()).clone_from(&result);
@@ -87,7 +90,7 @@ impl Plugin {
     }
 
     async fn look(&self) -> Result<(), String> {
-        // Counted from before the question, as it is the latest time at which the plugin stood by its key.
+        // Count from before the call: the confirmation cannot be older than that.
         let until = clock::now() + limits::WRITES_ALONE;
         let said: StatusResponse = self.service.call(wire::STATUS, StatusRequest {}).await.map_err(|error| {
             format!(
@@ -152,7 +155,7 @@ impl Plugin {
         Ok(Envelope { data, ..writing.envelope.clone() }.encode_to_vec())
     }
 
-    /// The value, and whether it would now be written with another key.
+    /// Decrypts a value. Also returns whether it would now be encrypted with another key.
     pub async fn open(&self, sealed: &Bytes, place: &[u8]) -> Result<(Vec<u8>, bool), String> {
         let mut envelope = Envelope::read(sealed)?;
         let data = std::mem::take(&mut envelope.data);

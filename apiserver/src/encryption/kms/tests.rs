@@ -1,4 +1,4 @@
-//! A plugin that tests start on a socket of their own, and what the server makes of it.
+//! A mock KMS plugin on its own socket, and tests of the server against it.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::*;
 
-/// Wraps keys by turning them round. Its own key is a name; it unwraps only what it has wrapped under a name it knows.
+/// Wraps keys by reversing them. Its key is just a name, and it unwraps only under names that it knows.
 #[derive(Default)]
 pub(in crate::encryption) struct Fake {
     pub key: Mutex<String>,

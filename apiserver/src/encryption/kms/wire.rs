@@ -76,7 +76,8 @@ pub struct Service {
 }
 
 impl Service {
-    /// Does not connect yet; must be called inside a tokio runtime. `endpoint` is `unix:///path`, or `unix:///@name` for a name without file.
+    /// Connects lazily, and must be called inside a tokio runtime. `endpoint` is `unix:///path`, or `unix:///@name` for
+    /// an abstract socket.
     pub fn new(endpoint: &str, timeout: Duration) -> Self {
         let path = endpoint.trim_start_matches("unix://");
         let path = PathBuf::from(path.strip_prefix("/@").map_or_else(|| path.to_owned(), |name| format!("\0{name}")));
