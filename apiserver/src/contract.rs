@@ -11,7 +11,7 @@ use pintle_api::kinds::Kind;
 use pintle_api::status::Status;
 use serde_json::Value;
 
-use crate::admission::rounds::Rounds;
+use crate::admission::reinvocation::Rounds;
 use crate::registry::DeleteOptions;
 use crate::terms::{Decision, Operation, PeerCerts, Request, RequestInfo, Response, UserInfo};
 use crate::webhook;

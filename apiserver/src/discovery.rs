@@ -19,7 +19,7 @@ use pintle_api::{codec, discovery, openapi};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::aggregation::offer::Offer;
+use crate::aggregation::catalog::Offer;
 use crate::compress;
 use crate::context::Ctx;
 use crate::definitions::documents;

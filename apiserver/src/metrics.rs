@@ -146,8 +146,11 @@ impl Default for Metrics {
             let options = HistogramOpts::new(name, help).buckets(buckets.to_vec());
             registered(&registry, HistogramVec::new(options, labels))
         };
-        let build =
-            gauges("kubernetes_build_info", "Kubernetes version and build of the server.", &["major", "minor", "git_version"]);
+        let build = gauges(
+            "kubernetes_build_info",
+            "Kubernetes version and build of the server.",
+            &["major", "minor", "git_version"],
+        );
         build.with_label_values(&["1", "36", health::GIT_VERSION]).set(1);
         let revision = IntGauge::new("pintle_watch_cache_revision", "Revision of the watch cache.");
         let sizes = exponential_buckets(1000.0, 10.0, 7).expect("growing");
@@ -173,7 +176,12 @@ impl Default for Metrics {
                 &REQUEST,
                 &DURATIONS[2..],
             ),
-            sizes: histograms("apiserver_response_sizes", "Response size of read requests, in bytes.", &REQUEST, &sizes),
+            sizes: histograms(
+                "apiserver_response_sizes",
+                "Response size of read requests, in bytes.",
+                &REQUEST,
+                &sizes,
+            ),
             terminations: counters(
                 "apiserver_request_terminations_total",
                 "Requests that the server terminated to protect itself.",

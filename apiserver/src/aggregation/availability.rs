@@ -17,14 +17,14 @@ use pintle_base::error::Chain;
 use prometheus::{IntCounterVec, Opts};
 use serde_json::{Value, json};
 
+use super::queue::Rota;
 use super::registrations::{Claim, Registrations};
-use super::rota::Rota;
-use super::{API_SERVICES, ask, limits};
+use super::{API_SERVICES, client, limits};
 use crate::authz::live::{Cached, Live, Res, SERVICES};
 use crate::cache::{Interest, Next, Object, layout};
 use crate::connect::set_condition;
 use crate::context::Ctx;
-use crate::definitions::keeper::catch_up;
+use crate::definitions::controller::catch_up;
 use crate::registry::WriteOptions;
 use crate::webhook::Target;
 
@@ -48,7 +48,9 @@ pub(super) async fn keep(ctx: &Ctx, term: u64) {
     loop {
         match follow(ctx, term).await {
             Ok(()) => backoff.reset(),
-            Err(error) => tracing::warn!(error = %Chain(&error), "APIService availability controller failed, will retry"),
+            Err(error) => {
+                tracing::warn!(error = %Chain(&error), "APIService availability controller failed, will retry")
+            }
         }
         clock::sleep(backoff.next_delay()).await;
     }
@@ -141,7 +143,7 @@ async fn judge(ctx: &Ctx, claim: &Claim) -> (bool, Finding) {
     let url = format!("https://{}{path}", target.authority);
     let (path, url) = (&path, &url);
     let attempt = |_| async move {
-        match ask::get(ctx, target, path, "application/json", "", limits::ANSWER_TIME).await {
+        match client::get(ctx, target, path, "application/json", "", limits::ANSWER_TIME).await {
             Ok(answer) if answer.code.is_success() => Ok(()),
             Ok(answer) => Err(format!("bad status from {url}: {}", answer.code.as_u16())),
             Err(why) => Err(format!("Get {url:?}: {why}")),

@@ -17,9 +17,9 @@ use pintle_base::clock;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
+use super::queue::Rota;
 use super::registrations::Claim;
-use super::rota::Rota;
-use super::{API_SERVICES, ask, limits};
+use super::{API_SERVICES, client, limits};
 use crate::cache::{Interest, Next, layout};
 use crate::context::Ctx;
 use crate::webhook::Target;
@@ -137,8 +137,8 @@ fn keep(ctx: &Ctx, name: &str, document: Document) {
 }
 
 async fn get(ctx: &Ctx, target: &Target, path: &str, accept: &'static str) -> Result<Value, String> {
-    let answer = ask::get(ctx, target, path, accept, "", limits::ANSWER_TIME).await?;
-    serde_json::from_slice(&ask::document(answer)?).map_err(|error| error.to_string())
+    let answer = client::get(ctx, target, path, accept, "", limits::ANSWER_TIME).await?;
+    serde_json::from_slice(&client::document(answer)?).map_err(|error| error.to_string())
 }
 
 /// The resources of the version, from the aggregated document or, where there is none, the plain one.
@@ -232,12 +232,12 @@ async fn v3(ctx: &Ctx, target: &Target, claim: &Claim) -> Result<Option<String>,
 /// Fetches the group version's part of the OpenAPI v2 document.
 async fn v2(ctx: &Ctx, target: &Target, claim: &Claim, old: Option<&Excerpt>) -> Result<Option<Excerpt>, String> {
     let known = old.map(|old| old.theirs.as_str()).unwrap_or_default();
-    let answer = ask::get(ctx, target, "/openapi/v2", JSON, known, limits::OPENAPI_TIME).await?;
+    let answer = client::get(ctx, target, "/openapi/v2", JSON, known, limits::OPENAPI_TIME).await?;
     if answer.code == StatusCode::NOT_MODIFIED {
         return Ok(old.cloned());
     }
     let theirs = answer.headers.get(ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default().to_owned();
-    let (body, prefix) = (ask::document(answer)?, format!("/apis/{}/{}/", claim.group, claim.version));
+    let (body, prefix) = (client::document(answer)?, format!("/apis/{}/{}/", claim.group, claim.version));
     let taken = tokio::task::spawn_blocking(move || {
         let document: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
         let text = openapi::excerpt(&document, &prefix).to_string();

@@ -8,16 +8,16 @@
 //! Invariants: the core group and `apiregistration.k8s.io` are always local, whatever an APIService says. Only requests
 //! for a group wait for that group's server.
 
-mod ask;
+mod autoregister;
 mod availability;
+pub(crate) mod catalog;
+mod client;
 pub(crate) mod documents;
-mod keeper;
 mod limits;
-pub(crate) mod offer;
 mod priorities;
 pub(crate) mod proxy;
+mod queue;
 pub(crate) mod registrations;
-mod rota;
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ use crate::authz::live::Res;
 use crate::cache::Cache;
 use crate::context::Ctx;
 use crate::terms::RequestInfo;
+use catalog::Offer;
 use documents::Documents;
-use offer::Offer;
 use registrations::{Claim, Registrations};
 
 const GROUP: &str = "apiregistration.k8s.io";
@@ -89,5 +89,5 @@ impl Aggregation {
 
 /// Runs the leader's controllers until dropped.
 pub(crate) async fn keep(ctx: &Ctx, term: u64) {
-    futures::join!(keeper::keep(ctx, term), availability::keep(ctx, term));
+    futures::join!(autoregister::keep(ctx, term), availability::keep(ctx, term));
 }

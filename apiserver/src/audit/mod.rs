@@ -6,10 +6,10 @@
 
 mod backend;
 mod event;
-mod kept;
 mod log;
 mod options;
 mod policy;
+mod retained;
 #[cfg(test)]
 mod tests;
 mod webhook;
@@ -36,9 +36,9 @@ use crate::terms::{Body, PeerAddr, PeerCerts, Request, RequestInfo, Response, Us
 use crate::webhook::{Client, Target};
 use backend::Backend;
 use event::{Event, ObjectRef};
-pub use kept::Keep;
 pub use options::Options;
 use policy::{Level, Policy, Stage};
+pub use retained::Keep;
 
 /// The header with a request's audit ID, chosen by the client or else by the server.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
@@ -111,8 +111,8 @@ impl Audit {
             backends.push(backend);
         }
         if let Some(keep) = keep {
-            let (backend, entries) = Backend::new("kept", kept::TAKING);
-            group.spawn("audit-kept", kept::keep(keep, entries, group.token()));
+            let (backend, entries) = Backend::new("kept", retained::TAKING);
+            group.spawn("audit-kept", retained::keep(keep, entries, group.token()));
             backends.push(backend);
         }
         Ok(Self { inner: (!backends.is_empty()).then(|| Arc::new(Inner { policy, backends })) })

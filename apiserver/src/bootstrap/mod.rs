@@ -33,7 +33,7 @@ use crate::authz::live::{Cached, Live};
 use crate::connect::Reach;
 use crate::context::Ctx;
 use crate::contract::Hooks;
-use crate::definitions::keeper;
+use crate::definitions::controller;
 use crate::node_session::directory::Directory;
 use crate::node_session::{Service, Sessions, absence};
 use crate::reviews::Questions;
@@ -143,7 +143,7 @@ async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = keep(&ctx, &ca_pem, now.term) => (),
                 () = absence::keep(&ctx, now.term) => (),
-                () = keeper::keep(&ctx, now.term) => (),
+                () = controller::keep(&ctx, now.term) => (),
                 () = policies::keep(&ctx, now.term) => (),
                 () = aggregation::keep(&ctx, now.term) => (),
             }

@@ -76,7 +76,9 @@ async fn body(response: Response, most: usize) -> Result<Bytes, Status> {
     let body = body.map_err(|error| Status::service_unavailable(format!("read the response: {error}")))?.to_bytes();
     match code.is_success() {
         true => Ok(body),
-        false => Err(Status { code: code.as_u16(), ..Status::service_unavailable(format!("the response status is {code}")) }),
+        false => {
+            Err(Status { code: code.as_u16(), ..Status::service_unavailable(format!("the response status is {code}")) })
+        }
     }
 }
 

@@ -4,8 +4,8 @@
 //! not recompiled. If the served kinds do not change, neither does their `Arc`, which tells discovery that its
 //! documents are still valid.
 
+pub(crate) mod controller;
 pub(crate) mod documents;
-pub(crate) mod keeper;
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 
 mod activity;
 mod certificates;
-mod places;
+mod permits;
 pub(crate) mod policy;
 
 use std::io;
@@ -35,7 +35,7 @@ use crate::limits;
 use crate::terms::{Body, PeerAddr, PeerCerts, Request};
 use activity::Activity;
 pub use certificates::ClientCertificates;
-use places::{Place, Places};
+use permits::{Place, Places};
 pub use policy::{CertificatePolicy, serial_number};
 
 /// Serves until `stop`, then drains: HTTP/2 clients get GOAWAY, watches end, and the remaining connections are dropped

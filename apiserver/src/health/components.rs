@@ -87,8 +87,7 @@ async fn members(ctx: &Ctx) -> Result<Vec<Value>, Status> {
     let mut peers = (ctx.config.peers)();
     peers.sort_by_key(|peer| peer.id);
     let member = |(at, peer): (usize, &crate::terms::PeerServer)| {
-        let health =
-            if lives(peer.id) { Ok("ok") } else { Err(format!("server {:?} sends no heartbeat", peer.name)) };
+        let health = if lives(peer.id) { Ok("ok") } else { Err(format!("server {:?} sends no heartbeat", peer.name)) };
         component(&format!("etcd-{at}"), health)
     };
     Ok(peers.iter().enumerate().map(member).collect())

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{DEADLINE, ask, check, eventually, harness, server_with};
 use crate::contract::{Admit, Hooks, Review};
-use crate::definitions::{DEFINITIONS as DEFINITION, keeper};
+use crate::definitions::{DEFINITIONS as DEFINITION, controller};
 use crate::encode::Form;
 use crate::negotiate::Accepted;
 use crate::registry::{ListOptions, WriteOptions, now};
@@ -62,7 +62,7 @@ pub(super) fn define(group: &str, plural: &str, kind: &str) {
     KEEPER.call_once(|| {
         let harness = harness();
         let (ctx, term) = (Arc::clone(harness.server.ctx()), harness.store.leadership().borrow().term);
-        harness.runtime.spawn(async move { keeper::keep(&ctx, term).await });
+        harness.runtime.spawn(async move { controller::keep(&ctx, term).await });
     });
     check(
         &format!("POST {DEFINITIONS}"),
@@ -337,7 +337,7 @@ fn no_admission_keeps_the_objects_of_a_deleted_definition() {
     let server = server_with(Hooks { admission: Arc::new(Keeps), ..hooks::closed() });
     let term = harness().store.leadership().borrow().term;
     let (kind, options) = (DEFINITION.kind().expect("served"), WriteOptions::fenced(term));
-    let emptied = keeper::empty(server.ctx(), kind, "stones.kept.example.com", &options);
+    let emptied = controller::empty(server.ctx(), kind, "stones.kept.example.com", &options);
     assert!(harness().runtime.block_on(emptied).expect("emptied"));
     check(&format!("GET {at}"), "", &["/items"], "200 []");
 }

@@ -17,7 +17,7 @@ use pintle_base::clock;
 use tokio::sync::Notify;
 
 use super::levels::{Entry, Levels};
-use super::measure::Flows;
+use super::metrics::Flows;
 use super::schemas::{Marks, Schemas};
 use super::too_many;
 use crate::authz::SERVERS;

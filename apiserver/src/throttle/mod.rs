@@ -9,7 +9,7 @@
 
 pub(crate) mod fairness;
 mod levels;
-mod measure;
+mod metrics;
 mod schemas;
 mod shares;
 
@@ -23,7 +23,7 @@ use crate::limits;
 use crate::request::Query;
 use crate::terms::{RequestInfo, Response, UserInfo};
 use fairness::Fairness;
-pub use measure::Flows;
+pub use metrics::Flows;
 pub(crate) use schemas::Marks;
 pub(crate) use shares::Share;
 use shares::Shares;

@@ -6,7 +6,7 @@
 //! precedence.
 
 mod agents;
-mod answer;
+mod response;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ pub(crate) async fn serve(ctx: &Ctx, agents: &Agents, call: &Call) -> Result<Res
     let told = agents.ask(ctx, nodes).await;
     let mut items = objects.iter().filter_map(|object| {
         let summary = told.get(node_of(object, is_pod)?)?;
-        if is_pod { answer::pod(object, summary) } else { answer::node(object, summary) }
+        if is_pod { response::pod(object, summary) } else { response::node(object, summary) }
     });
     let value = match one {
         true => items.next().ok_or_else(|| Status::not_found(GROUP, resource, &info.name))?,

@@ -10,7 +10,7 @@
 
 mod call;
 mod check;
-mod keeper;
+mod controller;
 mod mutating;
 mod parameters;
 mod policy;
@@ -31,7 +31,7 @@ use crate::contract::Review;
 use policy::{Active, active};
 
 pub(super) use check::{check_binding, check_policy};
-pub(crate) use keeper::keep;
+pub(crate) use controller::keep;
 pub(super) use mutating::mutate;
 pub(crate) use parameters::Parameters;
 pub(super) use validating::judge;

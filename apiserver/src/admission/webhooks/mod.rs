@@ -7,7 +7,7 @@
 //! Invariants: webhook configurations and policies are never sent to webhooks, or a bad one could not be removed.
 //! Without a configuration, a request costs two comparisons.
 
-mod ask;
+mod dispatch;
 mod hook;
 #[cfg(test)]
 mod tests;
@@ -27,7 +27,7 @@ use crate::audit;
 use crate::authz::live::{Live, Res, name_of};
 use crate::contract::Review;
 use crate::webhook::Client;
-use ask::Failure;
+use dispatch::Failure;
 use hook::Hook;
 
 pub(crate) const MUTATING: Res = Res(ADMISSION, "mutatingwebhookconfigurations");
@@ -92,7 +92,7 @@ pub(super) async fn mutate(chain: &Chain, review: &mut Review<'_>) -> Result<(),
         }
         let Some(form) = form(chain, review, hook).await? else { continue };
         let round = u8::from(rounds.again);
-        let changed = match ask::for_changes(chain, review, hook, &form).await {
+        let changed = match dispatch::for_changes(chain, review, hook, &form).await {
             Ok(changed) => changed,
             Err(failure) => {
                 failure.judged_by(hook)?;
@@ -128,7 +128,7 @@ pub(super) async fn judge(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
     for (at, hook) in hooks.iter().enumerate() {
         if let Some(form) = form(chain, review, hook).await? {
             asked.push(async move {
-                match ask::for_verdict(chain, review, hook, &form).await {
+                match dispatch::for_verdict(chain, review, hook, &form).await {
                     Ok(warnings) => Ok(warnings),
                     Err(failure) => {
                         failure.judged_by(hook)?;

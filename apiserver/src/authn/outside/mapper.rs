@@ -217,7 +217,8 @@ impl Mapper {
             },
             Source::Claim { name, prefix } => {
                 let text = claims.get(name).and_then(Value::as_str);
-                let text = text.ok_or_else(|| format!("parse username claims {name:?}: it is absent or not a string"))?;
+                let text =
+                    text.ok_or_else(|| format!("parse username claims {name:?}: it is absent or not a string"))?;
                 let verified = claims.get("email_verified").filter(|_| name == "email");
                 if verified.is_some_and(|verified| *verified != true) {
                     return Err("email not verified".into());

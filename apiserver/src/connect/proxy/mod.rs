@@ -8,9 +8,9 @@
 //! Invariant: the backend never receives the user's token or name. An aggregated API server ([`relay`]) receives the
 //! name, but no token.
 
+mod backend;
 mod links;
 mod pipe;
-mod place;
 pub(super) mod service;
 
 use std::io;
@@ -61,7 +61,7 @@ pub(super) async fn serve(reach: &Reach, ask: Ask, mut request: Request) -> Resu
     // The forwarding server chose an endpoint behind this one. Choosing freely again would bounce the request between
     // servers.
     let preferred = |node: &str| ask.passes == 0 || reach.sessions.holds(node);
-    let place = place::find(&*reach.live, &info.resource, &info.namespace, &info.name, preferred).await?;
+    let place = backend::find(&*reach.live, &info.resource, &info.namespace, &info.name, preferred).await?;
     let path = request.uri().path().to_owned();
     let (prefix, rest) = path.split_at(request::proxied(&path).unwrap_or(path.len()));
     let is_upgrade = is_upgrade(request.headers());

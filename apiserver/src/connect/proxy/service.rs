@@ -15,8 +15,8 @@ use pintle_api::status::Status;
 use pintle_proto::node_v1::Open;
 use prost::Message;
 
+use super::backend::{self, Place};
 use super::pipe::Pipe;
-use super::place::{self, Place};
 use crate::authn::x509;
 use crate::connect::{Reach, forward};
 use crate::negotiate;
@@ -36,7 +36,7 @@ impl Services for Reach {
         port: u16,
     ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(async move {
-            let place = place::of_port(&*self.live, namespace, name, port).await;
+            let place = backend::of_port(&*self.live, namespace, name, port).await;
             let connected = match place {
                 Ok(place) => connect(self, place).await,
                 Err(status) => Err(status),

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::{API_SERVICES, GROUP, priorities};
 use crate::cache::{Interest, Next, Watcher, layout};
 use crate::context::Ctx;
-use crate::definitions::{DEFINITIONS, keeper::catch_up};
+use crate::definitions::{DEFINITIONS, controller::catch_up};
 use crate::registry::{DeleteOptions, WriteOptions, now};
 
 /// Upstream's label for auto-registered APIServices, and its two values.

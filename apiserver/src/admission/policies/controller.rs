@@ -29,7 +29,9 @@ pub(crate) async fn keep(ctx: &Ctx, term: u64) {
     loop {
         match follow(ctx, term).await {
             Ok(()) => backoff.reset(),
-            Err(error) => tracing::warn!(error = %Chain(&error), "admission policy status controller failed, will retry"),
+            Err(error) => {
+                tracing::warn!(error = %Chain(&error), "admission policy status controller failed, will retry")
+            }
         }
         clock::sleep(backoff.next_delay()).await;
     }
