@@ -50,8 +50,8 @@ pub async fn compress(request: &HeaderMap, response: Response) -> Response {
 }
 
 /// Uses level 1, as upstream does: it gives most of the gain in a third of the time.
-fn encoder(room: usize) -> GzEncoder<Vec<u8>> {
-    GzEncoder::new(Vec::with_capacity(room), Compression::fast())
+fn encoder(capacity: usize) -> GzEncoder<Vec<u8>> {
+    GzEncoder::new(Vec::with_capacity(capacity), Compression::fast())
 }
 
 fn whole(plain: &[u8]) -> io::Result<Vec<u8>> {

@@ -69,12 +69,12 @@ impl<'a> Review<'a> {
     pub fn new(
         operation: Operation,
         kind: &'a Arc<Kind>,
-        place: (&'a str, &'a str, &'a str),
+        target: (&'a str, &'a str, &'a str),
         user: &'a UserInfo,
         object: Value,
         old: Option<Arc<Value>>,
     ) -> Self {
-        let (namespace, name, subresource) = place;
+        let (namespace, name, subresource) = target;
         Self {
             operation,
             kind,

@@ -19,7 +19,7 @@ use pintle_api::{codec, discovery, openapi};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::aggregation::catalog::Offer;
+use crate::aggregation::catalog::Catalog;
 use crate::compress;
 use crate::context::Ctx;
 use crate::definitions::documents;
@@ -39,7 +39,7 @@ pub struct Documents {
 #[derive(Default)]
 struct Aggregates {
     kinds: Arc<Kinds>,
-    others: Offer,
+    others: Catalog,
     made: BTreeMap<(bool, &'static str), (String, Bytes)>,
 }
 
@@ -55,7 +55,7 @@ impl Documents {
         // The client may have just created a CRD through another server.
         ctx.registry.newest_kinds().await?;
         let served = ctx.registry.served();
-        let (kinds, others) = (&served.kinds, ctx.aggregation.offer(&ctx.cache));
+        let (kinds, others) = (&served.kinds, ctx.aggregation.catalog(&ctx.cache));
         let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
         match parts.as_slice() {
             [] => {
@@ -103,7 +103,7 @@ impl Documents {
         }
     }
 
-    fn discovery(&self, kinds: &Arc<Kinds>, others: &Offer, parts: &[&str], call: &Call) -> Result<Response, Status> {
+    fn discovery(&self, kinds: &Arc<Kinds>, others: &Catalog, parts: &[&str], call: &Call) -> Result<Response, Status> {
         if let (["api"] | ["apis"], Some(form)) = (parts, aggregated(call.headers())) {
             let (tag, body) = self.aggregated(kinds, others, parts == ["api"], form);
             return Ok(tagged(call, form.media_type(), &tag, body));
@@ -123,7 +123,7 @@ impl Documents {
         Ok(plain(accepted, &value))
     }
 
-    fn aggregated(&self, kinds: &Arc<Kinds>, others: &Offer, core: bool, form: Aggregated) -> (String, Bytes) {
+    fn aggregated(&self, kinds: &Arc<Kinds>, others: &Catalog, core: bool, form: Aggregated) -> (String, Bytes) {
         let mut aggregates = self.aggregated.lock();
         if !(Arc::ptr_eq(&aggregates.kinds, kinds) && aggregates.others.is(others)) {
             *aggregates = Aggregates { kinds: Arc::clone(kinds), others: others.clone(), made: BTreeMap::new() };
@@ -132,9 +132,9 @@ impl Documents {
             let value = match core {
                 true => discovery::aggregated_core(kinds, form),
                 false => {
-                    let is_claimed = others.registrations.claim(usage::GROUP, usage::VERSION).is_some();
+                    let is_routed = others.registrations.route(usage::GROUP, usage::VERSION).is_some();
                     let describe = |group: &str, version: &str| match (group, version) {
-                        (usage::GROUP, usage::VERSION) if !is_claimed => usage::aggregated_version(),
+                        (usage::GROUP, usage::VERSION) if !is_routed => usage::aggregated_version(),
                         (group, version) => others.version(kinds, group, version),
                     };
                     discovery::aggregated(&groups(kinds, others), form, describe)
@@ -148,7 +148,7 @@ impl Documents {
 }
 
 /// Returns all API groups, including the built-in metrics API.
-fn groups<'a>(kinds: &'a Kinds, others: &'a Offer) -> Vec<(&'a str, Vec<&'a str>)> {
+fn groups<'a>(kinds: &'a Kinds, others: &'a Catalog) -> Vec<(&'a str, Vec<&'a str>)> {
     let mut groups = others.groups(kinds);
     match groups.iter_mut().find(|(group, _)| *group == usage::GROUP) {
         Some((_, versions)) if versions.contains(&usage::VERSION) => (),
@@ -200,7 +200,7 @@ struct More {
     /// ETag over all additions.
     tag: String,
     parts: documents::Parts,
-    others: Offer,
+    others: Catalog,
 }
 
 async fn openapi_v2(call: &Call, more: Option<More>) -> Result<Response, Status> {

@@ -172,10 +172,10 @@ impl Form {
 
     /// Encodes the items at `indices` of a streamed list. The first chunk includes the list's header, and the last one
     /// its end.
-    pub fn list_piece(&self, page: &Page, places: Range<usize>) -> Bytes {
-        let (whole, objects) = (self.accepted.view == View::Full, &page.objects[places.clone()]);
+    pub fn list_piece(&self, page: &Page, indices: Range<usize>) -> Bytes {
+        let (whole, objects) = (self.accepted.view == View::Full, &page.objects[indices.clone()]);
         let mut out = Vec::with_capacity(self.list_size(objects));
-        if places.start == 0 {
+        if indices.start == 0 {
             let (kind, api_version) = match whole {
                 true => (self.kind.list_kind(), self.kind.api_version()),
                 false => ("PartialObjectMetadataList", format!("meta.k8s.io/{}", self.accepted.meta_version)),
@@ -184,8 +184,8 @@ impl Form {
             let head = format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{meta},"items":["#);
             out.extend_from_slice(head.as_bytes());
         }
-        for (place, object) in places.clone().zip(objects) {
-            if place > 0 {
+        for (index, object) in indices.clone().zip(objects) {
+            if index > 0 {
                 out.push(b',');
             }
             if !whole {
@@ -196,7 +196,7 @@ impl Form {
                 out.extend_from_slice(&serde_json::to_vec(&self.item(object)).unwrap_or_default());
             }
         }
-        if places.end == page.objects.len() {
+        if indices.end == page.objects.len() {
             out.extend_from_slice(b"]}\n");
         }
         out.into()

@@ -26,10 +26,16 @@ pub mod types {
     pub use crate::terms::*;
 }
 
+pub mod admission;
 pub mod aggregation;
 pub mod audit;
+pub mod authn;
+pub mod authz;
+pub mod bootstrap;
 pub mod cache;
+mod compat;
 mod compress;
+pub mod connect;
 mod definitions;
 pub mod discovery;
 pub mod edge;
@@ -42,25 +48,19 @@ pub mod hooks;
 mod metrics;
 pub mod mounts;
 pub mod negotiate;
+pub mod node_session;
 pub mod registry;
 pub mod request;
+pub mod reviews;
 mod server;
+pub mod services;
 mod settings;
 pub mod skew;
 mod storage;
 mod throttle;
+pub mod tokens;
 pub mod usage;
 pub mod watch;
-
-pub mod admission;
-pub mod authn;
-pub mod authz;
-pub mod bootstrap;
-pub mod connect;
-pub mod node_session;
-pub mod reviews;
-pub mod services;
-pub mod tokens;
 pub mod webhook;
 
 pub use bootstrap::BuildError;

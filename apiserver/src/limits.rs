@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::limits::*;
+
 /// Largest request body. Upstream's limit, twice the largest object plus patch overhead.
 pub const BODY_BYTES: usize = 3 * 1024 * 1024;
 /// An oversized body is read and discarded up to this size, so that the client can receive the error.
@@ -24,11 +27,11 @@ pub const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 /// How long a request for a node waits for the node's agent to reconnect. An agent that loses its server finds another
 /// within three seconds, or later on an overloaded machine. A missing entry in the session directory is rewritten
 /// within seven.
-pub const AGENT_MOVES: Duration = Duration::from_secs(10);
+pub const AGENT_RECONNECT_WAIT: Duration = Duration::from_secs(10);
 /// Maximum number of times that a request for a node is forwarded to the server its agent has moved to.
-pub const PASSES: usize = 3;
+pub const FORWARD_HOPS: usize = 3;
 /// Poll interval while waiting for the agent.
-pub const AGENT_LOOK: Duration = Duration::from_millis(100);
+pub const AGENT_POLL: Duration = Duration::from_millis(100);
 /// Time for a TLS handshake: slow-loris protection; WAN handshakes need well under a second.
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 /// Time for the header of a request to arrive, and for an idle HTTP/1 connection.
@@ -107,7 +110,7 @@ pub const WATCHER_EVENTS: usize = 4096;
 /// the largest objects. Watchers share the bytes, but one that does not read would keep them all alive.
 pub const WATCHER_BYTES: usize = 16 * 1024 * 1024;
 /// Retry interval and time budget for objects that cannot be decrypted. The cache does not advance during a retry.
-pub const SEALED_LOOK: Duration = Duration::from_secs(10);
+pub const DECRYPT_RETRY: Duration = Duration::from_secs(10);
 pub const SEALED_TIME: Duration = Duration::from_millis(500);
 /// Largest number of keys of one range while filling the cache or reading a page of an old revision.
 pub const PAGE_KEYS: i64 = 500;
@@ -189,7 +192,7 @@ pub const LEASE_SHARE: Duration = Duration::from_secs(60);
 pub const LEASE_OBJECTS: u32 = 1000;
 
 /// Interval at which a watch of a custom resource checks whether its CRD has changed.
-pub const DEFINITION_LOOK: Duration = Duration::from_secs(2);
+pub const CRD_POLL: Duration = Duration::from_secs(2);
 
 /// Timeout of a conversion webhook. Upstream's value.
 pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -209,9 +212,9 @@ pub const MERGED_TOLERATIONS: usize = 1000;
 /// Maximum age of cached node and pod metrics. Agents sample at the same interval.
 pub const USAGE_AGE: Duration = Duration::from_secs(10);
 /// Timeout for an agent's metrics response. The first one needs two samples, a second apart.
-pub const USAGE_ANSWER: Duration = Duration::from_secs(4);
+pub const USAGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Agents queried concurrently.
-pub const USAGE_ASKED: usize = 64;
+pub const USAGE_PARALLEL: usize = 64;
 /// Largest metrics response. Each container takes about 500 bytes.
 pub const USAGE_BYTES: usize = 8 << 20;
 /// Minimum lifetime, in seconds, of a client certificate that is assumed to be renewed by hand, and the earliest

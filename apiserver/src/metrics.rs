@@ -53,7 +53,7 @@ pub struct Metrics {
 
 /// The label values of one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct RequestLabels {
     verb: &'static str,
     dry_run: &'static str,
     kind: Option<Arc<Kind>>,
@@ -77,7 +77,7 @@ impl Drop for Running {
     }
 }
 
-impl Seen {
+impl RequestLabels {
     pub fn of(kinds: &Kinds, info: &RequestInfo, query: &Query, method: &Method, headers: &HeaderMap) -> Self {
         let kind = kinds.by_resource(&info.api_group, &info.version, &info.resource).filter(|_| info.is_resource);
         let subresource = match kind {
@@ -218,34 +218,34 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    pub fn begin(&self, class: Class, seen: &Seen) -> Running {
+    pub fn begin(&self, class: Class, request_labels: &RequestLabels) -> Running {
         let gauge = match class {
             Class::Read => self.running.with_label_values(&["readOnly"]),
             Class::Mutating => self.running.with_label_values(&["mutating"]),
-            Class::LongRunning => self.long.with_label_values(&seen.request()),
+            Class::LongRunning => self.long.with_label_values(&request_labels.request()),
         };
         Running::of(gauge)
     }
 
-    pub fn record(&self, seen: &Seen, response: &Response, took: Duration) {
-        let (labels, seconds) = (seen.request(), took.as_secs_f64());
+    pub fn record(&self, request_labels: &RequestLabels, response: &Response, took: Duration) {
+        let (labels, seconds) = (request_labels.request(), took.as_secs_f64());
         let code = response.status();
         let with = |more: &[&'static str]| [&labels[..], more].concat();
-        let counted = [&labels[..], &[seen.dry_run, code.as_str()]].concat();
+        let counted = [&labels[..], &[request_labels.dry_run, code.as_str()]].concat();
         self.requests.with_label_values(&counted).inc();
-        self.durations.with_label_values(&with(&[seen.dry_run])).observe(seconds);
-        if seen.dry_run.is_empty() {
+        self.durations.with_label_values(&with(&[request_labels.dry_run])).observe(seconds);
+        if request_labels.dry_run.is_empty() {
             self.sli_durations.with_label_values(&labels).observe(seconds);
         }
         let in_pieces = || response.extensions().get::<InPieces>().map(|pieces| pieces.bytes as u64);
-        if matches!(seen.verb, "GET" | "LIST")
+        if matches!(request_labels.verb, "GET" | "LIST")
             && let Some(bytes) = response.body().size_hint().exact().or_else(in_pieces)
         {
             self.sizes.with_label_values(&labels).observe(bytes as f64);
         }
         // A 429 for an eviction is a normal response, not a terminated request.
         let gave_up = matches!(code, StatusCode::TOO_MANY_REQUESTS | StatusCode::GATEWAY_TIMEOUT);
-        if gave_up && seen.subresource != "eviction" {
+        if gave_up && request_labels.subresource != "eviction" {
             self.terminations.with_label_values(&[&labels[..], &[code.as_str()]].concat()).inc();
         }
     }
@@ -294,8 +294,8 @@ mod tests {
         let (path, query) = uri.split_once('?').map_or((uri, None), |(path, query)| (path, Some(query)));
         let (method, query) = (Method::from_bytes(method.as_bytes()).expect("method"), Query::parse(query));
         let info = resolve(Kinds::built_in(), &method, path, &query).expect("resolved");
-        let seen = Seen::of(Kinds::built_in(), &info, &query, &method, &HeaderMap::new());
-        let labels = [&seen.request()[..6], &[seen.dry_run]].concat();
+        let request_labels = RequestLabels::of(Kinds::built_in(), &info, &query, &method, &HeaderMap::new());
+        let labels = [&request_labels.request()[..6], &[request_labels.dry_run]].concat();
         assert_eq!(labels.join(","), want, "{request}");
     }
 

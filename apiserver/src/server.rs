@@ -84,7 +84,7 @@ impl ApiServer {
     /// servers.
     pub fn start(&self, group: &Group) {
         self.start_cache(group);
-        group.spawn_until_stopped("aggregation", aggregation::documents::learn(Arc::clone(&self.handler.ctx)));
+        group.spawn_until_stopped("aggregation", aggregation::documents::refresh(Arc::clone(&self.handler.ctx)));
         let ca_pem = Arc::clone(&self.ca_pem);
         bootstrap::start_with(&self.handler.ctx, Current::new(move || ca_pem.load_full()), group);
     }

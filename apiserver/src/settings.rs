@@ -16,7 +16,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 /// Poll interval of a reloadable file. Upstream's value.
-const LOOK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An error in reading or validating a configuration file.
 #[derive(Debug, thiserror::Error)]
@@ -119,14 +119,14 @@ fn without_values(message: &str) -> String {
 }
 
 /// Polls a configuration file for changes.
-pub(crate) struct Followed {
+pub(crate) struct Reloader {
     path: PathBuf,
     /// The kind of configuration, for log messages.
     what: &'static str,
     in_force: Fingerprint,
 }
 
-impl Followed {
+impl Reloader {
     pub fn new(text: &Text, what: &'static str) -> Self {
         Self { path: text.path.clone(), what, in_force: text.fingerprint() }
     }
@@ -134,7 +134,7 @@ impl Followed {
     /// Waits until the file differs from the active configuration. Content that was rejected is returned again.
     pub async fn changed(&self) -> Text {
         loop {
-            clock::sleep(LOOK).await;
+            clock::sleep(POLL_INTERVAL).await;
             match Text::read(&self.path) {
                 Ok(text) if text.fingerprint() == self.in_force => (),
                 Ok(text) => return text,

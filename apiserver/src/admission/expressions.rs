@@ -99,7 +99,7 @@ pub(super) fn all_hold<'a>(conditions: &'a [Expression], variables: &Variables<'
 }
 
 /// The inputs of CEL expressions for a request, converted to one version of its kind.
-pub(super) struct Scene<'a> {
+pub(super) struct Inputs<'a> {
     pub object: Cow<'a, Value>,
     old: Cow<'a, Value>,
     request: Value,
@@ -107,7 +107,7 @@ pub(super) struct Scene<'a> {
     question: Question,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> Inputs<'a> {
     /// # Errors
     /// 500 if a conversion webhook fails.
     pub async fn of(chain: &'a Chain, review: &'a Review<'_>, kind: &Arc<Kind>) -> Result<Self, Status> {

@@ -100,7 +100,7 @@ pub(super) fn check(chain: &Chain, review: &Review<'_>) -> Result<(), Status> {
 }
 
 /// Requests and limits, to be checked against the LimitRange items of one type.
-struct Asked {
+struct Requirements {
     of: &'static str,
     requests: Amounts,
     limits: Amounts,
@@ -111,19 +111,19 @@ fn check_pod(range: &Value, pod: &Value, errors: &mut Vec<String>) {
         for container in items(pod, "/spec/containers").chain(items(pod, "/spec/initContainers")) {
             let amounts = |pointer| Amounts::at(container, pointer);
             let (requests, limits) = (amounts("/resources/requests"), amounts("/resources/limits"));
-            Asked { of: "Container", requests, limits }.check(limit, errors);
+            Requirements { of: "Container", requests, limits }.check(limit, errors);
         }
     }
     for limit in limits(range, "Pod") {
         let (requests, limits) = (asked(pod, Side::Requests), asked(pod, Side::Limits));
-        Asked { of: "Pod", requests, limits }.check(limit, errors);
+        Requirements { of: "Pod", requests, limits }.check(limit, errors);
     }
 }
 
 /// Checks a PVC, which has a storage request but no limits.
 fn check_claim(range: &Value, claim: &Value, errors: &mut Vec<String>) {
     let requests = Amounts::at(claim, "/spec/resources/requests");
-    let asked = Asked { of: "PersistentVolumeClaim", requests, limits: Amounts::default() };
+    let asked = Requirements { of: "PersistentVolumeClaim", requests, limits: Amounts::default() };
     for limit in limits(range, "PersistentVolumeClaim") {
         errors.extend(Amounts::at(limit, "/min").iter().filter_map(|(name, least)| asked.below(name, least)));
         for (name, most) in Amounts::at(limit, "/max").iter() {
@@ -137,7 +137,7 @@ fn check_claim(range: &Value, claim: &Value, errors: &mut Vec<String>) {
     }
 }
 
-impl Asked {
+impl Requirements {
     fn check(&self, limit: &Value, errors: &mut Vec<String>) {
         errors.extend(Amounts::at(limit, "/min").iter().filter_map(|(name, least)| self.below(name, least)));
         errors.extend(Amounts::at(limit, "/max").iter().filter_map(|(name, most)| self.above(name, most)));

@@ -61,7 +61,7 @@ struct Rule {
 
 /// The request attributes that a rule is matched against.
 #[derive(Clone, Copy)]
-struct Asked<'a> {
+struct Attributes<'a> {
     operation: &'a str,
     group: &'a str,
     version: &'a str,
@@ -98,7 +98,7 @@ impl Rule {
         }
     }
 
-    fn matches(&self, asked: &Asked<'_>) -> bool {
+    fn matches(&self, asked: &Attributes<'_>) -> bool {
         let has = |words: &[String], word: &str| words.iter().any(|one| one == "*" || one == word);
         self.namespaced.is_none_or(|namespaced| namespaced == asked.namespaced)
             && has(&self.operations, asked.operation)
@@ -155,7 +155,7 @@ impl Selection {
             return None;
         }
         let matches = |kind: &Arc<Kind>| {
-            let asked = Asked {
+            let asked = Attributes {
                 operation: operation(review),
                 group: kind.group(),
                 version: kind.version(),

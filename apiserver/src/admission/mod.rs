@@ -66,7 +66,7 @@ enum Step {
     Allocate(for<'a, 'b> fn(&'a Chain, &'a mut Review<'b>) -> BoxFuture<'a, Result<(), Status>>),
     Refuse(for<'a, 'b> fn(&'a Chain, &'a Review<'b>) -> Result<(), Status>),
     /// An asynchronous validating step, which may return warnings.
-    Judge(for<'a, 'b> fn(&'a Chain, &'a Review<'b>) -> BoxFuture<'a, Result<Vec<String>, Status>>),
+    Validate(for<'a, 'b> fn(&'a Chain, &'a Review<'b>) -> BoxFuture<'a, Result<Vec<String>, Status>>),
     Charge(for<'a, 'b> fn(&'a Chain, &'a mut Review<'b>) -> BoxFuture<'a, Result<(), Status>>),
 }
 
@@ -100,7 +100,7 @@ static STEPS: &[Row] = &[
     row("NodeRestriction", "", "", ALL, Step::WaitAndChange(|chain, review| Box::pin(node_restriction::admit(chain, review)))),
     row("ServiceAccount", "", "pods", CREATE, Step::WaitAndChange(|chain, review| Box::pin(service_account::admit(chain, review)))),
     row("TaintNodesByCondition", "", "nodes", CREATE, Step::Change(pod_defaults::taint_new_node)),
-    row("PodSecurity", "", "", WRITE, Step::Judge(|chain, review| Box::pin(pod_security::check(chain, review)))),
+    row("PodSecurity", "", "", WRITE, Step::Validate(|chain, review| Box::pin(pod_security::check(chain, review)))),
     row("Priority", "", "pods", WRITE, Step::WaitAndChange(|chain, review| Box::pin(priority::admit_pod(chain, review)))),
     row("Priority", SCHEDULING, "priorityclasses", WRITE, Step::Refuse(priority::check_class)),
     row("DefaultTolerationSeconds", "", "pods", WRITE, Step::Change(pod_defaults::tolerate_failing_node)),
@@ -110,12 +110,12 @@ static STEPS: &[Row] = &[
     row("StorageObjectInUseProtection", STORAGE, "volumeattributesclasses", CREATE, Step::Change(classes::protect)),
     row("PersistentVolumeClaimResize", "", CLAIMS, UPDATE, Step::Refuse(resize::check_claim)),
     row("RuntimeClass", "", "pods", CREATE, Step::WaitAndChange(|chain, review| Box::pin(runtime_class::complete(chain, review)))),
-    row("RuntimeClass", "", "pods", CREATE, Step::Judge(|chain, review| Box::pin(runtime_class::check(chain, review)))),
+    row("RuntimeClass", "", "pods", CREATE, Step::Validate(|chain, review| Box::pin(runtime_class::check(chain, review)))),
     row("CertificateApproval", CERTIFICATES, "certificatesigningrequests", WRITE, Step::Refuse(certificates::check)),
     row("DefaultIngressClass", "networking.k8s.io", "ingresses", CREATE, Step::Change(classes::complete_ingress)),
-    row("IngressAccessControl", "networking.k8s.io", "ingresses", WRITE, Step::Judge(|chain, review| Box::pin(async { Ok(ingress_access::warnings(chain, review)) }))),
+    row("IngressAccessControl", "networking.k8s.io", "ingresses", WRITE, Step::Validate(|chain, review| Box::pin(async { Ok(ingress_access::warnings(chain, review)) }))),
     row("DenyServiceExternalIPs", "", "services", WRITE, Step::Refuse(external_ips::check)),
-    row("PodTopologyLabels", "", "pods", CREATE, Step::Change(pod_defaults::label_place)),
+    row("PodTopologyLabels", "", "pods", CREATE, Step::Change(pod_defaults::copy_topology_labels)),
     row("PodResizeValidator", "", "pods", UPDATE, Step::Refuse(resize::check_pod)),
     row("ServiceAllocation", "", "services", WRITE, Step::Allocate(|chain, review| Box::pin(services::allocate(chain, review)))),
     row("RoleEscalation", rbac::GROUP, "", WRITE, Step::Refuse(|chain, review| escalation::check(&chain.authorizer, review))),
@@ -128,8 +128,8 @@ static STEPS: &[Row] = &[
     // Policies and webhooks see every operation, and the object as the built-in plugins above have left it.
     row("MutatingAdmissionPolicy", "", "", EVERY, Step::WaitAndChange(|chain, review| Box::pin(policies::mutate(chain, review)))),
     row("MutatingAdmissionWebhook", "", "", EVERY, Step::WaitAndChange(|chain, review| Box::pin(webhooks::mutate(chain, review)))),
-    row("ValidatingAdmissionPolicy", "", "", EVERY, Step::Judge(|chain, review| Box::pin(policies::judge(chain, review)))),
-    row("ValidatingAdmissionWebhook", "", "", EVERY, Step::Judge(|chain, review| Box::pin(webhooks::judge(chain, review)))),
+    row("ValidatingAdmissionPolicy", "", "", EVERY, Step::Validate(|chain, review| Box::pin(policies::validate(chain, review)))),
+    row("ValidatingAdmissionWebhook", "", "", EVERY, Step::Validate(|chain, review| Box::pin(webhooks::validate(chain, review)))),
     // Quota comes last, so that only admitted requests are charged.
     row("ResourceQuota", "", "", WRITE, Step::Charge(|chain, review| Box::pin(quota::charge(chain, review)))),
 ];
@@ -145,7 +145,7 @@ const fn row(
 }
 
 impl Row {
-    fn concerns(&self, review: &Review<'_>) -> bool {
+    fn applies_to(&self, review: &Review<'_>) -> bool {
         let everything = self.resource.is_empty() && (self.group.is_empty() || self.group == review.kind.group());
         let one = self.group == review.kind.group() && self.resource == review.kind.resource();
         self.operations.contains(&review.operation) && (everything || one)
@@ -166,8 +166,8 @@ impl Chain {
     async fn change_once(&self, review: &mut Review<'_>) -> Result<(), Status> {
         for row in STEPS {
             let done = match row.step {
-                Step::Change(step) if row.concerns(review) => step(self, review),
-                Step::WaitAndChange(step) if row.concerns(review) => step(self, review).await,
+                Step::Change(step) if row.applies_to(review) => step(self, review),
+                Step::WaitAndChange(step) if row.applies_to(review) => step(self, review).await,
                 _ => continue,
             };
             done.inspect_err(|status| refused(row, status))?;
@@ -175,10 +175,10 @@ impl Chain {
         Ok(())
     }
 
-    async fn claim(&self, review: &mut Review<'_>) -> Result<(), Status> {
+    async fn run_allocating(&self, review: &mut Review<'_>) -> Result<(), Status> {
         for row in STEPS {
             if let Step::Allocate(step) = row.step
-                && row.concerns(review)
+                && row.applies_to(review)
             {
                 step(self, review).await.inspect_err(|status| refused(row, status))?;
             }
@@ -186,12 +186,12 @@ impl Chain {
         Ok(())
     }
 
-    async fn judge(&self, review: &Review<'_>) -> Result<Vec<String>, Status> {
+    async fn run_validating(&self, review: &Review<'_>) -> Result<Vec<String>, Status> {
         let mut warnings = Vec::new();
         for row in STEPS {
             let said = match row.step {
-                Step::Refuse(step) if row.concerns(review) => step(self, review).map(|()| Vec::new()),
-                Step::Judge(step) if row.concerns(review) => step(self, review).await,
+                Step::Refuse(step) if row.applies_to(review) => step(self, review).map(|()| Vec::new()),
+                Step::Validate(step) if row.applies_to(review) => step(self, review).await,
                 _ => continue,
             };
             match said {
@@ -205,10 +205,10 @@ impl Chain {
         Ok(warnings)
     }
 
-    async fn bill(&self, review: &mut Review<'_>) -> Result<(), Status> {
+    async fn charge_quota(&self, review: &mut Review<'_>) -> Result<(), Status> {
         for row in STEPS {
             if let Step::Charge(step) = row.step
-                && row.concerns(review)
+                && row.applies_to(review)
             {
                 step(self, review).await.inspect_err(|status| refused(row, status))?;
             }
@@ -230,15 +230,15 @@ impl Admit for Chain {
     }
 
     fn allocate<'a>(&'a self, review: &'a mut Review<'_>) -> BoxFuture<'a, Result<(), Status>> {
-        Box::pin(self.claim(review))
+        Box::pin(self.run_allocating(review))
     }
 
     fn validate<'a>(&'a self, review: &'a Review<'_>) -> BoxFuture<'a, Result<Vec<String>, Status>> {
-        Box::pin(self.judge(review))
+        Box::pin(self.run_validating(review))
     }
 
     fn charge<'a>(&'a self, review: &'a mut Review<'_>) -> BoxFuture<'a, Result<(), Status>> {
-        Box::pin(self.bill(review))
+        Box::pin(self.charge_quota(review))
     }
 
     fn released(&self, kind: &Arc<Kind>, object: &Value) -> Vec<Extra> {

@@ -41,7 +41,7 @@ fn tolerates(toleration: &Value, taint: &str) -> bool {
 const TOPOLOGY: &[&str] = &["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
 
 /// Copies the node's region and zone labels to a pod or its Binding.
-pub(super) fn label_place(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
+pub(super) fn copy_topology_labels(chain: &Chain, review: &mut Review<'_>) -> Result<(), Status> {
     let node = match review.subresource {
         "" => text(&review.object, "/spec/nodeName"),
         "binding" if text(&review.object, "/target/kind") == "Node" => text(&review.object, "/target/name"),
@@ -109,7 +109,7 @@ mod tests {
         ] {
             let mut review = creation(kind("", "pods"), &body, &user);
             review.subresource = subresource;
-            label_place(&chain, &mut review).expect("admitted");
+            copy_topology_labels(&chain, &mut review).expect("admitted");
             assert_eq!(&review.object["metadata"]["labels"], want, "{body}");
         }
     }

@@ -58,14 +58,16 @@ pub(super) async fn check(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
                 let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, in_detail(&found));
                 return Err(forbidden(review, &why));
             }
-            Ok(tell(&policy, &review.object, review))
+            Ok(warn_and_audit(&policy, &review.object, review))
         }
-        Some(at) => Ok(tree::at(&review.object, at).map(|pod| tell(&policy, pod, review)).unwrap_or_default()),
+        Some(at) => {
+            Ok(tree::at(&review.object, at).map(|pod| warn_and_audit(&policy, pod, review)).unwrap_or_default())
+        }
     }
 }
 
 /// Records the `audit` violations of an admitted pod, and returns its `warn` violations.
-fn tell(policy: &Policy, pod: &Value, review: &Review<'_>) -> Vec<String> {
+fn warn_and_audit(policy: &Policy, pod: &Value, review: &Review<'_>) -> Vec<String> {
     let would = |standard: Standard| {
         let found = violations(standard, pod);
         (!found.is_empty()).then(|| format!("would violate PodSecurity \"{standard}\": {}", in_detail(&found)))

@@ -38,11 +38,11 @@ enum Step {
     /// Name and uid.
     Delete(String, String),
     /// Only set its `Available` condition.
-    Tell(String),
+    MarkAvailable(String),
 }
 
 /// Runs until dropped.
-pub(super) async fn keep(ctx: &Ctx, term: u64) {
+pub(super) async fn run(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let mut is_start = true;
     loop {
@@ -120,7 +120,7 @@ fn plan(kinds: &Kinds, present: &[Arc<Value>], is_start: bool) -> Vec<Step> {
             _ if meta.is_deleting() => None,
             None if is_ours => Some(Step::Delete(name, meta.uid().to_owned())),
             Some((_, spec)) if is_ours && !says(service, &spec) => Some(Step::Change(name, spec)),
-            _ => strategy::local_condition(&mut Value::clone(service), now()).then_some(Step::Tell(name)),
+            _ => strategy::local_condition(&mut Value::clone(service), now()).then_some(Step::MarkAvailable(name)),
         });
     }
     steps.extend(wanted.into_iter().map(|(name, (label, spec))| {
@@ -159,7 +159,7 @@ async fn carry_out(ctx: &Ctx, step: Step, options: &WriteOptions) -> Result<(), 
             let how = DeleteOptions { uid: Some(uid), ..DeleteOptions::default() };
             registry.delete(kind, "", &name, &how, options).await.map(drop)
         }
-        Step::Tell(name) => {
+        Step::MarkAvailable(name) => {
             let change = |old: &Value| {
                 let mut new = old.clone();
                 strategy::local_condition(&mut new, now());

@@ -17,8 +17,8 @@ use pintle_base::error::Chain;
 use prometheus::{IntCounterVec, Opts};
 use serde_json::{Value, json};
 
-use super::queue::Rota;
-use super::registrations::{Claim, Registrations};
+use super::queue::SyncQueue;
+use super::registrations::{Registrations, Route};
 use super::{API_SERVICES, client, limits};
 use crate::authz::live::{Cached, Live, Res, SERVICES};
 use crate::cache::{Interest, Next, Object, layout};
@@ -43,7 +43,7 @@ static LOSSES: LazyLock<IntCounterVec> = LazyLock::new(|| {
 type Finding = (&'static str, String);
 
 /// Runs until dropped.
-pub(super) async fn keep(ctx: &Ctx, term: u64) {
+pub(super) async fn run(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         match follow(ctx, term).await {
@@ -64,13 +64,13 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
         let Some(slot) = res.kind().and_then(|kind| layout::slot(kind)) else { return Ok(()) };
         watchers.push((res, ctx.cache.watch_from_now(slot, Interest::All).1));
     }
-    let mut rota = Rota::new(limits::CHECK_PERIOD);
+    let mut queue = SyncQueue::new(limits::CHECK_PERIOD);
     let registrations = ctx.aggregation.registrations(&ctx.cache);
-    registrations.claims.iter().for_each(|claim| rota.touch(&claim.name));
-    let look = |name: String| async move { look(ctx, term, &name).await }.boxed();
+    registrations.routes.iter().for_each(|route| queue.touch(&route.name));
+    let sync = |name: String| async move { sync(ctx, term, &name).await }.boxed();
     loop {
         tokio::select! {
-            () = rota.work(look) => (),
+            () = queue.work(sync) => (),
             _ = futures::future::select_all(watchers.iter().map(|(_, watcher)| watcher.ready().boxed())) => (),
         }
         for (res, watcher) in &watchers {
@@ -79,7 +79,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
                     Next::Event(event) => {
                         // Read after the event, so that the registrations include its APIService.
                         let registrations = ctx.aggregation.registrations(&ctx.cache);
-                        if registrations.claims.is_empty() {
+                        if registrations.routes.is_empty() {
                             continue;
                         }
                         // Ignore status-only changes, which this controller makes itself.
@@ -87,7 +87,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
                         if before.is_some_and(|old| old.tree().get("spec") == event.object.tree().get("spec")) {
                             continue;
                         }
-                        concerned(&registrations, *res, &event.object).for_each(|claim| rota.touch(&claim.name));
+                        concerned(&registrations, *res, &event.object).for_each(|route| queue.touch(&route.name));
                     }
                     Next::Idle { .. } => break,
                     Next::Ended => return Ok(()),
@@ -95,7 +95,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
             }
         }
         let registrations = ctx.aggregation.registrations(&ctx.cache);
-        rota.retain(|name| registrations.named(name).is_some());
+        queue.retain(|name| registrations.named(name).is_some());
     }
 }
 
@@ -104,13 +104,13 @@ fn concerned<'a>(
     registrations: &'a Registrations,
     res: Res,
     object: &'a Object,
-) -> impl Iterator<Item = &'a Arc<Claim>> + use<'a> {
+) -> impl Iterator<Item = &'a Arc<Route>> + use<'a> {
     let name = match res {
         SLICES => object.label(SERVICE_LABEL).unwrap_or_default(),
         _ => object.name(),
     };
-    registrations.claims.iter().filter(move |claim| match &claim.target {
-        _ if res == API_SERVICES => claim.name == name,
+    registrations.routes.iter().filter(move |route| match &route.target {
+        _ if res == API_SERVICES => route.name == name,
         Ok(Target { service: Some((in_namespace, service)), .. }) => {
             (in_namespace.as_str(), service.as_str()) == (object.namespace(), name)
         }
@@ -119,33 +119,33 @@ fn concerned<'a>(
 }
 
 /// Checks one APIService. Returns true if it is available and its condition is up to date.
-async fn look(ctx: &Ctx, term: u64, name: &str) -> bool {
+async fn sync(ctx: &Ctx, term: u64, name: &str) -> bool {
     let registrations = ctx.aggregation.registrations(&ctx.cache);
-    let Some(claim) = registrations.named(name) else { return true };
-    let (is_available, finding) = judge(ctx, claim).await;
-    if let Err(error) = say(ctx, term, claim, is_available, finding).await {
+    let Some(route) = registrations.named(name) else { return true };
+    let (is_available, finding) = check_availability(ctx, route).await;
+    if let Err(error) = write_condition(ctx, term, route, is_available, finding).await {
         tracing::warn!(name, error = %Chain(&error), "availability of an APIService not written, will retry");
         return false;
     }
     is_available
 }
 
-async fn judge(ctx: &Ctx, claim: &Claim) -> (bool, Finding) {
+async fn check_availability(ctx: &Ctx, route: &Route) -> (bool, Finding) {
     let live = Cached::new(Arc::clone(&ctx.cache), ctx.store.clone());
-    let target = match &claim.target {
+    let target = match &route.target {
         Ok(target) => target,
         Err(why) => return (false, ("FailedDiscoveryCheck", why.clone())),
     };
-    if let Some(obstacle) = obstacle(&live, target) {
-        return (false, obstacle);
+    if let Some(endpoint_problem) = endpoint_problem(&live, target) {
+        return (false, endpoint_problem);
     }
-    let path = format!("/apis/{}/{}", claim.group, claim.version);
+    let path = format!("/apis/{}/{}", route.group, route.version);
     let url = format!("https://{}{path}", target.authority);
     let (path, url) = (&path, &url);
     let attempt = |_| async move {
-        match client::get(ctx, target, path, "application/json", "", limits::ANSWER_TIME).await {
-            Ok(answer) if answer.code.is_success() => Ok(()),
-            Ok(answer) => Err(format!("bad status from {url}: {}", answer.code.as_u16())),
+        match client::get(ctx, target, path, "application/json", "", limits::REQUEST_TIMEOUT).await {
+            Ok(response) if response.code.is_success() => Ok(()),
+            Ok(response) => Err(format!("bad status from {url}: {}", response.code.as_u16())),
             Err(why) => Err(format!("Get {url:?}: {why}")),
         }
     };
@@ -156,7 +156,7 @@ async fn judge(ctx: &Ctx, claim: &Claim) -> (bool, Finding) {
 }
 
 /// Returns the reason why the Service has no usable endpoints, judging only by API objects.
-fn obstacle(live: &dyn Live, target: &Target) -> Option<Finding> {
+fn endpoint_problem(live: &dyn Live, target: &Target) -> Option<Finding> {
     let (namespace, name) = target.service.as_ref()?;
     let Some(service) = live.get(SERVICES, namespace, name) else {
         return Some(("ServiceNotFound", format!("service/{name} in {namespace:?} is not present")));
@@ -187,17 +187,23 @@ fn obstacle(live: &dyn Live, target: &Target) -> Option<Finding> {
 }
 
 /// Writes the condition if it has changed, unless the APIService now points to another server.
-async fn say(ctx: &Ctx, term: u64, claim: &Claim, is_available: bool, finding: Finding) -> Result<(), Status> {
+async fn write_condition(
+    ctx: &Ctx,
+    term: u64,
+    route: &Route,
+    is_available: bool,
+    finding: Finding,
+) -> Result<(), Status> {
     let Some(kind) = API_SERVICES.kind() else { return Ok(()) };
     let (reason, message) = finding;
     let status = if is_available { "True" } else { "False" };
     let condition = json!({ "type": "Available", "status": status, "reason": reason, "message": message });
     let is_news = |service: &Value| {
         let same = |one: &Value| ["type", "status", "reason", "message"].iter().all(|key| one[*key] == condition[*key]);
-        let is_judged = Target::of_api_service(&service["spec"]) == claim.target;
+        let is_judged = Target::of_api_service(&service["spec"]) == route.target;
         is_judged && !tree::list(service, "/status/conditions").iter().any(same)
     };
-    if !ctx.cache.get(kind, "", &claim.name).is_some_and(|service| is_news(&service.tree())) {
+    if !ctx.cache.get(kind, "", &route.name).is_some_and(|service| is_news(&service.tree())) {
         return Ok(());
     }
     let change = |old: &Value| {
@@ -207,13 +213,13 @@ async fn say(ctx: &Ctx, term: u64, claim: &Claim, is_available: bool, finding: F
         }
         Ok(new)
     };
-    match ctx.registry.update_with(kind, "", &claim.name, "status", change, &WriteOptions::fenced(term)).await {
+    match ctx.registry.update_with(kind, "", &route.name, "status", change, &WriteOptions::fenced(term)).await {
         Err(status) if status.reason != Reason::NotFound => Err(status),
         _ => {
-            if claim.is_available && !is_available {
-                LOSSES.with_label_values(&[claim.name.as_str(), reason]).inc();
+            if route.is_available && !is_available {
+                LOSSES.with_label_values(&[route.name.as_str(), reason]).inc();
             }
-            tracing::info!(name = claim.name, status, reason, message, "availability of an aggregated API changed");
+            tracing::info!(name = route.name, status, reason, message, "availability of an aggregated API changed");
             Ok(())
         }
     }
@@ -228,8 +234,9 @@ mod tests {
     fn what_is_missing_is_named_as_upstream_does() {
         let spec = json!({"service": {"namespace": "a", "name": "api", "port": 443}});
         let target = Target::of_api_service(&spec).expect("a target");
-        let found =
-            |live: &Fixed| obstacle(live, &target).map_or_else(String::new, |(reason, why)| format!("{reason}: {why}"));
+        let found = |live: &Fixed| {
+            endpoint_problem(live, &target).map_or_else(String::new, |(reason, why)| format!("{reason}: {why}"))
+        };
         let service = |port: u16| json!({"metadata": {"name": "api", "namespace": "a"}, "spec": {"type": "ClusterIP", "ports": [{"name": "https", "port": port}]}});
         let slice = |ready: bool| {
             json!({"metadata": {"name": "api-1", "namespace": "a", "labels": {SERVICE_LABEL: "api"}},

@@ -8,16 +8,16 @@ use pintle_api::kinds::{Kinds, preference};
 use serde_json::{Map, Value, json};
 
 use super::documents::{Documents, Excerpt};
-use super::registrations::{Claim, Registrations};
+use super::registrations::{Registrations, Route};
 
 /// A snapshot of the aggregated APIs.
 #[derive(Clone, Default)]
-pub(crate) struct Offer {
+pub(crate) struct Catalog {
     pub registrations: Arc<Registrations>,
     pub documents: Arc<Documents>,
 }
 
-impl Offer {
+impl Catalog {
     /// Returns true if both are the same snapshot.
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.registrations, &other.registrations) && Arc::ptr_eq(&self.documents, &other.documents)
@@ -26,10 +26,10 @@ impl Offer {
     /// Groups with their versions, as [`Kinds::groups`].
     pub fn groups<'a>(&'a self, kinds: &'a Kinds) -> Vec<(&'a str, Vec<&'a str>)> {
         let mut groups = kinds.groups();
-        if self.registrations.claims.is_empty() {
+        if self.registrations.routes.is_empty() {
             return groups;
         }
-        for Claim { group, version, .. } in self.registrations.claims.iter().map(|claim| &**claim) {
+        for Route { group, version, .. } in self.registrations.routes.iter().map(|route| &**route) {
             match groups.iter_mut().find(|(name, _)| name == group) {
                 Some((_, versions)) if versions.contains(&version.as_str()) => (),
                 Some((_, versions)) => versions.push(version),
@@ -48,11 +48,11 @@ impl Offer {
 
     /// One version in the aggregated form.
     pub fn version(&self, kinds: &Kinds, group: &str, version: &str) -> Value {
-        let Some(claim) = self.registrations.claim(group, version) else {
+        let Some(route) = self.registrations.route(group, version) else {
             return discovery::aggregated_version(kinds, group, version);
         };
         // A version that has not been fetched yet is stale too, so that clients know that it is incomplete.
-        let document = self.documents.get(&claim.name);
+        let document = self.documents.get(&route.name);
         let is_stale = document.is_none_or(|document| document.is_stale);
         json!({
             "version": version,
@@ -63,9 +63,9 @@ impl Offer {
 
     /// Updates the `/openapi/v3` index for the aggregated group versions.
     pub fn change_v3(&self, paths: &mut Map<String, Value>) {
-        for claim in &self.registrations.claims {
-            let path = format!("apis/{}/{}", claim.group, claim.version);
-            match self.documents.get(&claim.name).and_then(|document| document.v3.as_ref()) {
+        for route in &self.registrations.routes {
+            let path = format!("apis/{}/{}", route.group, route.version);
+            match self.documents.get(&route.name).and_then(|document| document.v3.as_ref()) {
                 Some(url) => drop(paths.insert(path, json!({ "serverRelativeURL": url }))),
                 None => drop(paths.shift_remove(&path)),
             }
@@ -91,7 +91,7 @@ mod tests {
                 "service": {"namespace": "a", "name": "b", "port": 443}}}))
         };
         let kinds = Kinds::built_in();
-        let before = Offer::default();
+        let before = Catalog::default();
         assert_eq!(before.groups(kinds), kinds.groups());
         let services = [
             service("v1.low.example.com", 100, 10),
@@ -99,7 +99,7 @@ mod tests {
             service("v1.high.example.com", 17_790, 10),
             service("v3.autoscaling", 100, 10),
         ];
-        let offer = Offer { registrations: Arc::new(Registrations::of(1, &services)), ..Offer::default() };
+        let offer = Catalog { registrations: Arc::new(Registrations::of(1, &services)), ..Catalog::default() };
         let groups = offer.groups(kinds);
         let at = |name: &str| groups.iter().position(|(group, _)| *group == name).expect("listed");
         assert_eq!((at("apiregistration.k8s.io"), at("low.example.com")), (0, groups.len() - 1));

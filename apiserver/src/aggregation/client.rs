@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use crate::authn::proxied;
 use crate::context::Ctx;
 use crate::terms::{MASTERS, UserInfo};
-use crate::webhook::{Answer, Question, Target};
+use crate::webhook::{BufferedRequest, BufferedResponse, Target};
 
 const USER: &str = "system:kube-aggregator";
 
@@ -24,21 +24,21 @@ pub(super) async fn get(
     accept: &'static str,
     known_tag: &str,
     timeout: Duration,
-) -> Result<Answer, String> {
+) -> Result<BufferedResponse, String> {
     let mut headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]);
     let tag: Option<(HeaderName, HeaderValue)> =
         HeaderValue::try_from(known_tag).ok().filter(|tag| !tag.is_empty()).map(|tag| (IF_NONE_MATCH, tag));
     headers.extend(tag);
     let user = UserInfo { name: USER.into(), groups: vec![MASTERS.into()], ..UserInfo::default() };
     proxied::present_user(&mut headers, &user).map_err(|status| status.message)?;
-    let question = Question { method: Method::GET, path: path.to_owned(), headers, document: Bytes::new() };
-    ctx.hooks().webhooks.ask(target, &question, timeout).await
+    let request = BufferedRequest { method: Method::GET, path: path.to_owned(), headers, document: Bytes::new() };
+    ctx.hooks().webhooks.send_request(target, &request, timeout).await
 }
 
 /// Returns the body of a 200 response.
-pub(super) fn document(answer: Answer) -> Result<Bytes, String> {
-    match answer.code {
-        StatusCode::OK => Ok(answer.body),
+pub(super) fn document(response: BufferedResponse) -> Result<Bytes, String> {
+    match response.code {
+        StatusCode::OK => Ok(response.body),
         code => Err(format!("status {code}")),
     }
 }

@@ -17,8 +17,8 @@ use pintle_base::clock;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use super::queue::Rota;
-use super::registrations::Claim;
+use super::queue::SyncQueue;
+use super::registrations::Route;
 use super::{API_SERVICES, client, limits};
 use crate::cache::{Interest, Next, layout};
 use crate::context::Ctx;
@@ -57,7 +57,7 @@ pub(crate) struct Excerpt {
 }
 
 /// Refreshes the documents until dropped.
-pub(crate) async fn learn(ctx: Arc<Ctx>) {
+pub(crate) async fn refresh(ctx: Arc<Ctx>) {
     loop {
         follow(&ctx).await;
         clock::sleep(AGAIN).await;
@@ -68,21 +68,21 @@ pub(crate) async fn learn(ctx: Arc<Ctx>) {
 async fn follow(ctx: &Ctx) {
     let Some(slot) = API_SERVICES.kind().and_then(|kind| layout::slot(kind)) else { return };
     let (_, watcher) = ctx.cache.watch_from_now(slot, Interest::All);
-    let mut rota = Rota::new(limits::DOCUMENTS_PERIOD);
-    let mut known: HashMap<String, Arc<Claim>> = HashMap::new();
-    let look = |name: String| async move { look(ctx, &name).await }.boxed();
+    let mut queue = SyncQueue::new(limits::DOCUMENTS_PERIOD);
+    let mut known: HashMap<String, Arc<Route>> = HashMap::new();
+    let sync = |name: String| async move { sync(ctx, &name).await }.boxed();
     loop {
         let registrations = ctx.aggregation.registrations(&ctx.cache);
-        for claim in &registrations.claims {
-            if known.get(&claim.name).is_none_or(|known| known != claim) {
-                rota.touch(&claim.name);
+        for route in &registrations.routes {
+            if known.get(&route.name).is_none_or(|known| known != route) {
+                queue.touch(&route.name);
             }
         }
-        known = registrations.claims.iter().map(|claim| (claim.name.clone(), Arc::clone(claim))).collect();
-        rota.retain(|name| known.contains_key(name));
+        known = registrations.routes.iter().map(|route| (route.name.clone(), Arc::clone(route))).collect();
+        queue.retain(|name| known.contains_key(name));
         ctx.aggregation.change_documents(|all| all.retain(|name, _| known.contains_key(name)));
         tokio::select! {
-            () = rota.work(look) => (),
+            () = queue.work(sync) => (),
             () = watcher.ready() => (),
         }
         loop {
@@ -96,39 +96,39 @@ async fn follow(ctx: &Ctx) {
 }
 
 /// Fetches all documents of one APIService. Returns true if no early retry is needed.
-async fn look(ctx: &Ctx, name: &str) -> bool {
+async fn sync(ctx: &Ctx, name: &str) -> bool {
     let registrations = ctx.aggregation.registrations(&ctx.cache);
-    let Some(claim) = registrations.named(name) else { return true };
+    let Some(route) = registrations.named(name) else { return true };
     let old = ctx.aggregation.documents.load().get(name).cloned().unwrap_or_default();
-    let target = match &claim.target {
-        Ok(target) if claim.is_available => target,
+    let target = match &route.target {
+        Ok(target) if route.is_available => target,
         // No retry is needed: the APIService changes when the server becomes available.
         _ => {
-            keep(ctx, name, Document { is_stale: true, ..Document::clone(&old) });
+            store(ctx, name, Document { is_stale: true, ..Document::clone(&old) });
             return true;
         }
     };
-    let resources = resources(ctx, target, claim).await;
+    let resources = resources(ctx, target, route).await;
     if let Err(why) = &resources {
         tracing::debug!(name, why, "discovery of an aggregated API server failed");
     }
-    let is_well = resources.is_ok();
+    let is_ok = resources.is_ok();
     let new = match resources {
         Ok(resources) => Document { resources, is_stale: false, ..Document::clone(&old) },
         Err(_) => Document { is_stale: true, ..Document::clone(&old) },
     };
-    keep(ctx, name, new.clone());
-    if is_well {
-        let (v3, v2) = futures::join!(v3(ctx, target, claim), v2(ctx, target, claim, old.v2.as_ref()));
+    store(ctx, name, new.clone());
+    if is_ok {
+        let (v3, v2) = futures::join!(v3(ctx, target, route), v2(ctx, target, route, old.v2.as_ref()));
         for why in [v3.as_ref().err(), v2.as_ref().err()].into_iter().flatten() {
             tracing::debug!(name, why, "aggregated API server has no OpenAPI document");
         }
-        keep(ctx, name, Document { v3: v3.unwrap_or(old.v3.clone()), v2: v2.unwrap_or(old.v2.clone()), ..new });
+        store(ctx, name, Document { v3: v3.unwrap_or(old.v3.clone()), v2: v2.unwrap_or(old.v2.clone()), ..new });
     }
-    is_well
+    is_ok
 }
 
-fn keep(ctx: &Ctx, name: &str, document: Document) {
+fn store(ctx: &Ctx, name: &str, document: Document) {
     ctx.aggregation.change_documents(|all| {
         if all.get(name).is_none_or(|old| **old != document) {
             all.insert(name.to_owned(), Arc::new(document));
@@ -137,17 +137,17 @@ fn keep(ctx: &Ctx, name: &str, document: Document) {
 }
 
 async fn get(ctx: &Ctx, target: &Target, path: &str, accept: &'static str) -> Result<Value, String> {
-    let answer = client::get(ctx, target, path, accept, "", limits::ANSWER_TIME).await?;
-    serde_json::from_slice(&client::document(answer)?).map_err(|error| error.to_string())
+    let response = client::get(ctx, target, path, accept, "", limits::REQUEST_TIMEOUT).await?;
+    serde_json::from_slice(&client::document(response)?).map_err(|error| error.to_string())
 }
 
 /// The resources of the version, from the aggregated document or, where there is none, the plain one.
-async fn resources(ctx: &Ctx, target: &Target, claim: &Claim) -> Result<Vec<Value>, String> {
+async fn resources(ctx: &Ctx, target: &Target, route: &Route) -> Result<Vec<Value>, String> {
     let aggregated = get(ctx, target, "/apis", DISCOVERY).await;
     if let Some(document) = aggregated.ok().filter(|document| document["kind"] == "APIGroupDiscoveryList") {
-        return Ok(of_groups(&document, &claim.group, &claim.version));
+        return Ok(of_groups(&document, &route.group, &route.version));
     }
-    let list = get(ctx, target, &format!("/apis/{}/{}", claim.group, claim.version), JSON).await?;
+    let list = get(ctx, target, &format!("/apis/{}/{}", route.group, route.version), JSON).await?;
     match &list["kind"] {
         kind if kind == "APIResourceList" => Ok(of_list(&list)),
         kind => Err(format!("{kind} instead of an APIResourceList")),
@@ -220,9 +220,9 @@ fn read(told: &Value, key: &str) -> Option<Value> {
 }
 
 /// Returns the URL of the OpenAPI v3 document. It must be the path that is proxied to this server.
-async fn v3(ctx: &Ctx, target: &Target, claim: &Claim) -> Result<Option<String>, String> {
+async fn v3(ctx: &Ctx, target: &Target, route: &Route) -> Result<Option<String>, String> {
     let index = get(ctx, target, "/openapi/v3", JSON).await?;
-    let path = format!("apis/{}/{}", claim.group, claim.version);
+    let path = format!("apis/{}/{}", route.group, route.version);
     let url = index["paths"][&path]["serverRelativeURL"].as_str().unwrap_or_default();
     let rest = url.strip_prefix(&format!("/openapi/v3/{path}"));
     let is_there = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('?'));
@@ -230,14 +230,14 @@ async fn v3(ctx: &Ctx, target: &Target, claim: &Claim) -> Result<Option<String>,
 }
 
 /// Fetches the group version's part of the OpenAPI v2 document.
-async fn v2(ctx: &Ctx, target: &Target, claim: &Claim, old: Option<&Excerpt>) -> Result<Option<Excerpt>, String> {
+async fn v2(ctx: &Ctx, target: &Target, route: &Route, old: Option<&Excerpt>) -> Result<Option<Excerpt>, String> {
     let known = old.map(|old| old.theirs.as_str()).unwrap_or_default();
-    let answer = client::get(ctx, target, "/openapi/v2", JSON, known, limits::OPENAPI_TIME).await?;
-    if answer.code == StatusCode::NOT_MODIFIED {
+    let response = client::get(ctx, target, "/openapi/v2", JSON, known, limits::OPENAPI_TIMEOUT).await?;
+    if response.code == StatusCode::NOT_MODIFIED {
         return Ok(old.cloned());
     }
-    let theirs = answer.headers.get(ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default().to_owned();
-    let (body, prefix) = (client::document(answer)?, format!("/apis/{}/{}/", claim.group, claim.version));
+    let theirs = response.headers.get(ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default().to_owned();
+    let (body, prefix) = (client::document(response)?, format!("/apis/{}/{}/", route.group, route.version));
     let taken = tokio::task::spawn_blocking(move || {
         let document: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
         let text = openapi::excerpt(&document, &prefix).to_string();

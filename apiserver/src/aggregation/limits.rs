@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 /// Connect timeout of a proxied request: enough for a new agent session and a handshake, with some margin.
-pub const DIAL_TIME: Duration = Duration::from_secs(10);
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of the aggregator's own requests. Upstream's value.
-pub const ANSWER_TIME: Duration = Duration::from_secs(5);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for an OpenAPI document, which can take seconds to build. Upstream's value.
-pub const OPENAPI_TIME: Duration = Duration::from_secs(60);
+pub const OPENAPI_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval of the periodic availability check. Upstream's value.
 pub const CHECK_PERIOD: Duration = Duration::from_secs(30);
 /// Concurrent attempts per availability check, each picking its own endpoint. One success is enough. Upstream's value.

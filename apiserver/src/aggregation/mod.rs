@@ -28,9 +28,9 @@ use crate::authz::live::Res;
 use crate::cache::Cache;
 use crate::context::Ctx;
 use crate::terms::RequestInfo;
-use catalog::Offer;
+use catalog::Catalog;
 use documents::Documents;
-use registrations::{Claim, Registrations};
+use registrations::{Registrations, Route};
 
 const GROUP: &str = "apiregistration.k8s.io";
 const API_SERVICES: Res = Res(GROUP, "apiservices");
@@ -66,8 +66,8 @@ impl Aggregation {
     }
 
     /// Returns the route to the aggregated server for `info`, or `None` if this server handles it.
-    pub(crate) fn claim(&self, cache: &Cache, info: &RequestInfo) -> Option<Arc<Claim>> {
-        self.registrations(cache).claim_of(info)
+    pub(crate) fn route(&self, cache: &Cache, info: &RequestInfo) -> Option<Arc<Route>> {
+        self.registrations(cache).route_of(info)
     }
 
     /// Updates the cached documents. The `Arc` is replaced only on a real change, so holders can compare pointers.
@@ -82,12 +82,12 @@ impl Aggregation {
     }
 
     /// Returns a snapshot of the aggregated APIs for discovery.
-    pub(crate) fn offer(&self, cache: &Cache) -> Offer {
-        Offer { registrations: self.registrations(cache), documents: self.documents.load_full() }
+    pub(crate) fn catalog(&self, cache: &Cache) -> Catalog {
+        Catalog { registrations: self.registrations(cache), documents: self.documents.load_full() }
     }
 }
 
 /// Runs the leader's controllers until dropped.
-pub(crate) async fn keep(ctx: &Ctx, term: u64) {
-    futures::join!(autoregister::keep(ctx, term), availability::keep(ctx, term));
+pub(crate) async fn run(ctx: &Ctx, term: u64) {
+    futures::join!(autoregister::run(ctx, term), availability::run(ctx, term));
 }

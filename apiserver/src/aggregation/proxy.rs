@@ -7,7 +7,7 @@ use http_body::Body as _;
 use pintle_api::status::Status;
 
 use super::limits;
-use super::registrations::Claim;
+use super::registrations::Route;
 use crate::connect::proxy;
 use crate::context::Ctx;
 use crate::limits::BODY_BYTES;
@@ -24,21 +24,21 @@ pub(crate) fn is_stream(request: &Request) -> bool {
 }
 
 /// Proxies a request that has been authorized for `user`.
-pub(crate) async fn serve(ctx: &Ctx, claim: &Claim, user: &UserInfo, request: Request) -> Response {
-    let target = match &claim.target {
-        _ if !claim.is_available => return plain(StatusCode::SERVICE_UNAVAILABLE, "service unavailable"),
+pub(crate) async fn serve(ctx: &Ctx, route: &Route, user: &UserInfo, request: Request) -> Response {
+    let target = match &route.target {
+        _ if !route.is_available => return plain(StatusCode::SERVICE_UNAVAILABLE, "service unavailable"),
         Err(why) => return plain(StatusCode::INTERNAL_SERVER_ERROR, why),
         Ok(target) => target,
     };
-    let connection = match ctx.hooks().webhooks.dial(target, limits::DIAL_TIME).await {
+    let connection = match ctx.hooks().webhooks.dial(target, limits::DIAL_TIMEOUT).await {
         Ok(connection) => connection,
         Err(why) => {
-            tracing::info!(name = claim.name, why, "aggregated API server cannot be reached");
+            tracing::info!(name = route.name, why, "aggregated API server cannot be reached");
             return plain(StatusCode::SERVICE_UNAVAILABLE, &format!("error trying to reach service: {why}"));
         }
     };
-    let answer = proxy::relay(connection, request, user, &target.authority).await;
-    answer.unwrap_or_else(|status| refused(&status))
+    let response = proxy::relay(connection, request, user, &target.authority).await;
+    response.unwrap_or_else(|status| refused(&status))
 }
 
 fn refused(status: &Status) -> Response {

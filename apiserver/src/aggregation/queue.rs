@@ -13,61 +13,61 @@ use pintle_base::clock::{self, Instant};
 
 use super::limits;
 
-pub(super) struct Rota<'a> {
+pub(super) struct SyncQueue<'a> {
     period: Duration,
-    things: BTreeMap<String, Thing>,
+    items: BTreeMap<String, Item>,
     /// The running syncs. Each yields its item's name and whether it succeeded.
-    looks: FuturesUnordered<BoxFuture<'a, (String, bool)>>,
+    syncs: FuturesUnordered<BoxFuture<'a, (String, bool)>>,
 }
 
-struct Thing {
+struct Item {
     due: Instant,
-    is_looked_at: bool,
+    is_syncing: bool,
     backoff: Backoff,
 }
 
-impl<'a> Rota<'a> {
+impl<'a> SyncQueue<'a> {
     pub fn new(period: Duration) -> Self {
-        Self { period, things: BTreeMap::new(), looks: FuturesUnordered::new() }
+        Self { period, items: BTreeMap::new(), syncs: FuturesUnordered::new() }
     }
 
     /// Makes the item due now. If a sync is running, another one follows.
     pub fn touch(&mut self, name: &str) {
         let [first, last] = limits::RETRY;
-        let new = || Thing { due: clock::now(), is_looked_at: false, backoff: Backoff::new(first, last) };
-        let thing = self.things.entry(name.to_owned()).or_insert_with(new);
-        thing.due = clock::now();
-        thing.backoff.reset();
+        let new = || Item { due: clock::now(), is_syncing: false, backoff: Backoff::new(first, last) };
+        let item = self.items.entry(name.to_owned()).or_insert_with(new);
+        item.due = clock::now();
+        item.backoff.reset();
     }
 
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
-        self.things.retain(|name, _| keep(name));
+        self.items.retain(|name, _| keep(name));
     }
 
     /// Syncs due items until dropped. Running syncs continue in the next call.
-    pub async fn work(&mut self, look: impl Fn(String) -> BoxFuture<'a, bool>) {
+    pub async fn work(&mut self, sync: impl Fn(String) -> BoxFuture<'a, bool>) {
         loop {
             let now = clock::now();
-            for (name, thing) in self.things.iter_mut().filter(|(_, thing)| !thing.is_looked_at && thing.due <= now) {
-                thing.is_looked_at = true;
-                thing.due = now + self.period;
-                let (look, name) = (look(name.clone()), name.clone());
-                self.looks.push(async move { (name, look.await) }.boxed());
+            for (name, item) in self.items.iter_mut().filter(|(_, item)| !item.is_syncing && item.due <= now) {
+                item.is_syncing = true;
+                item.due = now + self.period;
+                let (sync, name) = (sync(name.clone()), name.clone());
+                self.syncs.push(async move { (name, sync.await) }.boxed());
             }
-            let next = self.things.values().filter(|thing| !thing.is_looked_at).map(|thing| thing.due).min();
+            let next = self.items.values().filter(|item| !item.is_syncing).map(|item| item.due).min();
             tokio::select! {
-                Some((name, is_well)) = self.looks.next() => self.looked(&name, is_well),
+                Some((name, is_ok)) = self.syncs.next() => self.finished(&name, is_ok),
                 () = until(next) => (),
             }
         }
     }
 
-    fn looked(&mut self, name: &str, is_well: bool) {
-        let Some(thing) = self.things.get_mut(name) else { return };
-        thing.is_looked_at = false;
-        match is_well {
-            true => thing.backoff.reset(),
-            false => thing.due = thing.due.min(clock::now() + thing.backoff.next_delay()),
+    fn finished(&mut self, name: &str, is_ok: bool) {
+        let Some(item) = self.items.get_mut(name) else { return };
+        item.is_syncing = false;
+        match is_ok {
+            true => item.backoff.reset(),
+            false => item.due = item.due.min(clock::now() + item.backoff.next_delay()),
         }
     }
 }
@@ -90,7 +90,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_hangs_delays_no_other_and_what_fails_is_looked_at_soon() {
         let seen: Arc<Mutex<Vec<String>>> = Arc::default();
-        let look = |name: String| {
+        let sync = |name: String| {
             let seen = Arc::clone(&seen);
             let work = async move {
                 seen.lock().push(name.clone());
@@ -101,9 +101,9 @@ mod tests {
             };
             work.boxed()
         };
-        let mut rota = Rota::new(Duration::from_secs(60));
-        ["fails", "hangs", "well"].iter().for_each(|name| rota.touch(name));
-        let worked = clock::timeout(Duration::from_secs(59), rota.work(look)).await;
+        let mut queue = SyncQueue::new(Duration::from_secs(60));
+        ["fails", "hangs", "well"].iter().for_each(|name| queue.touch(name));
+        let worked = clock::timeout(Duration::from_secs(59), queue.work(sync)).await;
         assert!(worked.is_err(), "it works until dropped");
         let count = |name: &str| seen.lock().iter().filter(|one| *one == name).count();
         assert_eq!((count("hangs"), count("well")), (1, 1));

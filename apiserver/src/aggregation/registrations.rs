@@ -13,7 +13,7 @@ use crate::webhook::Target;
 
 /// A group version that an APIService routes to an aggregated server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct Route {
     /// Name of the APIService.
     pub name: String,
     pub group: String,
@@ -28,7 +28,7 @@ pub(crate) struct Claim {
 pub(crate) struct Registrations {
     /// The cache version of the APIServices that this was built from.
     pub version: u64,
-    pub claims: Vec<Arc<Claim>>,
+    pub routes: Vec<Arc<Route>>,
     /// By name of the APIService.
     priorities: HashMap<String, Priority>,
 }
@@ -40,37 +40,37 @@ impl Registrations {
         let name = |service: &Value| tree::text(service, "/metadata/name").to_owned();
         Self {
             version,
-            claims: services.iter().filter_map(|service| claim(service)).map(Arc::new).collect(),
+            routes: services.iter().filter_map(|service| route(service)).map(Arc::new).collect(),
             priorities: services.iter().map(|service| (name(service), priority(service))).collect(),
         }
     }
 
-    pub fn claim(&self, group: &str, version: &str) -> Option<&Arc<Claim>> {
-        self.claims.iter().find(|claim| (claim.group.as_str(), claim.version.as_str()) == (group, version))
+    pub fn route(&self, group: &str, version: &str) -> Option<&Arc<Route>> {
+        self.routes.iter().find(|route| (route.group.as_str(), route.version.as_str()) == (group, version))
     }
 
-    pub fn named(&self, name: &str) -> Option<&Arc<Claim>> {
-        self.claims.iter().find(|claim| claim.name == name)
+    pub fn named(&self, name: &str) -> Option<&Arc<Route>> {
+        self.routes.iter().find(|route| route.name == name)
     }
 
     /// Returns the route for a request to a resource, or to a version's discovery or OpenAPI document.
-    pub fn claim_of(&self, info: &RequestInfo) -> Option<Arc<Claim>> {
-        if self.claims.is_empty() {
+    pub fn route_of(&self, info: &RequestInfo) -> Option<Arc<Route>> {
+        if self.routes.is_empty() {
             return None;
         }
         if info.is_resource {
-            return self.claim(&info.api_group, &info.version).cloned();
+            return self.route(&info.api_group, &info.version).cloned();
         }
         let parts: Vec<&str> = info.path.split('/').filter(|part| !part.is_empty()).collect();
         match parts[..] {
-            ["apis", group, version] | ["openapi", "v3", "apis", group, version] => self.claim(group, version).cloned(),
+            ["apis", group, version] | ["openapi", "v3", "apis", group, version] => self.route(group, version).cloned(),
             _ => None,
         }
     }
 
     /// Returns each APIService with its availability. Local ones are always available.
     pub fn availability(&self) -> impl Iterator<Item = (&str, bool)> {
-        self.priorities.keys().map(|name| (name.as_str(), self.named(name).is_none_or(|claim| claim.is_available)))
+        self.priorities.keys().map(|name| (name.as_str(), self.named(name).is_none_or(|route| route.is_available)))
     }
 
     /// Returns the APIService's priority, or the default if it does not exist yet.
@@ -80,14 +80,14 @@ impl Registrations {
     }
 }
 
-fn claim(service: &Value) -> Option<Claim> {
+fn route(service: &Value) -> Option<Route> {
     let spec = service.get("spec")?;
     let (group, version) = (tree::text(spec, "/group"), tree::text(spec, "/version"));
     if !spec["service"].is_object() || matches!(group, "" | GROUP) {
         return None;
     }
     let mut conditions = tree::list(service, "/status/conditions").iter();
-    Some(Claim {
+    Some(Route {
         name: tree::text(service, "/metadata/name").to_owned(),
         group: group.to_owned(),
         version: version.to_owned(),
@@ -123,7 +123,7 @@ mod tests {
             ("/apis/apiregistration.k8s.io/v1/apiservices", false),
         ] {
             let info = resolve(Kinds::built_in(), &Method::GET, path, &Query::default()).expect("resolved");
-            assert_eq!(registrations.claim_of(&info).is_some(), claimed, "{path}");
+            assert_eq!(registrations.route_of(&info).is_some(), claimed, "{path}");
         }
     }
 }

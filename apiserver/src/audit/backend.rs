@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::event::Event;
-use super::options::{Mode, Taking};
+use super::options::{Mode, QueueOptions};
 
 /// Requests still finish after shutdown begins, so backends keep reading until no event arrives for this long.
 const LINGER: Duration = Duration::from_secs(1);
@@ -23,20 +23,20 @@ pub(super) struct Entry {
 
 pub(super) struct Backend {
     name: &'static str,
-    taking: Taking,
+    queue_options: QueueOptions,
     queue: mpsc::Sender<Entry>,
     lost: AtomicU64,
 }
 
 impl Backend {
-    pub fn new(name: &'static str, taking: Taking) -> (Self, mpsc::Receiver<Entry>) {
-        let (queue, entries) = mpsc::channel(taking.buffer);
-        (Self { name, taking, queue, lost: AtomicU64::new(0) }, entries)
+    pub fn new(name: &'static str, queue_options: QueueOptions) -> (Self, mpsc::Receiver<Entry>) {
+        let (queue, entries) = mpsc::channel(queue_options.buffer);
+        (Self { name, queue_options, queue, lost: AtomicU64::new(0) }, entries)
     }
 
     /// Queues an event. Returns false if the request must fail.
     pub async fn take(&self, event: &Event) -> bool {
-        let text = match (self.taking.legacy, self.taking.most) {
+        let text = match (self.queue_options.legacy, self.queue_options.most) {
             (true, _) => Some(event.line().into_bytes()),
             (false, None) => Some(event.json()),
             (false, Some(most)) => event.json_within(most),
@@ -45,7 +45,7 @@ impl Backend {
             self.lose("event is too large even after truncating");
             return true;
         };
-        if self.taking.mode == Mode::Batch {
+        if self.queue_options.mode == Mode::Batch {
             if self.queue.try_send(Entry { text, done: None }).is_err() {
                 self.lose("audit buffer queue blocked");
             }
@@ -56,7 +56,7 @@ impl Backend {
         if !kept {
             self.lose("it could not be written");
         }
-        kept || self.taking.mode == Mode::Blocking
+        kept || self.queue_options.mode == Mode::Blocking
     }
 
     /// Counts a lost event. Logs only at powers of two, so that a dead backend does not flood the log.
@@ -78,7 +78,7 @@ pub(super) async fn next(entries: &mut mpsc::Receiver<Entry>, stop: &Cancellatio
 }
 
 /// Notifies the waiting requests whether their events were stored.
-pub(super) fn tell(entries: Vec<Entry>, kept: bool) {
+pub(super) fn notify(entries: Vec<Entry>, kept: bool) {
     for done in entries.into_iter().filter_map(|entry| entry.done) {
         let _ = done.send(kept);
     }

@@ -15,7 +15,7 @@ use pintle_base::clock;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::backend::{Entry, next, tell};
+use super::backend::{Entry, next, notify};
 use super::options::Options;
 
 /// Events written at once.
@@ -149,7 +149,7 @@ fn compress(path: &Path) -> io::Result<()> {
 }
 
 /// Writes events until the server stops.
-pub(super) async fn keep(files: Files, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
+pub(super) async fn run(files: Files, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
     let mut files = Some(files);
     while let Some(first) = next(&mut entries, &stop).await {
         let mut batch = vec![first];
@@ -169,7 +169,7 @@ pub(super) async fn keep(files: Files, mut entries: mpsc::Receiver<Entry>, stop:
             tracing::error!(%error, events = batch.len(), "the audit log cannot be written");
         }
         files = Some(held);
-        tell(batch, written.is_ok());
+        notify(batch, written.is_ok());
     }
 }
 

@@ -96,23 +96,23 @@ impl Audit {
         }
         let mut backends = Vec::new();
         if let Some(path) = &options.audit_log_path {
-            let taking = options.log().map_err(StartError::Flag)?;
+            let queue_options = options.log().map_err(StartError::Flag)?;
             let files =
                 log::Files::open(path, options).map_err(|source| StartError::Log { path: path.clone(), source })?;
-            let (backend, entries) = Backend::new("log", taking);
-            group.spawn("audit-log", log::keep(files, entries, group.token()));
+            let (backend, entries) = Backend::new("log", queue_options);
+            group.spawn("audit-log", log::run(files, entries, group.token()));
             backends.push(backend);
         }
         if let Some(path) = &options.audit_webhook_config_file {
-            let (taking, sending) = options.webhook().map_err(StartError::Flag)?;
+            let (queue_options, sending) = options.webhook().map_err(StartError::Flag)?;
             let webhook = webhook::Webhook { client: Client::outside(), target: Target::of_kubeconfig(path)?, sending };
-            let (backend, entries) = Backend::new("webhook", taking);
-            group.spawn("audit-webhook", webhook::keep(webhook, entries, group.token()));
+            let (backend, entries) = Backend::new("webhook", queue_options);
+            group.spawn("audit-webhook", webhook::run(webhook, entries, group.token()));
             backends.push(backend);
         }
         if let Some(keep) = keep {
-            let (backend, entries) = Backend::new("kept", retained::TAKING);
-            group.spawn("audit-kept", retained::keep(keep, entries, group.token()));
+            let (backend, entries) = Backend::new("kept", retained::QUEUE_OPTIONS);
+            group.spawn("audit-kept", retained::run(keep, entries, group.token()));
             backends.push(backend);
         }
         Ok(Self { inner: (!backends.is_empty()).then(|| Arc::new(Inner { policy, backends })) })
@@ -257,7 +257,7 @@ impl Record {
     /// # Errors
     /// 500 if a `blocking-strict` backend cannot store the event.
     pub async fn received(&self, user: &UserInfo, info: &RequestInfo) -> Result<(), Status> {
-        self.judge(Some(user), info);
+        self.evaluate(Some(user), info);
         match self.reach(Stage::RequestReceived).await {
             true => Ok(()),
             false => Err(Status::internal("failed to store audit event")),
@@ -266,10 +266,10 @@ impl Record {
 
     /// Records the attributes of a request that failed authentication.
     pub fn received_of_nobody(&self, info: &RequestInfo) {
-        self.judge(None, info);
+        self.evaluate(None, info);
     }
 
-    fn judge(&self, user: Option<&UserInfo>, info: &RequestInfo) {
+    fn evaluate(&self, user: Option<&UserInfo>, info: &RequestInfo) {
         let state = &mut *self.state.lock();
         let event = &mut state.event;
         let user = user.cloned().unwrap_or_default();
@@ -280,7 +280,7 @@ impl Record {
         }
         event.verb.clone_from(&info.verb);
         event.object_ref = info.is_resource.then(|| ObjectRef::of(info));
-        let verdict = self.inner.policy.judge(&event.user, info);
+        let verdict = self.inner.policy.evaluate(&event.user, info);
         event.level = verdict.level;
         (state.omitted, state.omit_managers) = (verdict.omitted, verdict.omit_managers);
     }

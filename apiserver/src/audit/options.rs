@@ -82,7 +82,7 @@ pub(super) enum Mode {
 
 /// The queuing and format options of one backend.
 #[derive(Clone, Debug)]
-pub(super) struct Taking {
+pub(super) struct QueueOptions {
     pub mode: Mode,
     /// Capacity of the queue, in events.
     pub buffer: usize,
@@ -94,7 +94,7 @@ pub(super) struct Taking {
 
 /// The batching and retry options of the webhook backend.
 #[derive(Clone, Debug)]
-pub(super) struct Sending {
+pub(super) struct BatchOptions {
     pub backoff: Duration,
     pub events: usize,
     pub wait: Duration,
@@ -107,22 +107,24 @@ pub(super) struct Sending {
 impl Options {
     /// # Errors
     /// For an invalid flag, with upstream's message where there is one.
-    pub(super) fn log(&self) -> Result<Taking, String> {
+    pub(super) fn log(&self) -> Result<QueueOptions, String> {
         let legacy = match self.audit_log_format.as_str() {
             "json" => false,
             "legacy" => true,
             other => return Err(format!("invalid audit log format {other}, allowed formats are \"legacy,json\"")),
         };
         let most = self.audit_log_truncate_enabled.then_some(self.audit_log_truncate_max_event_size);
-        taking("log", &self.audit_log_mode, self.audit_log_batch_buffer_size, most).map(|one| Taking { legacy, ..one })
+        queue_options("log", &self.audit_log_mode, self.audit_log_batch_buffer_size, most)
+            .map(|one| QueueOptions { legacy, ..one })
     }
 
     /// # Errors
     /// As [`Options::log`].
-    pub(super) fn webhook(&self) -> Result<(Taking, Sending), String> {
+    pub(super) fn webhook(&self) -> Result<(QueueOptions, BatchOptions), String> {
         let truncate = self.audit_webhook_truncate_enabled;
         let most = truncate.then_some(self.audit_webhook_truncate_max_event_size);
-        let taking = taking("webhook", &self.audit_webhook_mode, self.audit_webhook_batch_buffer_size, most)?;
+        let queue_options =
+            queue_options("webhook", &self.audit_webhook_mode, self.audit_webhook_batch_buffer_size, most)?;
         let positive = |what: &str, value: f64| match value > 0.0 {
             true => Ok(()),
             false => Err(format!("invalid audit batch webhook {what} {value}, must be a positive number")),
@@ -139,18 +141,18 @@ impl Options {
                 "invalid audit truncate webhook max batch size {batch}, must be greater than max event size ({event})"
             ));
         }
-        let sending = Sending {
+        let sending = BatchOptions {
             backoff: duration(&self.audit_webhook_initial_backoff)?,
             events: self.audit_webhook_batch_max_size,
             wait: duration(&self.audit_webhook_batch_max_wait)?,
             throttle: self.audit_webhook_batch_throttle_enable.then_some((qps, burst)),
             most: if truncate { batch } else { usize::MAX },
         };
-        Ok((taking, sending))
+        Ok((queue_options, sending))
     }
 }
 
-fn taking(backend: &str, mode: &str, buffer: usize, most: Option<usize>) -> Result<Taking, String> {
+fn queue_options(backend: &str, mode: &str, buffer: usize, most: Option<usize>) -> Result<QueueOptions, String> {
     let mode = match mode {
         "batch" => Mode::Batch,
         "blocking" => Mode::Blocking,
@@ -166,7 +168,7 @@ fn taking(backend: &str, mode: &str, buffer: usize, most: Option<usize>) -> Resu
     if most == Some(0) {
         return Err(format!("invalid audit truncate {backend} max event size 0, must be a positive number"));
     }
-    Ok(Taking { mode, buffer, most, legacy: false })
+    Ok(QueueOptions { mode, buffer, most, legacy: false })
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

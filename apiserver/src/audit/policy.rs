@@ -100,7 +100,7 @@ impl Policy {
         errors
     }
 
-    pub fn judge(&self, user: &UserInfo, info: &RequestInfo) -> Verdict {
+    pub fn evaluate(&self, user: &UserInfo, info: &RequestInfo) -> Verdict {
         let rule = self.rules.iter().find(|rule| rule.matches(user, info));
         let omitted = self.omit_stages.iter().chain(rule.iter().flat_map(|rule| &rule.omit_stages));
         Verdict {
@@ -221,7 +221,7 @@ mod tests {
                 (info.api_group, info.namespace, info.name) = (group.into(), namespace.into(), name.into());
                 (info.resource, info.subresource) = (resource.into(), subresource.into());
             }
-            policy.judge(&user, &info)
+            policy.evaluate(&user, &info)
         };
         for (user, verb, path, want) in [
             ("system:kube-proxy", "watch", " a services  ", Level::None),

@@ -11,18 +11,19 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::backend::{Entry, next};
-use super::options::{Mode, Taking};
+use super::options::{Mode, QueueOptions};
 
 /// Stores events as JSON, each with its time in nanoseconds since 1970. It may block.
 pub type Keep = Arc<dyn Fn(&[(i64, Bytes)]) -> io::Result<()> + Send + Sync>;
 
 /// The sizes are upstream's defaults for a backend that batches and truncates.
-pub(super) const TAKING: Taking = Taking { mode: Mode::Batch, buffer: 10_000, most: Some(100 * 1024), legacy: false };
+pub(super) const QUEUE_OPTIONS: QueueOptions =
+    QueueOptions { mode: Mode::Batch, buffer: 10_000, most: Some(100 * 1024), legacy: false };
 /// Each call syncs a file on the store's disk, so events are batched for this long, or up to this size.
 const GATHER: Duration = Duration::from_secs(1);
 const GATHER_BYTES: usize = 1 << 20;
 
-pub(super) async fn keep(keep: Keep, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
+pub(super) async fn run(keep: Keep, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
     let mut is_failing = false;
     while let Some(first) = next(&mut entries, &stop).await {
         let (deadline, mut bytes, mut events) = (clock::now() + GATHER, 0, Vec::new());

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::backend::{Entry, next, tell};
+use super::backend::{Entry, next, notify};
 use super::event;
-use super::options::Sending;
+use super::options::BatchOptions;
 use crate::webhook::{Client, Target};
 
 /// Time for one call. Upstream's.
@@ -22,30 +22,30 @@ const TRIES: u32 = 5;
 const GROWTH: f64 = 1.5;
 const JITTER: f64 = 0.2;
 /// Batches in flight. Further events wait in the bounded queue.
-const ON_THEIR_WAY: usize = 16;
+const IN_FLIGHT: usize = 16;
 /// Time to flush the last batches at shutdown.
-const FAREWELL: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Webhook {
     pub client: Client,
     pub target: Target,
-    pub sending: Sending,
+    pub sending: BatchOptions,
 }
 
 /// Sends events until the server stops.
-pub(super) async fn keep(webhook: Webhook, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
+pub(super) async fn run(webhook: Webhook, mut entries: mpsc::Receiver<Entry>, stop: CancellationToken) {
     let webhook = Arc::new(webhook);
     let (mut running, mut throttle) = (JoinSet::new(), Throttle::new(webhook.sending.throttle));
     while let Some(first) = next(&mut entries, &stop).await {
         let batch = webhook.batch(first, &mut entries, &stop).await;
         throttle.turn().await;
-        while running.len() >= ON_THEIR_WAY {
+        while running.len() >= IN_FLIGHT {
             running.join_next().await;
         }
         let (webhook, stop) = (Arc::clone(&webhook), stop.clone());
         running.spawn(async move { webhook.send(batch, &stop).await });
     }
-    let _ = clock::timeout(FAREWELL, async { while running.join_next().await.is_some() {} }).await;
+    let _ = clock::timeout(SHUTDOWN_TIMEOUT, async { while running.join_next().await.is_some() {} }).await;
 }
 
 impl Webhook {
@@ -88,7 +88,7 @@ impl Webhook {
         if !kept {
             tracing::error!(events = batch.len(), "audit events are lost: the webhook did not accept them");
         }
-        tell(batch, kept);
+        notify(batch, kept);
     }
 }
 

@@ -26,21 +26,21 @@ pub(crate) fn asked(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the impersonated user, if `asker` is authorized for it.
-pub(crate) fn become_other(authorizer: &Authorizer, asker: &UserInfo, headers: &HeaderMap) -> Result<UserInfo, Status> {
-    let wished = wish(headers)?;
-    let actions = parts(&wished);
+pub(crate) fn impersonate(authorizer: &Authorizer, asker: &UserInfo, headers: &HeaderMap) -> Result<UserInfo, Status> {
+    let requested = requested_user(headers)?;
+    let actions = parts(&requested);
     for action in actions.iter().map(Part::action) {
         let verdict = authorizer.decide(asker, &action);
         if !verdict.allowed {
             return Err(forbidden(asker, &action, &verdict.reason));
         }
     }
-    tracing::debug!(user = %asker.name, target = %wished.name, by_token = bearer_token(headers).is_some(), "impersonation");
-    Ok(complete(wished))
+    tracing::debug!(user = %asker.name, target = %requested.name, by_token = bearer_token(headers).is_some(), "impersonation");
+    Ok(complete(requested))
 }
 
 /// Parses the requested identity, without its implicit groups.
-fn wish(headers: &HeaderMap) -> Result<UserInfo, Status> {
+fn requested_user(headers: &HeaderMap) -> Result<UserInfo, Status> {
     let read = |value: &http::HeaderValue| {
         value.to_str().map(str::to_owned).map_err(|_| Status::bad_request("an impersonation header cannot be read"))
     };
@@ -79,17 +79,17 @@ impl Part<'_> {
     }
 }
 
-fn parts(wished: &UserInfo) -> Vec<Part<'_>> {
+fn parts(requested: &UserInfo) -> Vec<Part<'_>> {
     let plain = |group, resource, name| Part { group, resource, subresource: "", namespace: "", name };
-    let mut parts = vec![match account_of(&wished.name) {
+    let mut parts = vec![match account_of(&requested.name) {
         Some((namespace, name)) => Part { namespace, ..plain("", "serviceaccounts", name) },
-        None => plain("", "users", wished.name.as_str()),
+        None => plain("", "users", requested.name.as_str()),
     }];
-    if !wished.uid.is_empty() {
-        parts.push(plain(AUTHENTICATION, "uids", &wished.uid));
+    if !requested.uid.is_empty() {
+        parts.push(plain(AUTHENTICATION, "uids", &requested.uid));
     }
-    parts.extend(wished.groups.iter().map(|group| plain("", "groups", group)));
-    for (key, values) in &wished.extra {
+    parts.extend(requested.groups.iter().map(|group| plain("", "groups", group)));
+    for (key, values) in &requested.extra {
         let part = |value| Part { subresource: key, ..plain(AUTHENTICATION, "userextras", value) };
         parts.extend(values.iter().map(|value| part(value.as_str())));
     }
@@ -97,19 +97,19 @@ fn parts(wished: &UserInfo) -> Vec<Part<'_>> {
 }
 
 /// Adds the implicit groups of the impersonated user.
-fn complete(mut wished: UserInfo) -> UserInfo {
-    if let Some((namespace, name)) = account_of(&wished.name)
-        && wished.groups.is_empty()
+fn complete(mut requested: UserInfo) -> UserInfo {
+    if let Some((namespace, name)) = account_of(&requested.name)
+        && requested.groups.is_empty()
     {
-        wished.groups = account_identity(namespace, name).groups;
+        requested.groups = account_identity(namespace, name).groups;
     }
-    if wished.name == ANONYMOUS {
-        if !wished.in_group(UNAUTHENTICATED) {
-            wished.groups.push(UNAUTHENTICATED.into());
+    if requested.name == ANONYMOUS {
+        if !requested.in_group(UNAUTHENTICATED) {
+            requested.groups.push(UNAUTHENTICATED.into());
         }
-        return wished;
+        return requested;
     }
-    if wished.in_group(UNAUTHENTICATED) { wished } else { authenticated(wished) }
+    if requested.in_group(UNAUTHENTICATED) { requested } else { authenticated(requested) }
 }
 
 #[cfg(test)]
@@ -144,7 +144,7 @@ mod tests {
         }
         assert!(asked(&headers));
         let asker = UserInfo { name: asker.into(), ..UserInfo::default() };
-        become_other(&authorizer(), &asker, &headers)
+        impersonate(&authorizer(), &asker, &headers)
     }
 
     #[test]

@@ -20,14 +20,14 @@ pub(crate) async fn identify(
 ) -> Result<TokenUser, RefusedToken> {
     let (claims, audiences) = issuer.check_legacy(token, audiences)?;
     let in_secret = |secret: &Value| holds(secret, token);
-    if let Err(why) = look(live, SECRETS, &claims.namespace, &claims.secret, &in_secret).await {
+    if let Err(why) = check_object(live, SECRETS, &claims.namespace, &claims.secret, &in_secret).await {
         return Err(RefusedToken::Legacy { secret: claims.secret, why });
     }
     let the_same = |account: &Value| {
         let same = uid_of(account) == claims.account_uid && !is_terminating(account);
         if same { Ok(()) } else { Err("replaced or being deleted") }
     };
-    if look(live, SERVICE_ACCOUNTS, &claims.namespace, &claims.account, &the_same).await.is_err() {
+    if check_object(live, SERVICE_ACCOUNTS, &claims.namespace, &claims.account, &the_same).await.is_err() {
         return Err(RefusedToken::Gone { what: "service account", name: claims.account });
     }
     let mut user = account_identity(&claims.namespace, &claims.account);
@@ -52,18 +52,18 @@ fn holds(secret: &Value, token: &str) -> Result<(), &'static str> {
 
 /// Checks the cached object, and if that fails, the current one, which may have just been written. The signature is
 /// already verified, so unauthenticated clients cannot put load on the store.
-async fn look(
+async fn check_object(
     live: &dyn Live,
     res: Res,
     namespace: &str,
     name: &str,
-    judge: &(dyn Fn(&Value) -> Result<(), &'static str> + Sync),
+    check: &(dyn Fn(&Value) -> Result<(), &'static str> + Sync),
 ) -> Result<(), &'static str> {
-    if live.get(res, namespace, name).is_some_and(|object| judge(&object).is_ok()) {
+    if live.get(res, namespace, name).is_some_and(|object| check(&object).is_ok()) {
         return Ok(());
     }
     match live.fresh(res, namespace, name).await {
-        Some(object) => judge(&object),
+        Some(object) => check(&object),
         None => Err("unknown"),
     }
 }

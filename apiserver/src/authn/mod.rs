@@ -78,7 +78,7 @@ impl Authenticator {
         peer: Option<&PeerCerts>,
     ) -> Result<Option<UserInfo>, Status> {
         let shown = match peer.and_then(|certs| x509::of_request(certs, &parts.extensions)) {
-            Some(Ok(user)) if user.in_group(SERVERS) => Some(proxied::speaker(&parts.headers)?),
+            Some(Ok(user)) if user.in_group(SERVERS) => Some(proxied::remote_user(&parts.headers)?),
             Some(Ok(user)) => Some(user),
             Some(Err(x509::CertificateError::Renewable(node))) if parts.uri.path().starts_with(CSRS) => Some(*node),
             // A valid token makes up for a bad certificate. Without a token, the request is rejected.
@@ -96,7 +96,7 @@ impl Authenticator {
         }
         let asker = shown.unwrap_or_else(UserInfo::anonymous);
         audit::impersonated_by(&asker);
-        impersonation::become_other(&self.authorizer, &asker, &parts.headers).map(Some)
+        impersonation::impersonate(&self.authorizer, &asker, &parts.headers).map(Some)
     }
 
     async fn bearer(&self, headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {

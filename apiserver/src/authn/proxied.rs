@@ -20,7 +20,7 @@ const EXTRA_PREFIX: &str = "x-remote-extra-";
 
 /// Returns the user that a server acts for. The user header is required: servers may do everything, and a request that
 /// lost its user must not inherit that.
-pub(crate) fn speaker(headers: &HeaderMap) -> Result<UserInfo, Status> {
+pub(crate) fn remote_user(headers: &HeaderMap) -> Result<UserInfo, Status> {
     let name = headers.get(USER).ok_or_else(Status::unauthorized)?;
     let mut user = UserInfo { name: decode(name)?, ..UserInfo::default() };
     if let Some(uid) = headers.get(UID) {
@@ -37,7 +37,7 @@ pub(crate) fn speaker(headers: &HeaderMap) -> Result<UserInfo, Status> {
 /// Replaces all identity headers with those that name `user` to a peer server.
 pub(crate) fn name_user(headers: &mut HeaderMap, user: &UserInfo) {
     forget_user(headers);
-    for (name, value) in spoken(user) {
+    for (name, value) in identity_headers(user) {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(encode(value))) {
             headers.append(name, value);
         }
@@ -50,7 +50,7 @@ pub(crate) fn name_user(headers: &mut HeaderMap, user: &UserInfo) {
 /// If a part of the identity cannot be put in a header. Dropping it would change the identity.
 pub(crate) fn present_user(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), Status> {
     forget_user(headers);
-    for (name, value) in spoken(user) {
+    for (name, value) in identity_headers(user) {
         let unspeakable = || Status::internal(format!("the identity of {:?} cannot be written in headers", user.name));
         let name = HeaderName::try_from(name).map_err(|_| unspeakable())?;
         headers.append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| unspeakable())?);
@@ -59,7 +59,7 @@ pub(crate) fn present_user(headers: &mut HeaderMap, user: &UserInfo) -> Result<(
 }
 
 fn forget_user(headers: &mut HeaderMap) {
-    let spoken: Vec<HeaderName> = headers
+    let identity_headers: Vec<HeaderName> = headers
         .keys()
         .filter(|name| {
             let name = name.as_str();
@@ -67,13 +67,13 @@ fn forget_user(headers: &mut HeaderMap) {
         })
         .cloned()
         .collect();
-    for name in spoken {
+    for name in identity_headers {
         headers.remove(name);
     }
 }
 
 /// Names and plain values of the headers that make up an identity.
-fn spoken(user: &UserInfo) -> impl Iterator<Item = (String, &str)> {
+fn identity_headers(user: &UserInfo) -> impl Iterator<Item = (String, &str)> {
     let uid = Some((UID, user.uid.as_str())).filter(|(_, uid)| !uid.is_empty());
     let groups = user.groups.iter().map(|group| (GROUP, group.as_str()));
     let fixed = std::iter::once((USER, user.name.as_str())).chain(uid).chain(groups);
@@ -149,7 +149,7 @@ mod tests {
         headers.insert("authorization", HeaderValue::from_static("Bearer x"));
         name_user(&mut headers, &user);
         assert!(!headers.contains_key("impersonate-user") && !headers.contains_key("authorization"));
-        assert_eq!(speaker(&headers).expect("readable"), user);
+        assert_eq!(remote_user(&headers).expect("readable"), user);
     }
 
     #[test]
@@ -174,7 +174,7 @@ mod tests {
         let table = [(None, 401), (Some(""), 401), (Some("a%z"), 400)];
         for (name, code) in table {
             let headers = name.map(|name| (HeaderName::from_static(USER), HeaderValue::from_static(name)));
-            let refused = speaker(&HeaderMap::from_iter(headers)).expect_err("refused");
+            let refused = remote_user(&HeaderMap::from_iter(headers)).expect_err("refused");
             assert_eq!(refused.http_code(), code, "{name:?}");
         }
     }

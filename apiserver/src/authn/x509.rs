@@ -37,12 +37,12 @@ pub(crate) enum CertificateError {
 
 /// The identity in a connection's certificate, parsed once. It is in the extensions of the connection's requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct ConnectionIdentity {
     subject: Arc<OnceLock<Option<Result<Subject, CertificateError>>>>,
     policy: Arc<ArcSwap<CertificatePolicy>>,
 }
 
-impl Known {
+impl ConnectionIdentity {
     pub(crate) fn new(policy: Arc<ArcSwap<CertificatePolicy>>) -> Self {
         Self { subject: Arc::default(), policy }
     }
@@ -78,7 +78,7 @@ pub(crate) fn of_request(
     extensions: &http::Extensions,
 ) -> Option<Result<UserInfo, CertificateError>> {
     let now = clock::unix_seconds();
-    let Some(known) = extensions.get::<Known>() else { return identity(certs, now) };
+    let Some(known) = extensions.get::<ConnectionIdentity>() else { return identity(certs, now) };
     let subject = known.subject.get_or_init(|| subject(certs)).as_ref()?;
     Some(subject.as_ref().map_err(Clone::clone).and_then(|subject| subject.at(now, &known.policy.load())))
 }
@@ -120,10 +120,10 @@ pub(crate) fn is_of_server(extensions: &http::Extensions) -> bool {
 /// Tracks client certificates that are in use and expire soon, by user. They exist only in users' kubeconfigs, so
 /// requests are the only way to learn of them.
 #[derive(Default)]
-pub struct Expiring(RwLock<BTreeMap<String, Seen>>);
+pub struct Expiring(RwLock<BTreeMap<String, LastUse>>);
 
 /// A certificate's expiry and last use, in Unix seconds.
-struct Seen {
+struct LastUse {
     ends: i64,
     at: i64,
 }
@@ -131,7 +131,7 @@ struct Seen {
 impl Expiring {
     /// Notes the certificate of a request that was authenticated.
     pub(crate) fn note(&self, extensions: &http::Extensions) {
-        if let Some(Some(Ok(subject))) = extensions.get::<Known>().and_then(|known| known.subject.get()) {
+        if let Some(Some(Ok(subject))) = extensions.get::<ConnectionIdentity>().and_then(|known| known.subject.get()) {
             self.note_at(&subject.user.name, &subject.valid, clock::unix_seconds());
         }
     }
@@ -142,7 +142,7 @@ impl Expiring {
         if life >= limits::CERTIFICATE_LONG_LIFE && ends - now < (life / 10).min(limits::CERTIFICATE_NOTICE) {
             let mut known = self.0.write();
             if known.len() < limits::CERTIFICATES_EXPIRING || known.contains_key(user) {
-                known.insert(user.to_owned(), Seen { ends, at: now });
+                known.insert(user.to_owned(), LastUse { ends, at: now });
             }
         } else if self.0.read().contains_key(user) {
             self.0.write().remove(user);

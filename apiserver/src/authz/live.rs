@@ -94,8 +94,8 @@ impl Recent {
             // All versions of an object share a slot, because only the newest is needed.
             let mut hasher = DefaultHasher::new();
             (object.slot, &object.key).hash(&mut hasher);
-            let place = usize::try_from(hasher.finish() % self.0.len() as u64).unwrap_or_default();
-            let held = self.0[place].try_lock();
+            let index = usize::try_from(hasher.finish() % self.0.len() as u64).unwrap_or_default();
+            let held = self.0[index].try_lock();
             if let Some(mut held) = held.filter(|held| held.as_ref().is_none_or(|held| !Arc::ptr_eq(held, &tree))) {
                 *held = Some(Arc::clone(&tree));
             }

@@ -174,8 +174,8 @@ fn opens(live: &dyn Live, pod: &Value, namespace: &str, secret: &str) -> bool {
         is_bound.then_some(volume)
     });
     volumes.any(|volume| {
-        VOLUME_SECRETS.iter().any(|place| {
-            let named = |field: &str| text(&volume, &format!("/spec/csi/{place}/{field}"));
+        VOLUME_SECRETS.iter().any(|reference| {
+            let named = |field: &str| text(&volume, &format!("/spec/csi/{reference}/{field}"));
             (named("namespace"), named("name")) == (namespace, secret)
         })
     })

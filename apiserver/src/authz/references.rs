@@ -70,9 +70,9 @@ pub(crate) fn of(pod: &Value) -> impl Iterator<Item = (Reference, Cow<'_, str>)>
 
 fn named<'a>(
     object: &'a Value,
-    places: &'static [(Reference, &'static str)],
+    fields: &'static [(Reference, &'static str)],
 ) -> impl Iterator<Item = (Reference, &'a str)> + use<'a> {
-    places.iter().map(|(reference, pointer)| (*reference, text(object, pointer)))
+    fields.iter().map(|(reference, pointer)| (*reference, text(object, pointer)))
 }
 
 #[cfg(test)]

@@ -133,7 +133,7 @@ impl Rule {
 
 /// The parts of `wanted` that `held` does not grant, each as a rule of one verb and one resource.
 ///
-/// Products of huge rules are bounded by `limit`: past it the answer is "not covered", which is the safe side.
+/// Products of huge rules are bounded by `limit`: past it the result is "not covered", which is the safe side.
 pub fn uncovered(held: &[Rule], wanted: &[Rule], limit: usize) -> Vec<Rule> {
     let mut missing = Vec::new();
     let mut looked = 0_usize;

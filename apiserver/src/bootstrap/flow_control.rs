@@ -60,7 +60,7 @@ pub(super) async fn conditions(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>
         if items(&schema, "/status/conditions").any(same) {
             continue;
         }
-        let tell = |stored: &Value| {
+        let set_condition = |stored: &Value| {
             let mut condition: Map<_, _> = told.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect();
             condition.insert("lastTransitionTime".into(), format_time(now()).into());
             let others = items(stored, "/status/conditions").filter(|condition| condition["type"] != "Dangling");
@@ -70,7 +70,7 @@ pub(super) async fn conditions(ctx: &Ctx, term: u64, seen: &mut Option<[u64; 2]>
             Ok(changed)
         };
         let options = WriteOptions::fenced(term);
-        let written = ctx.registry.update_with(schemas, "", name_of(&schema), "status", tell, &options).await;
+        let written = ctx.registry.update_with(schemas, "", name_of(&schema), "status", set_condition, &options).await;
         ignore(written.map(|_| ()), Reason::NotFound)?;
     }
     *seen = Some(version);

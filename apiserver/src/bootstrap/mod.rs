@@ -30,19 +30,19 @@ use crate::aggregation;
 use crate::authn::Authenticator;
 use crate::authz::Authorizer;
 use crate::authz::live::{Cached, Live};
-use crate::connect::Reach;
+use crate::connect::NodeStreams;
 use crate::context::Ctx;
 use crate::contract::Hooks;
 use crate::definitions::controller;
 use crate::node_session::directory::Directory;
 use crate::node_session::{Service, Sessions, absence};
-use crate::reviews::Questions;
+use crate::reviews::VirtualResources;
 use crate::services::{Ranges, ranges, repair};
 use crate::tokens::{Issuer, KeyError};
 use crate::webhook;
 
 /// Interval of the endpoint reconciliation: well below the TTL of a dead server's directory entry.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const ENDPOINTS_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of a full reconciliation. Upstream repairs allocations every three minutes.
 const ROUND_EVERY: Duration = Duration::from_secs(180);
 
@@ -76,8 +76,8 @@ pub(crate) fn hooks_with(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, B
         authorizer: Arc::clone(&authorizer),
         outside: config.outside.clone(),
     });
-    let reach = Arc::new(reach(ctx, Arc::clone(&live), issuer, Arc::clone(&authorizer)));
-    let webhooks = webhook::Client::new(Arc::clone(&reach) as _, config.peer_tls.clone());
+    let node_streams = Arc::new(node_streams(ctx, Arc::clone(&live), issuer, Arc::clone(&authorizer)));
+    let webhooks = webhook::Client::new(Arc::clone(&node_streams) as _, config.peer_tls.clone());
     let claims = Arc::new(repair::Stored(ctx.store.clone()));
     let external_ips = external_ips::Allowed::new(&config.external_ip_ranges).map_err(BuildError::ExternalIps)?;
     let admission = Admission {
@@ -91,7 +91,7 @@ pub(crate) fn hooks_with(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, B
         policies: Policies::new(Arc::new(ctx.registry.clone())),
         webhooks: Webhooks::new(webhooks.clone()),
     };
-    let virtuals = Questions {
+    let virtuals = VirtualResources {
         authenticator: Arc::clone(&authenticator),
         authorizer: Arc::clone(&authorizer),
         live: Arc::clone(&live),
@@ -102,12 +102,12 @@ pub(crate) fn hooks_with(ctx: &Arc<Ctx>, issuer: Arc<Issuer>) -> Result<Hooks, B
         authz: Arc::clone(&authorizer) as _,
         admission: Arc::new(admission),
         virtuals: Arc::new(virtuals),
-        streams: reach,
+        streams: node_streams,
         webhooks,
     })
 }
 
-fn reach(ctx: &Arc<Ctx>, live: Arc<dyn Live>, issuer: Arc<Issuer>, authorizer: Arc<Authorizer>) -> Reach {
+fn node_streams(ctx: &Arc<Ctx>, live: Arc<dyn Live>, issuer: Arc<Issuer>, authorizer: Arc<Authorizer>) -> NodeStreams {
     let config = ctx.config.clone();
     let sessions = Sessions::default();
     let directory = Directory::new(ctx.store.clone(), config.server_id, config.advertise);
@@ -119,7 +119,7 @@ fn reach(ctx: &Arc<Ctx>, live: Arc<dyn Live>, issuer: Arc<Issuer>, authorizer: A
         server_id: config.server_id,
         tasks: Group::new("node-sessions"),
     };
-    Reach { config, live, sessions, directory, service, issuer, authorizer }
+    NodeStreams { config, live, sessions, directory, service, issuer, authorizer }
 }
 
 /// Starts the reconciler; it acts while this server leads.
@@ -141,11 +141,11 @@ async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = keep(&ctx, &ca_pem, now.term) => (),
-                () = absence::keep(&ctx, now.term) => (),
-                () = controller::keep(&ctx, now.term) => (),
-                () = policies::keep(&ctx, now.term) => (),
-                () = aggregation::keep(&ctx, now.term) => (),
+                () = run(&ctx, &ca_pem, now.term) => (),
+                () = absence::run(&ctx, now.term) => (),
+                () = controller::run(&ctx, now.term) => (),
+                () = policies::run(&ctx, now.term) => (),
+                () = aggregation::run(&ctx, now.term) => (),
             }
         } else if leadership.changed().await.is_err() {
             return;
@@ -154,7 +154,7 @@ async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
 }
 
 /// Reconciles until dropped: periodically everything, and in between only the endpoints.
-async fn keep(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
+async fn run(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let (mut round_due, mut seen, mut flows_seen) = (clock::now(), None, None);
     loop {
@@ -177,7 +177,7 @@ async fn keep(ctx: &Ctx, ca_pem: &Current<String>, term: u64) {
                     round_due = clock::now() + ROUND_EVERY;
                 }
                 backoff.reset();
-                clock::sleep(LOOK_EVERY).await;
+                clock::sleep(ENDPOINTS_INTERVAL).await;
             }
             Err(error) => {
                 tracing::warn!(error = %Chain(&error), "cluster bootstrap not complete, will retry");

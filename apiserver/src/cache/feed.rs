@@ -110,7 +110,7 @@ async fn replay(
     cache.replace(state);
     cache.publish(revision);
     let (mut ticker, mut is_aged) = (clock::ticker(limits::RING_TICK), true);
-    let mut look = clock::ticker(limits::SEALED_LOOK);
+    let mut look = clock::ticker(limits::DECRYPT_RETRY);
     loop {
         let batch = tokio::select! {
             batch = batches.next() => batch.map_err(FeedError::Watch)?,
@@ -124,7 +124,7 @@ async fn replay(
             }
             _ = look.tick() => {
                 if let Some(store) = store {
-                    look_again(cache, store).await;
+                    retry_decryption(cache, store).await;
                 }
                 continue;
             }
@@ -135,7 +135,7 @@ async fn replay(
 }
 
 /// Retries undecryptable objects: a new key may have been added, or the KMS plugin may have recovered.
-async fn look_again(cache: &Cache, store: &Store) {
+async fn retry_decryption(cache: &Cache, store: &Store) {
     let (revision, mut all) = cache.all_sealed();
     let Some(first) = all.first() else { return };
     tracing::error!(

@@ -99,8 +99,8 @@ fn push(name: &str, text: &str, out: &mut Vec<u8>) {
 
 /// Returns the one-byte code of one of [`POINTERS`]. The byte is invalid UTF-8, so it cannot clash with a name.
 fn code(name: &str) -> Option<[u8; 1]> {
-    let place = name.starts_with('/').then(|| POINTERS.binary_search(&name).ok())??;
-    Some([u8::try_from(0x80 + place).ok()?])
+    let index = name.starts_with('/').then(|| POINTERS.binary_search(&name).ok())??;
+    Some([u8::try_from(0x80 + index).ok()?])
 }
 
 fn pair(rest: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {

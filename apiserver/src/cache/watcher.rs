@@ -32,7 +32,7 @@ struct Inner {
 }
 
 impl Inner {
-    fn has_room_for(&self, event: &Event) -> bool {
+    fn has_capacity_for(&self, event: &Event) -> bool {
         let waiting = self.events.len() - self.initial;
         // An empty queue accepts any event. Otherwise the client would resume and fail on the same event again.
         waiting == 0 || (waiting < limits::WATCHER_EVENTS && self.bytes + event.size() <= limits::WATCHER_BYTES)
@@ -62,7 +62,7 @@ impl Queue {
         if inner.ended {
             return false;
         }
-        if inner.has_room_for(event) {
+        if inner.has_capacity_for(event) {
             inner.bytes += event.size();
             inner.events.push_back(Arc::clone(event));
         } else {
@@ -155,24 +155,24 @@ mod tests {
     }
 
     /// How many events of this size a queue takes before it ends.
-    fn room(queue: &Queue, bytes: usize) -> usize {
+    fn capacity(queue: &Queue, bytes: usize) -> usize {
         let event = event(1, bytes);
         (0..=limits::WATCHER_EVENTS * 2).take_while(|_| queue.push(&event)).count()
     }
 
     #[test]
     fn a_watcher_that_does_not_read_is_ended_by_events_or_by_bytes() {
-        assert_eq!(room(&Queue::default(), 10), limits::WATCHER_EVENTS);
+        assert_eq!(capacity(&Queue::default(), 10), limits::WATCHER_EVENTS);
         let large = 1024 * 1024;
-        let count = room(&Queue::default(), large);
+        let count = capacity(&Queue::default(), large);
         assert!(count > 1 && count * large <= limits::WATCHER_BYTES, "{count}");
-        assert_eq!(room(&Queue::default(), limits::WATCHER_BYTES), 1, "one is always taken");
+        assert_eq!(capacity(&Queue::default(), limits::WATCHER_BYTES), 1, "one is always taken");
     }
 
     #[test]
     fn what_is_read_makes_room_and_the_beginning_does_not_count() {
         let queue = Queue::starting_with(vec![event(1, 10); limits::RING_EVENTS]);
-        assert_eq!(room(&queue, 10), limits::WATCHER_EVENTS);
+        assert_eq!(capacity(&queue, 10), limits::WATCHER_EVENTS);
 
         let queue = Queue::starting_with(vec![event(1, 1024)]);
         let large = event(2, limits::WATCHER_BYTES / 2);

@@ -41,21 +41,21 @@ pub(crate) async fn evict(
     if !given.is_empty() && given != name {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    let wishes = wishes(&call)?;
+    let delete_options = delete_options(&call)?;
     let kind = PODS.kind().ok_or_else(Status::no_such_path)?;
     for attempt in 1..=TRIES {
         // This is a consistent read, so the PDBs read from the cache afterwards are at least as new.
         let pod = registry.get(kind, namespace, name).await?.tree();
-        let how = for_pod(&wishes, &pod)?;
-        let ground = judge(registry, live, &call, &pod, how.dry_run).await?;
+        let how = for_pod(&delete_options, &pod)?;
+        let justification = evaluate(registry, live, &call, &pod, how.dry_run).await?;
         let seen = text(&pod, "/metadata/resourceVersion").to_owned();
-        let version = how.resource_version.clone().or_else(|| ground.only_as_seen().then_some(seen));
-        match (mark_and_delete(registry, &call, &pod, how, version).await, ground) {
+        let version = how.resource_version.clone().or_else(|| justification.only_as_seen().then_some(seen));
+        match (mark_and_delete(registry, &call, &pod, how, version).await, justification) {
             (Ok(()), _) => return Ok((StatusCode::CREATED, Status::created().to_value())),
-            (Err(status), _) if status.code != 409 || wishes.resource_version.is_some() => return Err(status),
+            (Err(status), _) if status.code != 409 || delete_options.resource_version.is_some() => return Err(status),
             // The pod may have become ready, so evaluate it again.
-            (Err(_), Ground::Waiting) if attempt < TRIES => pause(attempt).await,
-            (Err(_), Ground::Unhealthy(budget)) => return Err(still_processed(&budget)),
+            (Err(_), Justification::Waiting) if attempt < TRIES => pause(attempt).await,
+            (Err(_), Justification::Unhealthy(budget)) => return Err(still_processed(&budget)),
             (Err(status), _) => return Err(status),
         }
     }
@@ -69,7 +69,7 @@ async fn pause(attempt: u32) {
 
 /// The reason why a pod may be evicted.
 #[derive(Debug, PartialEq, Eq)]
-enum Ground {
+enum Justification {
     /// The pod has terminated or is being deleted.
     Over,
     /// The pod is still pending.
@@ -80,42 +80,42 @@ enum Ground {
     Granted,
 }
 
-impl Ground {
+impl Justification {
     /// Returns true if the reason stops applying once the pod becomes ready.
     fn only_as_seen(&self) -> bool {
         matches!(self, Self::Waiting | Self::Unhealthy(_))
     }
 }
 
-async fn judge(
+async fn evaluate(
     registry: &Registry,
     live: &dyn Live,
     call: &VirtualCall,
     pod: &Arc<Value>,
     dry_run: bool,
-) -> Result<Ground, Status> {
-    if let Some(ground) = without_budget(pod) {
-        return Ok(ground);
+) -> Result<Justification, Status> {
+    if let Some(justification) = without_budget(pod) {
+        return Ok(justification);
     }
     let budgets = live.list(DISRUPTION_BUDGETS, Some(&call.info.namespace));
     let mut selecting = budgets.iter().filter(|budget| selects(budget, pod));
-    let Some(budget) = selecting.next() else { return Ok(Ground::Granted) };
+    let Some(budget) = selecting.next() else { return Ok(Justification::Granted) };
     if selecting.next().is_some() {
         return Err(several_budgets());
     }
     if is_unhealthy_and_free(pod, budget) {
-        return Ok(Ground::Unhealthy(name_of(budget).to_owned()));
+        return Ok(Justification::Unhealthy(name_of(budget).to_owned()));
     }
     take_allowance(registry, call, pod, name_of(budget), dry_run).await?;
-    Ok(Ground::Granted)
+    Ok(Justification::Granted)
 }
 
 /// Returns the reason why a pod that serves no traffic can be evicted regardless of PDBs.
-fn without_budget(pod: &Value) -> Option<Ground> {
+fn without_budget(pod: &Value) -> Option<Justification> {
     match text(pod, "/status/phase") {
-        "Succeeded" | "Failed" => Some(Ground::Over),
-        _ if Meta::of(pod).is_deleting() => Some(Ground::Over),
-        "Pending" => Some(Ground::Waiting),
+        "Succeeded" | "Failed" => Some(Justification::Over),
+        _ if Meta::of(pod).is_deleting() => Some(Justification::Over),
+        "Pending" => Some(Justification::Waiting),
         _ => None,
     }
 }
@@ -126,7 +126,7 @@ fn several_budgets() -> Status {
 }
 
 /// The delete options of the request.
-fn wishes(call: &VirtualCall) -> Result<DeleteOptions, Status> {
+fn delete_options(call: &VirtualCall) -> Result<DeleteOptions, Status> {
     const UNSAFE: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
     let options = call.body.get("deleteOptions").unwrap_or(&Value::Null);
     if options.get(UNSAFE) == Some(&Value::Bool(true)) {
@@ -154,13 +154,13 @@ fn wishes(call: &VirtualCall) -> Result<DeleteOptions, Status> {
 }
 
 /// Returns the delete options for `pod`, with a UID precondition so that a recreated pod is not deleted.
-fn for_pod(wishes: &DeleteOptions, pod: &Value) -> Result<DeleteOptions, Status> {
-    if let Some(uid) = wishes.uid.as_deref().filter(|uid| *uid != uid_of(pod)) {
+fn for_pod(delete_options: &DeleteOptions, pod: &Value) -> Result<DeleteOptions, Status> {
+    if let Some(uid) = delete_options.uid.as_deref().filter(|uid| *uid != uid_of(pod)) {
         return Err(Status::precondition_failed("", "pods", name_of(pod), "UID", uid, uid_of(pod)));
     }
-    check_version(wishes.resource_version.as_deref(), pod)?;
+    check_version(delete_options.resource_version.as_deref(), pod)?;
     let uid = Some(uid_of(pod).to_owned()).filter(|uid| !uid.is_empty());
-    Ok(DeleteOptions { uid, ..wishes.clone() })
+    Ok(DeleteOptions { uid, ..delete_options.clone() })
 }
 
 /// Checks the resourceVersion precondition, if any.
@@ -396,12 +396,12 @@ mod tests {
 
     #[test]
     fn pods_that_serve_nobody_need_no_budget() {
-        let ground = |phase: &str, deleted: Value| {
+        let justification = |phase: &str, deleted: Value| {
             without_budget(&json!({"metadata": {"deletionTimestamp": deleted}, "status": {"phase": phase}}))
         };
-        assert_eq!(ground("Pending", Value::Null), Some(Ground::Waiting));
-        assert_eq!(ground("Failed", Value::Null), Some(Ground::Over));
-        assert_eq!(ground("Running", json!("2026-01-01T00:00:00Z")), Some(Ground::Over));
-        assert_eq!(ground("Running", Value::Null), None);
+        assert_eq!(justification("Pending", Value::Null), Some(Justification::Waiting));
+        assert_eq!(justification("Failed", Value::Null), Some(Justification::Over));
+        assert_eq!(justification("Running", json!("2026-01-01T00:00:00Z")), Some(Justification::Over));
+        assert_eq!(justification("Running", Value::Null), None);
     }
 }

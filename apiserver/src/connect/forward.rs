@@ -58,7 +58,7 @@ enum ForwardError {
     #[error("talk to the server")]
     Http(#[source] hyper::Error),
     #[error("the server responded with {0}")]
-    Answer(StatusCode),
+    Status(StatusCode),
 }
 
 /// Sends the request to `peer` and returns its response. After a 101, the two connections are spliced together.
@@ -70,8 +70,8 @@ pub(super) async fn pass(
 ) -> Result<Response, Status> {
     // Collector requests repeat every few seconds, and their caller reports an unreachable server.
     let is_quiet = request.extensions().get::<Idle>().is_some();
-    let answer = passed(config, peer, user, request).await;
-    answer.map_err(|error| if is_quiet { out_of_reach(peer) } else { unreachable(peer, &error) })
+    let response = passed(config, peer, user, request).await;
+    response.map_err(|error| if is_quiet { out_of_reach(peer) } else { unreachable(peer, &error) })
 }
 
 /// Sends `peer` an upgrade request for `protocol` under this server's own identity, and returns the upgraded
@@ -88,7 +88,7 @@ pub(super) async fn join_at(
         let mut response = passed(config, peer, &UserInfo::internal(), request).await?;
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(&mut response).await.map_err(ForwardError::Http),
-            code => Err(ForwardError::Answer(code)),
+            code => Err(ForwardError::Status(code)),
         }
     };
     joined.await.map(TokioIo::new).map_err(|error| unreachable(peer, &error))
@@ -139,18 +139,18 @@ impl Idle {
         let waiting = self.0.lock().get_mut(&peer.api_addr).and_then(Vec::pop);
         if let Some(mut connection) = waiting {
             if let Ok(response) = connection.send_request(request()).await {
-                return Ok(self.keep(peer, connection, response));
+                return Ok(self.recycle(peer, connection, response));
             }
             // The other pooled connections are probably stale too.
             self.0.lock().remove(&peer.api_addr);
         }
         let mut connection = connect(config, peer).await?;
         let response = connection.send_request(request()).await.map_err(ForwardError::Http)?;
-        Ok(self.keep(peer, connection, response))
+        Ok(self.recycle(peer, connection, response))
     }
 
     /// Returns the connection to the pool once `response` has been read to its end.
-    fn keep(
+    fn recycle(
         self,
         peer: &PeerServer,
         mut connection: SendRequest<Body>,

@@ -14,15 +14,15 @@ use pintle_api::status::{FieldError, Path, Status};
 use pintle_base::clock;
 use pintle_proto::node_v1::{Frame, Logs, open};
 
-use super::remote_command::farewell;
+use super::remote_command::close_gracefully;
 use super::target::Target;
-use super::{Ask, Reach, forward, upgrade};
+use super::{NodeStreams, StreamRequest, forward, upgrade};
 use crate::node_session::AgentStream;
 use crate::request::Query;
 use crate::terms::{Body, Request, Response};
 
 /// An agent error within this time becomes the HTTP status. After it, the response has already started.
-const FIRST_WORD: std::time::Duration = std::time::Duration::from_millis(200);
+const EARLY_ERROR_WAIT: std::time::Duration = std::time::Duration::from_millis(200);
 
 /// WebSocket subprotocols. Without one, messages are binary.
 const BINARY: &str = "binary.k8s.io";
@@ -32,20 +32,24 @@ const STDOUT: u32 = 1;
 const STDERR: u32 = 2;
 const ERROR: u32 = 3;
 
-pub(super) async fn serve(reach: &Reach, ask: Ask, request: Request) -> Result<Response, Status> {
-    let logs = options(&ask.query).map_err(|errors| Status::invalid("", "PodLogOptions", &ask.info.name, &errors))?;
-    let wanted = channels(&ask.query)?;
-    let target = Target::find(reach, &ask).await?;
-    let container = target.container(&ask)?;
+pub(super) async fn serve(
+    node_streams: &NodeStreams,
+    call: StreamRequest,
+    request: Request,
+) -> Result<Response, Status> {
+    let logs = options(&call.query).map_err(|errors| Status::invalid("", "PodLogOptions", &call.info.name, &errors))?;
+    let wanted = channels(&call.query)?;
+    let target = Target::find(node_streams, &call).await?;
+    let container = target.container(&call)?;
     if target.node.is_empty() {
         return respond(request, stream::empty().boxed()).await;
     }
-    if let Some(peer) = reach.elsewhere(&target.node, ask.passes).await? {
-        return forward::pass(&reach.config, &peer, &ask.user, request).await;
+    if let Some(peer) = node_streams.remote_holder(&target.node, call.passes).await? {
+        return forward::pass(&node_streams.config, &peer, &call.user, request).await;
     }
-    let mut open = target.open(&ask, container);
+    let mut open = target.open(&call, container);
     open.kind = Some(open::Kind::Logs(logs));
-    let agent = reach.open(&target.node, open).await?;
+    let agent = node_streams.open(&target.node, open).await?;
     respond(request, text_of(agent, wanted).await?).await
 }
 
@@ -82,7 +86,7 @@ async fn send(socket: WebSocket, text: Text, is_base64: bool) {
         () = left => false,
     };
     if all_sent {
-        farewell(&mut sink, &mut source).await;
+        close_gracefully(&mut sink, &mut source).await;
     }
 }
 
@@ -92,7 +96,7 @@ async fn send(socket: WebSocket, text: Text, is_base64: bool) {
 /// The agent's error, if it arrives at once.
 async fn text_of(mut agent: AgentStream, wanted: &'static [u32]) -> Result<Text, Status> {
     let mut first = None;
-    if let Ok(Ok(Some(frame))) = clock::timeout(FIRST_WORD, agent.inbound.message()).await {
+    if let Ok(Ok(Some(frame))) = clock::timeout(EARLY_ERROR_WAIT, agent.inbound.message()).await {
         if frame.channel == ERROR
             && let Some(status) = failure(&frame)
         {

@@ -41,8 +41,11 @@ use crate::terms::{Body, Request, RequestInfo, Response, UserInfo};
 use crate::tokens::{Issuer, discovery};
 use crate::{limits, negotiate, terms};
 
+#[doc(hidden)]
+pub use crate::compat::connect::*;
+
 /// The server state that streaming subresources need.
-pub struct Reach {
+pub struct NodeStreams {
     pub(crate) config: Config,
     pub(crate) live: Arc<dyn Live>,
     pub(crate) sessions: Sessions,
@@ -52,7 +55,7 @@ pub struct Reach {
     pub(crate) authorizer: Arc<Authorizer>,
 }
 
-impl Streams for Reach {
+impl Streams for NodeStreams {
     fn connect(&self, kind: Arc<Kind>, request: Request) -> BoxFuture<'_, Response> {
         Box::pin(async move {
             let headers = request.headers().clone();
@@ -64,7 +67,7 @@ impl Streams for Reach {
     }
 
     fn start(&self, group: &Group) {
-        group.spawn("node-directory", self.directory.clone().keep(self.sessions.clone(), group.token()));
+        group.spawn("node-directory", self.directory.clone().run(self.sessions.clone(), group.token()));
         let (sessions, stop) = (self.service.tasks.clone(), group.token());
         group.spawn("node-sessions", async move {
             stop.cancelled().await;
@@ -92,7 +95,7 @@ impl Streams for Reach {
     }
 }
 
-impl Reach {
+impl NodeStreams {
     async fn stream(&self, kind: &Kind, request: Request) -> Result<Response, Status> {
         let extensions = request.extensions();
         let info =
@@ -100,16 +103,16 @@ impl Reach {
         let user = extensions.get::<UserInfo>().cloned().ok_or_else(Status::unauthorized)?;
         let query = Query::parse(request.uri().query());
         may_act(&self.authorizer, &user, &info)?;
-        let ask = Ask { info, user, query, passes: forward::passes(&request) };
-        match (kind.group(), kind.resource(), ask.info.subresource.as_str()) {
-            ("", "pods", "log") => log::serve(self, ask, request).await,
-            ("", "pods", "exec") => remote_command::serve(self, remote_command::Verb::Exec, ask, request).await,
-            ("", "pods", "attach") => remote_command::serve(self, remote_command::Verb::Attach, ask, request).await,
-            ("", "pods", "portforward") => port_forward::serve(self, ask, request).await,
-            ("", "pods" | "services" | "nodes", "proxy") => proxy::serve(self, ask, request).await,
+        let call = StreamRequest { info, user, query, passes: forward::passes(&request) };
+        match (kind.group(), kind.resource(), call.info.subresource.as_str()) {
+            ("", "pods", "log") => log::serve(self, call, request).await,
+            ("", "pods", "exec") => remote_command::serve(self, remote_command::Verb::Exec, call, request).await,
+            ("", "pods", "attach") => remote_command::serve(self, remote_command::Verb::Attach, call, request).await,
+            ("", "pods", "portforward") => port_forward::serve(self, call, request).await,
+            ("", "pods" | "services" | "nodes", "proxy") => proxy::serve(self, call, request).await,
             (group, resource, subresource) => {
                 let resource = format!("{resource}/{subresource}");
-                Err(Status::method_not_supported(group, &resource, &ask.info.verb))
+                Err(Status::method_not_supported(group, &resource, &call.info.verb))
             }
         }
     }
@@ -121,11 +124,11 @@ impl Reach {
 
     /// Returns the peer that holds the node's session, or `None` if this server does. Waits for an agent that is
     /// reconnecting.
-    async fn elsewhere(&self, node: &str, passes: usize) -> Result<Option<terms::PeerServer>, Status> {
-        let deadline = clock::now() + limits::AGENT_MOVES;
+    async fn remote_holder(&self, node: &str, passes: usize) -> Result<Option<terms::PeerServer>, Status> {
+        let deadline = clock::now() + limits::AGENT_RECONNECT_WAIT;
         loop {
             match self.holder(node, passes, Read::Newest).await {
-                Err(status) if status.code == 503 && clock::now() < deadline => clock::sleep(limits::AGENT_LOOK).await,
+                Err(status) if status.code == 503 && clock::now() < deadline => clock::sleep(limits::AGENT_POLL).await,
                 found => return found,
             }
         }
@@ -136,7 +139,7 @@ impl Reach {
             return Ok(None);
         }
         let unreachable = || open_status(node, &OpenError::NoSession);
-        if passes >= limits::PASSES {
+        if passes >= limits::FORWARD_HOPS {
             return Err(unreachable());
         }
         let holder = self.directory.look_up(node, read).await.map_err(|error| crate::storage::status_of(&error))?;
@@ -163,7 +166,7 @@ fn may_act(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo) -> Resu
 }
 
 /// A parsed stream request.
-struct Ask {
+struct StreamRequest {
     info: RequestInfo,
     user: UserInfo,
     query: Query,

@@ -6,7 +6,7 @@ use pintle_api::status::Status;
 use pintle_proto::node_v1::Open;
 use serde_json::Value;
 
-use super::{Ask, Reach};
+use super::{NodeStreams, StreamRequest};
 use crate::authz::live::{PODS, get_or_fresh, items, text, uid_of};
 
 /// Lists of a pod spec that hold containers.
@@ -19,9 +19,9 @@ pub(super) struct Target {
 }
 
 impl Target {
-    pub async fn find(reach: &Reach, ask: &Ask) -> Result<Self, Status> {
-        let (namespace, name) = (&ask.info.namespace, &ask.info.name);
-        let pod = get_or_fresh(&*reach.live, PODS, namespace, name).await;
+    pub async fn find(node_streams: &NodeStreams, call: &StreamRequest) -> Result<Self, Status> {
+        let (namespace, name) = (&call.info.namespace, &call.info.name);
+        let pod = get_or_fresh(&*node_streams.live, PODS, namespace, name).await;
         let pod = pod.ok_or_else(|| Status::not_found("", "pods", name))?;
         let node = text(&pod, "/spec/nodeName").to_owned();
         Ok(Self { pod, node })
@@ -36,19 +36,19 @@ impl Target {
     }
 
     /// The opening message of a stream, without its kind.
-    pub fn open(&self, ask: &Ask, container: String) -> Open {
+    pub fn open(&self, call: &StreamRequest, container: String) -> Open {
         Open {
             stream_id: 0,
-            namespace: ask.info.namespace.clone(),
-            pod: ask.info.name.clone(),
+            namespace: call.info.namespace.clone(),
+            pod: call.info.name.clone(),
             pod_uid: uid_of(&self.pod).to_owned(),
             container,
             kind: None,
         }
     }
 
-    pub fn container(&self, ask: &Ask) -> Result<String, Status> {
-        container(&self.pod, &ask.info.name, ask.query.text("container"))
+    pub fn container(&self, call: &StreamRequest) -> Result<String, Status> {
+        container(&self.pod, &call.info.name, call.query.text("container"))
     }
 }
 

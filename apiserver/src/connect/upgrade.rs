@@ -102,7 +102,7 @@ impl SpdyUpgrade {
     /// Returns the 101 response. `serve` gets the connection once it is upgraded.
     pub fn on_upgrade<F>(
         self,
-        judge: fn(&spdy::Headers) -> Result<(), String>,
+        validate: fn(&spdy::Headers) -> Result<(), String>,
         serve: impl FnOnce(spdy::Connection) -> F + Send + 'static,
     ) -> Response
     where
@@ -113,7 +113,7 @@ impl SpdyUpgrade {
             match coming.await {
                 Ok(upgraded) => {
                     let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
-                    serve(spdy::Connection::open(reader, writer, judge)).await;
+                    serve(spdy::Connection::open(reader, writer, validate)).await;
                 }
                 Err(error) => tracing::debug!(%error, "client left before SPDY began"),
             }

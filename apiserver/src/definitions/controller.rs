@@ -30,7 +30,7 @@ use crate::registry::{DeleteOptions, ListOptions, WriteOptions, now};
 use crate::storage::status_of;
 
 /// Poll interval while a deleted CRD's objects wait for their finalizers.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const CLEANUP_POLL: Duration = Duration::from_millis(500);
 /// Longest backoff after a failure with one CRD.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -38,7 +38,7 @@ const RETRY: Duration = Duration::from_secs(5);
 const WRITES: usize = 16;
 
 /// Runs until dropped.
-pub(crate) async fn keep(ctx: &Ctx, term: u64) {
+pub(crate) async fn run(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         match follow(ctx, term).await {
@@ -58,14 +58,14 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
     let mut due: BTreeSet<String> = present.objects.iter().map(|object| object.name().to_owned()).collect();
     let (mut failed, mut retry) = (BTreeSet::new(), clock::now());
     // Deleted CRDs are cleaned up concurrently with the rest.
-    let places = Semaphore::new(limits::CLEANUPS);
+    let permits = Semaphore::new(limits::CLEANUPS);
     let (mut ending, mut ends) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
         let (deleted, living): (BTreeSet<_>, BTreeSet<_>) =
-            std::mem::take(&mut due).into_iter().partition(|name| is_ending(ctx, kind, name));
+            std::mem::take(&mut due).into_iter().partition(|name| is_terminating(ctx, kind, name));
         for name in deleted {
             if ending.insert(name.clone()) {
-                ends.push(end(ctx, kind, name, &options, &places));
+                ends.push(end(ctx, kind, name, &options, &permits));
             }
         }
         let mut unsettled = settle(ctx, kind, living, &options).await?;
@@ -111,7 +111,7 @@ async fn reach(ctx: &Ctx, revision: i64) -> Result<(), Status> {
 }
 
 /// Returns true if the CRD is terminating and still has the cleanup finalizer.
-fn is_ending(ctx: &Ctx, kind: &Kind, name: &str) -> bool {
+fn is_terminating(ctx: &Ctx, kind: &Kind, name: &str) -> bool {
     ctx.cache.get(kind, "", name).is_some_and(|object| {
         let tree = object.tree();
         let meta = Meta::of(&tree);
@@ -148,7 +148,7 @@ async fn settle(
         });
         if let Some(status) = conditions::status(&tree, taken, true, now()) {
             taken.add(&status);
-            plans.push(Plan { name, judged: tree, status });
+            plans.push(Plan { name, observed: tree, status });
         }
     }
     let mut written =
@@ -174,15 +174,15 @@ async fn settle(
 struct Plan {
     name: String,
     /// The CRD that the status was computed from.
-    judged: Arc<Value>,
+    observed: Arc<Value>,
     status: Value,
 }
 
 /// Writes a status, unless the CRD has changed since. Returns the name and the revision.
 async fn write(ctx: &Ctx, kind: &Arc<Kind>, plan: Plan, options: &WriteOptions) -> (String, Result<i64, Status>) {
-    let Plan { name, judged, status } = plan;
+    let Plan { name, observed, status } = plan;
     let change = |old: &Value| {
-        if ["spec", "status"].iter().any(|part| old.get(part) != judged.get(part)) {
+        if ["spec", "status"].iter().any(|part| old.get(part) != observed.get(part)) {
             return Err(Status::object_modified(kind.group(), kind.resource(), &name));
         }
         let mut new = old.clone();
@@ -207,11 +207,11 @@ fn named(definition: &Definition) -> Value {
 }
 
 /// Retries the cleanup of a deleted CRD until its finalizer is removed, and returns its name.
-async fn end(ctx: &Ctx, kind: &Arc<Kind>, name: String, options: &WriteOptions, places: &Semaphore) -> String {
-    let mut backoff = Backoff::new(LOOK_AGAIN, RETRY);
+async fn end(ctx: &Ctx, kind: &Arc<Kind>, name: String, options: &WriteOptions, permits: &Semaphore) -> String {
+    let mut backoff = Backoff::new(CLEANUP_POLL, RETRY);
     loop {
         let emptied = {
-            let _place = places.acquire().await;
+            let _permit = permits.acquire().await;
             empty(ctx, kind, &name, options).await
         };
         match emptied {

@@ -50,14 +50,14 @@ impl Served {
 
     /// Entries of `/openapi/v3`.
     pub fn v3_entries(&self) -> Map<String, Value> {
-        let mut places: Vec<_> = self.kinds.custom().map(|kind| (kind.group(), kind.version())).collect();
-        places.dedup();
+        let mut group_versions: Vec<_> = self.kinds.custom().map(|kind| (kind.group(), kind.version())).collect();
+        group_versions.dedup();
         let entry = |(group, version): (&str, &str)| {
             let path = path_of(group, version);
             let url = format!("/openapi/v3/{path}?hash={}", self.tag(group)?);
             Some((path, json!({ "serverRelativeURL": url })))
         };
-        places.into_iter().filter_map(entry).collect()
+        group_versions.into_iter().filter_map(entry).collect()
     }
 
     /// Returns the custom kinds that `wanted` selects, with their CRDs.

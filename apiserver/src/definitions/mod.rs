@@ -37,12 +37,12 @@ pub(crate) struct Served {
     /// The cache version of the CRDs that this was built from.
     version: u64,
     pub kinds: Arc<Kinds>,
-    known: HashMap<Box<str>, Known>,
+    known: HashMap<Box<str>, Compiled>,
 }
 
 /// A compiled CRD.
 #[derive(Clone)]
-struct Known {
+struct Compiled {
     revision: i64,
     /// A fingerprint of all inputs of the compilation.
     marks: Arc<str>,
@@ -96,7 +96,7 @@ impl Definitions {
 
 impl Served {
     fn next(&self, version: u64, objects: &[Arc<Object>]) -> Self {
-        let known: HashMap<Box<str>, Known> =
+        let known: HashMap<Box<str>, Compiled> =
             objects.iter().map(|object| (object.name().into(), self.know(object))).collect();
         let same = known.len() == self.known.len()
             && known.iter().all(|(name, new)| self.known.get(name).is_some_and(|old| old.marks == new.marks));
@@ -111,7 +111,7 @@ impl Served {
         Self { version, kinds, known }
     }
 
-    fn know(&self, object: &Object) -> Known {
+    fn know(&self, object: &Object) -> Compiled {
         let old = self.known.get(object.name());
         if let Some(old) = old.filter(|old| old.revision == object.revision) {
             return old.clone();
@@ -119,7 +119,7 @@ impl Served {
         let tree = object.tree();
         let marks = marks(&tree);
         if let Some(old) = old.filter(|old| *old.marks == *marks) {
-            return Known { revision: object.revision, ..old.clone() };
+            return Compiled { revision: object.revision, ..old.clone() };
         }
         let definition = match Definition::parse(&tree) {
             Ok(definition) => Some(Arc::new(definition)),
@@ -128,7 +128,7 @@ impl Served {
                 None
             }
         };
-        Known { revision: object.revision, marks: marks.into(), definition }
+        Compiled { revision: object.revision, marks: marks.into(), definition }
     }
 }
 

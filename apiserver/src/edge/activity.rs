@@ -20,25 +20,25 @@ pub(super) struct Activity {
 }
 
 struct State {
-    in_work: usize,
+    in_flight: usize,
     begun: bool,
     /// When the connection became idle.
     since: Instant,
 }
 
 /// Counts one request as in flight until dropped.
-pub(super) struct InWork(Arc<Activity>);
+pub(super) struct InFlight(Arc<Activity>);
 
 impl Activity {
     pub fn new() -> Self {
-        Self { state: Mutex::new(State { in_work: 0, begun: false, since: clock::now() }), rested: Notify::new() }
+        Self { state: Mutex::new(State { in_flight: 0, begun: false, since: clock::now() }), rested: Notify::new() }
     }
 
-    pub fn begin(self: &Arc<Self>) -> InWork {
+    pub fn begin(self: &Arc<Self>) -> InFlight {
         let mut state = self.state.lock();
-        state.in_work += 1;
+        state.in_flight += 1;
         state.begun = true;
-        InWork(Arc::clone(self))
+        InFlight(Arc::clone(self))
     }
 
     /// Restarts the idle timer.
@@ -51,7 +51,7 @@ impl Activity {
         loop {
             let until = {
                 let state = self.state.lock();
-                (state.in_work == 0).then_some(state.since + if state.begun { idle } else { first })
+                (state.in_flight == 0).then_some(state.since + if state.begun { idle } else { first })
             };
             match until {
                 None => self.rested.notified().await,
@@ -65,18 +65,18 @@ impl Activity {
     }
 }
 
-impl Drop for InWork {
+impl Drop for InFlight {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        state.in_work -= 1;
-        if state.in_work == 0 {
+        state.in_flight -= 1;
+        if state.in_flight == 0 {
             state.since = clock::now();
             self.0.rested.notify_one();
         }
     }
 }
 
-impl InWork {
+impl InFlight {
     /// Counts the request as in flight until the body of `response` ends or is dropped.
     pub fn until_end_of(self, response: Response) -> Response {
         held::until_end_of(response, self)

@@ -21,19 +21,19 @@ pub(super) type VerifierChanges = watch::Receiver<Arc<dyn ClientCertVerifier>>;
 /// Decides which client certificates are trusted.
 #[derive(Clone, Debug)]
 pub struct ClientCertificates {
-    judge: watch::Sender<Arc<dyn ClientCertVerifier>>,
+    verifier: watch::Sender<Arc<dyn ClientCertVerifier>>,
     pub(super) policy: Arc<ArcSwap<CertificatePolicy>>,
 }
 
 impl ClientCertificates {
     /// `verifier` is called once per connection, after the handshake.
-    pub fn judged_by(judge: Arc<dyn ClientCertVerifier>) -> Self {
-        Self { judge: watch::Sender::new(judge), policy: Arc::default() }
+    pub fn with_verifier(verifier: Arc<dyn ClientCertVerifier>) -> Self {
+        Self { verifier: watch::Sender::new(verifier), policy: Arc::default() }
     }
 
     /// Replaces the trusted CAs. Open connections whose certificate is no longer trusted are closed.
     pub fn set_verifier(&self, verifier: Arc<dyn ClientCertVerifier>) {
-        self.judge.send_replace(verifier);
+        self.verifier.send_replace(verifier);
     }
 
     /// Resolves once `chain` is not trusted.
@@ -43,7 +43,7 @@ impl ClientCertificates {
 
     /// Subscribes to verifier changes. Call this before [`Self::trusts`], so that no change is missed.
     pub(super) fn changes(&self) -> VerifierChanges {
-        self.judge.subscribe()
+        self.verifier.subscribe()
     }
 
     /// Takes effect with the next request, also on open connections.
@@ -61,7 +61,7 @@ impl ClientCertificates {
     /// Returns the verifier for the listener's TLS configuration. It accepts no certificate, or any whose key the
     /// client holds.
     pub fn for_tls(&self) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(AnySigner { judge: Arc::clone(&self.judge.borrow()) })
+        Arc::new(AnySigner { verifier: Arc::clone(&self.verifier.borrow()) })
     }
 
     /// Returns true if the chain, leaf first, leads to the cluster's CA now, or did when the leaf expired.
@@ -69,8 +69,8 @@ impl ClientCertificates {
         let Some((leaf, rest)) = chain.split_first() else { return false };
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(leaf) else { return false };
         let end = Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0));
-        let judge = Arc::clone(&self.judge.borrow());
-        match judge.verify_client_cert(leaf, rest, UnixTime::now().min(UnixTime::since_unix_epoch(end))) {
+        let verifier = Arc::clone(&self.verifier.borrow());
+        match verifier.verify_client_cert(leaf, rest, UnixTime::now().min(UnixTime::since_unix_epoch(end))) {
             Ok(_) => true,
             Err(error) => {
                 tracing::debug!(%error, "client certificate is not trusted");
@@ -82,7 +82,7 @@ impl ClientCertificates {
 
 #[derive(Debug)]
 struct AnySigner {
-    judge: Arc<dyn ClientCertVerifier>,
+    verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl ClientCertVerifier for AnySigner {
@@ -91,7 +91,7 @@ impl ClientCertVerifier for AnySigner {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.judge.root_hint_subjects()
+        self.verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -109,7 +109,7 @@ impl ClientCertVerifier for AnySigner {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.judge.verify_tls12_signature(message, certificate, signed)
+        self.verifier.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -118,10 +118,10 @@ impl ClientCertVerifier for AnySigner {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.judge.verify_tls13_signature(message, certificate, signed)
+        self.verifier.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.judge.supported_verify_schemes()
+        self.verifier.supported_verify_schemes()
     }
 }

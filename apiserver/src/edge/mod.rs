@@ -35,7 +35,7 @@ use crate::limits;
 use crate::terms::{Body, PeerAddr, PeerCerts, Request};
 use activity::Activity;
 pub use certificates::ClientCertificates;
-use permits::{Place, Places};
+use permits::{Permit, Permits};
 pub use policy::{CertificatePolicy, serial_number};
 
 /// Serves until `stop`, then drains: HTTP/2 clients get GOAWAY, watches end, and the remaining connections are dropped
@@ -61,7 +61,7 @@ pub(crate) struct Deadlines {
     pub handshake: Duration,
     pub first_request: Duration,
     pub idle: Duration,
-    pub farewell: Duration,
+    pub drain: Duration,
 }
 
 impl Default for Deadlines {
@@ -70,7 +70,7 @@ impl Default for Deadlines {
             handshake: limits::HANDSHAKE_DEADLINE,
             first_request: limits::FIRST_REQUEST_DEADLINE,
             idle: limits::IDLE_DEADLINE,
-            farewell: limits::DRAIN,
+            drain: limits::DRAIN,
         }
     }
 }
@@ -93,13 +93,13 @@ async fn accept_connections(
     tls: Tls,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let places = Places::new(limits::CONNECTIONS, limits::CONNECTIONS_PER_ADDRESS);
+    let permits = Permits::new(limits::CONNECTIONS, limits::CONNECTIONS_PER_ADDRESS);
     let connections = TaskTracker::new();
     loop {
         let vacancy = tokio::select! {
             biased;
             () = stop.cancelled() => break,
-            vacancy = places.vacancy() => vacancy?,
+            vacancy = permits.vacancy() => vacancy?,
         };
         let accepted = tokio::select! {
             biased;
@@ -108,14 +108,14 @@ async fn accept_connections(
         };
         match accepted {
             Ok((stream, address)) => {
-                let Some(place) = places.take(vacancy, address.ip()) else {
+                let Some(permit) = permits.take(vacancy, address.ip()) else {
                     tracing::debug!(peer = %address, "connection refused: its address has too many");
                     continue;
                 };
                 let (handler, clients, stop) = (Arc::clone(&handler), tls.clients.clone(), stop.clone());
                 let acceptor = TlsAcceptor::from(with_protocols(tls.server.get()));
                 let connection = Connection { handler, clients, address, deadlines, stop };
-                let work = AssertUnwindSafe(connection.run(stream, acceptor, place)).catch_unwind();
+                let work = AssertUnwindSafe(connection.run(stream, acceptor, permit)).catch_unwind();
                 connections.spawn(async move {
                     if work.await.is_err() {
                         tracing::error!(peer = %address, "connection panicked");
@@ -156,7 +156,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(self, stream: TcpStream, acceptor: TlsAcceptor, place: Place) {
+    async fn run(self, stream: TcpStream, acceptor: TlsAcceptor, permit: Permit) {
         let _ = stream.set_nodelay(true);
         let handshake = clock::timeout(self.deadlines.handshake, acceptor.accept(stream));
         let shaken = tokio::select! {
@@ -184,12 +184,13 @@ impl Connection {
                 _ => std::future::pending().await,
             }
         });
-        let known =
-            x509::Known::new(self.clients.as_ref().map(|clients| Arc::clone(&clients.policy)).unwrap_or_default());
+        let known = x509::ConnectionIdentity::new(
+            self.clients.as_ref().map(|clients| Arc::clone(&clients.policy)).unwrap_or_default(),
+        );
         let activity = Arc::new(Activity::new());
         let (handler, address, counted) = (Arc::clone(&self.handler), self.address, Arc::clone(&activity));
         let service = service_fn(move |request: http::Request<Incoming>| {
-            let (handler, in_work) = (Arc::clone(&handler), counted.begin());
+            let (handler, in_flight) = (Arc::clone(&handler), counted.begin());
             let certs = certs.clone().map(|certs| (certs, known.clone()));
             async move {
                 let mut request: Request = request.map(Body::new);
@@ -199,17 +200,17 @@ impl Connection {
                     request.extensions_mut().insert(known);
                 }
                 let response = handler.handle(request).await;
-                Ok::<_, std::convert::Infallible>(in_work.until_end_of(response))
+                Ok::<_, std::convert::Infallible>(in_flight.until_end_of(response))
             }
         });
         // The stream owns the permit, because an upgraded stream outlives its HTTP connection.
-        let stream = TokioIo::new(place.held_by(stream));
+        let stream = TokioIo::new(permit.held_by(stream));
         let builder = builder();
         let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
         let mut ending = false;
         loop {
-            let Deadlines { first_request, idle, farewell, .. } = self.deadlines;
-            let (first, idle) = if ending { (farewell, farewell) } else { (first_request, idle) };
+            let Deadlines { first_request, idle, drain, .. } = self.deadlines;
+            let (first, idle) = if ending { (drain, drain) } else { (first_request, idle) };
             tokio::select! {
                 biased;
                 // Not gracefully: a watch would go on for as long as its client likes.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub(super) struct Places {
+pub(super) struct Permits {
     all: Arc<Semaphore>,
     by_address: Arc<Mutex<HashMap<IpAddr, usize>>>,
     per_address: usize,
@@ -23,13 +23,13 @@ pub(super) struct Places {
 pub(super) struct Vacancy(OwnedSemaphorePermit);
 
 /// A connection slot in use, released on drop.
-pub(super) struct Place {
+pub(super) struct Permit {
     _permit: OwnedSemaphorePermit,
     by_address: Arc<Mutex<HashMap<IpAddr, usize>>>,
     address: IpAddr,
 }
 
-impl Places {
+impl Permits {
     pub fn new(all: usize, per_address: usize) -> Self {
         Self { all: Arc::new(Semaphore::new(all)), by_address: Arc::default(), per_address }
     }
@@ -40,7 +40,7 @@ impl Places {
     }
 
     /// `None` if the address has its share already.
-    pub fn take(&self, vacancy: Vacancy, address: IpAddr) -> Option<Place> {
+    pub fn take(&self, vacancy: Vacancy, address: IpAddr) -> Option<Permit> {
         let address = client(address);
         let mut by_address = self.by_address.lock();
         let held = by_address.entry(address).or_default();
@@ -48,7 +48,7 @@ impl Places {
             return None;
         }
         *held += 1;
-        Some(Place { _permit: vacancy.0, by_address: Arc::clone(&self.by_address), address })
+        Some(Permit { _permit: vacancy.0, by_address: Arc::clone(&self.by_address), address })
     }
 }
 
@@ -60,7 +60,7 @@ fn client(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         let mut by_address = self.by_address.lock();
         if let Some(held) = by_address.get_mut(&self.address) {
@@ -72,17 +72,17 @@ impl Drop for Place {
     }
 }
 
-impl Place {
+impl Permit {
     /// Ties the permit to `stream`.
     pub fn held_by<S>(self, stream: S) -> Held<S> {
-        Held { stream, _place: self }
+        Held { stream, _connection_permit: self }
     }
 }
 
 /// A stream with its permit.
 pub(super) struct Held<S> {
     stream: S,
-    _place: Place,
+    _connection_permit: Permit,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Held<S> {
@@ -127,8 +127,8 @@ mod tests {
 
     #[tokio::test]
     async fn no_address_takes_all_places() {
-        let places = Places::new(4, 2);
-        let take = async |text: &str| places.take(places.vacancy().await.expect("open"), address(text));
+        let permits = Permits::new(4, 2);
+        let take = async |text: &str| permits.take(permits.vacancy().await.expect("open"), address(text));
         let first = take("10.0.0.1").await.expect("a place");
         let second = take("::ffff:10.0.0.1").await.expect("a place");
         assert!(take("10.0.0.1").await.is_none());
@@ -136,8 +136,8 @@ mod tests {
         drop(first);
         let third = take("10.0.0.1").await.expect("a place was given back");
         drop((second, third, other));
-        assert!(places.by_address.lock().is_empty(), "nothing is kept of who has gone");
-        assert_eq!(places.all.available_permits(), 4);
+        assert!(permits.by_address.lock().is_empty(), "nothing is kept of who has gone");
+        assert_eq!(permits.all.available_permits(), 4);
     }
 
     #[test]

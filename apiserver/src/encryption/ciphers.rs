@@ -29,8 +29,8 @@ pub(super) type Fault = &'static str;
 
 pub(super) trait Cipher: Send + Sync {
     /// `store_key` is the value's key in the store.
-    fn seal(&self, plain: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault>;
-    fn open(&self, sealed: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault>;
+    fn seal(&self, plain: &[u8], store_key: &[u8]) -> Result<Vec<u8>, Fault>;
+    fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, Fault>;
 }
 
 /// `None` for a key of a length that AES does not have.
@@ -106,24 +106,24 @@ where
 struct Gcm<A>(A);
 
 impl<A: AeadInPlace<NonceSize = U12, TagSize = U16> + Send + Sync> Cipher for Gcm<A> {
-    fn seal(&self, plain: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault> {
+    fn seal(&self, plain: &[u8], store_key: &[u8]) -> Result<Vec<u8>, Fault> {
         let mut out = Vec::with_capacity(NONCE + plain.len() + TAG);
         out.resize(NONCE, 0);
         fill(&mut out)?;
         out.extend_from_slice(plain);
         let (nonce, body) = out.split_at_mut(NONCE);
-        let tag = self.0.encrypt_in_place_detached(GenericArray::from_slice(nonce), place, body);
+        let tag = self.0.encrypt_in_place_detached(GenericArray::from_slice(nonce), store_key, body);
         out.extend_from_slice(&tag.map_err(|_| "the value is too long for AES-GCM")?);
         Ok(out)
     }
 
-    fn open(&self, sealed: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault> {
+    fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, Fault> {
         const FAILED: Fault = "cipher: message authentication failed";
         let (nonce, body) = sealed.split_at_checked(NONCE).ok_or(SHORT)?;
         let (body, tag) = body.len().checked_sub(TAG).map(|size| body.split_at(size)).ok_or(FAILED)?;
         let mut out = body.to_vec();
         let (nonce, tag) = (GenericArray::from_slice(nonce), GenericArray::from_slice(tag));
-        self.0.decrypt_in_place_detached(nonce, place, &mut out, tag).map_err(|_| FAILED)?;
+        self.0.decrypt_in_place_detached(nonce, store_key, &mut out, tag).map_err(|_| FAILED)?;
         Ok(out)
     }
 }

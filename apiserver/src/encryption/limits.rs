@@ -7,11 +7,11 @@ pub const STATUS_EVERY: Duration = Duration::from_secs(60);
 pub const STATUS_AGAIN: Duration = Duration::from_secs(10);
 /// How long a data encryption key (DEK) may encrypt after the plugin last confirmed its key ID. Upstream's value: a
 /// later migration to a new key either uses that key or fails.
-pub const WRITES_ALONE: Duration = Duration::from_secs(180);
+pub const DEK_VALIDITY: Duration = Duration::from_secs(180);
 /// TTL and size of the cache of unwrapped DEKs. There is one DEK per server start and per plugin key. The TTL is
 /// upstream's.
-pub const KEPT: Duration = Duration::from_secs(24 * 3600);
-pub const KEPT_KEYS: usize = 10_000;
+pub const DEK_CACHE_TTL: Duration = Duration::from_secs(24 * 3600);
+pub const DEK_CACHE_SIZE: usize = 10_000;
 /// Backoff after a plugin did not respond or rejected a key, so that a list that needs it fails quickly.
 pub const PAUSE: Duration = Duration::from_secs(3);
 /// Largest plugin message: twice the sum of the following limits, which are upstream's.

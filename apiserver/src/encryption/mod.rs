@@ -25,7 +25,7 @@ use pintle_api::status::{Status, aggregate};
 use pintle_base::task::Group;
 
 use crate::cache::layout;
-use crate::settings::{FileError, Followed, Text};
+use crate::settings::{FileError, Reloader, Text};
 use ciphers::Cipher;
 use config::{Configuration, Keys};
 use kms::Plugin;
@@ -136,7 +136,7 @@ impl Encryption {
         encryption.adopt(rules, group);
         if reload {
             let (encryption, tasks) = (encryption.clone(), group.clone());
-            let mut file = Followed::new(&text, "encryption configuration");
+            let mut file = Reloader::new(&text, "encryption configuration");
             group.spawn_until_stopped("encryption-config", async move {
                 loop {
                     let text = file.changed().await;

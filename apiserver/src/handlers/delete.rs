@@ -10,23 +10,29 @@ use pintle_api::status::Status;
 use pintle_api::strategy::returns_deleted;
 use serde_json::Value;
 
-use super::resource::{Place, form, options, value_response};
+use super::resource::{ResourcePath, form, options, value_response};
 use super::{Call, Handler, body};
 use crate::audit;
 use crate::negotiate;
 use crate::registry::{DeleteOptions, Deleted, ListOptions, Page};
 use crate::terms::Response;
 
-pub(super) async fn one(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Response, Status> {
-    let (form, options) = (form(call, &place.kind)?, options(call)?);
-    let how = delete_options(call, place).await?;
+pub(super) async fn one(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath) -> Result<Response, Status> {
+    let (form, options) = (form(call, &resource_path.kind)?, options(call)?);
+    let how = delete_options(call, resource_path).await?;
     let registry = &handler.ctx.registry;
-    let deleted = registry.delete(&place.kind, &place.namespace, &place.name, &how, &options).await?;
+    let deleted =
+        registry.delete(&resource_path.kind, &resource_path.namespace, &resource_path.name, &how, &options).await?;
     match &deleted {
-        Deleted::Gone(object) if !returns_deleted(&place.kind) => {
+        Deleted::Gone(object) if !returns_deleted(&resource_path.kind) => {
             let tree = object.tree();
-            let status = Status::success(place.kind.group(), place.kind.resource(), &place.name, Meta::of(&tree).uid());
-            value_response(call, &place.kind, StatusCode::OK, &status.to_value())
+            let status = Status::success(
+                resource_path.kind.group(),
+                resource_path.kind.resource(),
+                &resource_path.name,
+                Meta::of(&tree).uid(),
+            );
+            value_response(call, &resource_path.kind, StatusCode::OK, &status.to_value())
         }
         _ => {
             let body = form.object(deleted.object());
@@ -35,23 +41,28 @@ pub(super) async fn one(handler: &Arc<Handler>, call: &Call, place: &Place) -> R
     }
 }
 
-pub(super) async fn collection(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Response, Status> {
-    let (form, options) = (form(call, &place.kind)?, options(call)?);
-    let list = ListOptions::of_query(&place.kind, &place.namespace, &call.query, false)?;
-    let how = delete_options(call, place).await?;
-    let (revision, objects) = handler.ctx.registry.delete_collection(&place.kind, &list, &how, &options).await?;
+pub(super) async fn collection(
+    handler: &Arc<Handler>,
+    call: &Call,
+    resource_path: &ResourcePath,
+) -> Result<Response, Status> {
+    let (form, options) = (form(call, &resource_path.kind)?, options(call)?);
+    let list = ListOptions::of_query(&resource_path.kind, &resource_path.namespace, &call.query, false)?;
+    let how = delete_options(call, resource_path).await?;
+    let (revision, objects) =
+        handler.ctx.registry.delete_collection(&resource_path.kind, &list, &how, &options).await?;
     let body = form.list(&Page { revision, objects, ..Page::default() });
     Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), body))
 }
 
 /// The options of a delete: a body of kind DeleteOptions, else the query.
-async fn delete_options(call: &Call, place: &Place) -> Result<DeleteOptions, Status> {
+async fn delete_options(call: &Call, resource_path: &ResourcePath) -> Result<DeleteOptions, Status> {
     let bytes = body::read(call).await?;
     if bytes.is_empty() {
         return DeleteOptions::parse(&call.query, None);
     }
-    let kind =
-        kinds::by_gvk(place.kind.group(), place.kind.version(), "DeleteOptions").ok_or_else(Status::no_such_path)?;
+    let kind = kinds::by_gvk(resource_path.kind.group(), resource_path.kind.version(), "DeleteOptions")
+        .ok_or_else(Status::no_such_path)?;
     let content_type = negotiate::content_type(call.headers());
     let decoded = codec::decode(kind, Some(&content_type), &bytes, FieldValidation::Ignore)?;
     let object: Value = decoded.object;

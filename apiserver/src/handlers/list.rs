@@ -19,7 +19,7 @@ use crate::{limits, negotiate};
 static LONG_LISTS: Semaphore = Semaphore::const_new(limits::LONG_LISTS);
 static PIECES: Semaphore = Semaphore::const_new(limits::LONG_LISTS);
 
-pub(super) async fn answer(form: Form, page: Page) -> Result<Response, Status> {
+pub(super) async fn serve(form: Form, page: Page) -> Result<Response, Status> {
     let (media_type, count) = (form.accepted.format.media_type(), page.objects.len());
     let respond = |bytes| negotiate::bytes_response(StatusCode::OK, media_type, bytes);
     if count < limits::LONG_LIST {
@@ -48,11 +48,11 @@ pub(super) async fn answer(form: Form, page: Page) -> Result<Response, Status> {
 async fn write_pieces(form: Form, page: Page, send: mpsc::Sender<Bytes>) {
     let count = page.objects.len();
     for first in (0..count).step_by(limits::LIST_PIECE) {
-        let Ok(Ok(room)) = clock::timeout(limits::REQUEST_DEADLINE, send.reserve()).await else { return };
+        let Ok(Ok(slot)) = clock::timeout(limits::REQUEST_DEADLINE, send.reserve()).await else { return };
         // The request has released its APF seat, so this permit is what keeps many lists from occupying all threads.
         let _turn = PIECES.acquire().await;
         tokio::task::yield_now().await;
-        room.send(form.list_piece(&page, first..count.min(first + limits::LIST_PIECE)));
+        slot.send(form.list_piece(&page, first..count.min(first + limits::LIST_PIECE)));
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lists_that_nobody_reads_hold_up_no_other_and_are_broken_off() {
         let page = long_page();
-        let ask = async || answer(form(&HeaderMap::new(), false), page.clone()).await.expect("answer");
+        let ask = async || serve(form(&HeaderMap::new(), false), page.clone()).await.expect("answer");
         let unread = futures::future::join_all((0..=limits::LONG_LISTS).map(|_| ask())).await;
         let read = ask().await;
         let told = read.extensions().get::<InPieces>().expect("in pieces").bytes;
@@ -118,7 +118,7 @@ mod tests {
             let asked: HeaderMap = asked.into_iter().map(|(name, text)| (name, text.parse().expect("text"))).collect();
             let form = form(&asked, pretty);
             let whole = form.list(&page);
-            let response = compress(&asked, answer(form, page.clone()).await.expect("answer")).await;
+            let response = compress(&asked, serve(form, page.clone()).await.expect("answer")).await;
             let (packed, mut plain) = (response.into_body().collect().await.expect("body").to_bytes(), Vec::new());
             flate2::read::GzDecoder::new(&*packed).read_to_end(&mut plain).expect("gzip");
             assert!(plain == whole && whole.len() > limits::GZIP_IN_PIECES, "{accept}");

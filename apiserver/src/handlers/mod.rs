@@ -28,15 +28,15 @@ use pintle_api::status::Status;
 use pintle_base::clock;
 use tokio_util::sync::CancellationToken;
 
-use crate::aggregation::registrations::Claim;
+use crate::aggregation::registrations::Route;
 use crate::authn::x509::Expiring;
 use crate::context::Ctx;
-use crate::metrics::{Metrics, Seen};
+use crate::metrics::{Metrics, RequestLabels};
 use crate::mounts::{Access, Mounts};
 use crate::negotiate;
 use crate::request::{self, Query};
 use crate::terms::{AUTHENTICATED, Body, Decision, PeerCerts, Request, RequestInfo, Response, UserInfo};
-use crate::throttle::{Class, Marks, Throttle};
+use crate::throttle::{Class, MatchedUids, Throttle};
 use crate::{aggregation, audit, authz, discovery, health, held, limits, usage};
 
 /// State shared by all requests.
@@ -94,8 +94,8 @@ impl Handler {
             Ok(info) => info,
             Err(status) => return negotiate::status_for(&headers, &status),
         };
-        let is_passed_on = self.ctx.aggregation.claim(&self.ctx.cache, &info).is_some();
-        let class = match is_passed_on && aggregation::proxy::is_stream(&request) {
+        let is_aggregated = self.ctx.aggregation.route(&self.ctx.cache, &info).is_some();
+        let class = match is_aggregated && aggregation::proxy::is_stream(&request) {
             true => Class::LongRunning,
             false => Class::of(&info, &query, request.method()),
         };
@@ -104,12 +104,12 @@ impl Handler {
             Ok(asked) => asked.unwrap_or(limits::REQUEST_DEADLINE).min(limits::REQUEST_DEADLINE),
             Err(status) => return negotiate::status_for(&headers, &status),
         };
-        let seen = Seen::of(&kinds, &info, &query, request.method(), &headers);
+        let request_labels = RequestLabels::of(&kinds, &info, &query, request.method(), &headers);
         let record = self.ctx.config.audit.begin(&request);
         let this = Arc::clone(&self);
         // Boxed, because each wrapping future would otherwise hold another copy of its state.
-        let work = AssertUnwindSafe(Box::pin(this.answer(request, info.clone(), query, class))).catch_unwind();
-        let running = self.metrics.begin(class, &seen);
+        let work = AssertUnwindSafe(Box::pin(this.respond(request, info.clone(), query, class))).catch_unwind();
+        let running = self.metrics.begin(class, &request_labels);
         let work = bounded(limit, work);
         let done = match &record {
             Some(record) => record.during(work).await,
@@ -134,15 +134,15 @@ impl Handler {
             }
         };
         let response = match record {
-            Some(record) => record.answered(response, class == Class::LongRunning, !is_passed_on).await,
+            Some(record) => record.answered(response, class == Class::LongRunning, !is_aggregated).await,
             None => response,
         };
-        self.metrics.record(&seen, &response, started.elapsed());
+        self.metrics.record(&request_labels, &response, started.elapsed());
         // A stream is open until its last byte.
         let response = match class {
             Class::LongRunning => held::until_end_of(response, running),
             // Local responses are complete by now, but an aggregated server's body may still be arriving.
-            Class::Read | Class::Mutating if is_passed_on => held::ends_by(started + limit, response),
+            Class::Read | Class::Mutating if is_aggregated => held::ends_by(started + limit, response),
             Class::Read | Class::Mutating => response,
         };
         tracing::debug!(verb = %info.verb, path = %info.path, code = response.status().as_u16(),
@@ -150,11 +150,11 @@ impl Handler {
         crate::compress::compress(&headers, response).await
     }
 
-    async fn answer(self: Arc<Self>, request: Request, info: RequestInfo, query: Query, class: Class) -> Response {
+    async fn respond(self: Arc<Self>, request: Request, info: RequestInfo, query: Query, class: Class) -> Response {
         let headers = request.headers().clone();
-        let mut marks = Marks::default();
-        let answer = self.admit_and_dispatch(request, info, query, class, &mut marks).await;
-        let mut response = answer.unwrap_or_else(|status| {
+        let mut marks = MatchedUids::default();
+        let result = self.admit_and_dispatch(request, info, query, class, &mut marks).await;
+        let mut response = result.unwrap_or_else(|status| {
             audit::refused(&status);
             negotiate::status_for(&headers, &status)
         });
@@ -168,7 +168,7 @@ impl Handler {
         info: RequestInfo,
         query: Query,
         class: Class,
-        marks: &mut Marks,
+        marks: &mut MatchedUids,
     ) -> Result<Response, Status> {
         let (mut parts, body) = request.into_parts();
         foreign::refuse(&parts)?;
@@ -210,12 +210,12 @@ impl Handler {
             Class::Read | Class::LongRunning => (body, None),
         };
         // Health probes bypass the limits: an overloaded server must report its health, not 429.
-        let place = if health::probe(&info.path).is_some() { None } else { Some(self.throttle.enter(class, &user)?) };
-        let claim = self.ctx.aggregation.claim(&self.ctx.cache, &info);
+        let permit = if health::probe(&info.path).is_some() { None } else { Some(self.throttle.enter(class, &user)?) };
+        let route = self.ctx.aggregation.route(&self.ctx.cache, &info);
         let _seat = match class {
             // Aggregated requests take no seat, however long they last. Neither do mounts, whose own API calls take
             // seats.
-            Class::Read | Class::Mutating if place.is_some() && claim.is_none() && mount.is_none() => {
+            Class::Read | Class::Mutating if permit.is_some() && route.is_none() && mount.is_none() => {
                 Some(self.throttle.fairness.enter(&self.ctx.cache, &user, &info, marks).await?)
             }
             _ => None,
@@ -223,17 +223,17 @@ impl Handler {
         parts.extensions.insert(user.clone());
         parts.extensions.insert(info.clone());
         let call = Call { user, info, query, parts, body: Mutex::new(body) };
-        let is_passed_on = claim.is_some();
-        let response = match (claim, mount) {
-            (Some(claim), _) => Box::pin(self.pass_on(&claim, call)).await,
+        let is_aggregated = route.is_some();
+        let response = match (route, mount) {
+            (Some(route), _) => Box::pin(self.proxy_aggregated(&route, call)).await,
             (_, Some(mount)) => (mount.serve)(call.into_request()).await,
             _ if usage::owns(&call.info) => Box::pin(usage::serve(&self.ctx, &self.agents, &call)).await?,
             _ if call.info.is_resource => resource::serve(&self, call).await?,
             _ => Box::pin(self.non_resource(call)).await?,
         };
         // Long-running and aggregated requests hold their permit until the response body ends.
-        Ok(match place {
-            Some(place) if class == Class::LongRunning || is_passed_on => place.until_end_of(response),
+        Ok(match permit {
+            Some(permit) if class == Class::LongRunning || is_aggregated => permit.until_end_of(response),
             _ => response,
         })
     }
@@ -248,9 +248,9 @@ impl Handler {
     }
 
     /// Proxies the request to the aggregated API server that `route` names.
-    async fn pass_on(&self, claim: &Claim, call: Call) -> Response {
+    async fn proxy_aggregated(&self, route: &Route, call: Call) -> Response {
         let user = call.user.clone();
-        aggregation::proxy::serve(&self.ctx, claim, &user, call.into_request()).await
+        aggregation::proxy::serve(&self.ctx, route, &user, call.into_request()).await
     }
 
     async fn non_resource(self: &Arc<Self>, call: Call) -> Result<Response, Status> {

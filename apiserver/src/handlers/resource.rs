@@ -24,7 +24,7 @@ use crate::terms::{Body, Operation, Response};
 use crate::watch;
 
 /// The kind, namespace and name that a request addresses, validated against the served kinds.
-pub(super) struct Place {
+pub(super) struct ResourcePath {
     pub kind: Arc<Kind>,
     pub namespace: String,
     pub name: String,
@@ -39,67 +39,67 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call) -> Result<Response
         // The client may have just created a CRD or APIService through another server.
         None if info.api_group.contains('.') => {
             let found = find(&*handler.ctx.registry.newest_kinds().await?);
-            if let Some(claim) = handler.ctx.aggregation.claim(&handler.ctx.cache, info) {
-                return Ok(Box::pin(handler.pass_on(&claim, call)).await);
+            if let Some(route) = handler.ctx.aggregation.route(&handler.ctx.cache, info) {
+                return Ok(Box::pin(handler.proxy_aggregated(&route, call)).await);
             }
             found.ok_or_else(Status::no_such_path)?
         }
         None => return Err(Status::no_such_path()),
     };
     let kind = &kind;
-    let place = place(&call, kind)?;
+    let resource_path = resource_path(&call, kind)?;
     if !call.info.subresource.is_empty() {
         let sub = kind.subresource(&call.info.subresource).ok_or_else(Status::no_such_path)?;
-        return Box::pin(subresource(handler, call, place, sub)).await;
+        return Box::pin(subresource(handler, call, resource_path, sub)).await;
     }
     if !kind.allows(&call.info.verb) {
         return Err(Status::method_not_allowed());
     }
     match kind.rules() {
-        Some(_) => custom(handler, call, place).await,
-        None => verb(handler, call, place).await,
+        Some(_) => custom(handler, call, resource_path).await,
+        None => verb(handler, call, resource_path).await,
     }
 }
 
 /// Dispatches by verb. Each future is boxed: that of a write is many times larger than that of a read, and every
 /// request would carry it.
-async fn verb(handler: &Arc<Handler>, call: Call, place: Place) -> Result<Response, Status> {
+async fn verb(handler: &Arc<Handler>, call: Call, resource_path: ResourcePath) -> Result<Response, Status> {
     match call.info.verb.as_str() {
-        "create" if !place.kind.is_stored() => {
-            let kind = Arc::clone(&place.kind);
-            Box::pin(virtual_create(handler, call, place, &kind)).await
+        "create" if !resource_path.kind.is_stored() => {
+            let kind = Arc::clone(&resource_path.kind);
+            Box::pin(virtual_create(handler, call, resource_path, &kind)).await
         }
-        "create" => Box::pin(create(handler, call, place)).await,
-        "get" => Box::pin(get(handler, &call, &place)).await,
-        "list" => Box::pin(list(handler, &call, &place)).await,
-        "watch" => Box::pin(watch(handler, &call, &place)).await,
-        "update" => Box::pin(update(handler, &call, &place, "")).await,
-        "patch" => Box::pin(patch(handler, &call, &place, "")).await,
-        "delete" => Box::pin(delete::one(handler, &call, &place)).await,
-        "deletecollection" => Box::pin(delete::collection(handler, &call, &place)).await,
+        "create" => Box::pin(create(handler, call, resource_path)).await,
+        "get" => Box::pin(get(handler, &call, &resource_path)).await,
+        "list" => Box::pin(list(handler, &call, &resource_path)).await,
+        "watch" => Box::pin(watch(handler, &call, &resource_path)).await,
+        "update" => Box::pin(update(handler, &call, &resource_path, "")).await,
+        "patch" => Box::pin(patch(handler, &call, &resource_path, "")).await,
+        "delete" => Box::pin(delete::one(handler, &call, &resource_path)).await,
+        "deletecollection" => Box::pin(delete::collection(handler, &call, &resource_path)).await,
         _ => Err(Status::method_not_allowed()),
     }
 }
 
 /// Serves a custom resource. Also rejects creates while the CRD is terminating, and warns about a deprecated version.
-async fn custom(handler: &Arc<Handler>, call: Call, place: Place) -> Result<Response, Status> {
+async fn custom(handler: &Arc<Handler>, call: Call, resource_path: ResourcePath) -> Result<Response, Status> {
     let served = handler.ctx.registry.served();
-    let definition = served.definition(&place.kind);
+    let definition = served.definition(&resource_path.kind);
     if call.info.verb == "create" && definition.is_some_and(|definition| definition.deleting) {
         let message = "create not allowed while custom resource definition is terminating".into();
         return Err(Status {
             message,
-            ..Status::method_not_supported(place.kind.group(), place.kind.resource(), "create")
+            ..Status::method_not_supported(resource_path.kind.group(), resource_path.kind.resource(), "create")
         });
     }
-    let warning = definition.and_then(|one| one.version(place.kind.version())?.deprecation.clone());
-    let mut response = verb(handler, call, place).await?;
+    let warning = definition.and_then(|one| one.version(resource_path.kind.version())?.deprecation.clone());
+    let mut response = verb(handler, call, resource_path).await?;
     negotiate::add_warnings(&mut response, warning.iter());
     Ok(response)
 }
 
 /// Checks the namespace and name in the path against the kind's scope.
-fn place(call: &Call, kind: &Arc<Kind>) -> Result<Place, Status> {
+fn resource_path(call: &Call, kind: &Arc<Kind>) -> Result<ResourcePath, Status> {
     let info = &call.info;
     // `/namespaces/x` is an object of a cluster-scoped kind, not something inside a namespace.
     let namespace =
@@ -120,7 +120,7 @@ fn place(call: &Call, kind: &Arc<Kind>) -> Result<Place, Status> {
     if info.verb == "create" && info.subresource.is_empty() && !name.is_empty() && kind.is_stored() {
         return Err(Status::method_not_allowed());
     }
-    Ok(Place { kind: Arc::clone(kind), namespace: namespace.to_owned(), name: name.to_owned() })
+    Ok(ResourcePath { kind: Arc::clone(kind), namespace: namespace.to_owned(), name: name.to_owned() })
 }
 
 /// Negotiates the response format from `Accept` and the query.
@@ -166,26 +166,32 @@ pub(super) fn value_response(
     Ok(negotiate::bytes_response(code, form.accepted.format.media_type(), form.value(value)))
 }
 
-async fn create(handler: &Arc<Handler>, call: Call, place: Place) -> Result<Response, Status> {
-    let (form, options) = (form(&call, &place.kind)?, options(&call)?);
-    let (object, warnings) = body::object(&call, &place.kind).await?;
-    let result = handler.ctx.registry.create(&place.kind, &place.namespace, object, &options).await?;
+async fn create(handler: &Arc<Handler>, call: Call, resource_path: ResourcePath) -> Result<Response, Status> {
+    let (form, options) = (form(&call, &resource_path.kind)?, options(&call)?);
+    let (object, warnings) = body::object(&call, &resource_path.kind).await?;
+    let result = handler.ctx.registry.create(&resource_path.kind, &resource_path.namespace, object, &options).await?;
     Ok(written(&form, &result, &warnings))
 }
 
-async fn get(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Response, Status> {
-    let form = form(call, &place.kind)?;
+async fn get(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath) -> Result<Response, Status> {
+    let form = form(call, &resource_path.kind)?;
     let version = call.query.text("resourceVersion");
-    let object = match place.kind.is_stored() {
-        true => handler.ctx.registry.get_at(&place.kind, &place.namespace, &place.name, version).await?,
-        false => components::get(&handler.ctx, &place.name).await?,
+    let object = match resource_path.kind.is_stored() {
+        true => {
+            handler
+                .ctx
+                .registry
+                .get_at(&resource_path.kind, &resource_path.namespace, &resource_path.name, version)
+                .await?
+        }
+        false => components::get(&handler.ctx, &resource_path.name).await?,
     };
     Ok(negotiate::bytes_response(StatusCode::OK, form.accepted.format.media_type(), form.object(&object)))
 }
 
 /// Returns the options of a list or watch. If the request was authorized for one name, it is restricted to that name.
-fn selection(call: &Call, place: &Place, watching: bool) -> Result<ListOptions, Status> {
-    let mut list = ListOptions::of_query(&place.kind, &place.namespace, &call.query, watching)?;
+fn selection(call: &Call, resource_path: &ResourcePath, watching: bool) -> Result<ListOptions, Status> {
+    let mut list = ListOptions::of_query(&resource_path.kind, &resource_path.namespace, &call.query, watching)?;
     let name = call.info.name.as_str();
     if !name.is_empty() {
         if list.fields.is_everything() {
@@ -197,57 +203,74 @@ fn selection(call: &Call, place: &Place, watching: bool) -> Result<ListOptions, 
     Ok(list)
 }
 
-async fn list(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Response, Status> {
-    let form = form(call, &place.kind)?;
-    let mut options = selection(call, place, false)?;
+async fn list(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath) -> Result<Response, Status> {
+    let form = form(call, &resource_path.kind)?;
+    let mut options = selection(call, resource_path, false)?;
     let window = Window::take(&call.query, &mut options)?;
-    let mut page = match place.kind.is_stored() {
-        true => handler.ctx.registry.list(&place.kind, &options).await?,
+    let mut page = match resource_path.kind.is_stored() {
+        true => handler.ctx.registry.list(&resource_path.kind, &options).await?,
         // ComponentStatus is the only listable kind that is computed on request.
         false => components::list(&handler.ctx, &options).await?,
     };
     if let Some(window) = window {
         window.cut(&mut page);
     }
-    let mut response = super::list::answer(form, page).await?;
-    if let Some(changed) = handler.ctx.cache.changed_at(&place.kind) {
+    let mut response = super::list::serve(form, page).await?;
+    if let Some(changed) = handler.ctx.cache.changed_at(&resource_path.kind) {
         response.headers_mut().insert(CHANGED_HEADER, changed.into());
     }
     Ok(response)
 }
 
-async fn watch(handler: &Arc<Handler>, call: &Call, place: &Place) -> Result<Response, Status> {
-    let mut form = form(call, &place.kind)?;
+async fn watch(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath) -> Result<Response, Status> {
+    let mut form = form(call, &resource_path.kind)?;
     if form.accepted.format == Format::Yaml {
         form.accepted.format = Format::Json;
     }
-    let list = selection(call, place, true)?;
+    let list = selection(call, resource_path, true)?;
     let options = watch::WatchOptions::of_query(&call.query, &list)?;
     let ctx = &handler.ctx;
     let stop = handler.stop.clone();
     let media_type = http::HeaderValue::from_static(form.stream_media_type());
-    let stream = watch::open(&ctx.registry, &ctx.cache, &place.kind, list, options, form, stop).await?;
+    let stream = watch::open(&ctx.registry, &ctx.cache, &resource_path.kind, list, options, form, stop).await?;
     let mut response = Response::new(Body::from_stream(stream));
     response.headers_mut().insert(http::header::CONTENT_TYPE, media_type);
     response.headers_mut().insert(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-cache, private"));
     Ok(response)
 }
 
-async fn update(handler: &Arc<Handler>, call: &Call, place: &Place, sub: &str) -> Result<Response, Status> {
-    let (form, options) = (form(call, &place.kind)?, options(call)?);
-    let (object, warnings) = body::object(call, &place.kind).await?;
+async fn update(
+    handler: &Arc<Handler>,
+    call: &Call,
+    resource_path: &ResourcePath,
+    sub: &str,
+) -> Result<Response, Status> {
+    let (form, options) = (form(call, &resource_path.kind)?, options(call)?);
+    let (object, warnings) = body::object(call, &resource_path.kind).await?;
     let registry = &handler.ctx.registry;
-    let result = registry.update(&place.kind, &place.namespace, &place.name, sub, object, &options).await?;
+    let result = registry
+        .update(&resource_path.kind, &resource_path.namespace, &resource_path.name, sub, object, &options)
+        .await?;
     Ok(written(&form, &result, &warnings))
 }
 
-async fn patch(handler: &Arc<Handler>, call: &Call, place: &Place, sub: &str) -> Result<Response, Status> {
-    let (form, options) = (form(call, &place.kind)?, options(call)?);
+async fn patch(
+    handler: &Arc<Handler>,
+    call: &Call,
+    resource_path: &ResourcePath,
+    sub: &str,
+) -> Result<Response, Status> {
+    let (form, options) = (form(call, &resource_path.kind)?, options(call)?);
     let (patch, validation) = (patch_body(call).await?, body::validation(&call.query)?);
-    if patch.kind == PatchKind::Strategic && place.kind.rules().is_some() {
+    if patch.kind == PatchKind::Strategic && resource_path.kind.rules().is_some() {
         return Err(Status::unsupported_media_type(&PatchKind::WITHOUT_TABLES));
     }
-    let target = Target { kind: &place.kind, namespace: &place.namespace, name: &place.name, subresource: sub };
+    let target = Target {
+        kind: &resource_path.kind,
+        namespace: &resource_path.namespace,
+        name: &resource_path.name,
+        subresource: sub,
+    };
     let result = handler.ctx.registry.patch(target, patch, validation, &options).await?;
     Ok(written(&form, &result, &[]))
 }
@@ -279,7 +302,7 @@ fn check_apply_options(kind: PatchKind, query: &Query) -> Result<(), Status> {
 async fn subresource(
     handler: &Arc<Handler>,
     call: Call,
-    place: Place,
+    resource_path: ResourcePath,
     sub: &'static Subresource,
 ) -> Result<Response, Status> {
     let verb = call.info.verb.clone();
@@ -291,22 +314,22 @@ async fn subresource(
     }
     match (sub.name, verb.as_str()) {
         _ if streamed => {
-            connection::admit(handler, &call, &place.kind, sub).await?;
-            Ok(handler.ctx.hooks().streams.connect(place.kind, call.into_request()).await)
+            connection::admit(handler, &call, &resource_path.kind, sub).await?;
+            Ok(handler.ctx.hooks().streams.connect(resource_path.kind, call.into_request()).await)
         }
-        ("scale", _) => scale::serve(handler, call, place).await,
+        ("scale", _) => scale::serve(handler, call, resource_path).await,
         ("status" | "finalize" | "approval" | "ephemeralcontainers" | "resize", "get") => {
-            get(handler, &call, &place).await
+            get(handler, &call, &resource_path).await
         }
         ("status" | "finalize" | "approval" | "ephemeralcontainers" | "resize", "update") => {
-            update(handler, &call, &place, sub.name).await
+            update(handler, &call, &resource_path, sub.name).await
         }
         ("status" | "finalize" | "approval" | "ephemeralcontainers" | "resize", "patch") => {
-            patch(handler, &call, &place, sub.name).await
+            patch(handler, &call, &resource_path, sub.name).await
         }
         (_, "create") => {
-            let body_kind = place.kind.body_of(sub).ok_or_else(Status::no_such_path)?;
-            virtual_create(handler, call, place, &body_kind).await
+            let body_kind = resource_path.kind.body_of(sub).ok_or_else(Status::no_such_path)?;
+            virtual_create(handler, call, resource_path, &body_kind).await
         }
         _ => Err(Status::method_not_allowed()),
     }
@@ -316,17 +339,18 @@ async fn subresource(
 async fn virtual_create(
     handler: &Arc<Handler>,
     call: Call,
-    place: Place,
+    resource_path: ResourcePath,
     body_kind: &Arc<Kind>,
 ) -> Result<Response, Status> {
     let options = options(&call)?;
     Accepted::without_table(call.headers(), false)?;
     let (object, mut warnings) = body::object(&call, body_kind).await?;
     let registry = &handler.ctx.registry;
-    let (object, said) = registry.admit_call(Operation::Create, &place.kind, &call.info, &options, object).await?;
+    let (object, said) =
+        registry.admit_call(Operation::Create, &resource_path.kind, &call.info, &options, object).await?;
     warnings.extend(said);
     let virtual_call = VirtualCall {
-        kind: Arc::clone(&place.kind),
+        kind: Arc::clone(&resource_path.kind),
         user: call.user.clone(),
         info: call.info.clone(),
         dry_run: options.dry_run,

@@ -12,26 +12,32 @@ use pintle_api::strategy::{scale_of, set_scale};
 use pintle_api::tree;
 use serde_json::{Value, json};
 
-use super::resource::{Place, options, patch_body, value_response};
+use super::resource::{ResourcePath, options, patch_body, value_response};
 use super::{Call, Handler, body};
-use crate::registry::{Changed, Old, PatchKind, Target, Writer, at_once, worked_out};
+use crate::registry::{Changed, Old, PatchKind, Target, Writer, at_once, offload};
 use crate::terms::Response;
 
-pub(super) async fn serve(handler: &Arc<Handler>, call: Call, place: Place) -> Result<Response, Status> {
+pub(super) async fn serve(handler: &Arc<Handler>, call: Call, resource_path: ResourcePath) -> Result<Response, Status> {
     let scale_kind = kinds::by_gvk("autoscaling", "v1", "Scale").ok_or_else(Status::no_such_path)?;
     let registry = &handler.ctx.registry;
-    let target = Target { kind: &place.kind, namespace: &place.namespace, name: &place.name, subresource: "scale" };
+    let target = Target {
+        kind: &resource_path.kind,
+        namespace: &resource_path.namespace,
+        name: &resource_path.name,
+        subresource: "scale",
+    };
     let object = match call.info.verb.as_str() {
         "get" => {
             let version = call.query.text("resourceVersion");
-            let object = registry.get_at(&place.kind, &place.namespace, &place.name, version).await?;
-            check_replicas(&place.kind, &object.tree())?;
+            let object =
+                registry.get_at(&resource_path.kind, &resource_path.namespace, &resource_path.name, version).await?;
+            check_replicas(&resource_path.kind, &object.tree())?;
             object
         }
         "update" => {
             let options = options(&call)?;
             let (scale, _) = body::object(&call, scale_kind).await?;
-            let mut change = at_once(|old| set_replicas(&place.kind, old, &scale));
+            let mut change = at_once(|old| set_replicas(&resource_path.kind, old, &scale));
             registry.modify(target, &mut change, &options, crate::limits::UPDATE_RETRIES).await?.object
         }
         _ => {
@@ -39,8 +45,8 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call, place: Place) -> R
             let patch = patch_body(&call).await?;
             let writer = Writer::new(target, &options);
             let mut change = |old: Old| -> BoxFuture<'static, Result<Changed, Status>> {
-                let (patch, writer, kind) = (patch.clone(), writer.clone(), Arc::clone(&place.kind));
-                Box::pin(worked_out(old.object.size() + patch.bytes, move || {
+                let (patch, writer, kind) = (patch.clone(), writer.clone(), Arc::clone(&resource_path.kind));
+                Box::pin(offload(old.object.size() + patch.bytes, move || {
                     if patch.kind == PatchKind::Apply {
                         codec::conform(scale_kind, Value::clone(&patch.body), FieldValidation::Strict)?;
                         return writer.apply(Some(&old), &configuration(&kind, &old.tree, &patch.body), patch.force);
@@ -53,14 +59,14 @@ pub(super) async fn serve(handler: &Arc<Handler>, call: Call, place: Place) -> R
             registry.modify(target, &mut change, &options, crate::limits::PATCH_RETRIES).await?.object
         }
     };
-    value_response(&call, scale_kind, StatusCode::OK, &scale_of(&place.kind, &object.tree()))
+    value_response(&call, scale_kind, StatusCode::OK, &scale_of(&resource_path.kind, &object.tree()))
 }
 
 /// Fails if a custom resource lacks the `specReplicasPath` field that its CRD names.
 fn check_replicas(kind: &Kind, object: &Value) -> Result<(), Status> {
     match kind.rules().and_then(|rules| rules.scale()) {
-        Some(places) if tree::int(object, &places.wanted).is_none() => {
-            let field = places.wanted.replace('/', ".");
+        Some(paths) if tree::int(object, &paths.wanted).is_none() => {
+            let field = paths.wanted.replace('/', ".");
             Err(Status::internal(format!("the spec replicas field {field:?} does not exist")))
         }
         _ => Ok(()),

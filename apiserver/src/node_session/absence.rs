@@ -47,7 +47,7 @@ struct Absent {
 }
 
 /// Runs until dropped.
-pub(crate) async fn keep(ctx: &Ctx, term: u64) {
+pub(crate) async fn run(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         if let Err(error) = follow(ctx, term).await {
@@ -82,7 +82,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), AbsenceError> {
                 let due: Vec<(String, i64)> =
                     absent.extract_if(|_, absent| absent.due <= now).map(|(node, absent)| (node, absent.lease)).collect();
                 for (node, lease) in due {
-                    if let Err(error) = look_at(ctx, kind, &directory, &node, lease, term).await {
+                    if let Err(error) = release_lease(ctx, kind, &directory, &node, lease, term).await {
                         tracing::warn!(node, error = %Chain(&error), "node without a session keeps its Lease, will retry");
                         absent.insert(node, Absent { due: clock::now() + limits::Pace::USUAL.absence, lease });
                     }
@@ -112,7 +112,7 @@ fn note(ctx: &Ctx, kind: &Kind, event: &mvccpb::Event, absent: &mut HashMap<Stri
 
 /// Clears the holder of the node's Lease, unless the node has a session again or the Lease was written after
 /// `revision`.
-async fn look_at(
+async fn release_lease(
     ctx: &Ctx,
     kind: &Arc<Kind>,
     directory: &Directory,

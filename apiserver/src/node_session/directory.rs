@@ -70,7 +70,7 @@ impl Directory {
     }
 
     /// Returns true if every live server detects lost sessions, so that Leases need not signal node failure.
-    pub async fn is_attentive(&self) -> bool {
+    pub async fn detects_lost_sessions(&self) -> bool {
         let count = async |key: &'static str, end: &'static str| {
             let request =
                 RangeRequest { key: key.into(), range_end: end.into(), count_only: true, ..RangeRequest::default() };
@@ -132,7 +132,7 @@ impl Directory {
     }
 
     /// Keeps the lease alive until stopped. If it is lost, registers all nodes again under a new one.
-    pub async fn keep(self, sessions: Sessions, stop: CancellationToken) {
+    pub async fn run(self, sessions: Sessions, stop: CancellationToken) {
         let renewals = async {
             loop {
                 let pause = match self.renew(&sessions).await {
@@ -147,7 +147,7 @@ impl Directory {
             () = stop.cancelled() => (),
             () = renewals => (),
         }
-        let _ = clock::timeout(limits::FAREWELL, self.close()).await;
+        let _ = clock::timeout(limits::SHUTDOWN_TIMEOUT, self.close()).await;
     }
 
     /// Renews the lease and repairs the entries. Returns true on success.
@@ -157,17 +157,17 @@ impl Directory {
             0 => Err(StoreError::LeaseNotFound),
             // A time to live of 0 says that there is no such lease.
             lease => match self.store.lease_keep_alive(lease).await {
-                Ok(answer) if answer.ttl <= 0 => Err(StoreError::LeaseNotFound),
+                Ok(response) if response.ttl <= 0 => Err(StoreError::LeaseNotFound),
                 other => other.map(|_| ()),
             },
         };
         match renewed {
             Ok(()) => {
-                let mended = self.mend(sessions).await;
-                if let Err(error) = &mended {
+                let repaired = self.repair(sessions).await;
+                if let Err(error) = &repaired {
                     tracing::debug!(error = %Chain(error), "session directory repair failed, will retry");
                 }
-                mended.is_ok()
+                repaired.is_ok()
             }
             Err(StoreError::LeaseNotFound) => {
                 self.forget(lease).await;
@@ -199,7 +199,7 @@ impl Directory {
 
     /// Registers local sessions whose entry is missing, because its write failed or the end of an earlier session
     /// deleted it. Another server's entry is left alone, since the agent may have moved there.
-    async fn mend(&self, sessions: &Sessions) -> Result<(), StoreError> {
+    async fn repair(&self, sessions: &Sessions) -> Result<(), StoreError> {
         let request = RangeRequest {
             key: SESSIONS.into(),
             range_end: SESSIONS_END.into(),
@@ -277,8 +277,8 @@ mod tests {
         let _granting = directory.lease.lock().await;
         let stop = CancellationToken::new();
         stop.cancel();
-        let kept = directory.clone().keep(Sessions::default(), stop);
-        clock::timeout(limits::FAREWELL * 2, kept).await.expect("ended");
+        let kept = directory.clone().run(Sessions::default(), stop);
+        clock::timeout(limits::SHUTDOWN_TIMEOUT * 2, kept).await.expect("ended");
     }
 
     #[test]
@@ -292,7 +292,7 @@ mod tests {
             }
             there.enter("mend-moved").await.expect("entered");
             here.enter("mend-late").await.expect("entered"); // after its session had ended
-            here.mend(&sessions).await.expect("mended");
+            here.repair(&sessions).await.expect("mended");
             assert_eq!(here.holder("mend-late").await.expect("read"), None);
             let holders = async || {
                 let nodes = ["mend-lost", "mend-moved", "mend-moves"].map(|node| here.holder(node));

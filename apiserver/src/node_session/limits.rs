@@ -53,4 +53,4 @@ pub const LEASE_RETRY: Duration = Duration::from_secs(1);
 /// Renewal interval of the directory lease. Two attempts fit into its TTL.
 pub const LEASE_RENEW: Duration = Duration::from_secs(7);
 /// Timeout for removing this server's entries at shutdown. If other servers stop too, there is no quorum for it.
-pub const FAREWELL: Duration = Duration::from_secs(1);
+pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -144,7 +144,7 @@ impl Sessions {
     }
 
     /// Takes the pending open with this ID, if it was made for this node.
-    fn claim(&self, node: &str, id: u64) -> Option<oneshot::Sender<Outcome>> {
+    fn take_pending(&self, node: &str, id: u64) -> Option<oneshot::Sender<Outcome>> {
         let mut waiting = self.inner.waiting.lock();
         if waiting.get(&id).is_none_or(|one| one.node != node) {
             return None;
@@ -190,11 +190,11 @@ mod tests {
             async move { sessions.open("n1", Open::default()).await.map(|_| ()) }
         });
         let id = opened(agent.recv().await).stream_id;
-        assert!(sessions.claim("n2", id).is_none(), "another node cannot answer");
+        assert!(sessions.take_pending("n2", id).is_none(), "another node cannot answer");
         let refused = Refused { stream_id: id, http_code: 400, reason: "BadRequest".into(), message: "no".into() };
-        sessions.claim("n1", id).expect("waiting").send(Err(refused)).ok().expect("listening");
+        sessions.take_pending("n1", id).expect("waiting").send(Err(refused)).ok().expect("listening");
         assert!(matches!(asking.await.expect("task"), Err(OpenError::Refused(refused)) if refused.http_code == 400));
-        assert!(sessions.claim("n1", id).is_none(), "an id works once");
+        assert!(sessions.take_pending("n1", id).is_none(), "an id works once");
     }
 
     #[tokio::test(start_paused = true)]

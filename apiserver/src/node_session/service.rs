@@ -84,9 +84,9 @@ impl Node for Service {
             return Err(Status::failed_precondition(conflict));
         }
         let (messages, receiver) = mpsc::channel(limits::OPENS);
-        let pace = self.directory.is_attentive().await.then(|| super::pace(&self.cache));
+        let pace = self.directory.detects_lost_sessions().await.then(|| super::pace(&self.cache));
         let _ = messages.try_send(Ok(self.welcome(pace)));
-        let told = Told { pace, tells_life: hello.tells_life, messages: messages.downgrade() };
+        let negotiated = Negotiated { pace, tells_life: hello.tells_life, messages: messages.downgrade() };
         let Some(generation) = self.sessions.enter(&node, messages) else {
             return Err(Status::resource_exhausted("this server has too many sessions"));
         };
@@ -97,7 +97,7 @@ impl Node for Service {
         self.tasks.spawn("node-session", async move {
             tokio::select! {
                 () = stop.cancelled() => (),
-                () = service.listen(&node, &mut inbound, told) => (),
+                () = service.listen(&node, &mut inbound, negotiated) => (),
             }
             service.end(&node, generation).await;
         });
@@ -111,7 +111,7 @@ impl Node for Service {
         let first = first.map_err(|_| Status::deadline_exceeded("no first frame"))??;
         let id = first.map(|frame| frame.stream_id).ok_or_else(|| Status::invalid_argument("no first frame"))?;
         let waiting =
-            self.sessions.claim(&node, id).ok_or_else(|| Status::not_found("nobody waits for this stream"))?;
+            self.sessions.take_pending(&node, id).ok_or_else(|| Status::not_found("nobody waits for this stream"))?;
         let (outbound, receiver) = mpsc::channel(limits::FRAMES);
         if waiting.send(Ok(AgentStream { inbound, outbound })).is_err() {
             return Err(Status::cancelled("the client has gone"));
@@ -121,7 +121,7 @@ impl Node for Service {
 }
 
 /// The parameters negotiated with an agent.
-struct Told {
+struct Negotiated {
     /// `None` while some server would not notice the end of its session.
     pace: Option<Pace>,
     tells_life: bool,
@@ -137,30 +137,33 @@ impl Service {
     }
 
     /// Sends a new welcome with the slower timing once the cluster has become large. A session never switches back.
-    fn slow_down(&self, told: &mut Told) {
-        let Some(pace) = (told.pace == Some(Pace::USUAL)).then(|| super::pace(&self.cache)) else { return };
+    fn slow_down(&self, negotiated: &mut Negotiated) {
+        let Some(pace) = (negotiated.pace == Some(Pace::USUAL)).then(|| super::pace(&self.cache)) else { return };
         if pace != Pace::USUAL
-            && told.messages.upgrade().is_some_and(|messages| messages.try_send(Ok(self.welcome(Some(pace)))).is_ok())
+            && negotiated
+                .messages
+                .upgrade()
+                .is_some_and(|messages| messages.try_send(Ok(self.welcome(Some(pace)))).is_ok())
         {
-            told.pace = Some(pace);
+            negotiated.pace = Some(pace);
         }
     }
 
     /// Registers the session in the directory, then reads the agent's messages until it disconnects or times out.
-    async fn listen(&self, node: &str, inbound: &mut Streaming<AgentMessage>, mut told: Told) {
+    async fn listen(&self, node: &str, inbound: &mut Streaming<AgentMessage>, mut negotiated: Negotiated) {
         if let Err(error) = self.directory.enter(node).await {
             tracing::warn!(node, error = %Chain(&error), "registering the session in the directory failed");
         }
         loop {
-            self.slow_down(&mut told);
-            let patience = told.pace.unwrap_or_else(|| super::pace(&self.cache)).silence;
-            let next = match told.tells_life {
-                true => clock::timeout(patience, inbound.next()).await,
+            self.slow_down(&mut negotiated);
+            let timeout = negotiated.pace.unwrap_or_else(|| super::pace(&self.cache)).silence;
+            let next = match negotiated.tells_life {
+                true => clock::timeout(timeout, inbound.next()).await,
                 false => Ok(inbound.next().await),
             };
             match next {
                 Err(_) => {
-                    tracing::info!(node, silence = ?patience, "node session fell silent");
+                    tracing::info!(node, silence = ?timeout, "node session fell silent");
                     return;
                 }
                 Ok(Some(Ok(message))) => self.on_message(node, message),
@@ -176,7 +179,7 @@ impl Service {
     fn on_message(&self, node: &str, message: AgentMessage) {
         if let Some(agent_message::Message::Refused(refused)) = message.message {
             let Refused { stream_id, .. } = refused;
-            if let Some(waiting) = self.sessions.claim(node, stream_id) {
+            if let Some(waiting) = self.sessions.take_pending(node, stream_id) {
                 let _ = waiting.send(Err(refused));
             }
         }
@@ -233,7 +236,8 @@ mod tests {
                 tasks: pintle_base::task::Group::new("sessions"),
             };
             let (messages, mut agent) = mpsc::channel(8);
-            let mut told = Told { pace: Some(Pace::USUAL), tells_life: true, messages: messages.downgrade() };
+            let mut negotiated =
+                Negotiated { pace: Some(Pace::USUAL), tells_life: true, messages: messages.downgrade() };
             let mut welcomes = Vec::new();
             for nodes in 1..=503 {
                 service.cache.hear(
@@ -242,7 +246,7 @@ mod tests {
                     nodes + 1,
                     json!({"metadata": {"name": "n"}}),
                 );
-                service.slow_down(&mut told);
+                service.slow_down(&mut negotiated);
                 if let Ok(Ok(ServerMessage { message: Some(server_message::Message::Welcome(one)) })) = agent.try_recv()
                 {
                     welcomes.push((nodes, one.lease_renew_seconds));

@@ -26,8 +26,8 @@ impl Registry {
         options: &WriteOptions,
         body: Value,
     ) -> Result<(Value, Vec<String>), Status> {
-        let place = (info.namespace.as_str(), info.name.as_str(), info.subresource.as_str());
-        let mut review = review(operation, kind, place, options, body, None);
+        let target = (info.namespace.as_str(), info.name.as_str(), info.subresource.as_str());
+        let mut review = review(operation, kind, target, options, body, None);
         self.admission().mutate(&mut review).await?;
         let said = self.admission().validate(&review).await?;
         review.warnings.extend(said);
@@ -53,7 +53,7 @@ impl Registry {
 fn as_scale<'a>(review: &Review<'a>) -> Review<'a> {
     let old = review.old.as_deref().map(|old| Arc::new(scale_of(review.kind, old)));
     let object = scale_of(review.kind, &review.object);
-    let place = (review.namespace, review.name, review.subresource);
-    let scale = Review::new(review.operation, review.kind, place, review.user, object, old);
+    let target = (review.namespace, review.name, review.subresource);
+    let scale = Review::new(review.operation, review.kind, target, review.user, object, old);
     Review { dry_run: review.dry_run, field_manager: review.field_manager, ..scale }
 }

@@ -13,7 +13,7 @@ use pintle_api::{defaults, names, validate};
 use serde_json::Value;
 
 use super::managers::{self, Changed, Writer};
-use super::{Registry, WriteOptions, Written, check_place, invalid, metadata_path, review, strategy};
+use super::{Registry, WriteOptions, Written, check_identity, invalid, metadata_path, review, strategy};
 use super::{Target, stored_slot, warnings_of};
 use crate::cache::{Object, layout};
 use crate::contract::Review;
@@ -46,7 +46,7 @@ impl Registry {
         Changed { mut object, managers }: Changed,
         options: &WriteOptions,
     ) -> Result<Written, Status> {
-        check_place(&object, namespace, "")?;
+        check_identity(&object, namespace, "")?;
         if !Meta::of(&object).resource_version().is_empty() {
             return Err(Status {
                 reason: pintle_api::status::Reason::Unknown,

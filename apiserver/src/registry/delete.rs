@@ -101,7 +101,7 @@ impl Registry {
                 Ok(refused) => return refused,
                 Err(Refused::Changed(None)) => return Err(missing()),
                 Err(Refused::Changed(Some(kv))) => {
-                    old = self.met(&kv).await?;
+                    old = self.decode_conflicting(&kv).await?;
                 }
                 Err(Refused::Claimed) => (),
                 Err(Refused::Failed(status)) => return Err(*status),
@@ -141,8 +141,8 @@ impl Registry {
             }
             _ => (),
         }
-        let place = (namespace, name, "");
-        let mut review = review(Operation::Delete, kind, place, options, Value::Null, Some(Arc::clone(old)));
+        let target = (namespace, name, "");
+        let mut review = review(Operation::Delete, kind, target, options, Value::Null, Some(Arc::clone(old)));
         review.deletion = Some(how);
         self.mutate(&mut review, options).await?;
         self.admit(&mut review, options).await
@@ -234,7 +234,7 @@ fn plan(kind: &Arc<Kind>, old: &Value, how: &DeleteOptions, now: Timestamp) -> S
         tree::set(status, "phase", "Terminating");
     }
     if definitions::is_definition(kind) {
-        strategy::definition_ends(&mut tree, now);
+        strategy::mark_crd_terminating(&mut tree, now);
     }
     if tree == *old { Step::Nothing } else { Step::Mark(tree) }
 }

@@ -41,7 +41,7 @@ use crate::terms::{Decision, Operation, RequestInfo, UserInfo};
 pub use delete::Deleted;
 pub(crate) use managers::{Changed, Writer};
 pub use options::{DeleteOptions, Propagation, WriteOptions};
-pub(crate) use patch::worked_out;
+pub(crate) use patch::offload;
 pub use patch::{Patch, PatchKind};
 pub use read::{ListOptions, Page, VersionMatch};
 pub use strategy::now;
@@ -138,7 +138,7 @@ impl Registry {
     }
 
     /// Decodes the version that a write conflicted with.
-    async fn met(&self, kv: &KeyValue) -> Result<Arc<Object>, Status> {
+    async fn decode_conflicting(&self, kv: &KeyValue) -> Result<Arc<Object>, Status> {
         let object = cache::feed::object(&self.cache().encryption, kv).await.map_err(|error| Status::from(&error))?;
         object.ok_or_else(|| Status::internal("the stored object is unreadable"))
     }
@@ -226,17 +226,17 @@ pub(crate) fn encode_stored(object: &Value, managers: &str) -> Result<Bytes, Sta
 fn review<'a>(
     operation: Operation,
     kind: &'a Arc<Kind>,
-    place: (&'a str, &'a str, &'a str),
+    target: (&'a str, &'a str, &'a str),
     options: &'a WriteOptions,
     object: Value,
     old: Option<Arc<Value>>,
 ) -> Review<'a> {
     let WriteOptions { user, dry_run, field_manager, .. } = options;
-    Review { dry_run: *dry_run, field_manager, ..Review::new(operation, kind, place, user, object, old) }
+    Review { dry_run: *dry_run, field_manager, ..Review::new(operation, kind, target, user, object, old) }
 }
 
 /// Refuses an object whose name or namespace is not the one in the path.
-fn check_place(object: &Value, namespace: &str, name: &str) -> Result<(), Status> {
+fn check_identity(object: &Value, namespace: &str, name: &str) -> Result<(), Status> {
     let meta = Meta::of(object);
     if !meta.namespace().is_empty() && meta.namespace() != namespace {
         return Err(Status::bad_request(

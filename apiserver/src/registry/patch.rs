@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 use super::managers::{Changed, Writer};
 use super::update::{Old, Target};
-use super::{Registry, WriteOptions, Written, check_place};
+use super::{Registry, WriteOptions, Written, check_identity};
 use crate::limits;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Patch {
     }
 
     /// Applies the patch to `old` and decodes the result like a request body. Also returns the warnings.
-    async fn worked_out(
+    async fn offload(
         self,
         writer: Writer,
         old: Option<Old>,
@@ -102,7 +102,7 @@ impl Patch {
             let decoded = codec::conform_patched(writer.kind(), changed.object, &self.notes, validation)?;
             Ok((Changed { object: decoded.object, ..changed }, decoded.warnings))
         };
-        worked_out(bytes, work).await
+        offload(bytes, work).await
     }
 
     /// Returns true if the patch refers to `managedFields`. Only then must the patched object include them.
@@ -135,7 +135,7 @@ impl Registry {
         let writer = Writer::new(target, options);
         let mut change = |old: Old| -> BoxFuture<'static, Result<Changed, Status>> {
             let (work, warnings) =
-                (patch.clone().worked_out(writer.clone(), Some(old), validation), Arc::clone(&warnings));
+                (patch.clone().offload(writer.clone(), Some(old), validation), Arc::clone(&warnings));
             Box::pin(async move {
                 let (changed, said) = work.await?;
                 *warnings.lock() = said;
@@ -145,9 +145,9 @@ impl Registry {
         let result = match self.modify(target, &mut change, options, limits::PATCH_RETRIES).await {
             Err(status) if status.code == 404 && creates => {
                 self.may_create(kind, namespace, name, &options.user)?;
-                let (changed, said) = patch.worked_out(writer, None, validation).await?;
+                let (changed, said) = patch.offload(writer, None, validation).await?;
                 *warnings.lock() = said;
-                check_place(&changed.object, namespace, name)?;
+                check_identity(&changed.object, namespace, name)?;
                 self.create_managed(kind, namespace, changed, options).await
             }
             other => other,
@@ -163,7 +163,7 @@ impl Registry {
 ///
 /// # Errors
 /// Those of `work`.
-pub(crate) async fn worked_out<T: Send + 'static>(
+pub(crate) async fn offload<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
@@ -216,7 +216,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_work_leaves_the_thread_of_requests() {
-        let thread = |bytes| worked_out(bytes, || Ok(Value::from(format!("{:?}", std::thread::current().id()))));
+        let thread = |bytes| offload(bytes, || Ok(Value::from(format!("{:?}", std::thread::current().id()))));
         let here = Value::from(format!("{:?}", std::thread::current().id()));
         assert_eq!(thread(limits::LARGE_PATCH_BYTES - 1).await.expect("done"), here);
         assert_ne!(thread(limits::LARGE_PATCH_BYTES).await.expect("done"), here);
@@ -224,7 +224,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_work_that_panics_is_an_internal_error() {
-        let result = worked_out::<Value>(limits::LARGE_PATCH_BYTES, || panic!("a defect"));
+        let result = offload::<Value>(limits::LARGE_PATCH_BYTES, || panic!("a defect"));
         assert_eq!(result.await.expect_err("failed").code, 500);
     }
 }

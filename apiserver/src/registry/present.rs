@@ -48,23 +48,23 @@ impl Registry {
         let Some(rules) = kind.rules() else { return Ok(objects) };
         let api_version = kind.api_version();
         // Objects without a cached conversion to this version.
-        let mut places = Vec::new();
-        for (place, object) in objects.iter_mut().enumerate() {
+        let mut indices = Vec::new();
+        for (index, object) in objects.iter_mut().enumerate() {
             match object.presented(rules) {
                 Some(known) => *object = known,
-                None => places.push(place),
+                None => indices.push(index),
             }
         }
         let served = self.served();
-        let mut places = places.as_slice();
-        while !places.is_empty() {
-            let (now, later) = places.split_at(at_once(places.iter().map(|place| objects[*place].size())));
-            let trees = now.iter().map(|place| Value::clone(&objects[*place].tree())).collect();
+        let mut indices = indices.as_slice();
+        while !indices.is_empty() {
+            let (now, later) = indices.split_at(at_once(indices.iter().map(|index| objects[*index].size())));
+            let trees = now.iter().map(|index| Value::clone(&objects[*index].tree())).collect();
             let trees = self.convert(served.definition(kind), trees, &api_version).await?;
-            for (place, mut tree) in now.iter().zip(trees) {
+            for (index, mut tree) in now.iter().zip(trees) {
                 rules.prune(&mut tree);
                 rules.default(&mut tree);
-                let object = &objects[*place];
+                let object = &objects[*index];
                 let new = match tree == *object.tree() {
                     true => None,
                     false => {
@@ -74,10 +74,10 @@ impl Registry {
                 };
                 object.present_as(rules, new.clone());
                 if let Some(new) = new {
-                    objects[*place] = new;
+                    objects[*index] = new;
                 }
             }
-            places = later;
+            indices = later;
         }
         Ok(objects)
     }
@@ -131,12 +131,12 @@ impl Registry {
             objects.iter_mut().for_each(|object| conversion::rename(object, api_version));
             return Ok(objects);
         };
-        let places: Vec<usize> =
+        let indices: Vec<usize> =
             (0..objects.len()).filter(|at| !conversion::is_at(&objects[*at], api_version)).collect();
-        if places.is_empty() {
+        if indices.is_empty() {
             return Ok(objects);
         }
-        let originals: Vec<Value> = places.iter().map(|at| objects[*at].take()).collect();
+        let originals: Vec<Value> = indices.iter().map(|at| objects[*at].take()).collect();
         let failed = |why: String| {
             let kind = &definition.accepted.kind;
             let from = originals.first().map(|first| tree::text(first, "/apiVersion")).unwrap_or_default();
@@ -145,8 +145,9 @@ impl Registry {
         let request = conversion::request(webhook, originals.clone(), api_version, &rng::uuid()).map_err(failed)?;
         let config = webhook.get("clientConfig").unwrap_or(&Value::Null);
         let called = self.hooks().webhooks.call(config, &request, limits::CONVERSION_TIMEOUT).await;
-        let answer = called.map_err(|error| failed(Chain(&error).to_string()))?;
-        for (at, object) in places.into_iter().zip(conversion::accept(&request, &originals, answer).map_err(failed)?) {
+        let response = called.map_err(|error| failed(Chain(&error).to_string()))?;
+        for (at, object) in indices.into_iter().zip(conversion::accept(&request, &originals, response).map_err(failed)?)
+        {
             objects[at] = object;
         }
         Ok(objects)

@@ -86,7 +86,7 @@ impl Start<'_> {
 
 impl Page {
     /// Sets the continue token and the remaining item count.
-    fn go_on(&mut self, remaining: Option<i64>) {
+    fn set_continue(&mut self, remaining: Option<i64>) {
         let last = self.objects.last().map_or("", |last| &last.key);
         (self.continue_token, self.remaining) = (Token::encode(self.revision, last, remaining), remaining);
     }
@@ -279,7 +279,7 @@ impl Registry {
                     continue;
                 }
                 if selected.objects.len() == limit {
-                    selected.go_on(None);
+                    selected.set_continue(None);
                     return Ok(selected);
                 }
                 selected.objects.push(object);
@@ -440,7 +440,7 @@ impl Registry {
                     };
                     remaining = Some(self.inner.store.range(rest).await.map_err(Unread::Store)?.count);
                 }
-                page.go_on(remaining);
+                page.set_continue(remaining);
                 return Ok(page);
             }
             if !response.more {
@@ -471,7 +471,7 @@ fn cut(
     selected.truncate(options.most());
     let mut page = Page { revision, objects: selected, ..Page::default() };
     if beyond > 0 {
-        page.go_on(if options.selects_all() { count(&page, beyond) } else { None });
+        page.set_continue(if options.selects_all() { count(&page, beyond) } else { None });
     }
     page
 }

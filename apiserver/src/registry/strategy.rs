@@ -36,10 +36,10 @@ pub fn before_admission(kind: &Kind, namespace: &str, object: &mut Value) {
     for field in ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"] {
         meta.clear(field);
     }
-    place(kind, namespace, object);
+    set_scope(kind, namespace, object);
 }
 
-fn place(kind: &Kind, namespace: &str, object: &mut Value) {
+fn set_scope(kind: &Kind, namespace: &str, object: &mut Value) {
     if kind.namespaced {
         MetaMut::of(object).set_namespace(namespace);
     } else {
@@ -52,7 +52,7 @@ pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &Us
     strategy::prepare_for_create(kind, object);
     let mut meta = MetaMut::of(object);
     meta.clear("managedFields").clear("resourceVersion").set_uid(&rng::uuid()).set_creation_timestamp(now());
-    place(kind, namespace, object);
+    set_scope(kind, namespace, object);
     if (kind.group(), kind.kind()) == ("batch", "Job") {
         strategy::select_own_pods(object);
     }
@@ -71,7 +71,7 @@ pub fn before_create(kind: &Kind, namespace: &str, object: &mut Value, user: &Us
 }
 
 /// Sets the `Terminating` condition of a CRD.
-pub fn definition_ends(definition: &mut Value, now: Timestamp) {
+pub fn mark_crd_terminating(definition: &mut Value, now: Timestamp) {
     let Some(status) = tree::object(definition, "status") else { return };
     let mut conditions = tree::list(status, "/conditions").to_vec();
     conditions.retain(|condition| tree::text(condition, "/type") != "Terminating");

@@ -19,7 +19,7 @@ use pintle_api::{codec, defaults, validate, warnings};
 use serde_json::Value;
 
 use super::managers::{self, Changed, Managers, Writer};
-use super::{Registry, WriteOptions, Written, check_place, invalid, metadata_path};
+use super::{Registry, WriteOptions, Written, check_identity, invalid, metadata_path};
 use super::{is_stored_form, not_found, review, stored_slot, strategy, warnings_of};
 use crate::cache::{Object, layout};
 use crate::contract::Review;
@@ -90,7 +90,7 @@ impl Registry {
         object: Value,
         options: &WriteOptions,
     ) -> Result<Written, Status> {
-        check_place(&object, namespace, name)?;
+        check_identity(&object, namespace, name)?;
         let target = Target { kind, namespace, name, subresource };
         let create = subresource.is_empty() && allows_create_on_update(kind);
         // Only an existing object requires a resourceVersion. A missing one may be created without.
@@ -191,7 +191,7 @@ impl Registry {
                 Err(Refused::Changed(None)) => return Err(not_found(kind, name)),
                 // The failed transaction returned the current version, so the retry needs no further read.
                 Err(Refused::Changed(Some(kv))) => {
-                    old = self.met(&kv).await?;
+                    old = self.decode_conflicting(&kv).await?;
                 }
                 Err(Refused::Failed(status)) => return Err(*status),
             }
@@ -214,12 +214,12 @@ impl Registry {
         let before = Old { tree: Arc::clone(&old_tree), object: Arc::clone(old) };
         let Changed { mut object, managers } = change(before.clone()).await?;
         let applied = matches!(managers, Managers::Applied(_));
-        check_place(&object, namespace, name)?;
+        check_identity(&object, namespace, name)?;
         check_version(kind, name, &object, &old_tree)?;
         defaults::apply(kind, &mut object);
         let managers = Writer::new(target, options).update(Some(&before), &mut object, managers);
-        let place = (namespace, name, subresource);
-        let mut review = review(Operation::Update, kind, place, options, object, Some(Arc::clone(&old_tree)));
+        let location = (namespace, name, subresource);
+        let mut review = review(Operation::Update, kind, location, options, object, Some(Arc::clone(&old_tree)));
         self.mutate(&mut review, options).await?;
         strategy::before_update(kind, subresource, &mut review.object, &old_tree);
         self.admission().allocate(&mut review).await?;

@@ -24,23 +24,26 @@ use crate::registry::Registry;
 use crate::terms::UserInfo;
 use crate::tokens;
 
-pub struct Questions {
+#[doc(hidden)]
+pub use crate::compat::reviews::*;
+
+pub struct VirtualResources {
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) live: Arc<dyn Live>,
     pub(crate) registry: Registry,
 }
 
-type Answer = Result<(StatusCode, Value), Status>;
+type Outcome = Result<(StatusCode, Value), Status>;
 
-impl Virtual for Questions {
-    fn create(&self, call: VirtualCall) -> BoxFuture<'_, Answer> {
-        Box::pin(self.answer(call))
+impl Virtual for VirtualResources {
+    fn create(&self, call: VirtualCall) -> BoxFuture<'_, Outcome> {
+        Box::pin(self.dispatch(call))
     }
 }
 
-impl Questions {
-    async fn answer(&self, call: VirtualCall) -> Answer {
+impl VirtualResources {
+    async fn dispatch(&self, call: VirtualCall) -> Outcome {
         let info = &call.info;
         let created = |object: Value| Ok((StatusCode::CREATED, object));
         match (info.api_group.as_str(), info.resource.as_str(), info.subresource.as_str()) {

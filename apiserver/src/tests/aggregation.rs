@@ -128,8 +128,8 @@ fn world() -> &'static World {
         let harness = harness();
         let _entered = harness.runtime.enter();
         let (ctx, term) = (Arc::clone(server.ctx()), harness.store.leadership().borrow().term);
-        harness.group.spawn_until_stopped("learn", aggregation::documents::learn(Arc::clone(&ctx)));
-        harness.group.spawn_until_stopped("lead", async move { aggregation::keep(&ctx, term).await });
+        harness.group.spawn_until_stopped("learn", aggregation::documents::refresh(Arc::clone(&ctx)));
+        harness.group.spawn_until_stopped("lead", async move { aggregation::run(&ctx, term).await });
         World { server, hooks, names, pki }
     })
 }

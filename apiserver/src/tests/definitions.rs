@@ -62,7 +62,7 @@ pub(super) fn define(group: &str, plural: &str, kind: &str) {
     KEEPER.call_once(|| {
         let harness = harness();
         let (ctx, term) = (Arc::clone(harness.server.ctx()), harness.store.leadership().borrow().term);
-        harness.runtime.spawn(async move { controller::keep(&ctx, term).await });
+        harness.runtime.spawn(async move { controller::run(&ctx, term).await });
     });
     check(
         &format!("POST {DEFINITIONS}"),

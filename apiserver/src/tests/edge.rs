@@ -94,7 +94,7 @@ const SHORT: Duration = Duration::from_millis(50);
 #[test]
 fn a_connection_that_says_nothing_is_ended() {
     for protocol in [&b"h2"[..], b"http/1.1"] {
-        let edge = serve(Deadlines { first_request: SHORT, farewell: SHORT, ..Deadlines::default() });
+        let edge = serve(Deadlines { first_request: SHORT, drain: SHORT, ..Deadlines::default() });
         run(async {
             let mut silent = edge.connect(protocol).await;
             let mut heard = Vec::new();
@@ -115,7 +115,7 @@ fn a_connection_without_a_handshake_is_ended() {
 
 #[test]
 fn an_idle_connection_is_ended_and_a_quiet_watch_is_not() {
-    let edge = serve(Deadlines { idle: SHORT, farewell: SHORT, ..Deadlines::default() });
+    let edge = serve(Deadlines { idle: SHORT, drain: SHORT, ..Deadlines::default() });
     let path = "/api/v1/namespaces/edge-watch/configmaps";
     run(async {
         let (mut watching, _held) = edge.http2().await;
@@ -142,7 +142,7 @@ fn an_idle_connection_is_ended_and_a_quiet_watch_is_not() {
 #[test]
 fn a_body_that_is_too_long_is_refused_in_words_over_http2() {
     let edge = serve(Deadlines::default());
-    // Just above the limit, and above what is read before the answer.
+    // Just above the limit, and above what is drained before the response.
     for bytes in [crate::limits::BODY_BYTES + 1, crate::limits::BODY_DRAIN_BYTES + 4 * 1024 * 1024] {
         run(async {
             let (mut sender, _held) = edge.http2().await;

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use super::levels::{Entry, Levels};
 use super::metrics::Flows;
-use super::schemas::{Marks, Schemas};
+use super::schemas::{MatchedUids, Schemas};
 use super::too_many;
 use crate::authz::SERVERS;
 use crate::authz::live::Res;
@@ -53,7 +53,7 @@ struct Ticket {
 
 /// A request's classification: FlowSchema, priority level and flow.
 #[derive(Clone)]
-struct Guest {
+struct Classified {
     seats: Arc<Seats>,
     schema: Arc<str>,
     level: Arc<str>,
@@ -61,7 +61,7 @@ struct Guest {
 }
 
 /// The seat of an executing request, released on drop.
-pub struct Seat(Option<(Guest, clock::Instant, Running)>);
+pub struct Seat(Option<(Classified, clock::Instant, Running)>);
 
 impl Fairness {
     pub fn new(metrics: Flows) -> Self {
@@ -78,7 +78,7 @@ impl Fairness {
         cache: &Cache,
         user: &UserInfo,
         info: &RequestInfo,
-        marks: &mut Marks,
+        marks: &mut MatchedUids,
     ) -> Result<Seat, Status> {
         let configured = self.configured(cache);
         // A request from a peer server already holds a seat on that server.
@@ -86,11 +86,11 @@ impl Fairness {
         let Some((schema, flow)) = found else { return Ok(Seat(None)) };
         marks.clone_from(&schema.marks);
         let Some(level) = schema.level.clone() else { return Ok(Seat(None)) };
-        let guest = Guest { seats: Arc::clone(&self.seats), schema: Arc::clone(&schema.name), level, flow };
+        let class = Classified { seats: Arc::clone(&self.seats), schema: Arc::clone(&schema.name), level, flow };
         drop(configured);
-        guest.sit().await?;
-        let running = self.seats.metrics.seated(&guest.level, &guest.schema);
-        Ok(Seat(Some((guest, clock::now(), running))))
+        class.acquire().await?;
+        let running = self.seats.metrics.seated(&class.level, &class.schema);
+        Ok(Seat(Some((class, clock::now(), running))))
     }
 
     /// Returns the current configuration, which is rebuilt when either kind changes in the cache.
@@ -118,8 +118,8 @@ impl Fairness {
     }
 }
 
-impl Guest {
-    async fn sit(&self) -> Result<(), Status> {
+impl Classified {
+    async fn acquire(&self) -> Result<(), Status> {
         let ticket = Arc::new(Ticket::default());
         let entry = {
             let mut levels = self.seats.levels.lock();
@@ -135,7 +135,7 @@ impl Guest {
             Entry::Waits => {
                 let (metrics, since) = (&self.seats.metrics, clock::now());
                 let _waiting = metrics.waiting(&self.level, &self.schema);
-                let mut wait = Wait { guest: self, ticket: &ticket, over: false };
+                let mut wait = Wait { class: self, ticket: &ticket, over: false };
                 wait.over = clock::timeout(limits::SEAT_WAIT, ticket.turn.notified()).await.is_ok();
                 metrics.waited(&self.level, &self.schema, since.elapsed().as_secs_f64(), wait.over);
                 if wait.over { Ok(()) } else { Err(self.refused("time-out")) }
@@ -158,7 +158,7 @@ impl Guest {
 /// Guards a queued request. If the request is cancelled, this dequeues it or releases the seat that it has just been
 /// given.
 struct Wait<'a> {
-    guest: &'a Guest,
+    class: &'a Classified,
     ticket: &'a Ticket,
     over: bool,
 }
@@ -168,13 +168,13 @@ impl Drop for Wait<'_> {
         if self.over {
             return;
         }
-        let mut levels = self.guest.seats.levels.lock();
+        let mut levels = self.class.seats.levels.lock();
         if self.ticket.seated.load(Ordering::Relaxed) {
-            levels.leave(&self.guest.level, self.guest.flow, 0);
+            levels.leave(&self.class.level, self.class.flow, 0);
             Seats::call(&mut levels);
         } else {
             self.ticket.given_up.store(true, Ordering::Relaxed);
-            levels.give_up(&self.guest.level, self.guest.flow);
+            levels.give_up(&self.class.level, self.class.flow);
         }
     }
 }
@@ -191,8 +191,8 @@ impl Seats {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        if let Some((guest, since, _)) = self.0.take() {
-            guest.leave(u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX).max(1));
+        if let Some((class, since, _)) = self.0.take() {
+            class.leave(u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX).max(1));
         }
     }
 }
@@ -224,7 +224,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_waits_is_seated_when_a_seat_is_free_or_told_to_come_back() {
         let (fairness, cache) = (Fairness::new(Flows::default()), Cache::default());
-        let enter = async |name: &str| fairness.enter(&cache, &user(name), &info(), &mut Marks::default()).await;
+        let enter = async |name: &str| fairness.enter(&cache, &user(name), &info(), &mut MatchedUids::default()).await;
         let held = enter("ann").await.expect("a seat");
         let level: Arc<str> = held.0.as_ref().expect("limited").0.level.clone();
         let one = super::super::levels::Limits { nominal: 1, lendable: 0, borrowable: 0, queue: Some((2, 2)) };

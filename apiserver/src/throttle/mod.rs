@@ -24,7 +24,7 @@ use crate::request::Query;
 use crate::terms::{RequestInfo, Response, UserInfo};
 use fairness::Fairness;
 pub use metrics::Flows;
-pub(crate) use schemas::Marks;
+pub(crate) use schemas::MatchedUids;
 pub(crate) use shares::Share;
 use shares::Shares;
 
@@ -59,7 +59,7 @@ pub struct Throttle {
 }
 
 /// One in-flight request slot, released on drop.
-pub struct Place(#[expect(dead_code, reason = "held for its drop")] Share);
+pub struct Permit(#[expect(dead_code, reason = "held for its drop")] Share);
 
 impl Throttle {
     pub fn new(flows: Flows) -> Self {
@@ -77,13 +77,13 @@ impl Throttle {
     ///
     /// # Errors
     /// 429 with Retry-After if the user has reached their share or the pool is exhausted.
-    pub fn enter(&self, class: Class, user: &UserInfo) -> Result<Place, Status> {
-        let places = match class {
+    pub fn enter(&self, class: Class, user: &UserInfo) -> Result<Permit, Status> {
+        let permits = match class {
             Class::Read => &self.reading,
             Class::Mutating => &self.mutating,
             Class::LongRunning => &self.long,
         };
-        places.take(user, 1).map(Place).ok_or_else(too_many)
+        permits.take(user, 1).map(Permit).ok_or_else(too_many)
     }
 
     /// Charges the minimum cost of a body before it is read. The share grows as data arrives.
@@ -99,7 +99,7 @@ pub(crate) fn too_many() -> Status {
     Status::too_many_requests("too many requests, please try again later", 1)
 }
 
-impl Place {
+impl Permit {
     /// Moves the permit into the body of `response`, so that it is released when the body ends.
     pub fn until_end_of(self, response: Response) -> Response {
         held::until_end_of(response, self)

@@ -24,14 +24,14 @@ pub struct Schemas {
 
 /// The UIDs of a FlowSchema and its priority level, for the response headers.
 #[derive(Clone, Debug, Default)]
-pub struct Marks([Option<HeaderValue>; 2]);
+pub struct MatchedUids([Option<HeaderValue>; 2]);
 
 static MARKS: [HeaderName; 2] = [
     HeaderName::from_static("x-kubernetes-pf-flowschema-uid"),
     HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid"),
 ];
 
-impl Marks {
+impl MatchedUids {
     pub fn write(self, headers: &mut HeaderMap) {
         for (name, mark) in MARKS.iter().zip(self.0) {
             if let Some(mark) = mark {
@@ -45,7 +45,7 @@ pub struct Schema {
     pub name: Arc<str>,
     /// `None` for an exempt level, whose requests never wait.
     pub level: Option<Arc<str>>,
-    pub marks: Marks,
+    pub marks: MatchedUids,
     precedence: i64,
     by: By,
     rules: Vec<Value>,
@@ -122,7 +122,7 @@ impl Schema {
         Some(Self {
             name: name_of(schema).into(),
             level: (!is_exempt(level)).then(|| wanted.into()),
-            marks: Marks([mark(schema), mark(level)]),
+            marks: MatchedUids([mark(schema), mark(level)]),
             precedence: tree::int(schema, "/spec/matchingPrecedence").unwrap_or(0),
             by: match tree::text(schema, "/spec/distinguisherMethod/type") {
                 "ByUser" => By::User,

@@ -33,8 +33,8 @@ pub(crate) async fn issue(
     request: Value,
     stamp: Stamp,
 ) -> Result<Value, Status> {
-    let wish =
-        Wish::read(&request).map_err(|errors| Status::invalid("authentication.k8s.io", "TokenRequest", "", &errors))?;
+    let requested =
+        Spec::read(&request).map_err(|errors| Status::invalid("authentication.k8s.io", "TokenRequest", "", &errors))?;
     let account = get_or_fresh(live, SERVICE_ACCOUNTS, namespace, name).await;
     let account = account.ok_or_else(|| Status::not_found("", "serviceaccounts", name))?;
     check_names(&request, namespace, name)?;
@@ -43,11 +43,11 @@ pub(crate) async fn issue(
         serviceaccount: ObjectRef { name: name.into(), uid: uid_of(&account).into() },
         ..KubernetesClaims::default()
     };
-    if let Some(bound) = &wish.bound {
+    if let Some(bound) = &requested.bound {
         bind(live, bound, namespace, name, &mut kubernetes).await?;
     }
-    let audiences = if wish.audiences.is_empty() { issuer.audiences.clone() } else { wish.audiences.clone() };
-    let expires = stamp.now + wish.seconds.min(GRANTED_MAX_SECONDS);
+    let audiences = if requested.audiences.is_empty() { issuer.audiences.clone() } else { requested.audiences.clone() };
+    let expires = stamp.now + requested.seconds.min(GRANTED_MAX_SECONDS);
     let claims = Claims {
         aud: audiences.clone(),
         exp: expires,
@@ -59,11 +59,11 @@ pub(crate) async fn issue(
         sub: account_user(namespace, name),
     };
     let token = issuer.sign(&claims).map_err(Status::internal)?;
-    Ok(answer(request, audiences, &token, expires, namespace, name))
+    Ok(completed(request, audiences, &token, expires, namespace, name))
 }
 
 /// The validated spec of a TokenRequest.
-struct Wish {
+struct Spec {
     audiences: Vec<String>,
     seconds: i64,
     bound: Option<Bound>,
@@ -75,7 +75,7 @@ struct Bound {
     uid: String,
 }
 
-impl Wish {
+impl Spec {
     fn read(request: &Value) -> Result<Self, Vec<FieldError>> {
         let spec = Path::new("spec");
         let mut errors = Vec::new();
@@ -173,7 +173,14 @@ async fn bind(
     Ok(())
 }
 
-fn answer(mut request: Value, audiences: Vec<String>, token: &str, expires: i64, namespace: &str, name: &str) -> Value {
+fn completed(
+    mut request: Value,
+    audiences: Vec<String>,
+    token: &str,
+    expires: i64,
+    namespace: &str,
+    name: &str,
+) -> Value {
     let granted = jiff::Timestamp::from_second(expires).unwrap_or(jiff::Timestamp::MAX);
     let created = text(&request, "/metadata/creationTimestamp").to_owned();
     if !request.is_object() {
@@ -225,12 +232,12 @@ mod tests {
     #[tokio::test]
     async fn a_plain_request_gets_an_hour_for_this_api() {
         let issuer = issuer();
-        let answer = ask(&issuer, json!({})).await.expect("token");
-        let token = text(&answer, "/status/token");
+        let completed = ask(&issuer, json!({})).await.expect("token");
+        let token = text(&completed, "/status/token");
         let (claims, _) = issuer.check(token, &issuer.audiences, NOW).expect("valid");
         assert_eq!((claims.exp, claims.sub.as_str()), (NOW + 3600, "system:serviceaccount:a:bot"));
-        assert_eq!(answer["status"]["expirationTimestamp"], "2027-01-15T09:00:00Z");
-        assert_eq!(answer["spec"]["audiences"], json!(["api"]));
+        assert_eq!(completed["status"]["expirationTimestamp"], "2027-01-15T09:00:00Z");
+        assert_eq!(completed["spec"]["audiences"], json!(["api"]));
     }
 
     #[tokio::test]
@@ -238,8 +245,8 @@ mod tests {
         let issuer = issuer();
         let bound = json!({"boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "web", "uid": "pod-uid"},
             "audiences": ["api"], "expirationSeconds": 3607});
-        let answer = ask(&issuer, bound).await.expect("token");
-        let (claims, _) = issuer.check(text(&answer, "/status/token"), &issuer.audiences, NOW).expect("valid");
+        let completed = ask(&issuer, bound).await.expect("token");
+        let (claims, _) = issuer.check(text(&completed, "/status/token"), &issuer.audiences, NOW).expect("valid");
         assert_eq!(claims.kubernetes.pod, Some(ObjectRef { name: "web".into(), uid: "pod-uid".into() }));
         assert_eq!(claims.kubernetes.node, Some(ObjectRef { name: "n1".into(), uid: "node-uid".into() }));
         assert_eq!(claims.exp, NOW + 3607);

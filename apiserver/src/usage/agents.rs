@@ -28,30 +28,30 @@ pub struct Agents {
 
 impl Agents {
     /// Returns the summaries of those `nodes` that respond.
-    pub(super) async fn ask(&self, ctx: &Ctx, nodes: BTreeSet<String>) -> BTreeMap<String, Arc<Value>> {
+    pub(super) async fn fetch(&self, ctx: &Ctx, nodes: BTreeSet<String>) -> BTreeMap<String, Arc<Value>> {
         let fresh = |at: &Instant| at.elapsed() < limits::USAGE_AGE;
-        let mut told = BTreeMap::new();
+        let mut summaries = BTreeMap::new();
         let mut unknown = Vec::new();
         {
             let mut known = self.known.lock();
             known.retain(|_, (at, _)| fresh(at));
             for node in nodes {
                 match known.get(&node) {
-                    Some((_, answer)) => told.extend(answer.clone().map(|answer| (node, answer))),
+                    Some((_, summary)) => summaries.extend(summary.clone().map(|summary| (node, summary))),
                     None => unknown.push(node),
                 }
             }
         }
         let asked = unknown.into_iter().map(|node| async move {
-            let answer = clock::timeout(limits::USAGE_ANSWER, get(ctx, &node)).await.ok().flatten();
-            (node, answer.map(Arc::new))
+            let summary = clock::timeout(limits::USAGE_TIMEOUT, get(ctx, &node)).await.ok().flatten();
+            (node, summary.map(Arc::new))
         });
-        let mut asked = stream::iter(asked).buffer_unordered(limits::USAGE_ASKED);
-        while let Some((node, answer)) = asked.next().await {
-            self.known.lock().insert(node.clone(), (clock::now(), answer.clone()));
-            told.extend(answer.map(|answer| (node, answer)));
+        let mut asked = stream::iter(asked).buffer_unordered(limits::USAGE_PARALLEL);
+        while let Some((node, summary)) = asked.next().await {
+            self.known.lock().insert(node.clone(), (clock::now(), summary.clone()));
+            summaries.extend(summary.map(|summary| (node, summary)));
         }
-        told
+        summaries
     }
 }
 

@@ -73,9 +73,9 @@ pub(crate) async fn serve(ctx: &Ctx, agents: &Agents, call: &Call) -> Result<Res
     let is_pod = *resource == "pods";
     let nodes: BTreeSet<String> =
         objects.iter().filter_map(|object| node_of(object, is_pod)).map(str::to_owned).collect();
-    let told = agents.ask(ctx, nodes).await;
+    let summaries = agents.fetch(ctx, nodes).await;
     let mut items = objects.iter().filter_map(|object| {
-        let summary = told.get(node_of(object, is_pod)?)?;
+        let summary = summaries.get(node_of(object, is_pod)?)?;
         if is_pod { response::pod(object, summary) } else { response::node(object, summary) }
     });
     let value = match one {

@@ -94,7 +94,7 @@ struct Session {
     ends: Instant,
     stop: CancellationToken,
     /// The last revision sent to the client.
-    told: i64,
+    last_sent: i64,
     /// True until the first event. Only the first table carries column definitions.
     first: bool,
     over: bool,
@@ -119,14 +119,14 @@ pub async fn open(
     registry.reach(&list).await?;
     let interest = list.interest(kind);
     let from_now = version == 0 || options.send_initial == Some(true);
-    let mut told = version;
+    let mut last_sent = version;
     let mut past = None;
     let (start, watcher) = if from_now {
         let (Snapshot { revision, objects }, watcher) = cache.watch_from_now(slot, interest.clone());
         let wanted = options.send_initial != Some(false);
         let objects = if wanted { registry.present_all(kind, objects).await? } else { Vec::new() };
         let mark_end = options.send_initial == Some(true) && options.bookmarks;
-        told = 0;
+        last_sent = 0;
         (Start::Objects { objects: objects.into_iter(), revision, mark_end }, Some(watcher))
     } else {
         match cache.watch_after(slot, interest.clone(), version) {
@@ -151,7 +151,7 @@ pub async fn open(
         next_bookmark: now + rng::jitter(limits::BOOKMARK, 0.25),
         ends: now + options.timeout,
         stop,
-        told,
+        last_sent,
         first: true,
         over: false,
     };
@@ -221,7 +221,7 @@ impl Session {
         let Some(past) = &mut self.past else { return };
         let next = async {
             let events = past.next().await?;
-            Ok((events, past.go_on().await))
+            Ok((events, past.switch_to_cache().await))
         };
         let next = tokio::select! {
             biased;
@@ -246,7 +246,7 @@ impl Session {
             Err(lost) => {
                 self.over = true;
                 if matches!(lost, Lost::TooOld) {
-                    self.form.error(&too_old(self.told, self.told), out);
+                    self.form.error(&too_old(self.last_sent, self.last_sent), out);
                 }
             }
         }
@@ -311,7 +311,7 @@ impl Session {
     async fn wait(&mut self) {
         let Some(watcher) = &self.watcher else { return };
         let look = match self.form.kind.rules() {
-            Some(_) => clock::now() + limits::DEFINITION_LOOK,
+            Some(_) => clock::now() + limits::CRD_POLL,
             None => self.ends,
         };
         tokio::select! {
@@ -340,7 +340,7 @@ impl Session {
                         return;
                     }
                 }
-                self.told = revision;
+                self.last_sent = revision;
                 if mark_end {
                     self.form.bookmark(revision, true, out);
                 }
@@ -365,12 +365,12 @@ impl Session {
         self.form.now = crate::registry::now();
         self.form.event(change, &object, self.first, out);
         self.first = false;
-        self.told = event.revision;
+        self.last_sent = event.revision;
     }
 
     fn send_bookmark(&mut self, revision: i64, out: &mut Vec<u8>) {
-        if self.bookmarks && revision > self.told {
-            self.told = revision;
+        if self.bookmarks && revision > self.last_sent {
+            self.last_sent = revision;
             self.form.bookmark(revision, false, out);
         }
     }
@@ -406,7 +406,7 @@ mod tests {
             next_bookmark: now + limits::BOOKMARK,
             ends: now + Duration::from_secs(1),
             stop: stop.clone(),
-            told: 1,
+            last_sent: 1,
             first: true,
             over: false,
         };

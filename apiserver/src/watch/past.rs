@@ -26,7 +26,7 @@ pub(super) struct Past {
     interest: Interest,
     /// All events up to this revision have been delivered.
     given: i64,
-    _place: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
 /// The reason why a replay cannot continue.
@@ -47,7 +47,7 @@ impl Past {
         store: &Store,
         cache: &Arc<Cache>,
     ) -> Option<Self> {
-        static PLACES: Semaphore = Semaphore::const_new(limits::PAST_WATCHES);
+        static PERMITS: Semaphore = Semaphore::const_new(limits::PAST_WATCHES);
         let slot = layout::slot(kind)?;
         let reach = cache.revision().saturating_sub(revision);
         let most = match interest {
@@ -57,7 +57,7 @@ impl Past {
         if revision < store.compact_revision() || reach > most {
             return None;
         }
-        let place = PLACES.try_acquire().ok()?;
+        let permit = PERMITS.try_acquire().ok()?;
         let (key, range_end) = range(kind, &interest);
         let options = WatchOptions {
             key,
@@ -69,7 +69,7 @@ impl Past {
         };
         let batches = store.watch(options).ok()?;
         let (store, cache) = (store.clone(), Arc::clone(cache));
-        Some(Self { batches, store, cache, slot, interest, given: revision, _place: place })
+        Some(Self { batches, store, cache, slot, interest, given: revision, _permit: permit })
     }
 
     /// Returns the next events. Not cancel-safe: drop the future only when the watch ends.
@@ -92,7 +92,7 @@ impl Past {
     }
 
     /// Returns a cache watcher from the current position, once the cache has all events since.
-    pub async fn go_on(&mut self) -> Result<Option<Watcher>, Lost> {
+    pub async fn switch_to_cache(&mut self) -> Result<Option<Watcher>, Lost> {
         // The store may be ahead of the cache. Wait, so that no event is delivered twice.
         self.cache.wait(self.given, limits::CACHE_WAIT).await.map_err(|_| Lost::Later)?;
         match self.cache.watch_after(self.slot, self.interest.clone(), self.given) {

@@ -13,7 +13,7 @@ use pintle_base::current::Current;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::server::{Answer, Question, Server};
+use super::server::{BufferedRequest, BufferedResponse, Server};
 use super::target::Target;
 use super::{Connection, Services, limits, refusal};
 
@@ -64,9 +64,14 @@ impl Client {
     ///
     /// # Errors
     /// If the response is too large, or none arrives within `timeout`.
-    pub(crate) async fn ask(&self, target: &Target, question: &Question, timeout: Duration) -> Result<Answer, String> {
+    pub(crate) async fn send_request(
+        &self,
+        target: &Target,
+        request: &BufferedRequest,
+        timeout: Duration,
+    ) -> Result<BufferedResponse, String> {
         let server = self.server(target.clone())?;
-        let asked = clock::timeout(timeout, server.ask(&*self.inner.services, question)).await;
+        let asked = clock::timeout(timeout, server.send_request(&*self.inner.services, request)).await;
         asked.unwrap_or_else(|_| Err("context deadline exceeded".into()))
     }
 
@@ -115,7 +120,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Value, CallError> {
         let document = serde_json::to_vec(body).map_err(|error| CallError::Config(error.to_string()))?;
-        let Answer { code, headers, body } = self.send(target, document.into(), timeout).await?;
+        let BufferedResponse { code, headers, body } = self.send(target, document.into(), timeout).await?;
         refusal::read(code, &headers, &body).map_err(CallError::Refused)
     }
 
@@ -124,7 +129,7 @@ impl Client {
     /// # Errors
     /// As [`Client::call`].
     pub(crate) async fn post(&self, target: &Target, document: Bytes, timeout: Duration) -> Result<(), CallError> {
-        let Answer { code, headers, body } = self.send(target, document, timeout).await?;
+        let BufferedResponse { code, headers, body } = self.send(target, document, timeout).await?;
         match code.is_success() {
             true => Ok(()),
             false => refusal::read(code, &headers, &body).map(drop).map_err(CallError::Refused),
@@ -137,20 +142,26 @@ impl Client {
     /// As [`Client::call`].
     pub(crate) async fn get(&self, url: &str, bundle: &[u8], timeout: Duration) -> Result<Value, CallError> {
         let (target, path) = Target::of_document(url, bundle).map_err(CallError::Config)?;
-        let Answer { code, headers, body } = self.exchange(&target, &Question::get(&path), timeout).await?;
+        let BufferedResponse { code, headers, body } =
+            self.exchange(&target, &BufferedRequest::get(&path), timeout).await?;
         refusal::read(code, &headers, &body).map_err(CallError::Refused)
     }
 
-    async fn send(&self, target: &Target, document: Bytes, timeout: Duration) -> Result<Answer, CallError> {
-        self.exchange(target, &Question::post(&target.path_for(timeout), document), timeout).await
+    async fn send(&self, target: &Target, document: Bytes, timeout: Duration) -> Result<BufferedResponse, CallError> {
+        self.exchange(target, &BufferedRequest::post(&target.path_for(timeout), document), timeout).await
     }
 
-    async fn exchange(&self, target: &Target, question: &Question, timeout: Duration) -> Result<Answer, CallError> {
-        let url = format!("{}://{}{}", if target.plain { "http" } else { "https" }, target.authority, question.path);
-        let method = if question.method == Method::GET { "Get" } else { "Post" };
+    async fn exchange(
+        &self,
+        target: &Target,
+        request: &BufferedRequest,
+        timeout: Duration,
+    ) -> Result<BufferedResponse, CallError> {
+        let url = format!("{}://{}{}", if target.plain { "http" } else { "https" }, target.authority, request.path);
+        let method = if request.method == Method::GET { "Get" } else { "Post" };
         let server = self.server(target.clone()).map_err(CallError::Config)?;
-        match clock::timeout(timeout, server.ask(&*self.inner.services, question)).await {
-            Ok(answer) => answer.map_err(|why| CallError::NoAnswer { method, url, why }),
+        match clock::timeout(timeout, server.send_request(&*self.inner.services, request)).await {
+            Ok(response) => response.map_err(|why| CallError::NoAnswer { method, url, why }),
             Err(_) => Err(CallError::NoAnswer { method, url, why: "context deadline exceeded".into() }),
         }
     }

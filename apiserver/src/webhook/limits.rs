@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Largest response: a base64 patch that replaces the largest object, plus escapes. The OpenAPI document of a large API
 /// server fits too. Upstream has no limit.
-pub const ANSWER_BYTES: usize = 6 * 1024 * 1024;
+pub const RESPONSE_BYTES: usize = 6 * 1024 * 1024;
 /// Bytes of a response that are quoted in an error. Upstream's value.
 pub const SHOWN_BYTES: usize = 2048;
 /// Concurrent calls per server: a tenth of the write permits, so that a hanging webhook cannot take them all.

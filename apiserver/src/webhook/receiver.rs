@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::kubeconfig::Credentials;
-use super::{Client, Question, Target};
+use super::{BufferedRequest, Client, Target};
 
 pub struct Receiver {
     client: Client,
@@ -31,8 +31,9 @@ impl Receiver {
     ///
     /// # Errors
     /// If the receiver did not confirm it within `timeout`.
-    pub async fn tell(&self, document: Bytes, timeout: Duration) -> Result<(), String> {
-        let answer = self.client.ask(&self.target, &Question::post(&self.path, document), timeout).await?;
-        if answer.code.is_success() { Ok(()) } else { Err(format!("it responded with {}", answer.code)) }
+    pub async fn post(&self, document: Bytes, timeout: Duration) -> Result<(), String> {
+        let response =
+            self.client.send_request(&self.target, &BufferedRequest::post(&self.path, document), timeout).await?;
+        if response.code.is_success() { Ok(()) } else { Err(format!("it responded with {}", response.code)) }
     }
 }

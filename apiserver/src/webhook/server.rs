@@ -46,7 +46,7 @@ struct Link {
 
 /// A buffered request, which is resent if its connection closes before the response.
 #[derive(Clone, Debug)]
-pub(crate) struct Question {
+pub(crate) struct BufferedRequest {
     pub method: Method,
     /// Path and query.
     pub path: String,
@@ -54,7 +54,7 @@ pub(crate) struct Question {
     pub document: Bytes,
 }
 
-impl Question {
+impl BufferedRequest {
     /// Builds a POST of a JSON document.
     pub fn post(path: &str, document: Bytes) -> Self {
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, JSON), (ACCEPT, JSON), (USER_AGENT, AGENT)]);
@@ -69,7 +69,7 @@ impl Question {
 }
 
 /// A buffered response, with any status.
-pub(crate) struct Answer {
+pub(crate) struct BufferedResponse {
     pub code: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -97,19 +97,23 @@ impl Server {
     ///
     /// # Errors
     /// If there is no response.
-    pub async fn ask(&self, services: &dyn Services, question: &Question) -> Result<Answer, String> {
+    pub async fn send_request(
+        &self,
+        services: &dyn Services,
+        buffered: &BufferedRequest,
+    ) -> Result<BufferedResponse, String> {
         let _turn = self.turn().await?;
         loop {
             let Some(link) = self.idle.lock().pop() else { break };
-            match self.ask_over(link, question).await {
-                Ok(answer) => return Ok(answer),
+            match self.ask_over(link, buffered).await {
+                Ok(response) => return Ok(response),
                 Err(Broken::Unanswered(_)) => (),
                 Err(Broken::Other(why)) => return Err(why),
             }
         }
         let link = self.connect(services).await?;
-        let answer = self.ask_over(link, question).await;
-        answer.map_err(|(Broken::Unanswered(why) | Broken::Other(why))| why)
+        let response = self.ask_over(link, buffered).await;
+        response.map_err(|(Broken::Unanswered(why) | Broken::Other(why))| why)
     }
 
     /// Waits for a permit, but fails if the server has stopped responding.
@@ -127,15 +131,15 @@ impl Server {
         }
     }
 
-    async fn ask_over(&self, mut link: Link, question: &Question) -> Result<Answer, Broken> {
+    async fn ask_over(&self, mut link: Link, buffered: &BufferedRequest) -> Result<BufferedResponse, Broken> {
         let unanswered = |error: hyper::Error| Broken::Unanswered(Chain(&error).to_string());
         link.used.store(true, Ordering::Relaxed);
         link.sender.ready().await.map_err(unanswered)?;
-        let request = Request::builder().method(&question.method).uri(&question.path);
-        let request = request.body(Full::new(question.document.clone()));
+        let request = Request::builder().method(&buffered.method).uri(&buffered.path);
+        let request = request.body(Full::new(buffered.document.clone()));
         let mut request = request.map_err(|e| Broken::Other(e.to_string()))?;
         let host = HeaderValue::try_from(&self.target.authority).map_err(|e| Broken::Other(e.to_string()))?;
-        request.headers_mut().extend(question.headers.clone());
+        request.headers_mut().extend(buffered.headers.clone());
         request.headers_mut().insert(HOST, host);
         if let Some(shown) = &self.target.shown.authorization {
             let mut shown = HeaderValue::try_from(shown).map_err(|e| Broken::Other(e.to_string()))?;
@@ -144,13 +148,13 @@ impl Server {
         }
         let response = link.sender.send_request(request).await.map_err(unanswered)?;
         *self.answered.lock() = clock::now();
-        let too_long = || format!("the response is longer than {} bytes", limits::ANSWER_BYTES);
+        let too_long = || format!("the response is longer than {} bytes", limits::RESPONSE_BYTES);
         // Most servers send a content length, so an oversized response can be rejected at once.
-        if usize::try_from(response.body().size_hint().lower()).is_ok_and(|length| length > limits::ANSWER_BYTES) {
+        if usize::try_from(response.body().size_hint().lower()).is_ok_and(|length| length > limits::RESPONSE_BYTES) {
             return Err(Broken::Other(too_long()));
         }
         let (parts, body) = response.into_parts();
-        let body = Limited::new(body, limits::ANSWER_BYTES).collect().await.map_err(|error| {
+        let body = Limited::new(body, limits::RESPONSE_BYTES).collect().await.map_err(|error| {
             Broken::Other(match error.is::<LengthLimitError>() {
                 true => too_long(),
                 false => format!("unexpected error when reading response body: {}", Chain(&*error)),
@@ -160,7 +164,7 @@ impl Server {
         if idle.len() < limits::IDLE_CONNECTIONS && !link.sender.is_closed() {
             idle.push(link);
         }
-        Ok(Answer { code: parts.status, headers: parts.headers, body: body.to_bytes() })
+        Ok(BufferedResponse { code: parts.status, headers: parts.headers, body: body.to_bytes() })
     }
 
     /// Opens a new connection outside the pool.
@@ -190,7 +194,7 @@ impl Server {
         let (sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(|error| Chain(&error).to_string())?;
         let used = Arc::new(AtomicBool::new(true));
-        tokio::spawn(keep(connection, Arc::clone(&used)));
+        tokio::spawn(drive(connection, Arc::clone(&used)));
         Ok(Link { sender, used })
     }
 
@@ -203,7 +207,7 @@ impl Server {
 }
 
 /// Drives a connection until it ends, or until it was not used for a while.
-async fn keep(connection: impl Future<Output = hyper::Result<()>>, used: Arc<AtomicBool>) {
+async fn drive(connection: impl Future<Output = hyper::Result<()>>, used: Arc<AtomicBool>) {
     tokio::pin!(connection);
     while used.swap(false, Ordering::Relaxed) {
         if let Ok(ended) = clock::timeout(limits::IDLE_TIME, &mut connection).await {

@@ -96,9 +96,9 @@ impl Target {
     pub(super) fn of_document(url: &str, bundle: &[u8]) -> Result<(Self, String), String> {
         let target = Self::of_url(url, bundle.to_vec())?;
         let parsed: http::Uri = url.parse().map_err(|error| format!("Unparsable URL: {error}"))?;
-        let place = parsed.path_and_query().map_or("/", http::uri::PathAndQuery::as_str).to_owned();
+        let document_path = parsed.path_and_query().map_or("/", http::uri::PathAndQuery::as_str).to_owned();
         // One connection serves all documents.
-        Ok((Self { path: String::new(), ..target }, place))
+        Ok((Self { path: String::new(), ..target }, document_path))
     }
 
     /// A server that the administrator names in a file.

@@ -22,7 +22,7 @@ use super::*;
 /// Code, body.
 pub(crate) type Answer = (u16, Vec<u8>);
 
-/// A server that answers `path, document`. Ends when it is dropped.
+/// A server with a handler of `path, document`. Ends when it is dropped.
 pub(crate) struct Webhook {
     pub address: SocketAddr,
     /// PEM, in base64.

@@ -36,7 +36,7 @@ pub(super) fn client_config(
     static SYSTEM: LazyLock<Arc<Bundle>> = LazyLock::new(|| Arc::new(Bundle::of(system_authorities())));
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier: Arc<dyn ServerCertVerifier> = match () {
-        () if target.is_unverified => Arc::new(Anybody(Arc::clone(&provider))),
+        () if target.is_unverified => Arc::new(AcceptAnyCertificate(Arc::clone(&provider))),
         () if target.bundle.is_empty() => Arc::clone(&SYSTEM) as _,
         () => Arc::new(Bundle::of(certificates(&target.bundle))),
     };
@@ -88,7 +88,7 @@ fn system_authorities() -> Vec<CertificateDer<'static>> {
 struct Bundle {
     named: Vec<CertificateDer<'static>>,
     /// `None` if the bundle has no usable CA. No chain is trusted then.
-    judge: Option<Arc<WebPkiServerVerifier>>,
+    verifier: Option<Arc<WebPkiServerVerifier>>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -98,8 +98,8 @@ impl Bundle {
         let mut roots = RootCertStore::empty();
         // The system's bundle may contain unusable certificates.
         roots.add_parsable_certificates(named.iter().cloned());
-        let judge = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().ok();
-        Self { named, judge, provider }
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build().ok();
+        Self { named, verifier, provider }
     }
 }
 
@@ -116,8 +116,8 @@ impl ServerCertVerifier for Bundle {
             verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
             return check_use(leaf, now).map(|()| ServerCertVerified::assertion()).map_err(Into::into);
         }
-        let judge = self.judge.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-        judge.verify_server_cert(leaf, rest, name, ocsp, now)
+        let verifier = self.verifier.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        verifier.verify_server_cert(leaf, rest, name, ocsp, now)
     }
 
     fn verify_tls12_signature(
@@ -145,9 +145,9 @@ impl ServerCertVerifier for Bundle {
 
 /// Accepts any certificate, provided that the server holds its key.
 #[derive(Debug)]
-pub(crate) struct Anybody(pub Arc<CryptoProvider>);
+pub(crate) struct AcceptAnyCertificate(pub Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

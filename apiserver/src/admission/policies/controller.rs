@@ -15,7 +15,7 @@ use pintle_base::error::Chain;
 use serde_json::json;
 
 use super::VALIDATING;
-use super::types::{self, Known};
+use super::types::{self, KindWithCrd};
 use crate::cache::{Interest, Next, layout};
 use crate::context::Ctx;
 use crate::registry::{ListOptions, Patch, PatchKind, Target, WriteOptions};
@@ -24,7 +24,7 @@ use crate::registry::{ListOptions, Patch, PatchKind, Target, WriteOptions};
 const MANAGER: &str = "validatingadmissionpolicy-status";
 
 /// Runs until dropped.
-pub(crate) async fn keep(ctx: &Ctx, term: u64) {
+pub(crate) async fn run(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         match follow(ctx, term).await {
@@ -79,11 +79,11 @@ async fn settle(ctx: &Ctx, kind: &Arc<Kind>, name: &str, options: &WriteOptions)
         return Ok(());
     }
     let served = ctx.registry.served();
-    let known = |kind: Arc<Kind>| -> Known {
+    let known = |kind: Arc<Kind>| -> KindWithCrd {
         let definition = served.parts(&ctx.cache, |custom| *custom == *kind).pop();
         (kind, definition.map(|(definition, _)| definition))
     };
-    let kinds: Vec<Known> = types::kinds_of(&policy, &served.kinds).into_iter().map(known).collect();
+    let kinds: Vec<KindWithCrd> = types::kinds_of(&policy, &served.kinds).into_iter().map(known).collect();
     let parameters = types::kind_of_parameters(&policy, &served.kinds).map(known);
     let found = tokio::task::spawn_blocking(move || types::warnings(&policy, &kinds, parameters.as_ref()));
     let warnings = found.await.map_err(Status::internal)?;

@@ -31,10 +31,10 @@ use crate::contract::Review;
 use policy::{Active, active};
 
 pub(super) use check::{check_binding, check_policy};
-pub(crate) use controller::keep;
+pub(crate) use controller::run;
 pub(super) use mutating::mutate;
 pub(crate) use parameters::Parameters;
-pub(super) use validating::judge;
+pub(super) use validating::validate;
 
 pub(crate) const MUTATING: Res = Res(ADMISSION, "mutatingadmissionpolicies");
 pub(crate) const MUTATING_BINDINGS: Res = Res(ADMISSION, "mutatingadmissionpolicybindings");

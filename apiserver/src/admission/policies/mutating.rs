@@ -16,23 +16,23 @@ use super::call::{Call, Problem, calls};
 use super::policy::Mutation;
 use super::validating::caused;
 use super::{is_exempt, namespace_of};
-use crate::admission::expressions::{Fault, OUT_OF_BUDGET, Scene, all_hold};
+use crate::admission::expressions::{Fault, Inputs, OUT_OF_BUDGET, all_hold};
 use crate::admission::matching::replace;
 use crate::admission::request::body_of;
 use crate::admission::{Chain, forbidden};
 use crate::contract::Review;
-use crate::registry::worked_out;
+use crate::registry::offload;
 use crate::terms::Operation;
 
 /// The reason why a mutation was not applied.
-enum Unmade {
+enum MutationError {
     /// An error that the policy's `failurePolicy` applies to.
     Failed(String),
     /// An error that rejects the request regardless of `failurePolicy`.
     Refused(Box<Status>),
 }
 
-impl From<Status> for Unmade {
+impl From<Status> for MutationError {
     fn from(status: Status) -> Self {
         Self::Refused(Box::new(status))
     }
@@ -79,8 +79,8 @@ pub(in crate::admission) async fn mutate(chain: &Chain, review: &mut Review<'_>)
                 }
                 match make(chain, review, call, mutation, namespace.as_deref()).await {
                     Ok(differs) => changed |= differs,
-                    Err(Unmade::Failed(why)) => problems.push(problem(why)),
-                    Err(Unmade::Refused(status)) => return Err(*status),
+                    Err(MutationError::Failed(why)) => problems.push(problem(why)),
+                    Err(MutationError::Refused(status)) => return Err(*status),
                 }
             }
             if changed {
@@ -103,8 +103,8 @@ async fn applies(chain: &Chain, review: &Review<'_>, call: &Call<'_>) -> Result<
     if policy.conditions.is_empty() {
         return Ok(Ok(true));
     }
-    let scene = Scene::of(chain, review, &call.kind).await?;
-    let variables = policy.complete(scene.variables(), None, call.parameter.as_deref());
+    let inputs = Inputs::of(chain, review, &call.kind).await?;
+    let variables = policy.complete(inputs.variables(), None, call.parameter.as_deref());
     Ok(match all_hold(&policy.conditions, &variables) {
         Err(_) if policy.ignores_failures => Ok(false),
         outcome => outcome,
@@ -118,15 +118,15 @@ async fn make(
     call: &Call<'_>,
     mutation: &Mutation,
     namespace: Option<&Value>,
-) -> Result<bool, Unmade> {
+) -> Result<bool, MutationError> {
     let (object, patch) = {
-        let scene = Scene::of(chain, review, &call.kind).await?;
-        let patch = patch_of(call, mutation, &scene, namespace).map_err(Unmade::Failed)?;
-        (scene.object.into_owned(), patch)
+        let inputs = Inputs::of(chain, review, &call.kind).await?;
+        let patch = patch_of(call, mutation, &inputs, namespace).map_err(MutationError::Failed)?;
+        (inputs.object.into_owned(), patch)
     };
     let (body, applied) = (body_of(&call.kind, review.subresource), mutation.applied);
     let bytes = [&object, &patch].iter().map(|value| serde_json::to_vec(value).map_or(0, |text| text.len())).sum();
-    let changed = worked_out(bytes, move || {
+    let changed = offload(bytes, move || {
         let changed = match applied {
             true => overlaid(&body, object, patch),
             false => patched(&body, object, &patch),
@@ -144,13 +144,13 @@ async fn make(
 fn patch_of(
     call: &Call<'_>,
     mutation: &Mutation,
-    scene: &Scene<'_>,
+    inputs: &Inputs<'_>,
     namespace: Option<&Value>,
 ) -> Result<Value, String> {
     if let Err(why) = &mutation.expression.program {
         return Err(why.clone());
     }
-    let variables = call.policy.complete(scene.variables(), namespace, call.parameter.as_deref());
+    let variables = call.policy.complete(inputs.variables(), namespace, call.parameter.as_deref());
     let value: CelValue<'_> =
         mutation.expression.evaluate(&variables, &mut Budget::new(OBJECT_COST_MAX)).map_err(|fault| match fault {
             Fault::OutOfBudget => OUT_OF_BUDGET.to_owned(),
@@ -163,21 +163,21 @@ fn patch_of(
 }
 
 /// Merges an apply configuration into the object, without recording field ownership.
-fn overlaid(kind: &Arc<Kind>, object: Value, mut config: Value) -> Result<Value, Unmade> {
+fn overlaid(kind: &Arc<Kind>, object: Value, mut config: Value) -> Result<Value, MutationError> {
     for key in ["apiVersion", "kind"] {
         tree::set(&mut config, key, object[key].clone());
     }
     let merged = apply::overlay(kind, object, &config);
-    let merged = merged.map_err(|why| Unmade::Failed(format!("error applying patch: {why}")))?;
+    let merged = merged.map_err(|why| MutationError::Failed(format!("error applying patch: {why}")))?;
     Ok(codec::conform(kind, merged, FieldValidation::Ignore).map_err(Status::internal)?.object)
 }
 
-fn patched(kind: &Arc<Kind>, object: Value, patch: &Value) -> Result<Value, Unmade> {
+fn patched(kind: &Arc<Kind>, object: Value, patch: &Value) -> Result<Value, MutationError> {
     let patched = match patch::json(object.clone(), patch) {
         Ok(patched) => patched,
         // A failed `test` operation makes the patch a no-op.
         Err(PatchError::TestFailed(_)) => return Ok(object),
-        Err(error) => return Err(Unmade::Failed(format!("JSON Patch: {error}"))),
+        Err(error) => return Err(MutationError::Failed(format!("JSON Patch: {error}"))),
     };
     Ok(codec::conform(kind, patched, FieldValidation::Strict).map_err(Status::internal)?.object)
 }

@@ -504,7 +504,7 @@ fn expressions_that_do_not_fit_the_kind_get_warnings() {
     ]}});
     let kinds = types::kinds_of(&policy, pintle_api::kinds::Kinds::built_in());
     assert_eq!(kinds.iter().map(|kind| kind.kind()).collect::<Vec<_>>(), ["Deployment"]);
-    let known: Vec<types::Known> = kinds.into_iter().map(|kind| (kind, None)).collect();
+    let known: Vec<types::KindWithCrd> = kinds.into_iter().map(|kind| (kind, None)).collect();
     let warnings = types::warnings(&policy, &known, None);
     let places: Vec<&str> = warnings.iter().filter_map(|warning| warning["fieldRef"].as_str()).collect();
     let want =

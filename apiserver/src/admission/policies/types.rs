@@ -15,7 +15,7 @@ use crate::authz::live::text;
 use crate::limits;
 
 /// A kind, with its CRD if it is a custom resource.
-pub(super) type Known = (Arc<Kind>, Option<Arc<Value>>);
+pub(super) type KindWithCrd = (Arc<Kind>, Option<Arc<Value>>);
 
 /// Returns the kinds that a policy names explicitly, ignoring wildcards, sorted by group, version and kind.
 pub(super) fn kinds_of(policy: &Value, kinds: &Kinds) -> Vec<Arc<Kind>> {
@@ -49,7 +49,7 @@ pub(super) fn kind_of_parameters(policy: &Value, kinds: &Kinds) -> Option<Arc<Ki
 }
 
 /// Returns the CEL schema of a kind.
-fn schema((kind, definition): &Known) -> Option<Schema> {
+fn schema((kind, definition): &KindWithCrd) -> Option<Schema> {
     let schema = match definition {
         None => openapi::schema_of(kind)?,
         Some(definition) => {
@@ -61,10 +61,10 @@ fn schema((kind, definition): &Known) -> Option<Schema> {
 }
 
 /// Returns the `expressionWarnings` of a policy for `kinds`. This is slow, so call it on a blocking thread.
-pub(super) fn warnings(policy: &Value, kinds: &[Known], parameters: Option<&Known>) -> Vec<Value> {
+pub(super) fn warnings(policy: &Value, kinds: &[KindWithCrd], parameters: Option<&KindWithCrd>) -> Vec<Value> {
     let with_parameters = policy["spec"]["paramKind"].is_object();
     let parameters = parameters.and_then(schema);
-    let environment = |known: &Known| -> Option<(String, Environment)> {
+    let environment = |known: &KindWithCrd| -> Option<(String, Environment)> {
         let object = schema(known)?;
         let variables = AdmissionVariables { params: with_parameters, authorizer: true, variables: true };
         let mut environment =

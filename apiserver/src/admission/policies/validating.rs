@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::call::{Call, Problem, calls};
 use super::policy::{Policy, Validation};
 use super::{is_exempt, namespace_of};
-use crate::admission::expressions::{Fault, OUT_OF_BUDGET, Scene, all_hold};
+use crate::admission::expressions::{Fault, Inputs, OUT_OF_BUDGET, all_hold};
 use crate::admission::{Chain, forbidden};
 use crate::audit;
 use crate::contract::Review;
@@ -31,7 +31,7 @@ struct Denial {
 
 /// The result of one evaluation.
 #[derive(Default)]
-struct Said {
+struct Evaluation {
     denials: Vec<Denial>,
     /// Keys and values for the audit log.
     annotations: Vec<(String, String)>,
@@ -47,7 +47,7 @@ struct Verdict {
     warnings: Vec<String>,
 }
 
-pub(in crate::admission) async fn judge(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
+pub(in crate::admission) async fn validate(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
     let policies = chain.policies.validating(&*chain.live);
     if policies.is_empty() || is_exempt(review) {
         return Ok(Vec::new());
@@ -66,16 +66,16 @@ pub(in crate::admission) async fn judge(chain: &Chain, review: &Review<'_>) -> R
             if namespace.is_none() {
                 namespace = Some(namespace_of(chain, review).await?);
             }
-            let scene = match Scene::of(chain, review, &call.kind).await {
-                Ok(scene) => scene,
+            let inputs = match Inputs::of(chain, review, &call.kind).await {
+                Ok(inputs) => inputs,
                 Err(status) => {
                     let text = format!("failed to configure binding: failed to convert object version: {status}");
                     verdict.add_problem(Problem { policy: call.policy, binding: Some(call.binding), text });
                     continue;
                 }
             };
-            let said = evaluate(&call, &scene, namespace.as_ref().and_then(Option::as_deref));
-            verdict.add(&call, said, &mut annotations);
+            let evaluation = evaluate(&call, &inputs, namespace.as_ref().and_then(Option::as_deref));
+            verdict.add(&call, evaluation, &mut annotations);
             // A selector may give a binding thousands of parameters.
             tokio::task::yield_now().await;
         }
@@ -85,35 +85,35 @@ pub(in crate::admission) async fn judge(chain: &Chain, review: &Review<'_>) -> R
 }
 
 /// Evaluates a policy. An error is a denial, unless the `failurePolicy` is `Ignore`.
-fn evaluate(call: &Call<'_>, scene: &Scene<'_>, namespace: Option<&Value>) -> Said {
+fn evaluate(call: &Call<'_>, inputs: &Inputs<'_>, namespace: Option<&Value>) -> Evaluation {
     let (policy, parameter) = (call.policy, call.parameter.as_deref());
     let failed = |message: String| {
         let denial = Denial { index: 0, message, reason: Reason::Invalid };
-        Said { denials: Vec::from_iter((!policy.ignores_failures).then_some(denial)), ..Said::default() }
+        Evaluation { denials: Vec::from_iter((!policy.ignores_failures).then_some(denial)), ..Evaluation::default() }
     };
     if !policy.conditions.is_empty() {
-        match all_hold(&policy.conditions, &policy.complete(scene.variables(), None, parameter)) {
+        match all_hold(&policy.conditions, &policy.complete(inputs.variables(), None, parameter)) {
             Ok(true) => (),
-            Ok(false) => return Said::default(),
+            Ok(false) => return Evaluation::default(),
             Err(why) => return failed(why),
         }
     }
-    let variables = policy.complete(scene.variables(), namespace, parameter);
+    let variables = policy.complete(inputs.variables(), namespace, parameter);
     let Some(denials) = denials(policy, &variables) else { return failed(OUT_OF_BUDGET.into()) };
-    let mut said = Said { denials, ..Said::default() };
+    let mut evaluation = Evaluation { denials, ..Evaluation::default() };
     let mut budget = Budget::new(OBJECT_COST_MAX);
     for (key, expression) in &policy.annotations {
         match expression.evaluate(&variables, &mut budget) {
             Ok(CelValue::String(value)) if !value.trim().is_empty() => {
-                said.annotations.push((key.clone(), value.trim().to_owned()));
+                evaluation.annotations.push((key.clone(), value.trim().to_owned()));
             }
             Ok(_) => (),
             Err(Fault::OutOfBudget) => return failed(OUT_OF_BUDGET.into()),
             Err(Fault::Failed(_)) if policy.ignores_failures => (),
-            Err(Fault::Failed(why)) => said.broken.push(why),
+            Err(Fault::Failed(why)) => evaluation.broken.push(why),
         }
     }
-    said
+    evaluation
 }
 
 /// Returns the failed validations; `None` if the cost budget ran out.
@@ -170,9 +170,9 @@ impl Verdict {
 
     /// Applies the binding's `validationActions` to a result. Annotations are collected, to be published together per
     /// policy.
-    fn add(&mut self, call: &Call<'_>, said: Said, annotations: &mut Vec<(String, String)>) {
+    fn add(&mut self, call: &Call<'_>, evaluation: Evaluation, annotations: &mut Vec<(String, String)>) {
         let (policy, binding) = (call.policy.name.as_str(), call.binding.name.as_str());
-        for Denial { index, message, reason } in &said.denials {
+        for Denial { index, message, reason } in &evaluation.denials {
             for action in &call.binding.actions {
                 match action.as_str() {
                     "Deny" => self.deny(*reason, policy, Some(binding), message),
@@ -188,10 +188,10 @@ impl Verdict {
                 }
             }
         }
-        for why in &said.broken {
+        for why in &evaluation.broken {
             self.deny(Reason::Invalid, policy, Some(binding), why);
         }
-        for (key, value) in said.annotations {
+        for (key, value) in evaluation.annotations {
             let value = value[..value.floor_char_boundary(ANNOTATION_BYTES)].to_owned();
             let new = (key, value);
             if annotations.len() < ANNOTATIONS && !annotations.contains(&new) {

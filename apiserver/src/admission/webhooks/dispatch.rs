@@ -19,7 +19,7 @@ use crate::admission::matching::{converted, replace};
 use crate::admission::request::{about, body_of};
 use crate::audit;
 use crate::contract::Review;
-use crate::registry::worked_out;
+use crate::registry::offload;
 
 /// The reason why a webhook did not admit a request.
 pub(super) enum Failure {
@@ -66,23 +66,23 @@ struct Response {
 }
 
 /// Calls a validating webhook, and returns its warnings.
-pub(super) async fn for_verdict(
+pub(super) async fn call_validating(
     chain: &Chain,
     review: &Review<'_>,
     hook: &Hook,
     kind: &Arc<Kind>,
 ) -> Result<Vec<String>, Failure> {
-    Ok(ask(chain, review, hook, kind, false).await?.warnings)
+    Ok(call_webhook(chain, review, hook, kind, false).await?.warnings)
 }
 
 /// Calls a mutating webhook and applies its patch. Returns true if the object changed.
-pub(super) async fn for_changes(
+pub(super) async fn call_mutating(
     chain: &Chain,
     review: &mut Review<'_>,
     hook: &Hook,
     kind: &Arc<Kind>,
 ) -> Result<bool, Failure> {
-    let Response { patch, patch_type, warnings, .. } = ask(chain, review, hook, kind, true).await?;
+    let Response { patch, patch_type, warnings, .. } = call_webhook(chain, review, hook, kind, true).await?;
     review.warnings.extend(warnings);
     if patch.is_empty() {
         return Ok(false);
@@ -104,7 +104,7 @@ pub(super) async fn for_changes(
     let object = converted(chain, review.kind, kind, &review.object).await?.into_owned();
     let bytes = text.len() + serde_json::to_vec(&object).map_or(0, |text| text.len());
     let body = body_of(kind, review.subresource);
-    let changed = worked_out(bytes, move || {
+    let changed = offload(bytes, move || {
         let patched = patch::json(object, &patch).map_err(Status::internal)?;
         let mut object = codec::conform(&body, patched, FieldValidation::Ignore).map_err(Status::internal)?.object;
         defaults::apply(&body, &mut object);
@@ -114,7 +114,7 @@ pub(super) async fn for_changes(
     Ok(replace(chain, review, kind, changed).await?)
 }
 
-async fn ask(
+async fn call_webhook(
     chain: &Chain,
     review: &Review<'_>,
     hook: &Hook,
@@ -133,12 +133,12 @@ async fn ask(
     let object = converted(chain, review.kind, kind, &review.object).await?;
     let old = converted(chain, review.kind, kind, review.old.as_deref().unwrap_or(&Value::Null)).await?;
     let (uid, api_version) = (rng::uuid(), format!("admission.k8s.io/{version}"));
-    let question = AdmissionReview {
+    let admission_review = AdmissionReview {
         kind: "AdmissionReview",
         api_version: &api_version,
         request: Request { uid: &uid, about: &about(review, kind), object: &object, old_object: &old },
     };
-    let answer = chain.webhooks.client.call(&hook.client_config, &question, hook.timeout).await;
+    let answer = chain.webhooks.client.call(&hook.client_config, &admission_review, hook.timeout).await;
     let answer = answer.map_err(|error| Failure::Calling(format!("failed to call webhook: {error}")))?;
     let response = read(answer, version, &uid, mutating)
         .map_err(|why| Failure::Calling(format!("received invalid webhook response: {why}")))?;

@@ -20,7 +20,7 @@ use pintle_api::status::{FieldError, Path, Status};
 use pintle_api::tree;
 
 use super::derived::Derived;
-use super::expressions::{BOOL, Expression, OF_WEBHOOKS, Scene, all_hold};
+use super::expressions::{BOOL, Expression, Inputs, OF_WEBHOOKS, all_hold};
 use super::matching::is_exempt;
 use super::{ADMISSION, Chain, forbidden};
 use crate::audit;
@@ -71,8 +71,8 @@ async fn form(chain: &Chain, review: &Review<'_>, hook: &Hook) -> Result<Option<
     if hook.conditions.is_empty() {
         return Ok(Some(kind));
     }
-    let scene = Scene::of(chain, review, &kind).await?;
-    match all_hold(&hook.conditions, &scene.variables()) {
+    let inputs = Inputs::of(chain, review, &kind).await?;
+    match all_hold(&hook.conditions, &inputs.variables()) {
         Ok(hold) => Ok(hold.then_some(kind)),
         Err(_) if hook.ignores_failures => Ok(None),
         Err(why) => Err(forbidden(review, &why)),
@@ -92,10 +92,10 @@ pub(super) async fn mutate(chain: &Chain, review: &mut Review<'_>) -> Result<(),
         }
         let Some(form) = form(chain, review, hook).await? else { continue };
         let round = u8::from(rounds.again);
-        let changed = match dispatch::for_changes(chain, review, hook, &form).await {
+        let changed = match dispatch::call_mutating(chain, review, hook, &form).await {
             Ok(changed) => changed,
             Err(failure) => {
-                failure.judged_by(hook)?;
+                failure.apply_failure_policy(hook)?;
                 let name = format_args!("failed-open.mutation.webhook.admission.k8s.io/round_{round}_index_{at}");
                 audit::annotate(name, &hook.name);
                 false
@@ -119,7 +119,7 @@ pub(super) async fn mutate(chain: &Chain, review: &mut Review<'_>) -> Result<(),
     Ok(())
 }
 
-pub(super) async fn judge(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
+pub(super) async fn validate(chain: &Chain, review: &Review<'_>) -> Result<Vec<String>, Status> {
     let hooks = chain.webhooks.validating(&*chain.live);
     if hooks.is_empty() || is_exempt(review) {
         return Ok(Vec::new());
@@ -128,10 +128,10 @@ pub(super) async fn judge(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
     for (at, hook) in hooks.iter().enumerate() {
         if let Some(form) = form(chain, review, hook).await? {
             asked.push(async move {
-                match dispatch::for_verdict(chain, review, hook, &form).await {
+                match dispatch::call_validating(chain, review, hook, &form).await {
                     Ok(warnings) => Ok(warnings),
                     Err(failure) => {
-                        failure.judged_by(hook)?;
+                        failure.apply_failure_policy(hook)?;
                         let name = format_args!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{at}");
                         audit::annotate(name, &hook.name);
                         Ok(Vec::new())
@@ -160,7 +160,7 @@ pub(super) async fn judge(chain: &Chain, review: &Review<'_>) -> Result<Vec<Stri
 
 impl Failure {
     /// Applies the webhook's `failurePolicy`.
-    fn judged_by(self, hook: &Hook) -> Result<(), Status> {
+    fn apply_failure_policy(self, hook: &Hook) -> Result<(), Status> {
         match self {
             Self::Refused(status) => Err(*status),
             Self::Calling(why) if hook.ignores_failures => {

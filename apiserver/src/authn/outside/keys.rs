@@ -25,7 +25,7 @@ const DISCOVERY: &str = "/.well-known/openid-configuration";
 pub(super) struct Keys {
     issuer: String,
     /// URL of the discovery document.
-    place: String,
+    url: String,
     /// The issuer's CA bundle in PEM. If empty, the system's CAs are used.
     bundle: Vec<u8>,
     client: Client,
@@ -36,13 +36,13 @@ pub(super) struct Keys {
 
 impl Keys {
     pub fn new(issuer: &Issuer, client: Client) -> Self {
-        let place = match issuer.discovery_url.as_str() {
+        let url = match issuer.discovery_url.as_str() {
             "" => format!("{}{DISCOVERY}", issuer.url.trim_end_matches('/')),
-            place => place.to_owned(),
+            url => url.to_owned(),
         };
         Self {
             issuer: issuer.url.clone(),
-            place,
+            url,
             bundle: issuer.certificate_authority.clone().into_bytes(),
             client,
             known: ArcSwap::default(),
@@ -51,7 +51,7 @@ impl Keys {
     }
 
     /// Refreshes the keys until `holder` is dropped.
-    pub async fn keep<T>(holder: Weak<T>, keys: impl Fn(&T) -> &Self) {
+    pub async fn run<T>(holder: Weak<T>, keys: impl Fn(&T) -> &Self) {
         while let Some(held) = holder.upgrade() {
             let result = keys(&held).refresh().await;
             if let Err(why) = &result {
@@ -89,7 +89,7 @@ impl Keys {
     }
 
     async fn fetch(&self) -> Result<Vec<Key>, String> {
-        let about = self.read(&self.place).await?;
+        let about = self.read(&self.url).await?;
         let named = about["issuer"].as_str().unwrap_or("");
         if named != self.issuer {
             return Err(format!(
@@ -97,9 +97,8 @@ impl Keys {
                 self.issuer
             ));
         }
-        let place =
-            about["jwks_uri"].as_str().filter(|place| !place.is_empty()).ok_or("provider did not return JWKS URL")?;
-        Ok(Key::all_of(&self.read(place).await?))
+        let url = about["jwks_uri"].as_str().filter(|url| !url.is_empty()).ok_or("provider did not return JWKS URL")?;
+        Ok(Key::all_of(&self.read(url).await?))
     }
 
     async fn read(&self, url: &str) -> Result<Value, String> {

@@ -23,7 +23,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{RefusedToken, TokenUser, authenticated};
-use crate::settings::{FileError, Followed, Text};
+use crate::settings::{FileError, Reloader, Text};
 use crate::webhook::{Client, Target};
 use config::{Anonymous, Configuration, Flags};
 use jws::Token;
@@ -108,7 +108,7 @@ impl Outside {
         outside.replace(&text, flag.as_ref(), own, group)?;
         let (following, own, tasks) = (outside.clone(), own.to_owned(), group.clone());
         group.spawn_until_stopped("authentication-config", async move {
-            let mut file = Followed::new(&text, "authentication configuration");
+            let mut file = Reloader::new(&text, "authentication configuration");
             loop {
                 let text = file.changed().await;
                 let taken = following.replace(&text, flag.as_ref(), &own, &tasks);
@@ -142,7 +142,7 @@ impl Outside {
             let keys = Keys::new(&one.issuer, Client::outside());
             let issuer = Arc::new(Issuer { config: one.issuer, algorithms: algorithms.clone(), mapper, keys });
             let holder = Arc::downgrade(&issuer);
-            group.spawn_until_stopped("issuer-keys", Keys::keep(holder, |issuer: &Issuer| &issuer.keys));
+            group.spawn_until_stopped("issuer-keys", Keys::run(holder, |issuer: &Issuer| &issuer.keys));
             issuers.push(issuer);
         }
         self.in_force.store(Arc::new(InForce { issuers, anonymous: config.anonymous }));
@@ -191,14 +191,14 @@ fn webhook_of(options: &Options) -> Result<Option<Webhook>, StartError> {
             "unsupported authentication webhook version {version:?}, supported versions are \"v1\", \"v1beta1\""
         )));
     }
-    let keep = options.authentication_token_webhook_cache_ttl.as_deref().unwrap_or("2m");
-    let keep = parse_duration(keep).map_err(StartError::Flag)?;
+    let ttl = options.authentication_token_webhook_cache_ttl.as_deref().unwrap_or("2m");
+    let ttl = parse_duration(ttl).map_err(StartError::Flag)?;
     Ok(Some(Webhook {
         client: Client::outside(),
         target: Target::of_kubeconfig(path)?,
         version: version.to_owned(),
-        keep: std::time::Duration::from_nanos(u64::try_from(keep).unwrap_or(0)),
-        kept: Default::default(),
+        ttl: std::time::Duration::from_nanos(u64::try_from(ttl).unwrap_or(0)),
+        cache: Default::default(),
     }))
 }
 

@@ -16,16 +16,16 @@ use crate::webhook::{Client, Target};
 /// Timeout of a call, during which the client waits.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the result cache. Upstream's value.
-const KEPT: usize = 4096;
+const CACHE_SIZE: usize = 4096;
 
 pub(super) struct Webhook {
     pub client: Client,
     pub target: Target,
     /// `v1` or `v1beta1`.
     pub version: String,
-    pub keep: Duration,
+    pub ttl: Duration,
     /// Cached results with their expiry, by a hash of token and audiences.
-    pub kept: Mutex<HashMap<[u8; 32], (Option<TokenUser>, Instant)>>,
+    pub cache: Mutex<HashMap<[u8; 32], (Option<TokenUser>, Instant)>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -52,7 +52,7 @@ impl Webhook {
         let mut hash = Sha256::new_with_prefix(token);
         asked.iter().for_each(|audience| hash.update([&b"\0"[..], audience.as_bytes()].concat()));
         let id: [u8; 32] = hash.finalize().into();
-        let known = self.kept.lock().get(&id).filter(|(_, until)| *until > clock::now()).map(|(user, _)| user.clone());
+        let known = self.cache.lock().get(&id).filter(|(_, until)| *until > clock::now()).map(|(user, _)| user.clone());
         if let Some(known) = known {
             return known.ok_or(RefusedToken::Unknown);
         }
@@ -70,11 +70,11 @@ impl Webhook {
             "status": {"user": {}},
         });
         let failed = |why: String| RefusedToken::Outside { who: "the authentication webhook".into(), why };
-        let mut answer = self.client.call_at(&self.target, &review, TIMEOUT).await.map_err(|error| {
+        let mut response = self.client.call_at(&self.target, &review, TIMEOUT).await.map_err(|error| {
             tracing::error!(%error, "the authentication webhook failed");
             failed(error.to_string())
         })?;
-        let mut status = answer.get_mut("status").map(Value::take).unwrap_or_default();
+        let mut status = response.get_mut("status").map(Value::take).unwrap_or_default();
         crate::settings::drop_nulls(&mut status);
         let status: Status =
             serde_json::from_value(status).map_err(|_| failed("its response is not a TokenReview".into()))?;
@@ -89,12 +89,12 @@ impl Webhook {
 
     fn remember(&self, id: [u8; 32], found: Option<TokenUser>) {
         let now = clock::now();
-        let mut kept = self.kept.lock();
-        if kept.len() >= KEPT {
-            kept.retain(|_, (_, until)| *until > now);
+        let mut cache = self.cache.lock();
+        if cache.len() >= CACHE_SIZE {
+            cache.retain(|_, (_, until)| *until > now);
         }
-        if kept.len() < KEPT && !self.keep.is_zero() {
-            kept.insert(id, (found, now + self.keep));
+        if cache.len() < CACHE_SIZE && !self.ttl.is_zero() {
+            cache.insert(id, (found, now + self.ttl));
         }
     }
 }

@@ -96,7 +96,7 @@ impl Pki {
     fn server(&self, name: &str) -> Tls {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(self.roots(), Arc::clone(&provider));
-        let clients = ClientCertificates::judged_by(verifier.build().expect("verifier"));
+        let clients = ClientCertificates::with_verifier(verifier.build().expect("verifier"));
         let (certificate, key) = self.leaf(&format!("system:pintle:server:{name}"), "system:pintle:servers");
         let server = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

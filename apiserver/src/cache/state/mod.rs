@@ -374,9 +374,9 @@ impl KindState {
             side((Bound::Unbounded, Bound::Excluded(key))).rev().take(limits::PACKED_NEIGHBOURS).find(is_packed);
         let after = side((Bound::Excluded(key), Bound::Unbounded)).take(limits::PACKED_NEIGHBOURS).find(is_packed);
         if let Some(packed) = object.packed([before, after])
-            && let Some(place) = self.objects.get_mut(key)
+            && let Some(entry) = self.objects.get_mut(key)
         {
-            *place = Arc::new(packed);
+            *entry = Arc::new(packed);
         }
     }
 

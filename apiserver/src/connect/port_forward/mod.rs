@@ -17,11 +17,11 @@ use pintle_proto::node_v1::{Frame, Open, PortForward, open};
 use tokio::sync::{Mutex, mpsc};
 
 use super::channels::{PROTOCOLS, Protocol, failure};
-use super::remote_command::{FRAME_DATA, farewell};
+use super::remote_command::{FRAME_DATA, close_gracefully};
 use super::spdy::Connection;
 use super::target::Target;
 use super::upgrade::{self, SpdyUpgrade};
-use super::{Ask, Reach, forward};
+use super::{NodeStreams, StreamRequest, forward};
 use crate::node_session::AgentStream;
 use crate::request::Query;
 use crate::terms::{Request, Response};
@@ -36,41 +36,45 @@ const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 const DATA: u32 = 0;
 const ERROR: u32 = 3;
 
-pub(super) async fn serve(reach: &Reach, ask: Ask, request: Request) -> Result<Response, Status> {
-    let target = Target::find(reach, &ask).await?;
-    let node = target.host(&ask.info.name)?;
+pub(super) async fn serve(
+    node_streams: &NodeStreams,
+    call: StreamRequest,
+    request: Request,
+) -> Result<Response, Status> {
+    let target = Target::find(node_streams, &call).await?;
+    let node = target.host(&call.info.name)?;
     let (is_spdy, is_websocket) = (upgrade::is_spdy(&request), upgrade::is_websocket(&request));
     if !is_spdy && !is_websocket {
         return Err(upgrade::required());
     }
     let tunnelled = is_websocket && upgrade::offered(&request).any(|protocol| protocol == TUNNEL);
-    if let Some(peer) = reach.elsewhere(node, ask.passes).await? {
-        return forward::pass(&reach.config, &peer, &ask.user, request).await;
+    if let Some(peer) = node_streams.remote_holder(node, call.passes).await? {
+        return forward::pass(&node_streams.config, &peer, &call.user, request).await;
     }
     if is_spdy || tunnelled {
         let pod = spdy::Pod {
-            sessions: reach.sessions.clone(),
+            sessions: node_streams.sessions.clone(),
             node: node.to_owned(),
-            open: target.open(&ask, String::new()),
+            open: target.open(&call, String::new()),
         };
         if is_spdy {
             let upgrade = SpdyUpgrade::of(request, &[PROTOCOL])?;
-            return Ok(upgrade.on_upgrade(spdy::judge, move |client| spdy::carry(client, pod)));
+            return Ok(upgrade.on_upgrade(spdy::validate, move |client| spdy::carry(client, pod)));
         }
         let upgrade = upgrade::websocket(request, [TUNNEL]).await?;
         return Ok(upgrade.on_upgrade(move |socket| {
             let (reader, writer) = upgrade::bytes_of(socket);
-            spdy::carry(Connection::open(reader, writer, spdy::judge), pod)
+            spdy::carry(Connection::open(reader, writer, spdy::validate), pod)
         }));
     }
-    let ports = ports(&ask.query)?;
+    let ports = ports(&call.query)?;
     let upgrade = upgrade::websocket(request, PROTOCOLS.map(|protocol| protocol.name)).await?;
     let protocol = Protocol::of(upgrade::selected(&upgrade).as_deref());
-    let open = target.open(&ask, String::new());
+    let open = target.open(&call, String::new());
     let mut agents = Vec::with_capacity(ports.len());
     for port in &ports {
         let kind = Some(open::Kind::PortForward(PortForward { port: u32::from(*port) }));
-        agents.push(reach.open(node, Open { kind, ..open.clone() }).await?);
+        agents.push(node_streams.open(node, Open { kind, ..open.clone() }).await?);
     }
     Ok(upgrade.on_upgrade(move |socket| carry(socket, protocol, open, ports, agents)))
 }
@@ -124,7 +128,7 @@ async fn carry(socket: WebSocket, protocol: Protocol, open: Open, ports: Vec<u16
         () = agents_done => false,
     };
     if !client_left {
-        farewell(&mut *sink.lock().await, &mut source).await;
+        close_gracefully(&mut *sink.lock().await, &mut source).await;
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Pod {
 }
 
 /// Refuses streams that belong to no port.
-pub(super) fn judge(headers: &Headers) -> Result<(), String> {
+pub(super) fn validate(headers: &Headers) -> Result<(), String> {
     let port = headers.get(PORT).ok_or("\"port\" header is required")?;
     if !port.parse::<u16>().is_ok_and(|port| port > 0) {
         return Err(format!("unable to parse {port:?} as a port"));
@@ -181,10 +181,10 @@ mod tests {
     #[test]
     fn streams_name_their_port_and_kind() {
         for good in ["port=80 streamtype=data", "port=65535 streamtype=error requestid=7"] {
-            assert_eq!(judge(&headers(good)), Ok(()), "{good}");
+            assert_eq!(validate(&headers(good)), Ok(()), "{good}");
         }
         for bad in ["", "port=80", "port=0 streamtype=data", "port=65536 streamtype=data", "port=80 streamtype=x"] {
-            assert!(judge(&headers(bad)).is_err(), "{bad}");
+            assert!(validate(&headers(bad)).is_err(), "{bad}");
         }
     }
 

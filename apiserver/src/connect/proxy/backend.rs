@@ -16,14 +16,14 @@ const KUBELET_PORT: i64 = 10_250;
 
 /// The scheme, name and port in the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Asked<'a> {
+pub(super) struct ProxyId<'a> {
     pub is_tls: bool,
     pub name: &'a str,
     /// A number or a name; empty if none was given.
     port: &'a str,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> ProxyId<'a> {
     pub fn read(id: &'a str) -> Option<Self> {
         let parts: Vec<&str> = id.split(':').collect();
         let (scheme, name, port) = match parts.as_slice() {
@@ -39,7 +39,7 @@ impl<'a> Asked<'a> {
 
 /// An address, and the node through which it is reached.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Place {
+pub(super) struct Backend {
     pub node: String,
     pub open: Open,
     pub is_tls: bool,
@@ -47,7 +47,7 @@ pub(super) struct Place {
     pub authority: String,
 }
 
-impl Place {
+impl Backend {
     fn new(node: &str, pod: Option<&Value>, address: &str, port: u16, is_tls: bool) -> Self {
         let authority = if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") };
         let field = |pointer| pod.map(|pod| text(pod, pointer).to_owned()).unwrap_or_default();
@@ -72,9 +72,9 @@ pub(super) async fn find(
     namespace: &str,
     id: &str,
     preferred: impl Fn(&str) -> bool,
-) -> Result<Place, Status> {
+) -> Result<Backend, Status> {
     let kind = resource.trim_end_matches('s');
-    let asked = Asked::read(id).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {id:?}")))?;
+    let asked = ProxyId::read(id).ok_or_else(|| Status::bad_request(format!("invalid {kind} request {id:?}")))?;
     match resource {
         "pods" => {
             // The client may have seen the pod's address at a server whose cache is ahead of this one.
@@ -105,14 +105,14 @@ pub(super) async fn find(
 ///
 /// # Errors
 /// As [`find`].
-pub(super) async fn of_port(live: &dyn Live, namespace: &str, name: &str, port: u16) -> Result<Place, Status> {
+pub(super) async fn of_port(live: &dyn Live, namespace: &str, name: &str, port: u16) -> Result<Backend, Status> {
     let service = get_or_fresh(live, SERVICES, namespace, name).await;
     let service = service.ok_or_else(|| Status::not_found("", "services", name))?;
     let port = port.to_string();
-    of_service(live, &service, Asked { is_tls: true, name, port: &port }, name, |_| true)
+    of_service(live, &service, ProxyId { is_tls: true, name, port: &port }, name, |_| true)
 }
 
-fn of_pod(pod: &Value, asked: Asked<'_>) -> Result<Place, Status> {
+fn of_pod(pod: &Value, asked: ProxyId<'_>) -> Result<Backend, Status> {
     let node = text(pod, "/spec/nodeName");
     if node.is_empty() {
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", asked.name)));
@@ -127,16 +127,16 @@ fn of_pod(pod: &Value, asked: Asked<'_>) -> Result<Place, Status> {
     };
     let port = port.filter(|port| *port > 0);
     let port = port.ok_or_else(|| Status::bad_request(format!("pod {} has no port {:?}", asked.name, asked.port)))?;
-    Ok(Place::new(node, Some(pod), address, port, asked.is_tls))
+    Ok(Backend::new(node, Some(pod), address, port, asked.is_tls))
 }
 
 fn of_service(
     live: &dyn Live,
     service: &Value,
-    asked: Asked<'_>,
+    asked: ProxyId<'_>,
     id: &str,
     preferred: impl Fn(&str) -> bool,
-) -> Result<Place, Status> {
+) -> Result<Backend, Status> {
     let name = match asked.port.parse::<i64>() {
         Err(_) => asked.port,
         Ok(number) => {
@@ -158,7 +158,7 @@ fn of_service(
         ready.extend(endpoints.map(|endpoint| (endpoint, port)));
     }
     rng::shuffle(&mut ready);
-    let mut places = ready.into_iter().filter_map(|(endpoint, port)| {
+    let mut backends = ready.into_iter().filter_map(|(endpoint, port)| {
         let (address, target) = (text(endpoint, "/addresses/0"), &endpoint["targetRef"]);
         if target["kind"] != "Pod" || text(target, "/namespace") != namespace {
             return None;
@@ -167,26 +167,26 @@ fn of_service(
         let own = items(&pod, "/status/podIPs").any(|ip| text(ip, "/ip") == address);
         let node = text(&pod, "/spec/nodeName");
         (own && !node.is_empty() && check(address).is_ok())
-            .then(|| Place::new(node, Some(&*pod), address, port, asked.is_tls))
+            .then(|| Backend::new(node, Some(&*pod), address, port, asked.is_tls))
     });
-    let first = places.next();
+    let first = backends.next();
     let first =
         first.ok_or_else(|| Status::service_unavailable(format!("no endpoints available for service {id:?}")))?;
-    Ok(if preferred(&first.node) { first } else { places.find(|place| preferred(&place.node)).unwrap_or(first) })
+    Ok(if preferred(&first.node) { first } else { backends.find(|backend| preferred(&backend.node)).unwrap_or(first) })
 }
 
-fn of_node(node: &Value, asked: Asked<'_>) -> Result<Place, Status> {
+fn of_node(node: &Value, asked: ProxyId<'_>) -> Result<Backend, Status> {
     let address = items(node, "/status/addresses").find(|address| text(address, "/type") == "InternalIP");
     let address = address.map_or("", |address| text(address, "/address"));
     let own = node.pointer("/status/daemonEndpoints/kubeletEndpoint/Port").and_then(Value::as_i64);
     let own = own.filter(|port| *port > 0).unwrap_or(KUBELET_PORT);
     if asked.port.is_empty() || asked.port.parse() == Ok(own) {
-        return Ok(Place::new(asked.name, None, address, 0, false));
+        return Ok(Backend::new(asked.name, None, address, 0, false));
     }
     check(address)?;
     let port = asked.port.parse().ok().filter(|port| *port > 0);
     let port = port.ok_or_else(|| Status::bad_request(format!("node {} has no port {:?}", asked.name, asked.port)))?;
-    Ok(Place::new(asked.name, None, address, port, asked.is_tls))
+    Ok(Backend::new(asked.name, None, address, port, asked.is_tls))
 }
 
 /// Rejects addresses that are not global unicast. Loopback and link-local ones would reach the connecting host, not the
@@ -247,8 +247,8 @@ mod tests {
     async fn a_request_that_was_passed_on_stays_with_the_server_that_has_an_endpoint() {
         let live = cluster();
         for here in ["n1", "n2"].repeat(20) {
-            let place = find(&*live, "services", "a", "both:80", |node| node == here).await.expect("an endpoint");
-            assert_eq!(place.node, here);
+            let backend = find(&*live, "services", "a", "both:80", |node| node == here).await.expect("an endpoint");
+            assert_eq!(backend.node, here);
         }
     }
 
@@ -281,9 +281,9 @@ mod tests {
         ] {
             let (resource, id) = request.split_once(' ').expect("two words");
             let got = match find(&*live, resource, "a", id, |_| false).await {
-                Ok(place) => {
-                    assert_eq!(place.open.pod.is_empty(), resource == "nodes");
-                    format!("{} {}{}", place.node, place.authority, if place.is_tls { " tls" } else { "" })
+                Ok(backend) => {
+                    assert_eq!(backend.open.pod.is_empty(), resource == "nodes");
+                    format!("{} {}{}", backend.node, backend.authority, if backend.is_tls { " tls" } else { "" })
                 }
                 Err(status) => status.code.to_string(),
             };

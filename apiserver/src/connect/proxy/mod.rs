@@ -25,7 +25,7 @@ use hyper_util::rt::TokioIo;
 use pintle_api::status::Status;
 use pintle_base::error::Chain;
 
-use super::{Ask, Reach, collecting, forward};
+use super::{NodeStreams, StreamRequest, collecting, forward};
 use crate::authn::{WEBSOCKET_BEARER, proxied};
 use crate::node_session::directory::Read;
 use crate::request;
@@ -56,34 +56,38 @@ const CORS: [HeaderName; 4] = [
     http::header::ACCESS_CONTROL_ALLOW_ORIGIN,
 ];
 
-pub(super) async fn serve(reach: &Reach, ask: Ask, mut request: Request) -> Result<Response, Status> {
-    let info = &ask.info;
+pub(super) async fn serve(
+    node_streams: &NodeStreams,
+    call: StreamRequest,
+    mut request: Request,
+) -> Result<Response, Status> {
+    let info = &call.info;
     // The forwarding server chose an endpoint behind this one. Choosing freely again would bounce the request between
     // servers.
-    let preferred = |node: &str| ask.passes == 0 || reach.sessions.holds(node);
-    let place = backend::find(&*reach.live, &info.resource, &info.namespace, &info.name, preferred).await?;
+    let preferred = |node: &str| call.passes == 0 || node_streams.sessions.holds(node);
+    let backend = backend::find(&*node_streams.live, &info.resource, &info.namespace, &info.name, preferred).await?;
     let path = request.uri().path().to_owned();
     let (prefix, rest) = path.split_at(request::proxied(&path).unwrap_or(path.len()));
     let is_upgrade = is_upgrade(request.headers());
     if rest.is_empty() && !is_upgrade && matches!(*request.method(), Method::GET | Method::HEAD) {
         return Ok(moved(&path, request.uri().query()));
     }
-    if ask.passes == 0 {
+    if call.passes == 0 {
         add_client(&mut request);
     }
     // A collector retries by itself, so it waits neither for a reconnecting agent nor for the leader.
     let holder = match collecting::is_own(&request) {
-        true => reach.holder(&place.node, ask.passes, Read::Local).await,
-        false => reach.elsewhere(&place.node, ask.passes).await,
+        true => node_streams.holder(&backend.node, call.passes, Read::Local).await,
+        false => node_streams.remote_holder(&backend.node, call.passes).await,
     };
     if let Some(peer) = holder? {
-        return Ok(streamed(forward::pass(&reach.config, &peer, &ask.user, request).await?));
+        return Ok(streamed(forward::pass(&node_streams.config, &peer, &call.user, request).await?));
     }
     let host = forward::host_of(&request).unwrap_or_default();
-    let links = Links { prefix: prefix.to_owned(), server: place.authority.clone(), client: host.clone() };
+    let links = Links { prefix: prefix.to_owned(), server: backend.authority.clone(), client: host.clone() };
     let request = outgoing(request, prefix, rest, &host, is_upgrade)?;
-    let pipe = Pipe::new(reach.open(&place.node, place.open).await?);
-    let connection = if place.is_tls { pipe::secured(pipe).await } else { Ok(Box::new(pipe) as Box<dyn Connection>) };
+    let pipe = Pipe::new(node_streams.open(&backend.node, backend.open).await?);
+    let connection = if backend.is_tls { pipe::secured(pipe).await } else { Ok(Box::new(pipe) as Box<dyn Connection>) };
     let response = exchange(connection.map_err(|error| unreachable(&error))?, request, is_upgrade).await?;
     incoming(response, links)
 }

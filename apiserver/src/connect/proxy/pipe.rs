@@ -17,7 +17,7 @@ use tonic::Streaming;
 use crate::connect::channels::{CLOSE, ERROR, STDIN, STDOUT, failure};
 use crate::connect::remote_command::FRAME_DATA;
 use crate::node_session::AgentStream;
-use crate::webhook::{Anybody, Connection};
+use crate::webhook::{AcceptAnyCertificate, Connection};
 
 /// Ends for the agent when it is dropped.
 pub(super) struct Pipe {
@@ -105,7 +105,7 @@ pub(super) async fn secured(pipe: Pipe) -> io::Result<Box<dyn Connection>> {
             .with_safe_default_protocol_versions()
             .expect("the provider has its own default versions")
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
             .with_no_client_auth();
         Arc::new(config)
     });

@@ -15,10 +15,10 @@ use pintle_api::status::Status;
 use pintle_proto::node_v1::Open;
 use prost::Message;
 
-use super::backend::{self, Place};
+use super::backend::{self, Backend};
 use super::pipe::Pipe;
 use crate::authn::x509;
-use crate::connect::{Reach, forward};
+use crate::connect::{NodeStreams, forward};
 use crate::negotiate;
 use crate::request::Query;
 use crate::terms::{Body, Request, Response};
@@ -28,7 +28,7 @@ use crate::webhook::{Connection, Services};
 pub(in crate::connect) const PATH: &str = "/pintle.server/connection";
 const PROTOCOL: HeaderValue = HeaderValue::from_static("pintle-bytes");
 
-impl Services for Reach {
+impl Services for NodeStreams {
     fn connect<'a>(
         &'a self,
         namespace: &'a str,
@@ -36,9 +36,9 @@ impl Services for Reach {
         port: u16,
     ) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
         Box::pin(async move {
-            let place = backend::of_port(&*self.live, namespace, name, port).await;
-            let connected = match place {
-                Ok(place) => connect(self, place).await,
+            let backend = backend::of_port(&*self.live, namespace, name, port).await;
+            let connected = match backend {
+                Ok(backend) => connect(self, backend).await,
                 Err(status) => Err(status),
             };
             connected.map_err(|status| status.message)
@@ -46,22 +46,22 @@ impl Services for Reach {
     }
 }
 
-async fn connect(reach: &Reach, place: Place) -> Result<Box<dyn Connection>, Status> {
-    let Some(peer) = reach.elsewhere(&place.node, 0).await? else {
-        return Ok(Box::new(Pipe::new(reach.open(&place.node, place.open).await?)));
+async fn connect(node_streams: &NodeStreams, backend: Backend) -> Result<Box<dyn Connection>, Status> {
+    let Some(peer) = node_streams.remote_holder(&backend.node, 0).await? else {
+        return Ok(Box::new(Pipe::new(node_streams.open(&backend.node, backend.open).await?)));
     };
-    let open = URL_SAFE_NO_PAD.encode(place.open.encode_to_vec());
-    let target = format!("{PATH}?node={}&open={open}", place.node);
-    Ok(Box::new(forward::join_at(&reach.config, &peer, &target, PROTOCOL).await?))
+    let open = URL_SAFE_NO_PAD.encode(backend.open.encode_to_vec());
+    let target = format!("{PATH}?node={}&open={open}", backend.node);
+    Ok(Box::new(forward::join_at(&node_streams.config, &peer, &target, PROTOCOL).await?))
 }
 
 /// Serves a peer's request for a connection to one of this server's nodes.
-pub(in crate::connect) async fn serve(reach: &Reach, request: Request) -> Response {
+pub(in crate::connect) async fn serve(node_streams: &NodeStreams, request: Request) -> Response {
     let headers = request.headers().clone();
-    joined(reach, request).await.unwrap_or_else(|status| negotiate::status_for(&headers, &status))
+    joined(node_streams, request).await.unwrap_or_else(|status| negotiate::status_for(&headers, &status))
 }
 
-async fn joined(reach: &Reach, mut request: Request) -> Result<Response, Status> {
+async fn joined(node_streams: &NodeStreams, mut request: Request) -> Result<Response, Status> {
     if !x509::is_of_server(request.extensions()) {
         return Err(Status::no_such_path());
     }
@@ -70,7 +70,7 @@ async fn joined(reach: &Reach, mut request: Request) -> Result<Response, Status>
     let open = open.ok_or_else(|| Status::bad_request("the connection asked for cannot be read"))?;
     let coming = request.extensions_mut().remove::<OnUpgrade>();
     let coming = coming.ok_or_else(|| Status::bad_request("the connection is not of HTTP/1.1"))?;
-    let mut pipe = Pipe::new(reach.open(query.text("node"), open).await?);
+    let mut pipe = Pipe::new(node_streams.open(query.text("node"), open).await?);
     tokio::spawn(async move {
         let Ok(upgraded) = coming.await else { return };
         if let Err(error) = tokio::io::copy_bidirectional(&mut TokioIo::new(upgraded), &mut pipe).await {

@@ -15,7 +15,7 @@ use tonic::Streaming;
 use super::channels::{CLOSE, ERROR, PROTOCOLS, Protocol, RESIZE, STDERR, STDIN, STDOUT};
 use super::target::Target;
 use super::upgrade::{self, SpdyUpgrade};
-use super::{Ask, Reach, forward};
+use super::{NodeStreams, StreamRequest, forward};
 use crate::node_session::AgentStream;
 use crate::request::Query;
 use crate::terms::{Request, Response};
@@ -24,8 +24,8 @@ use crate::terms::{Request, Response};
 pub(super) const FRAME_DATA: usize = 32 * 1024;
 /// Total bytes of a command line. The kernel's own limit is 128 KiB per argument.
 const COMMAND_BYTES: usize = 128 * 1024;
-/// Time for the client to answer the closing handshake.
-const FAREWELL: std::time::Duration = std::time::Duration::from_secs(5);
+/// Timeout for the client's reply to the closing handshake.
+const CLOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verb {
@@ -65,30 +65,35 @@ impl Wanted {
     }
 }
 
-pub(super) async fn serve(reach: &Reach, verb: Verb, ask: Ask, request: Request) -> Result<Response, Status> {
-    let wanted = Wanted::of(&ask.query)?;
-    let kind = kind(verb, wanted, &ask.query)?;
-    let target = Target::find(reach, &ask).await?;
-    let container = target.container(&ask)?;
-    let node = target.host(&ask.info.name)?;
+pub(super) async fn serve(
+    node_streams: &NodeStreams,
+    verb: Verb,
+    call: StreamRequest,
+    request: Request,
+) -> Result<Response, Status> {
+    let wanted = Wanted::of(&call.query)?;
+    let kind = kind(verb, wanted, &call.query)?;
+    let target = Target::find(node_streams, &call).await?;
+    let container = target.container(&call)?;
+    let node = target.host(&call.info.name)?;
     let is_spdy = upgrade::is_spdy(&request);
     if !is_spdy && !upgrade::is_websocket(&request) {
         return Err(upgrade::required());
     }
-    if let Some(peer) = reach.elsewhere(node, ask.passes).await? {
-        return forward::pass(&reach.config, &peer, &ask.user, request).await;
+    if let Some(peer) = node_streams.remote_holder(node, call.passes).await? {
+        return forward::pass(&node_streams.config, &peer, &call.user, request).await;
     }
-    let mut open = target.open(&ask, container);
+    let mut open = target.open(&call, container);
     open.kind = Some(kind);
     // Negotiate the protocol first, so that no command runs for a client that cannot connect.
     if is_spdy {
         let upgrade = SpdyUpgrade::of(request, &spdy::PROTOCOLS)?;
-        let agent = reach.open(node, open).await?;
+        let agent = node_streams.open(node, open).await?;
         let protocol = upgrade.protocol;
         return Ok(upgrade.on_upgrade(|_| Ok(()), move |client| spdy::carry(client, agent, protocol, wanted)));
     }
     let upgrade = upgrade::websocket(request, PROTOCOLS.map(|protocol| protocol.name)).await?;
-    let agent = reach.open(node, open).await?;
+    let agent = node_streams.open(node, open).await?;
     let protocol = Protocol::of(upgrade::selected(&upgrade).as_deref());
     Ok(upgrade.on_upgrade(move |socket| carry(socket, agent, protocol, wanted.greeting())))
 }
@@ -132,7 +137,7 @@ async fn carry(socket: WebSocket, agent: AgentStream, protocol: Protocol, greeti
             },
         }
     }
-    farewell(&mut sink, &mut source).await;
+    close_gracefully(&mut sink, &mut source).await;
 }
 
 async fn client_to_agent(
@@ -193,13 +198,13 @@ async fn agent_to_client(inbound: &mut Streaming<Frame>, sink: &mut SplitSink<We
 }
 
 /// Closes in order, so that the client has read everything before the connection ends.
-pub(super) async fn farewell(sink: &mut SplitSink<WebSocket, Message>, source: &mut SplitStream<WebSocket>) {
+pub(super) async fn close_gracefully(sink: &mut SplitSink<WebSocket, Message>, source: &mut SplitStream<WebSocket>) {
     let close = Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: "".into() }));
     if sink.send(close).await.is_err() {
         return;
     }
     let drained = async { while let Some(Ok(_)) = source.next().await {} };
-    let _ = clock::timeout(FAREWELL, drained).await;
+    let _ = clock::timeout(CLOSE_TIMEOUT, drained).await;
 }
 
 #[cfg(test)]

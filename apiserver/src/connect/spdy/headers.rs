@@ -26,13 +26,13 @@ pub(in crate::connect) type Headers = BTreeMap<String, String>;
 pub(super) struct Reader {
     inflate: Box<DecompressorOxide>,
     window: Vec<u8>,
-    place: usize,
+    offset: usize,
     begun: bool,
 }
 
 impl Reader {
     pub fn new() -> Self {
-        Self { inflate: Box::default(), window: Vec::new(), place: 0, begun: false }
+        Self { inflate: Box::default(), window: Vec::new(), offset: 0, begun: false }
     }
 
     /// Decompresses and parses the next block.
@@ -61,7 +61,7 @@ impl Reader {
         }
         let words = dictionary::bytes();
         self.window[..words.len()].copy_from_slice(&words);
-        self.place = words.len();
+        self.offset = words.len();
         Ok(rest)
     }
 
@@ -69,9 +69,9 @@ impl Reader {
         let mut out = Vec::new();
         loop {
             let (status, read, written) =
-                decompress(&mut self.inflate, block, &mut self.window, self.place, TINFL_FLAG_HAS_MORE_INPUT);
-            out.extend_from_slice(&self.window[self.place..self.place + written]);
-            self.place = (self.place + written) % WINDOW;
+                decompress(&mut self.inflate, block, &mut self.window, self.offset, TINFL_FLAG_HAS_MORE_INPUT);
+            out.extend_from_slice(&self.window[self.offset..self.offset + written]);
+            self.offset = (self.offset + written) % WINDOW;
             block = &block[read..];
             if out.len() > BLOCK_BYTES {
                 return Err(Broken("header block is too long"));
@@ -162,9 +162,9 @@ mod tests {
             assert!(Reader::new().read(&good[..length]).is_err(), "cut to {length}");
         }
         // Every single byte changed: an error or other headers, never a panic.
-        for place in 0..good.len() {
+        for offset in 0..good.len() {
             let mut bad = good.clone();
-            bad[place] ^= 0x55;
+            bad[offset] ^= 0x55;
             let _ = Reader::new().read(&bad);
         }
         let mut bomb = miniz_oxide::deflate::compress_to_vec_zlib(&vec![0; 10 << 20], 9);

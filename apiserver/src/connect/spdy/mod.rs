@@ -35,13 +35,13 @@ const PIECES: usize = 4;
 /// Data frames that wait for the client, of all streams.
 const OUTGOING: usize = 16;
 /// Queued control frames: two per stream, plus ping replies.
-const ANSWERS: usize = 2 * STREAMS + 64;
+const CONTROL_FRAMES: usize = 2 * STREAMS + 64;
 /// Largest control frame. Those of clients have some tens of bytes.
 const CONTROL_BYTES: usize = 16 * 1024;
 /// New streams that wait to be accepted.
 const ARRIVALS: usize = 8;
 /// Time for the client to end the connection after we have.
-const FAREWELL: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A protocol error that ends the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -113,7 +113,7 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         if !self.finished && self.shared.streams.lock().remove(&self.id).is_some() {
-            self.shared.answer(Answer::Reset(self.id, frame::CANCEL));
+            self.shared.queue_control(Control::Reset(self.id, frame::CANCEL));
         }
     }
 }
@@ -126,7 +126,7 @@ enum Outgoing {
 }
 
 /// A control frame, which overtakes queued data.
-enum Answer {
+enum Control {
     Reply(u32),
     Reset(u32, u32),
     Pong(u32),
@@ -141,13 +141,13 @@ struct Open {
 struct Shared {
     streams: Mutex<HashMap<u32, Open>>,
     data: mpsc::Sender<Outgoing>,
-    answers: mpsc::Sender<Answer>,
+    controls: mpsc::Sender<Control>,
 }
 
 impl Shared {
     /// Queues a control frame. It is dropped if the client reads nothing and the queue is full.
-    fn answer(&self, answer: Answer) {
-        let _ = self.answers.try_send(answer);
+    fn queue_control(&self, frame: Control) {
+        let _ = self.controls.try_send(frame);
     }
 
     /// Tells the reader of a stream that the client has sent all.
@@ -183,19 +183,19 @@ impl Connection {
     pub fn open(
         reader: impl AsyncRead + Unpin + Send + 'static,
         writer: impl AsyncWrite + Unpin + Send + 'static,
-        judge: fn(&Headers) -> Result<(), String>,
+        validate: fn(&Headers) -> Result<(), String>,
     ) -> Self {
         let (data, outgoing) = mpsc::channel(OUTGOING);
-        let (answers, waiting) = mpsc::channel(ANSWERS);
+        let (controls, waiting) = mpsc::channel(CONTROL_FRAMES);
         let (arrived, arrivals) = mpsc::channel(ARRIVALS);
-        let shared = Arc::new(Shared { streams: Mutex::default(), data, answers });
+        let shared = Arc::new(Shared { streams: Mutex::default(), data, controls });
         let receiver = Receiver {
             reader: BufReader::with_capacity(PIECE, reader),
             shared: Arc::clone(&shared),
             arrived,
             headers: headers::Reader::new(),
             newest: 0,
-            judge,
+            validate,
         };
         let reading = AbortOnDropHandle::new(tokio::spawn(receiver.run()));
         let writing = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -217,7 +217,7 @@ impl Connection {
         drop(arrivals);
         if shared.data.send(Outgoing::GoAway).await.is_ok() {
             let _ = writing.await;
-            let _ = clock::timeout(FAREWELL, reading).await;
+            let _ = clock::timeout(CLOSE_TIMEOUT, reading).await;
         }
     }
 }
@@ -225,7 +225,7 @@ impl Connection {
 async fn send(
     mut writer: impl AsyncWrite + Unpin,
     mut outgoing: mpsc::Receiver<Outgoing>,
-    mut answers: mpsc::Receiver<Answer>,
+    mut controls: mpsc::Receiver<Control>,
 ) -> io::Result<()> {
     let mut out = BytesMut::new();
     let (mut replied, mut newest) = (false, 0);
@@ -233,13 +233,13 @@ async fn send(
         let mut last = false;
         tokio::select! {
             biased;
-            Some(answer) = answers.recv() => match answer {
-                Answer::Reply(stream) => {
+            Some(control) = controls.recv() => match control {
+                Control::Reply(stream) => {
                     frame::put_reply(&mut out, stream, !replied);
                     (replied, newest) = (true, newest.max(stream));
                 }
-                Answer::Reset(stream, reason) => frame::put_reset(&mut out, stream, reason),
-                Answer::Pong(id) => frame::put_ping(&mut out, id),
+                Control::Reset(stream, reason) => frame::put_reset(&mut out, stream, reason),
+                Control::Pong(id) => frame::put_ping(&mut out, id),
             },
             Some(next) = outgoing.recv() => match next {
                 Outgoing::Data(stream, data) => frame::put_data(&mut out, stream, 0, &data),
@@ -256,7 +256,7 @@ async fn send(
         if last {
             return writer.shutdown().await;
         }
-        if outgoing.is_empty() && answers.is_empty() {
+        if outgoing.is_empty() && controls.is_empty() {
             writer.flush().await?;
         }
     }
@@ -269,7 +269,7 @@ struct Receiver<R> {
     headers: headers::Reader,
     /// The highest id the client has used.
     newest: u32,
-    judge: fn(&Headers) -> Result<(), String>,
+    validate: fn(&Headers) -> Result<(), String>,
 }
 
 impl<R: AsyncRead + Unpin> Receiver<R> {
@@ -342,8 +342,8 @@ impl<R: AsyncRead + Unpin> Receiver<R> {
             frame::RST_STREAM => {
                 self.shared.streams.lock().remove(&word);
             }
-            // Pings of clients are odd; an even one would be an answer to ours.
-            frame::PING if word % 2 == 1 => self.shared.answer(Answer::Pong(word)),
+            // Pings of clients are odd; an even one would be a reply to ours.
+            frame::PING if word % 2 == 1 => self.shared.queue_control(Control::Pong(word)),
             // Settings and windows mean nothing here, as in spdystream. After a GOAWAY the client ends by itself.
             _ => (),
         }
@@ -352,23 +352,23 @@ impl<R: AsyncRead + Unpin> Receiver<R> {
 
     async fn arrive(&mut self, id: u32, flags: u8, headers: Headers) {
         if id <= self.newest || id > i32::MAX as u32 {
-            return self.shared.answer(Answer::Reset(id, frame::PROTOCOL_ERROR));
+            return self.shared.queue_control(Control::Reset(id, frame::PROTOCOL_ERROR));
         }
         self.newest = id;
-        if let Err(why) = (self.judge)(&headers) {
+        if let Err(why) = (self.validate)(&headers) {
             tracing::debug!(stream = id, why, "SPDY stream refused");
-            return self.shared.answer(Answer::Reset(id, frame::CANCEL));
+            return self.shared.queue_control(Control::Reset(id, frame::CANCEL));
         }
         let (input, pieces) = mpsc::channel(PIECES);
         let writing = flags & frame::FLAG_UNIDIRECTIONAL == 0;
         {
             let mut streams = self.shared.streams.lock();
             if streams.len() >= STREAMS {
-                return self.shared.answer(Answer::Reset(id, frame::REFUSED_STREAM));
+                return self.shared.queue_control(Control::Reset(id, frame::REFUSED_STREAM));
             }
             streams.insert(id, Open { input: Some(input.clone()), writing });
         }
-        self.shared.answer(Answer::Reply(id));
+        self.shared.queue_control(Control::Reply(id));
         let output = Output { id, shared: Arc::clone(&self.shared), finished: !writing };
         // If no more streams are accepted, this one is dropped, which resets it.
         let _ = self.arrived.send(Stream { id, headers, input: Input(pieces), output }).await;

@@ -93,8 +93,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Client<T> {
 fn pair() -> (Client<DuplexStream>, Connection) {
     let (ours, theirs) = tokio::io::duplex(1 << 20);
     let (reader, writer): (ReadHalf<DuplexStream>, WriteHalf<DuplexStream>) = tokio::io::split(theirs);
-    let judge = |headers: &Headers| if headers.contains_key("bad") { Err("bad".to_owned()) } else { Ok(()) };
-    (Client::new(ours), Connection::open(reader, writer, judge))
+    let validate = |headers: &Headers| if headers.contains_key("bad") { Err("bad".to_owned()) } else { Ok(()) };
+    (Client::new(ours), Connection::open(reader, writer, validate))
 }
 
 #[tokio::test]

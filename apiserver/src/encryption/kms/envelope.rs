@@ -101,22 +101,22 @@ impl DataKey {
     }
 
     /// Encrypts a value. Only a seed can encrypt.
-    pub fn seal(&self, plain: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault> {
+    pub fn seal(&self, plain: &[u8], store_key: &[u8]) -> Result<Vec<u8>, Fault> {
         let Self::Seed(seed) = self else { return Err("the data key is no seed") };
         let mut out = vec![0; SEED_BYTES];
         ciphers::fill(&mut out)?;
-        let sealed = derived(seed, &out)?.seal(plain, place)?;
+        let sealed = derived(seed, &out)?.seal(plain, store_key)?;
         out.extend_from_slice(&sealed);
         Ok(out)
     }
 
-    pub fn open(&self, sealed: &[u8], place: &[u8]) -> Result<Vec<u8>, Fault> {
+    pub fn open(&self, sealed: &[u8], store_key: &[u8]) -> Result<Vec<u8>, Fault> {
         match self {
-            Self::Key(key) => key.open(sealed, place),
+            Self::Key(key) => key.open(sealed, store_key),
             Self::Seed(seed) => {
                 let short = "the stored data was shorter than the required size";
                 let (info, sealed) = sealed.split_at_checked(SEED_BYTES).ok_or(short)?;
-                derived(seed, info)?.open(sealed, place)
+                derived(seed, info)?.open(sealed, store_key)
             }
         }
     }

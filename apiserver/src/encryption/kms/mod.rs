@@ -84,14 +84,14 @@ impl Plugin {
 
     /// Checks the plugin's status, and generates a new DEK if its key ID has changed.
     pub async fn renew(&self) -> Result<(), String> {
-        let result = self.look().await;
+        let result = self.check_status().await;
         (*self.health.lock()).clone_from(&result);
         result
     }
 
-    async fn look(&self) -> Result<(), String> {
+    async fn check_status(&self) -> Result<(), String> {
         // Count from before the call: the confirmation cannot be older than that.
-        let until = clock::now() + limits::WRITES_ALONE;
+        let until = clock::now() + limits::DEK_VALIDITY;
         let said: StatusResponse = self.service.call(wire::STATUS, StatusRequest {}).await.map_err(|error| {
             format!(
                 "failed to perform status section of the healthz check for KMS Provider {}, error: {error}",
@@ -119,29 +119,29 @@ impl Plugin {
         let mut seed = [0; SEED_BYTES];
         ciphers::fill(&mut seed)?;
         let request = EncryptRequest { plaintext: Bytes::copy_from_slice(&seed), uid: rng::uuid() };
-        let answer: EncryptResponse = self
+        let response: EncryptResponse = self
             .service
             .call(wire::ENCRYPT, request)
             .await
             .map_err(|error| format!("failed to encrypt DEK, error: {error}"))?;
-        if answer.key_id != expected {
+        if response.key_id != expected {
             return Err("failed to rotate DEK: the plugin wrapped it with another key than it names as its own".into());
         }
         let envelope = Envelope {
             data: Bytes::new(),
-            key_id: answer.key_id,
-            wrapped: answer.ciphertext,
-            annotations: answer.annotations,
+            key_id: response.key_id,
+            wrapped: response.ciphertext,
+            annotations: response.annotations,
             source: SEED,
         };
         envelope.check()?;
         let key = Arc::new(DataKey::new(SEED, &seed)?);
-        self.keep(envelope.fingerprint(), Ok(Arc::clone(&key)));
+        self.cache_key(envelope.fingerprint(), Ok(Arc::clone(&key)));
         tracing::info!(plugin = self.name, "new data key");
         Ok(Writing { key, envelope, until })
     }
 
-    pub fn seal(&self, plain: &[u8], place: &[u8]) -> Result<Vec<u8>, String> {
+    pub fn seal(&self, plain: &[u8], store_key: &[u8]) -> Result<Vec<u8>, String> {
         let writing = self.writing.load_full().ok_or_else(|| match self.health() {
             Err(why) => why,
             Ok(()) => format!("KMS provider {} has wrapped no data key yet", self.name),
@@ -151,12 +151,12 @@ impl Plugin {
             let why = self.health().err().unwrap_or_default();
             return Err(format!("encryptedDEKSource with keyID hash \"sha256:{hash}\" expired: {why}"));
         }
-        let data = writing.key.seal(plain, place)?.into();
+        let data = writing.key.seal(plain, store_key)?.into();
         Ok(Envelope { data, ..writing.envelope.clone() }.encode_to_vec())
     }
 
     /// Decrypts a value. Also returns whether it would now be encrypted with another key.
-    pub async fn open(&self, sealed: &Bytes, place: &[u8]) -> Result<(Vec<u8>, bool), String> {
+    pub async fn open(&self, sealed: &Bytes, store_key: &[u8]) -> Result<(Vec<u8>, bool), String> {
         let mut envelope = Envelope::read(sealed)?;
         let data = std::mem::take(&mut envelope.data);
         let id = envelope.fingerprint();
@@ -165,7 +165,7 @@ impl Plugin {
             Some(key) => key?,
             None => {
                 let key = self.unwrap(&envelope).await;
-                self.keep(id, key.clone());
+                self.cache_key(id, key.clone());
                 key?
             }
         };
@@ -173,7 +173,7 @@ impl Plugin {
         let stale = writing
             .as_ref()
             .is_some_and(|now| now.envelope.key_id != envelope.key_id || now.envelope.source != envelope.source);
-        Ok((key.open(&data, place)?, stale))
+        Ok((key.open(&data, store_key)?, stale))
     }
 
     async fn unwrap(&self, envelope: &Envelope) -> Unwrapped {
@@ -189,7 +189,7 @@ impl Plugin {
             annotations: envelope.annotations.clone(),
         };
         match self.service.call::<_, DecryptResponse>(wire::DECRYPT, request).await {
-            Ok(answer) => DataKey::new(envelope.source, &answer.plaintext).map(Arc::new),
+            Ok(response) => DataKey::new(envelope.source, &response.plaintext).map(Arc::new),
             Err(error) => {
                 let why = format!("failed to decrypt DEK, error: {error}");
                 if matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded) {
@@ -200,14 +200,14 @@ impl Plugin {
         }
     }
 
-    fn keep(&self, id: [u8; 32], key: Unwrapped) {
+    fn cache_key(&self, id: [u8; 32], key: Unwrapped) {
         let now = clock::now();
-        let until = now + if key.is_ok() { limits::KEPT } else { limits::PAUSE };
+        let until = now + if key.is_ok() { limits::DEK_CACHE_TTL } else { limits::PAUSE };
         let mut keys = self.keys.lock();
-        if keys.len() >= limits::KEPT_KEYS {
+        if keys.len() >= limits::DEK_CACHE_SIZE {
             keys.retain(|_, (_, until)| *until > now);
         }
-        if keys.len() < limits::KEPT_KEYS {
+        if keys.len() < limits::DEK_CACHE_SIZE {
             keys.insert(id, (key, until));
         }
     }

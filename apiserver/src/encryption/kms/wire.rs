@@ -102,7 +102,7 @@ impl Service {
             client.unary(Request::new(request), path, SmallMessages::<Q, A>::default()).await
         };
         match clock::timeout(self.timeout, asked).await {
-            Ok(answer) => answer.map(tonic::Response::into_inner),
+            Ok(response) => response.map(tonic::Response::into_inner),
             Err(_) => Err(Status::new(Code::DeadlineExceeded, "context deadline exceeded")),
         }
     }

@@ -1,0 +1,57 @@
+//! Names of earlier releases, kept so that code written against them compiles.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustls::server::danger::ClientCertVerifier;
+
+use crate::edge::ClientCertificates;
+use crate::webhook::Receiver;
+
+pub mod connect {
+    #[deprecated(note = "renamed to `NodeStreams`")]
+    pub type Reach = crate::connect::NodeStreams;
+}
+
+pub mod limits {
+    use std::time::Duration;
+
+    use crate::limits;
+
+    #[deprecated(note = "renamed to `AGENT_POLL`")]
+    pub const AGENT_LOOK: Duration = limits::AGENT_POLL;
+    #[deprecated(note = "renamed to `AGENT_RECONNECT_WAIT`")]
+    pub const AGENT_MOVES: Duration = limits::AGENT_RECONNECT_WAIT;
+    #[deprecated(note = "renamed to `CRD_POLL`")]
+    pub const DEFINITION_LOOK: Duration = limits::CRD_POLL;
+    #[deprecated(note = "renamed to `FORWARD_HOPS`")]
+    pub const PASSES: usize = limits::FORWARD_HOPS;
+    #[deprecated(note = "renamed to `DECRYPT_RETRY`")]
+    pub const SEALED_LOOK: Duration = limits::DECRYPT_RETRY;
+    #[deprecated(note = "renamed to `USAGE_TIMEOUT`")]
+    pub const USAGE_ANSWER: Duration = limits::USAGE_TIMEOUT;
+    #[deprecated(note = "renamed to `USAGE_PARALLEL`")]
+    pub const USAGE_ASKED: usize = limits::USAGE_PARALLEL;
+}
+
+pub mod reviews {
+    #[deprecated(note = "renamed to `VirtualResources`")]
+    pub type Questions = crate::reviews::VirtualResources;
+}
+
+impl ClientCertificates {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `with_verifier`")]
+    pub fn judged_by(verifier: Arc<dyn ClientCertVerifier>) -> Self {
+        Self::with_verifier(verifier)
+    }
+}
+
+impl Receiver {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `post`")]
+    pub async fn tell(&self, document: Bytes, timeout: Duration) -> Result<(), String> {
+        self.post(document, timeout).await
+    }
+}
