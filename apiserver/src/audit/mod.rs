@@ -343,7 +343,7 @@ impl Record {
 
     async fn read(&self, response: Response) -> Response {
         let (parts, body) = response.into_parts();
-        // The body is already in memory, so reading it needs no limit.
+        // The body is produced locally, so its size is bounded by the objects that it holds.
         let Ok(body) = to_bytes(body, usize::MAX).await else { return Response::from_parts(parts, Body::empty()) };
         let media_type = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
         let object = match Encoding::of_media_type(media_type) {
