@@ -1,4 +1,5 @@
-//! Which fields of custom resources have owners of their own, for server-side apply: what `api`'s tables say of built-in kinds, a schema says here.
+//! Server-side apply for custom resources. The CRD's schema decides which fields are owned separately, as `api`'s
+//! tables do for built-in kinds.
 
 use std::sync::Arc;
 
@@ -10,17 +11,18 @@ use crate::schema::{self, Additional, Node, Schema};
 
 type BuiltIn = <KindVersions<'static> as Versions>::Type;
 
-/// Where a value stands in a schema.
+/// A position in a CRD's schema, as the type of a value for server-side apply.
 #[derive(Clone, Copy)]
 pub(crate) struct Place<'a>(At<'a>);
 
 #[derive(Clone, Copy)]
 enum At<'a> {
-    /// `whole`: an object with type and metadata. `keeps`: unknown fields are kept here, because this schema or one above says so.
+    /// `is_resource`: the value is an object with type and metadata. `preserves_unknown`: this schema or one above it
+    /// preserves unknown fields.
     Node { node: &'a Node, whole: bool, keeps: bool },
     /// `metadata`, `kind`, `apiVersion`: the same in all objects.
     BuiltIn(BuiltIn),
-    /// What the schema does not describe.
+    /// A value that the schema does not describe.
     Unknown,
 }
 
@@ -115,7 +117,7 @@ impl Type for Place<'_> {
     }
 }
 
-/// A custom kind, or one of its subresources, in all its versions.
+/// A custom resource, or one of its subresources, in all its versions.
 #[derive(Clone, Copy)]
 pub(crate) struct CustomVersions<'a> {
     served: &'a [(String, Arc<Schema>)],

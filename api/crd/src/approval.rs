@@ -1,4 +1,5 @@
-//! Groups below `k8s.io` and `kubernetes.io` belong to the community: who defines a kind there says where it was approved.
+//! The `api-approved.kubernetes.io` annotation. Groups under `k8s.io` and `kubernetes.io` are protected: their CRDs
+//! must say where they were approved.
 
 use pintle_api::meta::Meta;
 use pintle_api::tree;
@@ -10,7 +11,7 @@ use crate::trail::{Errors, Trail};
 const ANNOTATION: &str = "api-approved.kubernetes.io";
 const MORE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
 
-/// What the annotation says.
+/// The state of the annotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Approval {
     Missing,
@@ -27,7 +28,7 @@ pub(crate) fn is_protected(definition: &Value) -> bool {
         .any(|domain| group.strip_suffix(domain).is_some_and(|before| before.is_empty() || before.ends_with('.')))
 }
 
-/// The state of the annotation, and a sentence about it.
+/// The state of the annotation, and a message that describes it.
 pub(crate) fn of(definition: &Value) -> (Approval, String) {
     let text = Meta::of(definition).annotation(ANNOTATION).unwrap_or_default();
     if text.is_empty() {
@@ -46,7 +47,7 @@ pub(crate) fn of(definition: &Value) -> (Approval, String) {
     (Approval::Invalid, why)
 }
 
-/// A new definition needs the annotation; a stored one may keep its state.
+/// A new CRD needs a valid annotation; an update may keep the stored state.
 pub(crate) fn check(definition: &Value, old: Option<&Value>, errors: &mut Errors) {
     if !is_protected(definition) {
         return;

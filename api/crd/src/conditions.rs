@@ -1,7 +1,7 @@
-//! The status of a definition: which names it got, and whether its resource is served.
+//! The status of a CRD: its accepted names and its conditions, such as `NamesAccepted` and `Established`.
 //!
-//! Names are given first come, first served within a group. [`status`] is a function of the definition and of the names that are taken;
-//! the server calls it whenever one of these changes, for one definition after the other, and stores what it returns.
+//! Names are accepted first come, first served within a group. [`status`] is a function of the CRD and of the names
+//! that are taken. The server calls it whenever either changes, for one CRD at a time, and stores the result.
 
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ use crate::schema::Schema;
 use crate::trail::Trail;
 use crate::validate::{is_certificate_bundle, structural_errors};
 
-/// Names that definitions of one group have: plural, singular and short ones; kinds and kinds of lists.
+/// The names in use by the CRDs of one group: plural, singular and short names; kinds and list kinds.
 #[derive(Clone, Debug, Default)]
 pub struct Taken {
     resources: HashSet<String>,
@@ -24,7 +24,7 @@ pub struct Taken {
 }
 
 impl Taken {
-    /// The accepted names of those of `definitions` that are in `group`.
+    /// Collects the accepted names of the CRDs in `group`.
     pub fn of<'a>(group: &str, definitions: impl IntoIterator<Item = &'a Value>) -> Self {
         let mut taken = Self::default();
         for definition in definitions.into_iter().filter(|one| tree::text(one, "/spec/group") == group) {
@@ -33,7 +33,7 @@ impl Taken {
         taken
     }
 
-    /// Adds the names that a definition with this status has.
+    /// Adds the accepted names from a CRD's status.
     pub fn add(&mut self, status: &Value) {
         let name = |key: &str| tree::text(status, &format!("/acceptedNames/{key}")).to_owned();
         let short = tree::list(status, "/acceptedNames/shortNames").iter().filter_map(Value::as_str);
@@ -52,7 +52,7 @@ fn find<'a>(conditions: &'a [Value], ty: &str) -> Option<&'a Value> {
     conditions.iter().find(|condition| tree::text(condition, "/type") == ty)
 }
 
-/// One condition without its time.
+/// A condition without its transition time.
 struct Condition {
     ty: &'static str,
     status: &'static str,
@@ -60,10 +60,11 @@ struct Condition {
     message: String,
 }
 
-/// The new `status` of a definition, or `None` if nothing changes. `taken` holds the names of all definitions of its group, its own too.
+/// The new `status` of a CRD, or `None` if nothing changes. `taken` holds the names of all CRDs of its group, including
+/// its own.
 ///
-/// `served`: the server answers requests for the resource already. Only then is it called established, so that nobody who waits for that
-/// comes too early.
+/// `served` means that the server already handles requests for the resource. Only then is the CRD `Established`, so a
+/// client that waits for the condition is never too early.
 pub fn status(definition: &Value, taken: &Taken, served: bool, now: Timestamp) -> Option<Value> {
     let old = definition.get("status").cloned().unwrap_or_else(|| json!({}));
     let mut conditions = tree::list(&old, "/conditions").to_vec();
@@ -87,7 +88,8 @@ pub fn status(definition: &Value, taken: &Taken, served: bool, now: Timestamp) -
     (new != old).then_some(new)
 }
 
-/// The names that a definition gets, and the condition that says so. Those that others have stay as they were.
+/// Computes the accepted names and the `NamesAccepted` condition. A name that conflicts with another CRD keeps its
+/// previous value.
 fn accept(spec: &Value, accepted: &Value, taken: &Taken) -> (Value, Condition) {
     let mut names = accepted.as_object().cloned().unwrap_or_else(Map::new);
     let mut conflict = None;
@@ -128,7 +130,7 @@ fn accept(spec: &Value, accepted: &Value, taken: &Taken) -> (Value, Condition) {
     (Value::Object(names), Condition { ty: "NamesAccepted", status, reason, message })
 }
 
-/// Once established a resource stays so, whatever becomes of its names.
+/// Sets the `Established` condition. Once true it stays true, even if names conflict later.
 fn established(definition: &Value, conditions: &mut Vec<Value>, served: bool, now: Timestamp) {
     let is = |conditions: &[Value], ty: &str| {
         find(conditions, ty).is_some_and(|found| tree::text(found, "/status") == "True")
@@ -152,7 +154,7 @@ fn established(definition: &Value, conditions: &mut Vec<Value>, served: bool, no
     set(conditions, Condition { ty: "Established", status, reason, message: message.to_owned() }, now);
 }
 
-/// Definitions that were stored by older servers may have schemas that are not structural.
+/// The `NonStructuralSchema` condition: CRDs stored by older servers may have non-structural schemas.
 fn not_structural(definition: &Value) -> Option<Condition> {
     let ty = "NonStructuralSchema";
     let mut errors = Vec::new();
@@ -189,7 +191,7 @@ fn approval(definition: &Value) -> Option<Condition> {
     Some(Condition { ty: "KubernetesAPIApprovalPolicyConformant", status, reason, message })
 }
 
-/// Puts a condition in place; its time changes only with its status.
+/// Adds or replaces a condition. Its transition time changes only with its status.
 fn set(conditions: &mut Vec<Value>, new: Condition, now: Timestamp) {
     let old = conditions.iter_mut().find(|condition| tree::text(condition, "/type") == new.ty);
     let same = old.as_deref().filter(|old| tree::text(old, "/status") == new.status);

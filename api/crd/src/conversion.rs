@@ -1,7 +1,8 @@
-//! Objects of one version as objects of another.
+//! Converts custom resources between versions.
 //!
-//! Without a webhook only `apiVersion` changes ([`rename`]). With one the server sends [`request`], and [`accept`] takes the answer: a webhook
-//! may change everything but the identity of an object, and of its metadata only labels and annotations.
+//! Without a conversion webhook only `apiVersion` changes ([`rename`]). With one, the server sends [`request`] and
+//! passes the response to [`accept`]. A webhook may change anything but the object's identity; of the metadata it may
+//! change only labels and annotations.
 
 use pintle_api::limits::ANNOTATIONS_BYTES;
 use pintle_api::status::{FieldError, Path, aggregate};
@@ -10,20 +11,21 @@ use pintle_api::validate::client_config::REVIEW_VERSIONS;
 use pintle_api::{kinds, names};
 use serde_json::{Value, json};
 
-/// Gives an object another version.
+/// Sets the object's `apiVersion`.
 pub fn rename(object: &mut Value, api_version: &str) {
     tree::set(object, "apiVersion", api_version);
 }
 
-/// Whether the object has that version already. Webhooks are asked about the others only.
+/// Whether the object already has that version. Only the other objects are sent to the webhook.
 pub fn is_at(object: &Value, api_version: &str) -> bool {
     tree::text(object, "/apiVersion") == api_version
 }
 
-/// The `ConversionReview` that asks for `objects` in the version `desired`. `webhook` is [`Definition::webhook`](crate::Definition::webhook).
+/// The `ConversionReview` that asks for `objects` in the version `desired`. `webhook` is
+/// [`Definition::webhook`](crate::Definition::webhook).
 ///
 /// # Errors
-/// The webhook understands no review that this server writes.
+/// The webhook supports no `ConversionReview` version that this server can send.
 pub fn request(webhook: &Value, objects: Vec<Value>, desired: &str, uid: &str) -> Result<Value, String> {
     let known = tree::list(webhook, "/conversionReviewVersions").iter().filter_map(Value::as_str);
     let version = known.into_iter().find(|version| REVIEW_VERSIONS.contains(version));
@@ -36,10 +38,11 @@ pub fn request(webhook: &Value, objects: Vec<Value>, desired: &str, uid: &str) -
     }))
 }
 
-/// The objects that a webhook made of `originals`, with their metadata restored. `request` is what [`request`] returned.
+/// Returns the objects that a webhook converted from `originals`, with their metadata restored. `request` is the result
+/// of [`request`].
 ///
 /// # Errors
-/// Why the answer is none, in upstream's words; the request that needed the objects fails with it.
+/// The response is invalid. The message is upstream's; the API request that needed the objects fails with it.
 pub fn accept(request: &Value, originals: &[Value], answer: Value) -> Result<Vec<Value>, String> {
     let of = originals.first().map(kind_text).unwrap_or_default();
     let converted = converted(request, answer).map_err(|why| format!("conversion webhook for {of} failed: {why}"))?;
@@ -67,7 +70,7 @@ fn kind_text(object: &Value) -> String {
 
 fn converted(request: &Value, mut answer: Value) -> Result<Vec<Value>, String> {
     let is_v1 = tree::text(request, "/apiVersion") == "apiextensions.k8s.io/v1";
-    // The beta version never asked for kind and uid.
+    // v1beta1 never required the kind and uid to match.
     if is_v1
         && (tree::text(&answer, "/apiVersion"), tree::text(&answer, "/kind"))
             != ("apiextensions.k8s.io/v1", "ConversionReview")
@@ -91,7 +94,7 @@ fn converted(request: &Value, mut answer: Value) -> Result<Vec<Value>, String> {
     }
 }
 
-/// The object is still the one that was sent.
+/// Checks that the converted object has the desired version and the identity of the original.
 fn check(object: &Value, original: &Value, desired: &str) -> Result<(), String> {
     let found = tree::text(object, "/apiVersion");
     if found != desired || kinds::split_api_version(found).is_none() {
@@ -111,7 +114,7 @@ fn check(object: &Value, original: &Value, desired: &str) -> Result<(), String> 
     Ok(())
 }
 
-/// Takes metadata from the original, but for labels and annotations.
+/// Restores the original's metadata, except for labels and annotations.
 fn restore_metadata(object: &mut Value, original: &Value) -> Result<(), String> {
     let new = object.get("metadata").cloned().ok_or("missing metadata in converted object")?;
     if !new.is_object() {
@@ -164,7 +167,7 @@ fn errors_of(key: &str, entries: &tree::Object) -> Vec<FieldError> {
     errors
 }
 
-/// As Go calls the types of decoded JSON.
+/// Go's name for the type of a decoded JSON value.
 fn type_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "<nil>",

@@ -1,4 +1,4 @@
-//! [`Definition`]: a CustomResourceDefinition, read once, from which requests are served.
+//! [`Definition`]: a parsed CRD, from which requests are served.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub enum Scope {
     Namespaced,
 }
 
-/// What a resource is called.
+/// The names of a custom resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     pub plural: String,
@@ -44,10 +44,10 @@ impl Names {
     }
 }
 
-/// Why a stored definition cannot be served.
+/// Why a stored CRD cannot be served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    #[error("no version of the definition is marked as storage version")]
+    #[error("no version of the CRD is marked as storage version")]
     NoStorage,
     #[error("schema of version {version}")]
     Schema {
@@ -57,7 +57,7 @@ pub enum ParseError {
     },
 }
 
-/// A definition as requests need it. Versions are shared; the rest is small.
+/// A CRD, compiled for serving requests. Versions are shared; the rest is small.
 #[derive(Clone, Debug)]
 pub struct Definition {
     /// `plural.group`
@@ -65,25 +65,25 @@ pub struct Definition {
     pub uid: String,
     pub group: String,
     pub scope: Scope,
-    /// The names it asks for.
+    /// The requested names (`spec.names`).
     pub names: Names,
-    /// The names it got: requests are served under these.
+    /// The accepted names, under which requests are served.
     pub accepted: Names,
     /// Whether its names were accepted and it is served.
     pub established: bool,
-    /// Its objects are being deleted; no new ones may be made.
+    /// The CRD is terminating: its custom resources are being deleted, and no new ones may be created.
     pub deleting: bool,
-    /// Objects are converted by a webhook, whose address and versions stand in `spec.conversion.webhook`.
+    /// `spec.conversion.webhook`, if a webhook converts the objects.
     pub webhook: Option<Arc<Value>>,
-    /// In the order of the definition.
+    /// In the order of `spec.versions`.
     pub versions: Vec<Arc<Version>>,
 }
 
 impl Definition {
-    /// Reads a definition that was validated when it was written.
+    /// Parses a CRD that was validated when it was written.
     ///
     /// # Errors
-    /// It was stored by a server with other rules, and cannot be served.
+    /// The CRD was stored by a server with other rules, and cannot be served.
     pub fn parse(definition: &Value) -> Result<Self, ParseError> {
         let spec = definition.get("spec").unwrap_or(&Value::Null);
         let versions = tree::list(spec, "/versions");
@@ -130,12 +130,12 @@ impl Definition {
         self.versions.iter().find(|version| version.storage)
     }
 
-    /// The kinds of the versions that requests may name.
+    /// The kinds of the served versions.
     pub fn kinds(&self) -> Vec<Arc<Kind>> {
         self.versions.iter().filter(|version| version.served).map(|version| self.kind(version)).collect()
     }
 
-    /// The kind of one version, under the names that the definition got.
+    /// The kind of one version, under the accepted names.
     pub fn kind(&self, version: &Arc<Version>) -> Arc<Kind> {
         let Names { plural, singular, kind, list_kind, short_names, categories } = self.accepted.clone();
         let named = CustomKind {
@@ -159,26 +159,26 @@ fn schema(spec: &Value, version: &Value) -> Result<Schema, ParseError> {
     let schema = tree::at(version, "/schema/openAPIV3Schema");
     match schema.map(Schema::compile) {
         Some(Ok(schema)) => Ok(schema),
-        // Old definitions may keep all fields, and then have a schema that is not structural, or none.
+        // Old CRDs may set `preserveUnknownFields`, and then have a non-structural schema or none.
         Some(Err(_)) | None if tree::flag(spec, "/preserveUnknownFields") => Ok(Schema::anything()),
         Some(Err(source)) => Err(ParseError::Schema { version: tree::text(version, "/name").to_owned(), source }),
         None => Ok(Schema::compile(&json!({"type": "object"})).unwrap_or_else(|_| Schema::anything())),
     }
 }
 
-/// Readies a new definition: its status is what the server makes of it.
+/// Prepares a new CRD for storage: resets its status, which the server owns.
 pub fn prepare_create(definition: &mut Value) {
     tree::set(definition, "status", json!({}));
     store_version(definition);
 }
 
-/// Readies a changed definition: the status stays, and notes a new storage version.
+/// Prepares an updated CRD for storage: keeps the old status and records a new storage version.
 pub fn prepare_update(new: &mut Value, old: &Value) {
     tree::set(new, "status", old.get("status").cloned().unwrap_or_else(|| json!({})));
     store_version(new);
 }
 
-/// Adds the storage version to those of which objects may be stored.
+/// Adds the storage version to `status.storedVersions`.
 fn store_version(definition: &mut Value) {
     let storage = tree::list(definition, "/spec/versions").iter().find(|version| tree::flag(version, "/storage"));
     let Some(name) = storage.and_then(|version| version.get("name")).cloned() else { return };

@@ -1,4 +1,5 @@
-//! Paths to one field of a schema (`.spec.host`, `.data['a.b']`): of selectable fields, and of errors that rules report.
+//! Paths to one field of a schema (`.spec.host`, `.data['a.b']`), for selectable fields and the `fieldPath` of
+//! validation rules.
 
 use pintle_api::tree;
 use serde_json::Value;
@@ -8,15 +9,15 @@ use serde_json::Value;
 pub(crate) struct Found<'a> {
     /// As errors write it: `spec.host`, `data[a.b]`.
     pub path: String,
-    /// The names on the way.
+    /// The field names along the path.
     pub names: Vec<String>,
     pub schema: &'a Value,
 }
 
-/// Follows `path` from `schema`. `brackets`: names may stand as `['name']`.
+/// Follows `path` from `schema`. `brackets` allows names written as `['name']`.
 ///
 /// # Errors
-/// Upstream's text.
+/// The path is invalid. The message is upstream's.
 pub(crate) fn find<'a>(schema: &'a Value, path: &str, brackets: bool) -> Result<Found<'a>, String> {
     let mut found = Found { path: String::new(), names: Vec::new(), schema };
     let mut rest = path;
@@ -26,7 +27,7 @@ pub(crate) fn find<'a>(schema: &'a Value, path: &str, brackets: bool) -> Result<
         (name, rest) = match delimiter {
             '.' => {
                 let end = after.find(['.', '[', ']']).unwrap_or(after.len());
-                // The token after a dot is whatever comes, if need be the next delimiter.
+                // A dot is always followed by a token, even if that is the next delimiter.
                 let end = if end == 0 { after.chars().next().map_or(0, char::len_utf8) } else { end };
                 (after[..end].to_owned(), &after[end..])
             }

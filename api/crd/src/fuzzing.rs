@@ -1,5 +1,5 @@
-//! Fuzz targets: definitions, schemas with objects, and the small languages in them. Built only for tests and with debug assertions, as the
-//! fuzzer is. A target panics if something is wrong.
+//! Fuzz targets: CRDs, schemas with objects, and the small languages in them. Built only for tests and with debug
+//! assertions, which the fuzzer's build enables. A target panics if it finds a bug.
 
 use jiff::Timestamp;
 use pintle_api::codec::{self, FieldValidation, JSON};
@@ -13,7 +13,7 @@ use crate::jsonpath::{self, JsonPath};
 use crate::schema::Schema;
 use crate::{Definition, conditions, fieldpath, openapi, prepare_create, validate, warnings};
 
-/// Name of a target, its function, and its first inputs.
+/// The name of a target, its function, and its seed inputs.
 pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
 
 pub const TARGETS: [Target; 3] = [
@@ -22,7 +22,7 @@ pub const TARGETS: [Target; 3] = [
     ("custom-texts", texts, text_seeds),
 ];
 
-/// A body is decoded, validated, and served if it is valid.
+/// Decodes and validates a CRD, and checks that a valid one can be served.
 fn definitions(data: &[u8]) {
     let Some(kind) = kinds::by_gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition") else { return };
     let Ok(decoded) = codec::decode(kind, Some(JSON), data, FieldValidation::Ignore) else { return };
@@ -35,7 +35,7 @@ fn definitions(data: &[u8]) {
     let taken = conditions::Taken::of("example.com", [&definition]);
     conditions::status(&definition, &taken, true, Timestamp::UNIX_EPOCH);
     let parsed = Definition::parse(&definition);
-    assert!(parsed.is_ok() || !is_valid, "what is valid can be served: {parsed:?}");
+    assert!(parsed.is_ok() || !is_valid, "a valid CRD can be served: {parsed:?}");
     for kind in parsed.iter().flat_map(Definition::kinds) {
         table::row(&kind, &definition, Timestamp::UNIX_EPOCH);
         for grammar in [Grammar::V2, Grammar::V3] {
@@ -53,7 +53,7 @@ fn schemas(data: &[u8]) {
     for object in [&mut object, &mut old] {
         schema.prune(object);
         let pruned = object.clone();
-        assert_eq!(schema.prune(object), [""; 0], "what was pruned has no unknown fields");
+        assert_eq!(schema.prune(object), [""; 0], "a pruned object has no unknown fields");
         assert_eq!(*object, pruned);
         if schema.fill_defaults(object).is_err() {
             return;
@@ -65,7 +65,7 @@ fn schemas(data: &[u8]) {
     schema.validate_lists(&object);
 }
 
-/// Patterns, paths and addresses, told apart by the first byte.
+/// Patterns, paths and URLs; the first byte selects which.
 fn texts(data: &[u8]) {
     let Some((first, rest)) = data.split_first() else { return };
     let Ok(text) = std::str::from_utf8(rest) else { return };

@@ -1,7 +1,8 @@
-//! Paths of printer columns, in the language of `kubectl -o jsonpath`: fields, indexes, slices, filters, unions, `..`.
+//! JSONPath for printer columns, in the dialect of `kubectl -o jsonpath`: fields, indexes, slices, filters, unions,
+//! `..`.
 //!
-//! A path selects values of an object without copying them. What is missing selects nothing; what cannot be evaluated is an error, and the
-//! column stays empty.
+//! A path selects values of an object without copying them. A missing field selects nothing. A path that cannot be
+//! evaluated is an error, and the column stays empty.
 
 use std::borrow::Cow;
 
@@ -88,7 +89,7 @@ fn is_end(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\r' | '\n' | '.' | ',' | '[' | ']' | '$' | '@' | '{' | '}')
 }
 
-/// A name; a backslash takes the meaning from the character behind it.
+/// Parses a field name. A backslash escapes the next character.
 fn field<'a>(rest: &'a str, nodes: &mut Vec<Node>) -> &'a str {
     let (mut name, mut end, mut escaped) = (String::new(), rest.len(), false);
     for (at, c) in rest.char_indices() {
@@ -339,7 +340,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// What a path selects, separated by blanks; `!` if it does not fit, `?` if it is malformed.
+    /// The selected values, separated by spaces; `!` if the path does not fit, `?` if it is malformed.
     #[track_caller]
     fn check(path: &str, want: &str) {
         let object = json!({"spec": {"n": 3, "a.b": "x", "list": [{"t": "A", "v": 1}, {"t": "B", "v": 2}, {"t": "C)", "v": 3}]}});

@@ -1,11 +1,13 @@
-//! CustomResourceDefinitions (apiextensions.k8s.io/v1, as of Kubernetes v1.36): what they may say, and what follows from them.
+//! CustomResourceDefinitions (CRDs; apiextensions.k8s.io/v1, as of Kubernetes v1.36) and the custom resources that they
+//! define.
 //!
-//! A definition is validated ([`validate`]), gets its names ([`conditions`]), and is compiled once into a [`Definition`], whose
-//! [`Version`]s are the rules of its kinds: they prune, complete, validate and print objects.
-//! [`conversion`] brings objects from one version to another, [`openapi`] describes them to clients.
+//! A CRD is validated ([`validate`]), has its names accepted ([`conditions`]), and is compiled once into a
+//! [`Definition`]. Its [`Version`]s prune, default, validate and print custom resources. [`conversion`] converts them
+//! between versions, and [`openapi`] describes them to clients.
 //!
-//! Beside `api` these are pure functions over values: no I/O, no clock, no tasks. Definitions and objects come from users. They must have been
-//! decoded by `api`'s codec, which bounds their depth; beyond that nothing is taken for granted, and everything wrong is an error, no panic.
+//! Like `api`, this crate consists of pure functions over values: no I/O, no clock, no tasks. CRDs and custom resources
+//! come from users. They must have been decoded by `api`'s codec, which bounds their depth; nothing else is assumed,
+//! and bad input causes an error, never a panic.
 
 mod apply;
 mod approval;

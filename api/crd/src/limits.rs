@@ -1,13 +1,13 @@
-//! Bounds on what one definition or one object may cost, each with its reason (I11).
+//! Limits on the cost of one CRD or one custom resource, each with its reason (I11).
 
 /// Deepest nesting of a schema. Schemas, and objects along them, are walked by recursion; the deepest real ones stay below 40.
 pub const SCHEMA_DEPTH_MAX: usize = 100;
 
-/// Most comparisons of a value with a schema in one validation. Alternatives (`anyOf`) look at the same value again and again: a
-/// schema and an object of a few megabytes could keep a processor for hours. Real objects need some ten thousand.
+/// Most comparisons of a value with a schema in one validation. Alternatives (`anyOf`) visit the same value repeatedly,
+/// so a schema and an object of a few megabytes could occupy a CPU for hours. Real objects need tens of thousands.
 pub const VALIDATION_STEPS_MAX: usize = 20_000_000;
 
-/// Most errors about one object or definition. Nobody reads more.
+/// Most errors reported for one custom resource or CRD. Nobody reads more.
 pub const ERRORS_MAX: usize = pintle_api::limits::FIELD_ERRORS_MAX;
 
 /// Most unknown fields that are named for one object, as for the built-in kinds.
@@ -25,6 +25,6 @@ pub const PATH_RESULTS_MAX: usize = 10_000;
 /// Most nested filters and unions of a JSONPath, which are parsed by recursion.
 pub const PATH_DEPTH_MAX: usize = 16;
 
-/// Most values that defaults may add to one object: a list of empty items, each to be filled with a large default, would grow without
-/// bound. As many as an object may have when it comes.
+/// Most values that defaulting may add to one object. A list of empty items that each get a large default could
+/// otherwise grow without bound. Equal to the limit for a decoded object.
 pub const DEFAULT_VALUES_MAX: usize = pintle_api::limits::VALUES_MAX;

@@ -1,7 +1,8 @@
-//! What clients read about custom resources: `kubectl explain`, validation on the client's side, typed clients.
+//! OpenAPI documents for custom resources, used by `kubectl explain`, client-side validation and typed clients.
 //!
-//! [`describe`] gives the paths and schemas of one version; `api`'s documents take them in. The second edition of OpenAPI lacks words for much of
-//! a structural schema, and kubectl refuses what it does not find there: [`Grammar::V2`] therefore says less, never something stricter.
+//! [`describe`] returns the paths and schemas of one version, which `api` merges into its documents. OpenAPI v2 cannot
+//! express much of a structural schema, and kubectl rejects fields that it does not find there. The [`Grammar::V2`]
+//! form is therefore looser than the schema, never stricter.
 
 use std::sync::Arc;
 
@@ -22,14 +23,14 @@ const KIND: &str = "Kind is a string value representing the REST resource this o
 const INNER_API_VERSION: &str = "apiVersion defines the versioned schema of this representation of an object. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources";
 const INNER_KIND: &str = "kind is a string value representing the type of this object. In CamelCase. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds";
 
-/// The part of a document that one version of a definition adds.
+/// The part of an OpenAPI document that one version of a CRD adds.
 #[derive(Clone, Debug, Default)]
 pub struct Description {
     pub paths: Map<String, Value>,
     pub schemas: Map<String, Value>,
 }
 
-/// Describes `kind`, a version of `definition`; `None` if the definition has no such version.
+/// Describes `kind`, a version of `crd`. Returns `None` if the CRD has no such version.
 pub fn describe(definition: &Value, kind: &Arc<Kind>, grammar: Grammar) -> Option<Description> {
     let spec = definition.get("spec")?;
     let own = tree::list(spec, "/versions").iter().find(|own| tree::text(own, "/name") == kind.version())?;
@@ -51,7 +52,7 @@ pub fn describe(definition: &Value, kind: &Arc<Kind>, grammar: Grammar) -> Optio
     Some(Description { paths: paths_of(kind, grammar), schemas })
 }
 
-/// A reference with a text beside it, for which the third edition needs a wrapper.
+/// A reference with a description. OpenAPI v3 needs an `allOf` wrapper for that.
 fn described(component: &str, text: &str, grammar: Grammar) -> Value {
     let target = grammar.reference(&format!("{META}.{component}"));
     match grammar {
@@ -82,7 +83,7 @@ fn list(item: &str, kind: &Kind, grammar: Grammar) -> Value {
     })
 }
 
-/// The schema of one object. Without fields it says nothing about them: kubectl takes a list of fields for a complete one.
+/// The schema of one object. It lists all fields or none, because kubectl treats a list of fields as complete.
 fn object(schema: Option<&Value>, preserves: bool, grammar: Grammar) -> Value {
     let structural =
         |schema: &&Value| Schema::compile(schema).is_ok() && structural_errors(schema, &Trail::OBJECT).is_empty();
@@ -100,7 +101,7 @@ fn object(schema: Option<&Value>, preserves: bool, grammar: Grammar) -> Value {
     schema
 }
 
-/// A schema and those below it in the words of the grammar.
+/// Converts a schema and its children to the given OpenAPI version.
 fn convert(schema: &Value, grammar: Grammar) -> Value {
     let Some(fields) = schema.as_object() else { return schema.clone() };
     let mut out = fields.clone();
@@ -126,7 +127,7 @@ fn convert(schema: &Value, grammar: Grammar) -> Value {
     Value::Object(out)
 }
 
-/// Both types are spelled out, unless the schema does so itself.
+/// Spells out int-or-string as `anyOf`, unless the schema already does.
 fn int_or_string(schema: &mut Object) {
     let both = json!([{"type": "integer"}, {"type": "string"}]);
     let first = schema.get("allOf").and_then(|all| all.get(0)).and_then(|first| first.get("anyOf"));
@@ -140,7 +141,7 @@ fn int_or_string(schema: &mut Object) {
     }
 }
 
-/// Leaves out what the second edition cannot say, and what makes kubectl refuse good objects.
+/// Removes what OpenAPI v2 cannot express, and what would make kubectl reject valid objects.
 fn simplify(schema: &mut Object) {
     let flag = |schema: &Object, key: &str| schema.get(key).and_then(Value::as_bool).unwrap_or_default();
     for key in ["allOf", "oneOf", "anyOf", "not"] {
@@ -159,7 +160,7 @@ fn simplify(schema: &mut Object) {
     if ty == Some("array") && !schema.contains_key("items") || keeps && ty == Some("object") {
         schema.shift_remove("type");
     }
-    // A field that may be null has no type here, and could not be missed.
+    // A nullable field has no type in v2, so it cannot be required.
     let is_nullable = |value: &Value| tree::flag(value, "/nullable");
     let free = schema.get("additionalProperties").is_some_and(is_nullable);
     let properties = schema.get("properties").cloned().unwrap_or_default();
@@ -172,7 +173,7 @@ fn simplify(schema: &mut Object) {
     }
 }
 
-/// Names type and metadata of an object inside another.
+/// Adds `apiVersion`, `kind` and `metadata` to the schema of an embedded resource.
 fn embed(schema: &mut Object, grammar: Grammar) {
     let properties = schema.entry("properties").or_insert_with(|| json!({}));
     tree::set(properties, "apiVersion", text(INNER_API_VERSION));

@@ -1,4 +1,4 @@
-//! The scale subresource: where a custom resource keeps its replicas, and whether numbers stand there.
+//! The scale subresource: the paths of a custom resource's replica counts and selector, and validation of their values.
 
 use std::fmt::Write as _;
 
@@ -11,9 +11,9 @@ use crate::version::pointer;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Scale {
-    /// As pointers.
+    /// The paths as JSON pointers.
     pub places: kinds::Scale,
-    /// As in the definition (`.spec.replicas`), for errors.
+    /// The paths as in the CRD (`.spec.replicas`), for errors.
     wanted: String,
     current: String,
     selector: Option<String>,
@@ -62,7 +62,7 @@ impl Scale {
     }
 }
 
-/// The value at a path of names. The error is upstream's text about what stands in the way.
+/// The value at a dotted path. Fails with upstream's message if the path crosses a non-object.
 fn find<'a>(object: &'a Value, path: &str) -> Result<Option<&'a Value>, String> {
     let (mut value, mut way) = (object, String::new());
     for name in path.strip_prefix('.').unwrap_or(path).split('.') {

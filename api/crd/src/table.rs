@@ -1,4 +1,4 @@
-//! What `kubectl get` prints of custom resources beside the name: the columns of the definition, or the age.
+//! The printer columns of `kubectl get` for custom resources: the CRD's `additionalPrinterColumns`, or the age.
 
 use jiff::Timestamp;
 use pintle_api::{codec, table, tree};
@@ -10,7 +10,7 @@ use crate::limits::CELL_BYTES_MAX;
 /// The columns of a version.
 #[derive(Debug)]
 pub(crate) struct Columns {
-    /// As tables carry them.
+    /// The `columnDefinitions` of a Table.
     pub definitions: Vec<Value>,
     paths: Vec<JsonPath>,
 }
@@ -18,7 +18,7 @@ pub(crate) struct Columns {
 const AGE: &str = "CreationTimestamp is a timestamp representing the server time when this object was created. It is not guaranteed to be set in happens-before order across separate operations. Clients may not set this value. It is represented in RFC3339 form and is in UTC.\n\nPopulated by the system. Read-only. Null for lists. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata";
 
 impl Columns {
-    /// The columns up to the first whose path nobody understands.
+    /// Reads the columns up to the first one whose path is malformed.
     pub fn read(columns: &[Value]) -> Self {
         let age =
             [json!({"name": "Age", "type": "date", "description": AGE, "jsonPath": ".metadata.creationTimestamp"})];

@@ -1,11 +1,11 @@
-//! Where a walk over an object or a schema stands. Costs nothing until an error needs the text.
+//! Field paths and error lists for walks over an object or a schema. A path is formatted only when an error needs it.
 
 use std::fmt;
 
 use pintle_api::status::{ErrorKind, FieldError, Path};
 use serde_json::Value;
 
-/// A place: steps on the stack, each pointing to the one before.
+/// A field path as a linked list on the stack: each step points to its parent.
 #[derive(Clone, Copy)]
 pub(crate) enum Trail<'a> {
     /// Where the walk began; empty for an object itself.
@@ -33,12 +33,12 @@ impl<'a> Trail<'a> {
         Self::Index(self, index)
     }
 
-    /// The place is the object itself.
+    /// Whether the path is the object itself.
     pub fn is_root(&self) -> bool {
         matches!(self, Self::Root(""))
     }
 
-    /// The place is a field of the object itself.
+    /// Whether the path is a top-level field.
     pub fn is_top(&self) -> bool {
         matches!(self, Self::Child(parent, _) if parent.is_root())
     }

@@ -15,7 +15,7 @@ use crate::schema::{Schema, TooManyDefaults};
 use crate::table::Columns;
 use crate::trail::{Errors, Trail};
 
-/// The schemas of all versions that requests may name, by `apiVersion`.
+/// The schemas of all served versions, by `apiVersion`.
 pub(crate) type Served = Arc<[(String, Arc<Schema>)]>;
 
 /// One version of a custom resource.
@@ -25,16 +25,16 @@ pub struct Version {
     pub served: bool,
     /// Objects are stored in this version.
     pub storage: bool,
-    /// What each answer warns of.
+    /// The deprecation warning that every response carries.
     pub deprecation: Option<String>,
     pub schema: Arc<Schema>,
     /// `status` is written through its own subresource only.
     pub has_status: bool,
     scale: Option<Scale>,
     columns: Columns,
-    /// Fields by which objects can be selected, and where they stand.
+    /// The selectable fields, as name and JSON pointer.
     selectable: Vec<(String, String)>,
-    /// Fields of an object may have owners in any of them.
+    /// Needed because managed fields may refer to any served version.
     served_schemas: Served,
 }
 
@@ -71,7 +71,7 @@ impl Rules for Version {
     }
 
     fn default(&self, object: &mut Value) {
-        // An object that defaults would make too large lacks some of them, which validation reports.
+        // If the defaults would make the object too large, some stay missing, and validation reports that.
         let _ = self.schema.fill_defaults(object);
     }
 
@@ -91,11 +91,11 @@ impl Rules for Version {
         errors.extend(self.scale.iter().flat_map(|scale| scale.errors(object)));
         errors.extend(self.schema.validate_embedded(object));
         let duplicates = self.schema.validate_lists(object);
-        // Duplicates that are there may stay.
+        // Duplicates are allowed if the old object already had some.
         if !duplicates.is_empty() && old.is_none_or(|old| self.schema.validate_lists(old).is_empty()) {
             errors.extend(duplicates);
         }
-        // Rules presume the types of the schema.
+        // CEL rules assume that values have the types of the schema.
         let is_blocked = |error: &FieldError| {
             use ErrorKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
             matches!(error.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid)
@@ -158,7 +158,7 @@ impl Rules for Version {
     }
 }
 
-/// The warning of the definition, or one that names the version to use instead.
+/// The CRD's own deprecation warning, or a default one that names the version to use instead.
 fn deprecation(spec: &Value, version: &Value) -> String {
     if let Some(own) = version.get("deprecationWarning").and_then(Value::as_str) {
         return own.to_owned();

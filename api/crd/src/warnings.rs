@@ -1,4 +1,4 @@
-//! What a definition or object is accepted with, and its author should know.
+//! Warnings about CRDs and custom resources that are accepted anyway.
 
 use std::collections::HashSet;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::schema::is_enforced;
 
-/// Formats of a definition that nothing checks; for an update those that are new.
+/// Warns about formats in a CRD that are not enforced. On an update, only about new ones.
 pub fn of_definition(definition: &Value, old: Option<&Value>) -> Vec<String> {
     let known: HashSet<String> = old.map(unknown_formats).unwrap_or_default().into_iter().collect();
     let formats = unknown_formats(definition).into_iter().filter(|format| !known.contains(format));
@@ -36,7 +36,7 @@ fn collect(schema: &Value, formats: &mut Vec<String>) {
     single.filter(|value| value.is_object()).chain(lists).chain(properties).for_each(|schema| collect(schema, formats));
 }
 
-/// Finalizers of a custom resource whose names may collide with those of others; for an update those that are new.
+/// Warns about finalizer names of a custom resource that may collide with others. On an update, only about new ones.
 pub fn of_object(object: &Value, old: Option<&Value>) -> Vec<String> {
     const AT: &str = "metadata.finalizers";
     let list = |object: &Value| -> Vec<String> {

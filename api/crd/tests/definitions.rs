@@ -1,4 +1,4 @@
-//! Definitions of well-known projects are accepted as they are, and can be served.
+//! CRDs of well-known projects are accepted unchanged, and can be served.
 
 use jiff::Timestamp;
 use pintle_api::codec::{self, FieldValidation, YAML};

@@ -1,7 +1,9 @@
-//! Validation of a value against a schema, with the order, the texts and the choice among alternatives of upstream's validator.
+//! Validates a value against a schema. The order of errors, their messages and the choice among alternatives match
+//! upstream's validator.
 //!
-//! Each node gives an [`Outcome`]: its faults, and how many checks it passed, by which the best of several failed alternatives is told.
-//! On an update [`Pair`] carries the old value along: what did not change is not reported.
+//! Each node yields an [`Outcome`]: its violations, and the number of checks it passed, which selects the best of
+//! several failed alternatives. On an update, [`Pair`] carries the old value along, and unchanged values are not
+//! reported (ratcheting).
 
 use std::fmt::Write as _;
 
@@ -21,18 +23,18 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    /// The faults of `value`; with `pair` only those of changed parts.
+    /// The violations in `value`; with `pair`, only those in changed parts.
     pub fn run(node: &Node, value: &Value, pair: Option<Pair<'_>>) -> Vec<Fault> {
         let mut checker = Self { steps: 0 };
         let mut outcome = checker.ratcheted(node, value, &Trail::OBJECT, pair);
         if checker.steps > VALIDATION_STEPS_MAX {
-            let text = "validation was ended: schema and object together are too large";
+            let text = "validation was aborted: schema and object together are too large";
             outcome.add(Fault::plain(text.to_owned()));
         }
         outcome.faults
     }
 
-    /// A value whose old one is known: faults of what stayed the same are dropped.
+    /// Validates a value, and drops its violations if it equals the old value.
     fn ratcheted(&mut self, node: &Node, value: &Value, at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
         let mut outcome = self.value(node, value, at, pair);
         if !outcome.is_valid() && pair.is_some_and(|pair| pair.is_unchanged()) {
@@ -222,7 +224,8 @@ impl Checker {
             }
             _ => {}
         }
-        // The schema has more names than most objects: look each of the object's up, then go by the schema's order.
+        // The schema usually has more names than the object, so look up the object's names, then sort them into the
+        // schema's order.
         let mut known: Vec<(usize, &String, &Value)> = Vec::new();
         for (key, value) in fields {
             if let Ok(at) = node.properties.binary_search_by(|(own, _)| (**own).cmp(key)) {
@@ -241,7 +244,8 @@ impl Checker {
     }
 
     fn field(&mut self, node: &Node, key: &str, value: &Value, at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
-        // Both versions of an object are converted to the same type: these two never changed.
+        // The old and new object are converted to the same version, so these two always look unchanged. Do not ratchet
+        // them.
         let is_type = matches!(at, Trail::Root("")) && matches!(key, "kind" | "apiVersion");
         let at = at.child(key);
         match pair.filter(|_| !is_type).and_then(|pair| pair.field(key)) {
@@ -283,7 +287,7 @@ fn type_of(node: &Node, format: Option<&Format>, value: &Value, at: &Trail<'_>) 
             };
             return Outcome::of(wrong_type(at, &format.name, width));
         }
-        // A text with a format is judged by its format alone.
+        // A string with a format is validated by its format alone.
         if is_text && !wants(Type::Number) && !wants(Type::Integer) {
             return ok;
         }
@@ -301,7 +305,7 @@ fn allowed(node: &Node, value: &Value, at: &Trail<'_>) -> Outcome {
         _ => None,
     });
     let Some(values) = values else { return Outcome::default() };
-    // Null is in no enumeration, not even in one that names it.
+    // Null never matches an enum, even one that lists it.
     if !value.is_null() && values.iter().any(|allowed| is_same(allowed, value)) {
         return Outcome::default();
     }
@@ -312,8 +316,8 @@ fn allowed(node: &Node, value: &Value, at: &Trail<'_>) -> Outcome {
     Outcome::of(Fault::new(at, text, Why::Enum { value: value.clone(), allowed: texts }))
 }
 
-/// Numbers are equal if their values are, however they are written. As upstream, beside a whole number only the whole part of
-/// the value counts.
+/// Compares numbers by value, however they are written. As upstream, only the integer part of the value counts if the
+/// allowed value is an integer.
 fn is_same(allowed: &Value, value: &Value) -> bool {
     match (allowed, value) {
         (Value::Number(allowed), Value::Number(value)) => {
@@ -324,7 +328,7 @@ fn is_same(allowed: &Value, value: &Value) -> bool {
     }
 }
 
-/// The first that fails of length and pattern.
+/// Checks length and pattern, and reports the first failure.
 fn string(node: &Node, text: &str, at: &Trail<'_>) -> Outcome {
     let mut length = None;
     let mut length = || *length.get_or_insert_with(|| i64::try_from(text.chars().count()).unwrap_or(i64::MAX));
@@ -354,4 +358,4 @@ fn string(node: &Node, text: &str, at: &Trail<'_>) -> Outcome {
     Outcome::default()
 }
 
-const _: () = assert!(ERRORS_MAX < 1000, "faults are compared with each other");
+const _: () = assert!(ERRORS_MAX < 1000, "violations are compared pairwise");

@@ -5,18 +5,18 @@ use serde_json::Value;
 use super::node::Node;
 use crate::limits::DEFAULT_VALUES_MAX;
 
-/// An object would grow too large by its defaults; some of them are missing.
+/// The defaults would make the object too large, so some were not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the defaults of the object have more than {DEFAULT_VALUES_MAX} values")]
 pub struct TooManyDefaults;
 
-/// Counts what is added.
+/// Applies defaults and counts the values that it adds.
 pub(super) struct Filler {
     room: usize,
 }
 
 impl Filler {
-    /// Fills in what is missing, or null where the schema allows no null. What was filled in gets defaults too.
+    /// Defaults fields that are missing, or null but not nullable. Default values are defaulted in turn.
     pub fn run(value: &mut Value, node: &Node) -> Result<(), TooManyDefaults> {
         Self { room: DEFAULT_VALUES_MAX }.apply(value, node)
     }
@@ -64,7 +64,7 @@ impl Filler {
     }
 }
 
-/// Whether [`Filler`] would change nothing, but for the field `left_out` if it is missing.
+/// Whether [`Filler`] would change nothing, except for the field `left_out` if it is missing.
 pub(super) fn is_filled(value: &Value, node: &Node, left_out: Option<&str>) -> bool {
     if !node.below.defaults {
         return true;

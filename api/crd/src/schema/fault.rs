@@ -1,4 +1,4 @@
-//! What the validator finds, before it becomes an error of the API.
+//! Schema violations, before they become API field errors.
 
 use pintle_api::status::{ErrorKind, FieldError, Path};
 use serde_json::Value;
@@ -6,17 +6,17 @@ use serde_json::Value;
 use crate::limits::ERRORS_MAX;
 use crate::trail::{Trail, without_value};
 
-/// One thing wrong with a value.
+/// One violation of the schema.
 #[derive(Clone, Debug)]
 pub(super) struct Fault {
-    /// The value's path; `None`: the fault is about the whole.
+    /// The value's path, or `None` if the violation concerns the whole object.
     at: Option<String>,
-    /// Upstream's sentence. Faults of the same sentence are one.
+    /// Upstream's message. Violations with the same message are reported once.
     text: String,
     why: Why,
 }
 
-/// Which kind of API error a fault becomes, with the value that it repeats.
+/// The kind of field error that a violation becomes, with the value that the error quotes.
 #[derive(Clone, Debug)]
 pub(super) enum Why {
     Required,
@@ -36,7 +36,7 @@ impl Fault {
         Self { at: None, text, why: Why::Other("".into()) }
     }
 
-    /// The error, of a value that stands at `base`.
+    /// Converts to a field error, for a value at `base`.
     pub fn into_error(self, base: &Trail<'_>) -> FieldError {
         let path = match self.at.as_deref() {
             None | Some("") => base.path(),
@@ -71,7 +71,7 @@ impl Fault {
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub faults: Vec<Fault>,
-    /// Checks that were made and passed: the failed alternative with most is the one that was meant.
+    /// The number of passed checks. The failed alternative with the most is taken to be the intended one.
     pub matches: usize,
 }
 
@@ -99,7 +99,7 @@ impl Outcome {
         }
     }
 
-    /// Merges what one validator found; that it applied counts, whatever it found.
+    /// Merges the outcome of one validator, and counts a match because it applied, whatever it found.
     pub fn merge_counted(&mut self, other: Self) {
         self.merge(other);
         self.matches += 1;

@@ -1,6 +1,6 @@
-//! The values of `format:` that are enforced, with what each demands.
+//! The enforced values of `format:` and their checks.
 //!
-//! A format that is not of the table, or stands at a type that it does not fit, is ignored. Names may be written with dashes or without.
+//! A format that is unknown, or does not fit the value's type, is ignored. Names may be written with or without dashes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -74,7 +74,7 @@ fn matches(pattern: &'static str, text: &str) -> bool {
     regex.is_some_and(|regex| regex.is_match(text))
 }
 
-/// IPv4 with leading zeros is accepted, as it always was.
+/// Parses an IP address. IPv4 with leading zeros is accepted for compatibility.
 fn address(text: &str) -> Option<IpAddr> {
     let part = |part: &str| match part.trim_start_matches('0') {
         "" if !part.is_empty() => "0".to_owned(),
@@ -197,7 +197,7 @@ fn is_rgb_color(text: &str) -> bool {
     inner.is_some_and(|inner| inner.split(',').count() == 3 && inner.split(',').all(part))
 }
 
-/// Standard base64 with padding; nothing at all is none.
+/// Standard base64 with padding. The empty string is invalid.
 fn is_base64(text: &str) -> bool {
     let data = text.strip_suffix("==").or_else(|| text.strip_suffix('=')).unwrap_or(text);
     !text.is_empty()
@@ -244,7 +244,7 @@ fn is_duration(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Text that fits, text that does not.
+    /// A format, valid strings, and invalid strings.
     const ROWS: &[(&str, &[&str], &[&str])] = &[
         ("bsonobjectid", &["507f1f77bcf86cd799439011"], &["507f", ""]),
         ("uri", &["http://a.b/c?d", "/x", "mailto:a"], &["", "a b", "x/y", "http://%zz"]),

@@ -1,4 +1,4 @@
-//! Lists of type `set` have no value twice, lists of type `map` no key twice.
+//! Checks that lists of type `set` have unique values, and lists of type `map` unique keys.
 
 use std::collections::HashMap;
 
@@ -50,7 +50,7 @@ fn keys(items: &[Value], node: &Node, at: &Trail<'_>, errors: &mut Errors) {
     duplicates(items.iter().map(key), at, errors);
 }
 
-/// Reports each value that occurs more than once at its second place.
+/// Reports each duplicate value once, at its second occurrence.
 fn duplicates(values: impl Iterator<Item = Value>, at: &Trail<'_>, errors: &mut Errors) {
     let mut seen: HashMap<String, usize> = HashMap::new();
     for (index, mut value) in values.enumerate() {

@@ -1,5 +1,5 @@
-//! `metadata` of custom resources and of the objects inside them (`x-kubernetes-embedded-resource`): a schema says nothing about it,
-//! its fields have the types that they have in every object.
+//! `metadata` of custom resources and of embedded resources (`x-kubernetes-embedded-resource`). The schema does not
+//! describe it: it is always an `ObjectMeta`.
 
 use pintle_api::kinds;
 use pintle_api::status::FieldError;
@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::node::Node;
 use crate::trail::{Errors, Trail};
 
-/// Brings the metadata of the objects inside `value` into the form that every object has, and adds the paths of unknown fields to `unknown`.
-/// Metadata that is none stays as it is, for [`check`] to report.
+/// Coerces the metadata of embedded resources to `ObjectMeta`, and adds the paths of unknown fields to `unknown`.
+/// Malformed metadata stays as it is, for [`check`] to report.
 pub(super) fn conform(value: &mut Value, node: &Node, at: &Trail<'_>, unknown: &mut Vec<String>) {
     if !node.below.embedded {
         return;
@@ -41,8 +41,8 @@ pub(super) fn conform(value: &mut Value, node: &Node, at: &Trail<'_>, unknown: &
     }
 }
 
-/// The errors in metadata that any object could have. The kind of an object inside another is not known: its name need only fit into a path, as
-/// those of roles.
+/// Validates metadata by the rules common to all kinds. The kind of an embedded resource is unknown, so its name need
+/// only be a valid path segment, like that of a Role.
 fn metadata_errors(metadata: Value) -> impl Iterator<Item = FieldError> {
     let name = if tree::text(&metadata, "/namespace").is_empty() { "ClusterRole" } else { "Role" };
     let kind = kinds::by_gvk("rbac.authorization.k8s.io", "v1", name);
@@ -50,7 +50,7 @@ fn metadata_errors(metadata: Value) -> impl Iterator<Item = FieldError> {
     errors.into_iter().filter(|error| error.field.starts_with("metadata"))
 }
 
-/// The errors in type and metadata of the objects inside `value`.
+/// Validates `apiVersion`, `kind` and `metadata` of the embedded resources in `value`.
 pub(super) fn check(value: &Value, node: &Node, at: &Trail<'_>, errors: &mut Errors) {
     if !node.below.embedded || errors.is_full() {
         return;
@@ -102,7 +102,7 @@ pub(super) fn check_embedded(fields: &Object, at: &Trail<'_>, errors: &mut Error
     match codec::conform_metadata(metadata.clone()) {
         Err(error) => errors.invalid(&at, metadata.clone(), error),
         Ok((mut metadata, _)) => {
-            // The name may be missing: it is often made from that of the object around.
+            // The name may be missing: it is often derived from that of the enclosing object.
             tree::set_default(&mut metadata, "name", "fakename");
             errors.extend(metadata_errors(metadata).map(|error| {
                 let below = error.field.strip_prefix("metadata").unwrap_or_default();

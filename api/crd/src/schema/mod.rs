@@ -1,8 +1,9 @@
-//! [`Schema`]: what one version of a custom resource looks like, compiled once from its `openAPIV3Schema`.
+//! [`Schema`]: the structural schema of one version of a custom resource, compiled once from its `openAPIV3Schema`.
 //!
-//! A body becomes an object in the order of the functions: [`Schema::prune`] takes what the schema does not know,
-//! [`Schema::fill_defaults`] completes it, [`Schema::validate`] judges it. Stored objects take the first two steps again when they are read.
-//! Always holds: nothing here changes a schema; all walks go along a tree of bounded depth, and work is linear in object and schema.
+//! A request body passes three steps: [`Schema::prune`] removes unknown fields, [`Schema::fill_defaults`] applies
+//! defaults, and [`Schema::validate`] validates the result. Stored objects are pruned and defaulted again when they are
+//! read. Invariants: a schema is immutable; all walks follow a tree of bounded depth; work is linear in object and
+//! schema.
 
 mod check;
 mod defaults;
@@ -39,7 +40,7 @@ pub struct Schema {
 }
 
 impl Schema {
-    /// Compiles `openAPIV3Schema`. Whether it obeys all rules for schemas is checked when the definition is validated.
+    /// Compiles `openAPIV3Schema`. The remaining rules for schemas are checked when the CRD is validated.
     ///
     /// # Errors
     /// The schema has parts that no structural schema may have.
@@ -52,7 +53,7 @@ impl Schema {
         Self { root: Node { preserve: true, ..Node::default() } }
     }
 
-    /// Whether any value of the schema has rules.
+    /// Whether the schema has any CEL validation rules.
     pub fn has_rules(&self) -> bool {
         self.root.below.rules
     }
@@ -61,8 +62,8 @@ impl Schema {
         &self.root
     }
 
-    /// Removes what the schema does not name, nulls that it does not allow, and unknown fields in the metadata of objects inside the object.
-    /// Returns the paths of unknown fields (`spec.x`).
+    /// Removes unknown fields, nulls that the schema does not allow, and unknown fields in the metadata of embedded
+    /// resources. Returns the paths of the unknown fields (`spec.x`).
     pub fn prune(&self, object: &mut Value) -> Vec<String> {
         let mut removed = prune::Removed::default();
         prune::object(object, &self.root, &mut removed);
@@ -84,22 +85,22 @@ impl Schema {
         defaults::Filler::run(object, &self.root)
     }
 
-    /// Whether nothing is missing that has a default.
+    /// Whether every field that has a default is set.
     pub fn is_filled(&self, object: &Value) -> bool {
         defaults::is_filled(object, &self.root, None)
     }
 
-    /// The same for an object whose status others write: that may be missing, as it is in every new object.
+    /// Like [`Self::is_filled`], but `status` may be missing, as it is in every new object with a status subresource.
     pub fn is_filled_but_status(&self, object: &Value) -> bool {
         defaults::is_filled(object, &self.root, Some("status"))
     }
 
-    /// The errors of a new object: types, limits, formats. Its own metadata is not looked at.
+    /// Validates a new object: types, limits, formats. Its own metadata is not checked.
     pub fn validate(&self, object: &Value) -> Vec<FieldError> {
         self.check(object, None, &Trail::OBJECT)
     }
 
-    /// The errors of a changed object. What is as it was in `old` is allowed.
+    /// Validates an update with ratcheting: values that are unchanged from `old` are allowed.
     pub fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         self.check(new, Some(Pair { node: &self.root, new, old }), &Trail::OBJECT)
     }
@@ -108,7 +109,8 @@ impl Schema {
         errors_of(&self.root, object, pair, base)
     }
 
-    /// What the rules of the schema find wrong. They presume its types: ask them only about objects that have these.
+    /// Evaluates the CEL validation rules. They assume the schema's types, so call this only for objects that have
+    /// them.
     pub fn validate_rules(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut errors = Errors::default();
         let pair = old.map(|old| Pair { node: &self.root, new: object, old });
@@ -116,14 +118,14 @@ impl Schema {
         errors.0
     }
 
-    /// The errors in type and metadata of the objects inside `object`.
+    /// Validates `apiVersion`, `kind` and `metadata` of embedded resources.
     pub fn validate_embedded(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         meta::check(object, &self.root, &Trail::OBJECT, &mut errors);
         errors.0
     }
 
-    /// Duplicates in lists that have none: of type `set`, or `map` with the same key.
+    /// Finds duplicate values in lists of type `set`, and duplicate keys in lists of type `map`.
     pub fn validate_lists(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         lists::check(object, &self.root, &Trail::OBJECT, &mut errors);
@@ -140,18 +142,18 @@ pub(crate) fn errors_of(node: &Node, value: &Value, pair: Option<Pair<'_>>, base
     Checker::run(node, value, pair).into_iter().map(|fault| fault.into_error(base)).collect()
 }
 
-/// Checks on a default, which stands at some place of a definition.
+/// Checks on a default value, reported at its path in the CRD.
 pub(crate) mod at {
     use super::*;
 
-    /// Whether pruning takes nothing from the value.
+    /// Whether pruning removes nothing from the value.
     pub fn is_pruned(node: &Node, value: &Value) -> bool {
         let mut removed = prune::Removed::default();
         prune::prune(&mut value.clone(), Some(node), node.embedded, &Trail::Root("default"), &mut removed);
         removed.0.is_empty()
     }
 
-    /// A default must obey the rules as a new value, and as one that stays.
+    /// A default must pass the CEL rules both as a new value and as an unchanged one.
     pub fn rules(node: &Node, value: &Value, at: &Trail<'_>, errors: &mut Errors) {
         let before = errors.0.len();
         rules::check(node, value, None, at, errors);

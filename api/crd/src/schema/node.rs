@@ -1,7 +1,8 @@
 //! The compiled form of one `openAPIV3Schema`: a tree that every other module of `schema` walks.
 //!
-//! Always holds: no deeper than [`SCHEMA_DEPTH_MAX`]; properties are sorted by name; checks stand in the order in which upstream's
-//! validator reports. Titles, descriptions and examples are left out, patterns of equal text are one, so a tree is not larger than its text.
+//! Invariants: the tree is no deeper than [`SCHEMA_DEPTH_MAX`]; properties are sorted by name; checks are in the order
+//! in which upstream's validator reports. Titles, descriptions and examples are dropped and equal patterns are shared,
+//! so a tree is no larger than its text.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,10 +15,10 @@ use super::pattern::Pattern;
 use super::rules::Rules;
 use crate::limits::SCHEMA_DEPTH_MAX;
 
-/// The word after `type:`.
+/// The value of `type:`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Type {
-    /// No type, or none that is known.
+    /// No type, or an unknown one.
     #[default]
     Any,
     Object,
@@ -83,7 +84,7 @@ pub(crate) struct Node {
     pub below: Below,
 }
 
-/// What occurs at a node or below it: walks for one thing turn back where there is none.
+/// The features that occur at or below a node, so that a walk can skip subtrees without them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Below {
     pub defaults: bool,
@@ -93,7 +94,7 @@ pub(crate) struct Below {
     pub rules: bool,
 }
 
-/// What few nodes have.
+/// Fields that few nodes have.
 #[derive(Debug, Default)]
 pub(crate) struct Rare {
     pub default: Option<Value>,
@@ -138,7 +139,7 @@ impl Node {
         Some(&self.properties[at].1)
     }
 
-    /// The schema of the values that no property names.
+    /// The schema of `additionalProperties`.
     pub fn additional(&self) -> Option<&Node> {
         match &self.additional {
             Additional::Schema(node) => Some(node),
@@ -198,7 +199,7 @@ impl Node {
     }
 }
 
-/// Why a schema has no compiled form. The texts are upstream's.
+/// Why a schema cannot be compiled. The messages are upstream's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompileError {
     #[error("OpenAPIV3Schema '{0}' is not supported")]
@@ -340,7 +341,7 @@ fn texts(schema: &Value, pointer: &str) -> Box<[Box<str>]> {
     tree::list(schema, pointer).iter().filter_map(Value::as_str).map(Box::from).collect()
 }
 
-/// Whether a field of a schema is anything but what Go leaves out.
+/// Whether a schema field is set, meaning that Go would not omit it.
 fn is_set(value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => false,

@@ -1,4 +1,4 @@
-//! Numbers as Go's decoder tells them apart, and the checks of their range.
+//! Integers and floats as Go's decoder distinguishes them, and their range checks.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use super::format::Format;
 use super::node::{Check, Node, Type};
 use crate::trail::Trail;
 
-/// A number of an object: whole and of 64 bits, or a floating one.
+/// A number in an object: a 64-bit integer or a float.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Number {
     Int(i64),
@@ -59,7 +59,7 @@ impl fmt::Display for Number {
     }
 }
 
-/// Whether a floating number is a whole one, but for the error of a division.
+/// Whether a float is an integer, within the rounding error of a division.
 pub(super) fn is_whole(float: f64) -> bool {
     const NEARLY: f64 = 1e-9;
     let difference = (float - float.trunc()).abs();
@@ -96,7 +96,7 @@ pub(super) fn check(node: &Node, format: Option<&Format>, value: &Number, at: &T
             _ => continue,
         };
         let wrong = range(Number::Float(limit), what);
-        // Limits are compared as the value's own type, unless they have none of it.
+        // The limit is converted to the value's type, unless it is out of range for the schema's type.
         let limit = match value {
             #[allow(clippy::cast_possible_truncation)]
             Number::Int(_) if wrong.is_none() => Number::Int(limit as i64),
@@ -119,7 +119,7 @@ fn whole(number: Number) -> Option<i64> {
     }
 }
 
-/// What the value should be, if it is not.
+/// Describes what the value should be, if it fails the check.
 fn compare(check: &Check, value: Number, limit: Number) -> Option<String> {
     let order = match (value, limit) {
         (Number::Int(value), Number::Int(limit)) => value.partial_cmp(&limit),

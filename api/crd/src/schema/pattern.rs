@@ -1,4 +1,4 @@
-//! Patterns that texts must match.
+//! The `pattern` keyword.
 
 use std::sync::OnceLock;
 
@@ -6,7 +6,7 @@ use pintle_api::limits::PATTERN_BYTES_MAX;
 use pintle_api::pattern;
 use regex::Regex;
 
-/// A pattern, compiled when a value first meets it: definitions carry hundreds that no object reaches.
+/// A pattern, compiled on first use: CRDs carry hundreds that no object reaches.
 #[derive(Debug)]
 pub(crate) struct Pattern {
     pub text: Box<str>,
@@ -18,7 +18,7 @@ impl Pattern {
         Self { text: text.into(), compiled: OnceLock::new() }
     }
 
-    /// Whether the pattern occurs in `value`. `None`: it is no pattern.
+    /// Whether the pattern occurs in `value`, or `None` if the pattern is invalid.
     pub fn is_match(&self, value: &str) -> Option<bool> {
         let compiled = self.compiled.get_or_init(|| pattern::compile(&self.text, PATTERN_BYTES_MAX).ok());
         compiled.as_ref().map(|regex| regex.is_match(value))

@@ -1,4 +1,4 @@
-//! Removes what a schema does not name, and nulls that it does not allow.
+//! Pruning: removes fields that the schema does not name, and nulls that it does not allow.
 
 use pintle_api::tree::Object;
 use serde_json::Value;
@@ -26,7 +26,7 @@ pub(super) fn object(value: &mut Value, node: &Node, removed: &mut Removed) {
     prune(value, Some(node), true, &Trail::OBJECT, removed);
 }
 
-/// Prunes a value; `whole` if it is an object with type and metadata, which no schema needs to name.
+/// Prunes a value. `is_resource` marks an object with type and metadata, which the schema need not name.
 pub(super) fn prune(value: &mut Value, node: Option<&Node>, whole: bool, at: &Trail<'_>, removed: &mut Removed) {
     if let Some(node) = node.filter(|node| node.preserve) {
         return preserved(value, node, whole, at, removed);
@@ -49,7 +49,7 @@ pub(super) fn prune(value: &mut Value, node: Option<&Node>, whole: bool, at: &Tr
     }
 }
 
-/// What is preserved stays, but is pruned again below the fields that the schema describes.
+/// Keeps unknown fields, but resumes pruning below the fields that the schema describes.
 fn preserved(value: &mut Value, node: &Node, whole: bool, at: &Trail<'_>, removed: &mut Removed) {
     match value {
         Value::Object(fields) => described(fields, node, whole, at, removed),
@@ -96,7 +96,7 @@ fn described(fields: &mut Object, node: &Node, whole: bool, at: &Trail<'_>, remo
     }
 }
 
-/// Removes nulls where the schema allows none and has no default to put in their place.
+/// Removes nulls that the schema does not allow and has no default for.
 pub(super) fn nulls(value: &mut Value, node: Option<&Node>) {
     match value {
         Value::Object(fields) => {

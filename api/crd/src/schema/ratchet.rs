@@ -1,6 +1,7 @@
-//! Old values beside new ones: what an update leaves as it was may stay, even if the schema forbids it by now.
+//! Validation ratcheting: a value that an update leaves unchanged is allowed, even if the current schema forbids it.
 //!
-//! Old and new are matched by the names of fields, and in lists of type `map` by their keys. Items of other lists have no old value.
+//! Old and new values are correlated by field name, and in lists of type `map` by key. Items of other lists have no old
+//! value.
 
 use std::collections::HashMap;
 
@@ -8,7 +9,7 @@ use serde_json::Value;
 
 use super::node::{ListType, Node, Type};
 
-/// A value, the one that it replaces, and the schema at which both stand.
+/// A new value, the old one that it replaces, and their schema.
 #[derive(Clone, Copy)]
 pub(crate) struct Pair<'a> {
     pub node: &'a Node,
@@ -22,12 +23,12 @@ impl<'a> Pair<'a> {
         Some(Self { node, new: self.new.get(name)?, old: self.old.get(name)? })
     }
 
-    /// The old items, to be found by the new ones.
+    /// Indexes the old items, so that new items can be correlated with them.
     pub fn items(self) -> OldItems<'a> {
         OldItems { node: self.node.items.as_deref(), items: by_key(self.node, self.old) }
     }
 
-    /// Whether the value is the old one. Fields that the schema does not know count as changed, as they do upstream.
+    /// Whether the new value equals the old one. As upstream, fields that the schema does not know count as changed.
     pub fn is_unchanged(self) -> bool {
         match (self.new, self.old) {
             (Value::Object(new), Value::Object(old)) => {
@@ -90,7 +91,7 @@ pub(crate) fn by_key<'a>(node: &'a Node, list: &'a Value) -> Keyed<'a> {
     Keyed { keys, items }
 }
 
-/// All key values as one text; `None` if one is missing or no scalar.
+/// All key values as one string; `None` if one is missing or not a scalar.
 fn key(names: &[Box<str>], item: &Value) -> Option<String> {
     let mut text = String::new();
     for name in names {

@@ -1,7 +1,8 @@
-//! Rules of a schema (`x-kubernetes-validations`): expressions that its values must fulfil.
+//! CEL validation rules of a schema (`x-kubernetes-validations`).
 //!
-//! They are compiled with the schema. [`check`] asks them about an object and its old state, within upstream's budget, and only about objects
-//! that have the types of the schema. A rule about `oldSelf` holds for values whose old ones are known; see [`Pair`].
+//! Rules are compiled with the schema. [`check`] evaluates them for an object and its old state, within upstream's cost
+//! budget, and only for objects that have the schema's types. A transition rule (one that uses `oldSelf`) applies to
+//! values whose old value is known; see [`Pair`].
 
 use pintle_api::status::{ErrorKind, FieldError, Path};
 use pintle_api::tree;
@@ -14,14 +15,15 @@ use super::ratchet::Pair;
 use crate::fieldpath;
 use crate::trail::{Errors, Trail, without_value};
 
-/// Longest message that an expression may make. Upstream's limit.
+/// Longest result of a `messageExpression`. Upstream's limit.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
-/// The rules at one schema.
+/// The rules of one schema node.
 #[derive(Debug)]
 pub(crate) struct Rules {
     pub list: Vec<Rule>,
-    /// Fewest bytes of a value that the rules are about: so many fit into a request. `None`: expressions cannot see such values.
+    /// The smallest JSON size of a value that the rules apply to, which bounds how many fit into a request. `None` if
+    /// CEL cannot represent the values.
     pub min_size: Option<i64>,
 }
 
@@ -30,9 +32,9 @@ pub(crate) struct Rule {
     text: Box<str>,
     message: Box<str>,
     reason: Option<ErrorKind>,
-    /// Where its errors are reported, from the value on.
+    /// The `fieldPath` at which errors are reported, relative to the value.
     path: String,
-    /// `oldSelf` is optional: the rule holds for new values too.
+    /// `optionalOldSelf`: the rule also applies to new values.
     optional: bool,
     /// The error is upstream's text.
     pub program: Result<Program, String>,
@@ -40,7 +42,8 @@ pub(crate) struct Rule {
 }
 
 impl Rules {
-    /// Compiles the rules of `schema`; `None` if it has none. `whole`: its values are objects with type and metadata.
+    /// Compiles the rules of `schema`; `None` if it has none. `is_resource`: its values are objects with type and
+    /// metadata.
     pub fn compile(schema: &Value, whole: bool) -> Option<Self> {
         let rules = tree::list(schema, "/x-kubernetes-validations");
         if rules.is_empty() {
@@ -89,7 +92,7 @@ impl Rule {
         self.program.as_ref().is_ok_and(|program| program.uses("oldSelf"))
     }
 
-    /// How errors call the rule.
+    /// The rule's name in errors: its message, or else its text.
     fn name(&self) -> &str {
         if self.message.is_empty() { &self.text } else { &self.message }
     }
@@ -106,7 +109,7 @@ fn message(expression: &str, environment: &Environment) -> Result<Program, Strin
     }
 }
 
-/// The errors that the rules at `node` and below find in `value`, which stands at `at`.
+/// Evaluates the rules at and below `node` for `value`, whose path is `at`.
 pub(super) fn check(node: &Node, value: &Value, pair: Option<Pair<'_>>, at: &Trail<'_>, errors: &mut Errors) {
     if node.below.rules {
         let mut judge = Judge { errors, budget: Budget::new(OBJECT_COST_MAX) };
@@ -114,7 +117,7 @@ pub(super) fn check(node: &Node, value: &Value, pair: Option<Pair<'_>>, at: &Tra
     }
 }
 
-/// No more rules are asked: the budget is used up.
+/// The cost budget is exhausted, so no more rules are evaluated.
 struct Spent;
 
 struct Judge<'e> {
@@ -123,7 +126,8 @@ struct Judge<'e> {
 }
 
 impl Judge<'_> {
-    /// `old` is the value's own pair, `near` that of the nearest value around it that has one: what did not change there may stay wrong.
+    /// `old` is the value's own pair; `near` is that of the nearest enclosing value that has one. Failures are
+    /// ratcheted if `near` is unchanged.
     fn value(
         &mut self,
         node: &Node,
@@ -155,7 +159,8 @@ impl Judge<'_> {
                         (None, None) => continue,
                     };
                     let pair = old.and_then(|pair| pair.field(name));
-                    // Both versions of an object are converted to the same type: whether these changed cannot be seen.
+                    // The old and new object are converted to the same version, so a change of these two is not
+                    // visible.
                     let is_type = is_property && matches!(name.as_str(), "kind" | "apiVersion") && at.is_top();
                     self.value(node, value, pair, pair.or(near).filter(|_| !is_type), &at)?;
                 }
@@ -213,7 +218,7 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// The rule has no answer.
+    /// Reports a rule whose evaluation failed.
     fn broken(&mut self, rule: &Rule, error: &EvaluationError, ty: &str, at: &Trail<'_>) -> Result<(), Spent> {
         let name = rule.name();
         let (text, goes_on) = match error {
@@ -238,7 +243,8 @@ impl Judge<'_> {
         if goes_on { Ok(()) } else { Err(Spent) }
     }
 
-    /// What the error says: the value of the message's expression if it has a good one. The flag says that it used up the budget.
+    /// The error message, from `messageExpression` if that yields a usable one, and whether evaluating it exhausted the
+    /// budget.
     fn detail<'a>(&mut self, rule: &'a Rule, variables: &Variables<'a>) -> (String, bool) {
         let own = match (&*rule.message, &*rule.text) {
             ("", text) => format!("failed rule: {text}"),
@@ -265,7 +271,7 @@ impl Judge<'_> {
     }
 }
 
-/// The error of a rule that does not hold. Large values are not repeated.
+/// The error for a rule that evaluates to false. Objects and lists are not quoted.
 fn failure(rule: &Rule, node: &Node, value: &Value, at: &Trail<'_>, detail: String) -> FieldError {
     let path = match (rule.path.as_str(), at.is_root()) {
         ("", _) => at.path(),

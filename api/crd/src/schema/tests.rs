@@ -1,4 +1,4 @@
-//! What schemas do to values: pruning, defaults, errors, old values.
+//! Tests of pruning, defaulting, validation and ratcheting.
 
 use serde_json::{Value, json};
 
@@ -211,7 +211,7 @@ fn no_schema_is_too_deep() {
     assert_eq!(Schema::compile(&node).unwrap_err().to_string(), "OpenAPIV3Schema '$ref' is not supported");
 }
 
-/// The errors of `x`, that was `old`, by rules at it.
+/// The errors that the rules on `x` report when it is updated from `old`.
 #[track_caller]
 fn check_rule(schema: Value, x: Value, old: Option<Value>, want: &[&str]) {
     let (object, old) = (json!({"x": x}), old.map(|old| json!({"x": old})));

@@ -1,4 +1,4 @@
-//! How objects of one version become those of another: by renaming alone, or by a webhook.
+//! Validates `spec.conversion`: the strategy and the conversion webhook.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -50,7 +50,7 @@ fn webhook(client: &Value, rules: &Leniency, at: &Trail<'_>, errors: &mut Errors
         (None, None) | (Some(_), Some(_)) => errors.required(at, "exactly one of url or service is required"),
         (Some(address), None) => errors.extend(client_config::url(address, &at.child("url").path())),
         (None, Some(found)) => {
-            // Upstream takes one for the other here: a missing namespace is reported as a missing name.
+            // Upstream swaps the two here: a missing namespace is reported as a missing name.
             let required = [("namespace", "name"), ("name", "namespace")];
             errors.extend(client_config::service(found, required, &at.child("service").path()));
         }
@@ -63,7 +63,7 @@ fn webhook(client: &Value, rules: &Leniency, at: &Trail<'_>, errors: &mut Errors
     }
 }
 
-/// Reads the certificates of a webhook's authority (base64 of PEM).
+/// Parses a webhook's `caBundle` (base64 of PEM).
 fn read_bundle(bundle: &str) -> Result<(), &'static str> {
     const WHY: &str = "unable to load root certificates: unable to parse bytes as PEM block";
     let pem = STANDARD.decode(bundle).map_err(|_| WHY)?;
@@ -75,7 +75,7 @@ fn read_bundle(bundle: &str) -> Result<(), &'static str> {
     if found { Ok(()) } else { Err(WHY) }
 }
 
-/// Whether the bundle, if there is any, can be read.
+/// Whether the bundle is empty or can be parsed.
 pub(crate) fn is_certificate_bundle(bundle: &str) -> bool {
     bundle.is_empty() || read_bundle(bundle).is_ok()
 }

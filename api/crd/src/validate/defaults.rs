@@ -15,7 +15,7 @@ enum Step<'a> {
 /// Checks the defaults of a compiled schema.
 pub(super) struct Defaults<'e> {
     pub errors: &'e mut Errors,
-    /// False if the stored definition has defaults that are not pruned: it may keep them.
+    /// False if the stored CRD already has unpruned defaults, which it may keep.
     pub pruned: bool,
 }
 
@@ -24,7 +24,7 @@ impl Defaults<'_> {
         self.node(node, node, &mut Vec::new(), false, true, at);
     }
 
-    /// `root` is the object with type and metadata around `node`, `steps` lead from there; `inside`: below its metadata.
+    /// `root` is the resource that encloses `node`, and `steps` lead from there. `inside` is set below its metadata.
     fn node<'a>(
         &mut self,
         node: &'a Node,
@@ -75,7 +75,7 @@ impl Defaults<'_> {
         }
     }
 
-    /// A default in metadata is judged by the object that it would make.
+    /// Validates a default inside metadata by validating the object that it would produce.
     fn in_metadata(&mut self, default: &Value, node: &Node, root: &Node, steps: &[Step<'_>], at: &Trail<'_>) {
         let at = at.child("default");
         let mut object = steps.iter().rev().fold(default.clone(), |value, step| match step {

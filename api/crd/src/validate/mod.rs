@@ -1,8 +1,9 @@
-//! Whether a CustomResourceDefinition may be stored, with the paths, texts and order of upstream's errors.
+//! Validates CRDs, with the paths, messages and order of upstream's errors.
 //!
-//! Upstream validates an older form of the kind, which shows in the paths: what is the same in all versions stands at `spec.validation`,
-//! `spec.subresources`, `spec.additionalPrinterColumns` and `spec.selectableFields`, what differs at its version. [`Leniency`] says which rules
-//! an update may go on breaking because the stored definition does.
+//! Upstream validates an older form of the kind, which shows in the paths: a field that is the same in all versions is
+//! reported at `spec.validation`, `spec.subresources`, `spec.additionalPrinterColumns` or `spec.selectableFields`, and
+//! one that differs at its version. [`Leniency`] says which rules an update may break because the stored CRD already
+//! does.
 
 mod conversion;
 mod defaults;
@@ -35,12 +36,12 @@ pub(crate) use conversion::is_certificate_bundle;
 const GROUP: &str = "apiextensions.k8s.io";
 const KIND: &str = "CustomResourceDefinition";
 
-/// Which rules hold. All do for a new definition; an update is free of those that the stored one breaks.
+/// The rules that are enforced. All apply to a new CRD; an update is exempt from those that the stored CRD breaks.
 #[derive(Clone, Debug)]
 pub(crate) struct Leniency {
     /// Each version has a schema.
     schemas: bool,
-    /// Types are those of OpenAPI.
+    /// Types are valid OpenAPI types.
     valid_types: bool,
     structural: bool,
     pruned_defaults: bool,
@@ -48,13 +49,13 @@ pub(crate) struct Leniency {
     atomic_sets: bool,
     /// Keys of lists are required or have defaults.
     map_keys: bool,
-    /// A version of `ConversionReview` that this server knows is named.
+    /// `conversionReviewVersions` includes a version that this server supports.
     review_versions: bool,
-    /// The certificates of a conversion webhook can be read.
+    /// The `caBundle` of a conversion webhook can be parsed.
     certificates: bool,
     /// Versions that may keep too many selectable fields.
     many_fields: HashSet<String>,
-    /// Versions whose schema is as it was: its rules may cost what they did.
+    /// Versions whose schema is unchanged. Their rules are exempt from the per-rule cost limit.
     same_schemas: HashSet<String>,
 }
 
@@ -139,12 +140,12 @@ fn kind() -> Option<&'static Kind> {
     kinds::by_gvk(GROUP, "v1", KIND).map(|kind| &**kind)
 }
 
-/// Only what the rules for every kind say about metadata: everything else is said here.
+/// Keeps only the metadata errors of the generic validation; this module validates the rest.
 fn metadata(errors: Vec<FieldError>) -> impl Iterator<Item = FieldError> {
     errors.into_iter().filter(|error| error.field.starts_with("metadata"))
 }
 
-/// The errors of a new definition, metadata included.
+/// Validates a new CRD, including its metadata.
 pub fn create(definition: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     errors.extend(kind().into_iter().flat_map(|kind| metadata(validate::create(kind, definition))));
@@ -158,7 +159,7 @@ pub fn create(definition: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-/// The errors of a changed definition, metadata included.
+/// Validates an update of a CRD, including its metadata.
 pub fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     errors.extend(kind().into_iter().flat_map(|kind| metadata(validate::update(kind, new, old))));
@@ -179,7 +180,7 @@ pub fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-/// The errors of a write to a definition's status, metadata included.
+/// Validates an update of a CRD's status, including its metadata.
 pub fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     errors.extend(kind().into_iter().flat_map(|kind| metadata(validate::update_status(kind, new, old))));
@@ -199,7 +200,7 @@ fn rest(definition: &Value, old: Option<&Value>, errors: &mut Errors) {
     }
 }
 
-/// A version of which objects may be stored must stay in the definition.
+/// Every version in `status.storedVersions` must stay in `spec.versions`.
 fn stored_versions(definition: &Value, errors: &mut Errors) {
     let at = Trail::Root("status.storedVersions");
     let stored = tree::list(definition, "/status/storedVersions");

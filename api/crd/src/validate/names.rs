@@ -1,4 +1,4 @@
-//! The names of a definition: labels, of which a kind may have capitals.
+//! Validates the names of a CRD. They are DNS labels, except that kinds may have capitals.
 
 use pintle_api::{names, tree};
 use serde_json::Value;

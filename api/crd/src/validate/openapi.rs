@@ -1,4 +1,4 @@
-//! Which keys a schema may have, and which go together: extensions of Kubernetes, keys of lists, rules.
+//! Validates the keywords of a schema and their combinations: Kubernetes extensions, list map keys and rules.
 
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ pub(super) fn is_type(word: &str) -> bool {
     TYPES.contains(&word)
 }
 
-/// What holds for a schema because of those around it.
+/// The constraints that a schema inherits from the schemas around it.
 #[derive(Clone, Copy)]
 struct Around<'a> {
     /// Why no defaults are allowed here.
@@ -222,7 +222,7 @@ impl<'a> OpenApi<'a, '_> {
         }
     }
 
-    /// The form of rules; what they say is compiled later.
+    /// Checks the form of the rules. Their expressions are compiled later.
     fn rules(&mut self, s: Props<'_>, at: &Trail<'_>) {
         let at = at.child("x-kubernetes-validations");
         for (index, rule) in s.list("x-kubernetes-validations").iter().enumerate() {
@@ -231,7 +231,7 @@ impl<'a> OpenApi<'a, '_> {
     }
 }
 
-/// The key by which the items of a set should be atomic and are not.
+/// The extension that should make the items of a set atomic, if it does not.
 fn not_atomic(items: Props<'_>) -> Option<&'static str> {
     match items.ty() {
         "array" if !matches!(items.text("x-kubernetes-list-type"), "" | "atomic") => Some("x-kubernetes-list-type"),
@@ -245,7 +245,8 @@ pub(super) fn has_open_set(s: Props<'_>) -> bool {
     s.text("x-kubernetes-list-type") == "set" && s.schema("items").and_then(not_atomic).is_some()
 }
 
-/// Items with an identity may not be null, and have all their keys.
+/// Items of sets and map lists may not be nullable. Map keys must be required or have a default, and may not be
+/// nullable.
 pub(super) fn map_and_set_items(s: Props<'_>, at: &Trail<'_>, errors: &mut Errors) {
     let ty = s.text("x-kubernetes-list-type");
     let Some(items) = s.schema("items").filter(|_| matches!(ty, "set" | "map")) else { return };

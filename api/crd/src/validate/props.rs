@@ -1,4 +1,4 @@
-//! Reads a schema as it stands in a definition, before it is compiled: what is absent, null, false or empty is not set.
+//! Reads an uncompiled schema in a CRD. A keyword that is absent, null, false or empty counts as not set.
 
 use pintle_api::tree;
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 /// Keys of a schema that hold one schema, a list of them, or a map of them.
 const SINGLE: [&str; 4] = ["items", "not", "additionalProperties", "additionalItems"];
 const LISTS: [&str; 4] = ["items", "allOf", "anyOf", "oneOf"];
-/// Keys that are set whenever they are there: Go has pointers for them.
+/// Keywords that count as set whenever they are present, because they are pointers in Go.
 const POINTERS: [&str; 11] = [
     "default",
     "example",
@@ -22,7 +22,7 @@ const POINTERS: [&str; 11] = [
 ];
 const MAPS: [&str; 4] = ["properties", "patternProperties", "definitions", "dependencies"];
 
-/// A schema of a definition.
+/// An uncompiled schema (upstream's `JSONSchemaProps`).
 #[derive(Clone, Copy)]
 pub(super) struct Props<'a>(pub &'a Value);
 
@@ -77,7 +77,7 @@ impl<'a> Props<'a> {
         self.get("properties")?.get(name).filter(|value| !value.is_null()).map(Props)
     }
 
-    /// Whether this schema or one below it is as asked.
+    /// Whether this schema or one below it satisfies the predicate.
     pub fn any(self, is: &impl Fn(Props<'a>) -> bool) -> bool {
         if is(self) {
             return true;
@@ -89,7 +89,7 @@ impl<'a> Props<'a> {
     }
 }
 
-/// The schemas of a definition's versions.
+/// The schemas of a CRD's versions.
 pub(super) fn schemas(definition: &Value) -> impl Iterator<Item = Props<'_>> {
     let versions = tree::list(definition, "/spec/versions").iter();
     versions.filter_map(|version| tree::at(version, "/schema/openAPIV3Schema")).map(Props)

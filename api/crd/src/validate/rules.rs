@@ -1,5 +1,5 @@
-//! Whether the rules of a schema can be used: they compile, cost little enough for the largest object that fits into a request, and speak of
-//! `oldSelf` only where old values are known.
+//! Validates the CEL rules of a schema: they must compile, stay within the estimated cost limits for the largest object
+//! that fits into a request, and use `oldSelf` only where old values can be correlated.
 
 use pintle_api::status::{FieldError, Path};
 use pintle_api::tree;
@@ -10,19 +10,20 @@ use super::props::Props;
 use crate::schema::{ListType, Node, Rule, Rules, Type};
 use crate::trail::{Errors, Trail};
 
-/// Rules that cost most are named when all together cost too much; those below a hundredth of the limit never are.
+/// How many of the most expensive rules are named when the total cost is too high. Rules below 1% of the limit never
+/// are.
 const NAMED_MAX: usize = 4;
 
-/// Checks the rules of one version. Only for schemas that are otherwise good.
+/// Checks the rules of one version. Only for schemas that are otherwise valid.
 pub(super) struct Walk<'e> {
     pub errors: &'e mut Errors,
-    /// The schema is stored already: its rules may cost what they do, each for itself.
+    /// The schema is already stored, so its rules are exempt from the per-rule cost limit.
     pub is_old: bool,
     total: u64,
     expensive: Vec<(u64, Path)>,
 }
 
-/// What holds for a schema because of those around it.
+/// The constraints that a schema inherits from the schemas around it.
 #[derive(Clone, Copy)]
 struct Around<'a> {
     /// How often its values may occur in one object. `None`: without bound.
@@ -66,7 +67,7 @@ impl<'e> Walk<'e> {
             }
         }
         if let (Some(items), Some(below)) = (s.schema("items"), &node.items) {
-            // Only lists with keys know which item an old one was.
+            // Only map lists can correlate an item with its old value.
             let unmatched = inner.unmatched.or((node.list != ListType::Map).then_some(at));
             self.node(items, below, Around { unmatched, ..inner }, &at.child("items"));
         }

@@ -1,4 +1,4 @@
-//! What a version serves beside its objects: warnings, columns, subresources, selectable fields.
+//! Validates a version's deprecation warning, printer columns, subresources and selectable fields.
 
 use std::collections::HashSet;
 
@@ -76,7 +76,7 @@ pub(super) fn subresources(subresources: Option<&Value>, at: &Trail<'_>, errors:
     }
 }
 
-/// Selectable fields of `schema`; `many`: there may be more than allowed.
+/// Validates the selectable fields of `schema`. `many` allows more than the limit.
 pub(super) fn fields(fields: &[Value], schema: &Value, many: bool, at: &Trail<'_>, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (index, field) in fields.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! The rules of `spec`: versions, names, and the order in which everything about them is reported.
+//! Validates `spec`: versions and names, in upstream's order of errors.
 
 use std::collections::HashSet;
 
@@ -101,7 +101,7 @@ fn label(name: &str, at: &Trail<'_>, errors: &mut Errors) {
     }
 }
 
-/// What each version has for itself.
+/// Validates each version, including the fields that differ between versions.
 fn all_versions(versions: &[Value], rules: &Leniency, at: &Trail<'_>, errors: &mut Errors) {
     let differs = |key: &str| shared(versions, key).is_none();
     let (schemas, subresources) = (differs("schema"), differs("subresources"));
@@ -135,7 +135,7 @@ fn all_versions(versions: &[Value], rules: &Leniency, at: &Trail<'_>, errors: &m
     }
 }
 
-/// What all versions have alike.
+/// Validates the fields that are the same in all versions.
 fn common(versions: &[Value], rules: &Leniency, at: &Trail<'_>, errors: &mut Errors) {
     let own = shared(versions, "schema").flatten();
     let name = versions.first().map(|version| tree::text(version, "/name")).unwrap_or_default();
@@ -179,8 +179,8 @@ fn flags(versions: &[Value], at: &Trail<'_>, errors: &mut Errors) {
     }
 }
 
-/// Fields at the root of a schema, in upstream's order, and whether they may stand there beside a status subresource, whose part of the
-/// schema is judged alone.
+/// The fields at the root of a schema, in upstream's order, and whether each is allowed there with a status
+/// subresource, whose part of the schema is validated on its own.
 const ROOT: &[(&str, &str, bool)] = &[
     ("id", "ID", false),
     ("$schema", "Schema", false),
@@ -246,7 +246,7 @@ fn root_with_status(s: Props<'_>, at: &Trail<'_>, errors: &mut Errors) {
     }
 }
 
-/// A `{openAPIV3Schema: ...}` that stands at `at`.
+/// Validates the `{openAPIV3Schema: ...}` at `at`.
 fn schema(own: &Value, has_status: bool, rules: &Leniency, is_old: bool, at: &Trail<'_>, errors: &mut Errors) {
     let Some(s) = tree::at(own, "/openAPIV3Schema").map(Props) else { return };
     let (before, at) = (errors.0.len(), at.child("openAPIV3Schema"));

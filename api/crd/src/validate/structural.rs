@@ -140,7 +140,7 @@ fn junctors(s: Props<'_>, skip_any: bool, skip_first_all: bool, at: &Trail<'_>, 
     }
 }
 
-/// What may not stand below `allOf` and the like, with what upstream calls it.
+/// The keywords that are forbidden below `allOf` and the like, with upstream's messages.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("type", "must be empty to be structural"),
     ("additionalProperties", "must be undefined to be structural"),
@@ -175,7 +175,7 @@ fn nested(s: Props<'_>, skip_any: bool, at: &Trail<'_>, errors: &mut Errors) {
     }
 }
 
-/// What a nested schema restricts must be described by the schema around it (`s`, at `here`).
+/// Every field that a nested schema restricts must be described by the schema around it (`s`, at `here`).
 fn complete(v: Props<'_>, s: Option<Props<'_>>, here: &Trail<'_>, there: &Trail<'_>, errors: &mut Errors) {
     if let Some(not) = v.schema("not") {
         complete_nested(not, s, here, &there.child("not"), errors);

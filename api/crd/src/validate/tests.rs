@@ -1,11 +1,11 @@
-//! Which definitions are refused, and with which words.
+//! Tests of which CRDs are rejected, and with which messages.
 
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{prepare_create, prepare_update};
 
-/// A definition of `widgets.example.com` with one version that has this schema.
+/// A CRD `widgets.example.com` with one version that has this schema.
 fn definition(schema: Value) -> Value {
     let mut definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -27,7 +27,7 @@ fn texts(errors: Vec<FieldError>) -> Vec<String> {
 
 const SCHEMA: &str = "spec.validation.openAPIV3Schema.";
 
-/// The errors of a schema with a property `x`, their common beginnings left out.
+/// The errors of a schema with a property `x`, without their common prefix.
 #[track_caller]
 fn check(x: Value, want: &[&str]) {
     let errors = texts(create(&definition(json!({"type": "object", "properties": {"x": x}}))));
@@ -36,7 +36,7 @@ fn check(x: Value, want: &[&str]) {
     assert_eq!(errors, want);
 }
 
-/// The errors of a definition that `change` made of a good one.
+/// The errors of a valid CRD after `change` is applied to it.
 #[track_caller]
 fn check_spec(change: impl FnOnce(&mut Value), want: &[&str]) {
     let mut definition = definition(json!({"type": "object"}));
