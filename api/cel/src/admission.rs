@@ -1,10 +1,10 @@
-//! The variables of expressions in admission: match conditions of webhooks, and policies.
+//! The variables of admission expressions: webhook match conditions and admission policies.
 
 use crate::environment::Environment;
 use crate::schema::Schema;
 use crate::types::Type;
 
-/// Which variables there are besides `object`, `oldObject`, `request` and `namespaceObject`.
+/// Selects the variables that exist besides `object`, `oldObject`, `request` and `namespaceObject`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AdmissionVariables {
     /// `params`, for policies with parameters.
@@ -16,7 +16,7 @@ pub struct AdmissionVariables {
 }
 
 impl Environment {
-    /// Expressions of admission. Those of mutating policies also need [`Environment::with_patches`].
+    /// The environment of admission expressions. Mutating policies also need [`Environment::with_patches`].
     pub fn admission(variables: AdmissionVariables) -> Self {
         let mut environment = Self::new()
             .variable("object", Schema::any())

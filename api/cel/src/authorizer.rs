@@ -1,31 +1,32 @@
-//! Questions to the authorizer from within an expression: `authorizer.group('').resource('pods').check('list')`.
+//! Authorization checks from within an expression: `authorizer.group('').resource('pods').check('list')`.
 //!
-//! The caller implements [`Authorizer`]; expressions build the question step by step and see the decision.
+//! The caller implements [`Authorizer`]; expressions build the check step by step and read the decision.
 
 use std::fmt;
 use std::sync::Arc;
 
 use crate::types;
 
-/// Answers whether a request would be allowed.
+/// Decides whether a request would be allowed.
 pub trait Authorizer: Send + Sync {
     fn authorize(&self, question: &Question) -> Decision;
 }
 
-/// What an expression asks. Who asks is the user of the request, unless it names a service account.
+/// The attributes of an authorization check. The subject is the request's user, unless the check names a service
+/// account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Question {
     /// Namespace and name.
     pub service_account: Option<(String, String)>,
     pub verb: String,
-    /// For a path that is no resource; the fields below are empty then.
+    /// The path of a non-resource request; the fields below are empty then.
     pub path: Option<String>,
     pub group: String,
     pub resource: String,
     pub subresource: String,
     pub namespace: String,
     pub name: String,
-    /// As written; one that cannot be parsed selects nothing less.
+    /// The selector as written. One that cannot be parsed does not narrow the check.
     pub field_selector: String,
     pub label_selector: String,
 }
@@ -37,7 +38,7 @@ pub struct Decision {
     pub error: Option<String>,
 }
 
-/// An authorizer and the question so far.
+/// An authorizer and the check built so far.
 #[derive(Clone)]
 pub struct Access<'a> {
     pub(crate) authorizer: &'a dyn Authorizer,
@@ -60,7 +61,7 @@ impl<'a> Access<'a> {
         Self { authorizer, stage: Stage::Authorizer, question: Arc::default() }
     }
 
-    /// The variable `authorizer.requestResource`: a question about the resource of the request.
+    /// The variable `authorizer.requestResource`: a check on the resource of the request.
     pub fn resource(authorizer: &'a dyn Authorizer, question: Question) -> Self {
         Self { authorizer, stage: Stage::Resource, question: Arc::new(question) }
     }

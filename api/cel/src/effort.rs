@@ -1,4 +1,4 @@
-//! What an evaluation does that its cost does not show: memory built, values compared.
+//! Tracks the work that CEL's cost model does not count: bytes allocated and values compared.
 
 use crate::fault::{Fault, Outcome};
 use crate::limits::{COMPARISONS_MAX, MEMORY_MAX};
@@ -11,29 +11,29 @@ pub(crate) struct Effort {
 }
 
 impl Effort {
-    /// Bytes built so far.
+    /// Bytes allocated so far.
     pub fn built(&self) -> usize {
         self.bytes
     }
 
-    /// Counts what another evaluation did for this one.
+    /// Adds the work of a nested evaluation.
     pub fn join(&mut self, other: &Self) -> Result<(), Fault> {
         self.build(other.bytes)?;
         self.look(other.comparisons)
     }
 
-    /// Counts `bytes` that are about to be built.
+    /// Counts `bytes` that are about to be allocated.
     pub fn build(&mut self, bytes: usize) -> Result<(), Fault> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes > MEMORY_MAX { Err(Fault::Effort) } else { Ok(()) }
     }
 
-    /// Counts the text of a value that is about to be read through: `size(text)` costs 1, however long the text is.
+    /// Counts a scan of the value's text, because `size(text)` costs 1 however long the text is.
     pub fn read(&mut self, value: &Value<'_>) -> Result<(), Fault> {
         self.look(value.text_bytes() / 16)
     }
 
-    /// Counts what was decoded when a value was taken out of `whole`: bytes stand in JSON as base64.
+    /// Counts the bytes decoded when a value was taken out of `whole`: JSON holds bytes as base64.
     pub fn decode(&mut self, whole: &Value<'_>, part: &Outcome<'_>) -> Result<(), Fault> {
         match (whole, part) {
             (Value::List(List::Json(..)) | Value::Map(Map::Json(..)), Ok(Value::Bytes(bytes))) => {
@@ -43,7 +43,7 @@ impl Effort {
         }
     }
 
-    /// Counts values that are about to be compared or looked at.
+    /// Counts values that are about to be compared or visited.
     pub fn look(&mut self, values: usize) -> Result<(), Fault> {
         self.comparisons = self.comparisons.saturating_add(values);
         if self.comparisons > COMPARISONS_MAX { Err(Fault::Effort) } else { Ok(()) }

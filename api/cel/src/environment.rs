@@ -1,4 +1,4 @@
-//! What expressions may name: variables with their types, and the additions that some uses have.
+//! The CEL environment: the declared variables with their types, and optional extensions.
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,7 +14,7 @@ use crate::schema::{Field, ObjectSchema, Schema};
 use crate::syntax::{Options, parse};
 use crate::types::{self, Type};
 
-/// Compiles expressions. Every one has the functions that Kubernetes 1.36 gives to all; cheap to build.
+/// Compiles expressions. Every environment has the base libraries of Kubernetes 1.36. Cheap to build.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     pub(crate) variables: Vec<Arc<Variable>>,
@@ -26,17 +26,17 @@ pub struct Environment {
 pub(crate) struct Variable {
     pub name: String,
     pub schema: Schema,
-    /// Whether expressions see `optional(T)`, none if no value is given.
+    /// Whether expressions see `optional(T)`, which is `optional.none()` if no value is given.
     pub optional: bool,
 }
 
 /// Why an expression cannot be used. Prints upstream's text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompileError {
-    /// Errors in the text, each with its place.
+    /// Syntax or type errors, each with its position.
     #[error("compilation failed: {0}")]
     Invalid(String),
-    /// A literal that no function can take, such as `int('a')`.
+    /// A literal that its function rejects, such as `int('a')`.
     #[error("program instantiation failed: {0}")]
     Literal(String),
 }
@@ -46,13 +46,14 @@ impl Environment {
         Self::default()
     }
 
-    /// Declares a variable. The name may have dots, `authorizer.requestResource`; such a one goes before a field of the same name.
+    /// Declares a variable. A dotted name such as `authorizer.requestResource` takes precedence over a field of the
+    /// same name.
     #[must_use]
     pub fn variable(self, name: &str, schema: Schema) -> Self {
         self.declare(name, schema, false)
     }
 
-    /// Declares a variable that expressions see as `optional(T)`, as `oldSelf` of rules with `optionalOldSelf`.
+    /// Declares a variable of type `optional(T)`, such as `oldSelf` in rules with `optionalOldSelf`.
     #[must_use]
     pub fn optional_variable(self, name: &str, schema: Schema) -> Self {
         self.declare(name, schema, true)
@@ -70,7 +71,7 @@ impl Environment {
         self
     }
 
-    /// Adds `cel.bind(name, value, expression)`, for selectors of devices.
+    /// Adds `cel.bind(name, value, expression)`, for DRA device selectors.
     #[must_use]
     pub fn with_bindings(mut self) -> Self {
         self.options.bindings = true;
@@ -97,7 +98,7 @@ impl Environment {
         self.variables.iter().rposition(|variable| variable.name == name)
     }
 
-    /// Whether the function is one of this environment's.
+    /// Whether the function is available in this environment.
     pub(crate) fn knows(&self, function: &Function) -> bool {
         self.patches || function.name != "jsonpatch.escapeKey"
     }
@@ -136,7 +137,7 @@ impl Variable {
     }
 }
 
-/// The type of `Object{...}` and its parts, which take any field, or of `JSONPatch{...}`.
+/// The type of `Object{...}` and its nested types, which accept any field, or of `JSONPatch{...}`.
 pub(crate) fn patch_type(name: &str) -> Type {
     static JSON_PATCH: LazyLock<Arc<ObjectSchema>> = LazyLock::new(|| {
         let field = |name: &str, schema| (name.to_owned(), Field { name: name.to_owned(), schema });

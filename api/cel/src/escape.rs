@@ -1,4 +1,4 @@
-//! Names of fields as expressions write them: `kebab-case` is no identifier, `self.kebab__dash__case` is.
+//! Escapes field names for CEL: `kebab-case` is not an identifier, so expressions write `self.kebab__dash__case`.
 
 const RESERVED: &[&str] = &[
     "true",
@@ -28,7 +28,7 @@ pub(crate) fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
 }
 
-/// The name of a JSON field in expressions; none if it has no such name.
+/// The name of a JSON field in expressions, or `None` if it cannot be escaped.
 pub fn escape(name: &str) -> Option<String> {
     if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
         return None;

@@ -1,4 +1,4 @@
-//! Evaluates plans. Counts costs as it goes and stops when they reach the limit.
+//! The interpreter. Tracks the runtime cost and stops when it exceeds the limit.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ use crate::value::{Entries, Key, List, Map, Object, Value};
 
 /// The state of one evaluation.
 pub(crate) struct Machine<'a> {
-    /// By the numbers of the plan.
+    /// Indexed like [`Plan::variables`](crate::plan::Plan::variables).
     variables: Vec<Given<'a>>,
-    /// Those of the loops around the current node, the innermost last.
+    /// The variables of the enclosing loops, innermost last.
     locals: Vec<Local<'a>>,
     patterns: &'a HashMap<String, Arc<Regex>>,
     cache: Cache,
     pub cost: u64,
     limit: u64,
-    /// What is left for this evaluation and for the variables that it needs together.
+    /// The budget left for this evaluation and the lazy variables that it needs.
     pub left: u64,
     pub effort: Effort,
-    /// The type that the current function gives.
+    /// The result type of the current call.
     pub result: Option<&'a Type>,
 }
 
@@ -65,7 +65,7 @@ impl<'a> Machine<'a> {
         if self.cost > self.limit { Err(Fault::Cost) } else { Ok(()) }
     }
 
-    /// The regular expression, compiled before if it is a literal.
+    /// Returns the compiled regular expression. Literals were compiled with the plan.
     pub fn regex(&mut self, pattern: &str) -> Result<Arc<Regex>, Fault> {
         match self.patterns.get(pattern) {
             Some(regex) => Ok(regex.clone()),
@@ -125,7 +125,7 @@ impl<'a> Machine<'a> {
                 Ok(Value::Bool(_)) => (),
                 Ok(_) => failed = failed.or_else(|| Some(Fault::no_such_overload())),
                 Err(Fault::Failed(message)) => {
-                    // It may quote as much as there is, again and again.
+                    // The message may quote a huge value, and many terms may fail.
                     self.effort.build(message.len())?;
                     failed = failed.or(Some(Fault::Failed(message)));
                 }
@@ -161,7 +161,7 @@ impl<'a> Machine<'a> {
                     self.effort.read(&value)?;
                     args.push(value);
                 }
-                // Upstream charges for a call of which it has seen all arguments, and looks at both of two.
+                // Upstream charges for a call once it has evaluated all arguments, and always evaluates both of two.
                 Err(fault @ Fault::Failed(_)) if count < 3 || number == count => {
                     args.push(Value::Null);
                     failed = failed.or(Some(fault));
@@ -194,7 +194,7 @@ impl<'a> Machine<'a> {
             Local::Known(value) => value.clone(),
             Local::Later(node) => {
                 let node = *node;
-                // The node was checked outside of the loop, whose variables have the places of its own.
+                // The node was checked outside the loop, so its own variables use the same slots as the loop's.
                 let inner = self.locals.split_off(place);
                 let value = self.eval(node);
                 self.locals.truncate(place);
@@ -243,7 +243,8 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// The part of `value` that the step takes; none if there is none, which costs nothing if it is `optional`.
+    /// The field or element of `value` that the step selects, or `None` if it is absent. An absent `optional` one costs
+    /// nothing.
     fn step(&mut self, value: &Value<'a>, step: &'a Step, optional: bool) -> Result<Option<Outcome<'a>>, Fault> {
         let computed;
         let key = match &step.key {
@@ -293,7 +294,7 @@ impl<'a> Machine<'a> {
         Ok(values.into())
     }
 
-    /// The value of an entry or field; none if it is an optional one without a value.
+    /// The value of an entry or field, or `None` for an empty optional one.
     fn entry(
         &mut self,
         name: &dyn std::fmt::Display,
@@ -371,7 +372,7 @@ impl<'a> Machine<'a> {
         result
     }
 
-    /// One turn of a loop; false ends it.
+    /// Runs one iteration of a loop. Returns false to end the loop.
     fn turn(&mut self, fold: &'a Fold, place: usize, first: Outcome<'a>, second: Outcome<'a>) -> Result<bool, Fault> {
         self.locals.push(Local::Known(first));
         if fold.two {
@@ -402,7 +403,7 @@ impl<'a> Machine<'a> {
         let value = self.eval(node)?;
         self.effort.build(size_of::<Value<'_>>())?;
         let Value::List(List::Values(mut values)) = self.take(slot)? else { return Err(Fault::no_such_overload()) };
-        // Nothing else holds the list of a loop, so that this copies nothing.
+        // The loop holds the only reference to its list, so this copies nothing.
         Arc::make_mut(&mut values).push(value);
         Ok(Value::List(List::Values(values)))
     }
@@ -416,7 +417,7 @@ impl<'a> Machine<'a> {
         Ok(Value::Map(Map::Values(entries)))
     }
 
-    /// The accumulator, which the step of its loop replaces.
+    /// Takes the accumulator out of its slot; the loop's step puts a new one there.
     fn take(&mut self, slot: usize) -> Outcome<'a> {
         if matches!(self.locals[slot], Local::Later(_)) {
             return self.local(slot);
@@ -428,7 +429,7 @@ impl<'a> Machine<'a> {
     }
 }
 
-/// A place in a list; none if no list is that long.
+/// Converts a key to a list index. Returns `None` if it is out of range for any list.
 fn index(key: &Value<'_>) -> Result<Option<usize>, Fault> {
     let whole = match key {
         Value::Int(at) => Some(*at),

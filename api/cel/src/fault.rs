@@ -1,22 +1,23 @@
-//! Why an expression has no value.
+//! Evaluation errors.
 
 use std::sync::Arc;
 
 use crate::value::Value;
 
-/// An error inside an evaluation. `&&`, `||` and the loops made of them may pass over a failure, never over a limit.
+/// An error inside an evaluation. `&&`, `||` and the loops built on them may absorb a failure, but never an exceeded
+/// limit.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     Failed(Arc<str>),
-    /// The evaluation may not cost more.
+    /// The cost limit of the evaluation is exceeded.
     Cost,
-    /// Nothing is left for the variables that the evaluation needs.
+    /// No budget is left for the lazy variables that the evaluation needs.
     Budget,
-    /// The evaluation builds or compares more than its cost shows.
+    /// The evaluation allocates or compares too much (see [`Effort`](crate::effort::Effort)).
     Effort,
 }
 
-/// What functions say of arguments that they do not take.
+/// The error for arguments that match no overload.
 pub(crate) const NO_OVERLOAD: &str = "no such overload";
 
 pub(crate) type Outcome<'a> = Result<Value<'a>, Fault>;

@@ -1,13 +1,13 @@
-//! What the fuzzer gives its bytes to: an expression, and after a line feed and `---` the JSON that it is evaluated over. Only
-//! in tests, and in builds with debug assertions, which the fuzzer's is.
+//! The fuzz target. Its input is an expression, then a line feed and `---`, then the JSON to evaluate it over. Compiled
+//! only in tests and with debug assertions, which the fuzzer's build enables.
 //!
-//! Nothing may panic, and no evaluation may cost more than it is allowed to.
+//! Nothing may panic, and no evaluation may exceed its cost limit.
 
 use serde_json::Value as Json;
 
 use crate::{Access, Authorizer, Budget, Decision, Environment, Question, Schema, Special, Type, Variables};
 
-/// The targets of this crate, with inputs to begin with.
+/// The fuzz targets of this crate, with their seed inputs.
 pub const TARGETS: [(&str, fn(&[u8]), fn() -> Vec<Vec<u8>>); 1] = [("cel-expressions", expression, seeds)];
 
 const SEPARATOR: &str = "\n---";

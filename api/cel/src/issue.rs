@@ -1,10 +1,10 @@
-//! Errors in the text of an expression, printed as upstream prints them: with the line and a mark below the place.
+//! Compile errors, formatted like upstream's: with the source line and a caret below the position.
 
 use std::fmt;
 
 use crate::limits::ERRORS_MAX;
 
-/// One error and the byte of the text it points at; none if it concerns the text as a whole.
+/// One error and the byte offset it points at; no offset if it concerns the whole expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issue {
     pub at: Option<u32>,
@@ -31,7 +31,7 @@ impl Issues {
         self.list.is_empty()
     }
 
-    /// The text of all errors, in the order of their places.
+    /// Formats all errors, ordered by position.
     pub fn print(&mut self, text: &str) -> String {
         self.list.sort_by_key(|issue| issue.at.map_or(-1, i64::from));
         let shown = |issue: &Issue| Shown { issue, text }.to_string();

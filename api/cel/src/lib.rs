@@ -1,9 +1,9 @@
-//! The Common Expression Language as Kubernetes has it: validation rules of custom resources, match conditions, admission
-//! policies, selectors of devices.
+//! The Common Expression Language (CEL) as Kubernetes uses it: CRD validation rules, match conditions, admission
+//! policies and DRA device selectors.
 //!
-//! Flow: text → [`Environment::compile`] (syntax → check → plan and estimated cost) → [`Program::evaluate`] over borrowed JSON.
-//! What upstream accepts, refuses, answers and charges is the measure, down to the error texts. Compiling and evaluating take
-//! bounded time and memory whatever the expression and the data ([`limits`]). Layer 1: pure; imports `api` only.
+//! Flow: text → [`Environment::compile`] (syntax → check → plan and estimated cost) → [`Program::evaluate`] over
+//! borrowed JSON. Accepted expressions, results, costs and error messages match upstream. Compiling and evaluating take
+//! bounded time and memory for any expression and data ([`limits`]). Layer 1: pure; imports `api` only.
 //!
 //! ```
 //! use pintle_cel::{Budget, Environment, Schema, Variables, limits::OBJECT_COST_MAX};

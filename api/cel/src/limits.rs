@@ -1,4 +1,4 @@
-//! Bounds on what one expression may cost, each with its reason (I11). Those marked "upstream" decide which expressions
+//! Limits on the cost of one expression, each with its reason (I11). Limits marked "Upstream" decide which expressions
 //! users may write, so they are upstream's numbers.
 
 /// Longest expression, in code points. Upstream.
@@ -10,14 +10,15 @@ pub const DEPTH_MAX: usize = 250;
 /// Deepest nesting after macros are expanded, which add a few levels each. Bounds the stack of an evaluation.
 pub(crate) const PLAN_DEPTH_MAX: usize = 600;
 
-/// Most nodes of an expression after macros are expanded: some of them copy their receiver, so that nesting them doubles it.
+/// Most nodes of an expression after macro expansion. Some macros copy their receiver, so each level of nesting can
+/// double the size.
 pub(crate) const NODES_MAX: usize = 200_000;
 
 /// Most errors reported for one expression. Upstream.
 pub(crate) const ERRORS_MAX: usize = 100;
 
-/// Most steps of comparing types while checking one expression. Types can grow as fast as `{x: x}` nests; real
-/// expressions need some thousand.
+/// Most unification steps while type-checking one expression. Types can grow exponentially with nested `{x: x}`; real
+/// expressions need a few thousand steps.
 pub(crate) const CHECK_STEPS_MAX: usize = 1_000_000;
 
 /// Cost that one evaluation may reach, about a tenth of a second upstream. Upstream.
@@ -29,35 +30,35 @@ pub const OBJECT_COST_MAX: u64 = 10_000_000;
 /// Cost of all match conditions of one webhook for one object. Upstream.
 pub const MATCH_CONDITIONS_COST_MAX: u64 = 2_500_000;
 
-/// Largest estimated cost of one validation rule of a custom resource. Upstream.
+/// Largest estimated cost of one validation rule of a CRD. Upstream.
 pub const RULE_ESTIMATE_MAX: u64 = 10_000_000;
 
-/// Largest estimated cost of all validation rules of a custom resource together. Upstream.
+/// Largest estimated cost of all validation rules of a CRD together. Upstream.
 pub const DEFINITION_ESTIMATE_MAX: u64 = 100_000_000;
 
-/// Largest request, from which sizes are estimated where a schema names none. Upstream.
+/// Largest request. Sizes are estimated from it where a schema sets no limit. Upstream.
 pub const REQUEST_BYTES_MAX: i64 = 3 * 1024 * 1024;
 
-/// Bytes that one evaluation may build, also those it drops again. Costs do not see how much `replace` or `flatten` make
-/// of little; concatenation within [`EXPRESSION_COST_MAX`] makes 40 MB at most.
+/// Bytes that one evaluation may allocate, including those it frees. The cost model does not see how much `replace` or
+/// `flatten` can expand their input; concatenation within [`EXPRESSION_COST_MAX`] yields at most 40 MB.
 pub(crate) const MEMORY_MAX: usize = 64 * 1024 * 1024;
 
-/// Bytes that the evaluation of a policy's variable may have built if its value is kept for later expressions: a policy has
-/// many variables. What took more is evaluated again.
+/// A policy variable's value is cached for later expressions only if its evaluation allocated at most this many bytes,
+/// because a policy has many variables. Larger ones are evaluated again.
 pub(crate) const KEPT_MAX: usize = 64 * 1024;
 
-/// Values that one evaluation may compare: costs see the length of a list and not the depth of its elements. About a
-/// second.
+/// Values that one evaluation may compare, about a second of work. The cost model sees the length of a list but not the
+/// depth of its elements.
 pub(crate) const COMPARISONS_MAX: usize = 50_000_000;
 
 /// Largest regular expression, in bytes, that is compiled in a fraction of a millisecond. Larger ones count as memory.
 pub(crate) const REGEX_SMALL_BYTES: usize = 64 * 1024;
 
-/// Comparisons that take as long as compiling one of these.
+/// The time to compile a small regular expression, in comparisons.
 pub(crate) const REGEX_LOOKS: usize = 25_000;
 
-/// Comparisons that take as long as one unit of a pattern's [weight](pintle_api::pattern::weight).
+/// The time to compile one unit of a pattern's [weight](pintle_api::pattern::weight), in comparisons.
 pub(crate) const REGEX_CLASS_LOOKS: usize = 25_000;
 
-/// Regular expressions that are not literals and stay compiled during one evaluation.
+/// Non-literal regular expressions that are cached during one evaluation.
 pub(crate) const REGEXES_KEPT: usize = 16;

@@ -1,7 +1,8 @@
-//! The checked tree as it is evaluated: names are places, literals are values, regular expressions are compiled.
+//! Turns the checked tree into an executable plan: names become slots, literals become values, and regular expressions
+//! are compiled.
 //!
-//! Costs are counted as upstream's interpreter counts them, so its optimisations stand here too: what is made of literals
-//! only costs nothing, and a chain of fields is one step per field.
+//! Costs are counted like in upstream's interpreter, so its optimisations are repeated here: constant expressions cost
+//! nothing, and a chain of fields costs one step per field.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -39,7 +40,7 @@ pub(crate) enum Node {
         value: Box<Node>,
         of: HashSet<Key<'static>>,
     },
-    /// True unless the value is false: errors go on.
+    /// True unless the value is false, so a loop continues after an error.
     NotStrictlyFalse(Box<Node>),
     Or(Box<[Node; 2]>),
     OrValue(Box<[Node; 2]>),
@@ -64,7 +65,7 @@ pub(crate) enum Node {
     },
 }
 
-/// A value and the fields or elements taken of it, one after the other.
+/// A value and the chain of fields or elements selected from it.
 #[derive(Debug)]
 pub(crate) struct Attribute {
     pub base: Base,
@@ -74,7 +75,7 @@ pub(crate) struct Attribute {
 
 #[derive(Debug)]
 pub(crate) enum Base {
-    /// By the number in [`Plan::variables`].
+    /// An index into [`Plan::variables`].
     Variable(usize),
     Local(usize),
     Node(Node),
@@ -83,9 +84,9 @@ pub(crate) enum Base {
 #[derive(Debug)]
 pub(crate) struct Step {
     pub key: StepKey,
-    /// Whether a missing one is none rather than an error.
+    /// Whether a missing field or element yields `optional.none()` rather than an error.
     pub optional: bool,
-    /// Whether only its presence is asked.
+    /// Whether this is a presence test.
     pub test: bool,
 }
 
@@ -117,10 +118,10 @@ pub(crate) struct Fold {
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub root: Node,
-    /// The places of used variables in the environment.
+    /// The environment's indexes of the variables that the plan uses.
     pub variables: Vec<usize>,
     pub patterns: HashMap<String, Arc<Regex>>,
-    /// Levels that an evaluation goes down.
+    /// The recursion depth of an evaluation.
     pub depth: usize,
 }
 
@@ -135,12 +136,12 @@ pub(crate) struct Planner<'e> {
 
 type Planned = Result<Node, String>;
 
-/// Functions of one argument that are done at once if it is a literal.
+/// Functions of one argument that are constant-folded if it is a literal.
 const CONVERSIONS: &[&str] =
     &["bool", "bytes", "double", "duration", "dyn", "int", "string", "timestamp", "type", "uint"];
 
 impl<'e> Planner<'e> {
-    /// An error is that of a literal which its function cannot take.
+    /// Plans a checked expression. Fails if a function rejects a literal.
     pub fn plan(expr: &Expr, checked: &'e Checked) -> Result<Plan, String> {
         let mut planner =
             Self { checked, variables: Vec::new(), patterns: HashMap::new(), pattern_weight: 0, depth: 0, deepest: 0 };
@@ -226,7 +227,7 @@ impl<'e> Planner<'e> {
         })))
     }
 
-    /// The slot of the accumulator, if that is what the expression names.
+    /// The slot of the accumulator, if the expression names it.
     fn accumulator(&self, expr: &Expr) -> Option<usize> {
         match (&expr.kind, &self.checked.meanings[expr.id as usize]) {
             (Kind::Ident(name), Meaning::Local(slot)) if name == RESULT => Some(*slot),
@@ -255,7 +256,7 @@ impl<'e> Planner<'e> {
         }
         let target = call.target.as_deref().filter(|_| !qualified);
         let mut args = target.into_iter().chain(&call.args).map(|arg| self.node(arg)).collect::<Result<Vec<_>, _>>()?;
-        // Without a single signature that fits, upstream does not know which it will be, and charges less.
+        // If several overloads match, upstream does not know which one will run, and charges less.
         let overload = if let [one] = &overloads[..] { one.id.as_str() } else { "" };
         let pair = |args: Vec<Node>| {
             <[Node; 2]>::try_from(args).map(Box::new).map_err(|_| "wrong number of arguments".to_owned())
@@ -322,7 +323,7 @@ impl Node {
     }
 }
 
-/// Takes a further step from what `operand` names.
+/// Appends a selection step to `operand`.
 fn select(operand: Node, step: Step) -> Node {
     let mut attribute = match operand {
         Node::Attribute(attribute) => attribute,
@@ -357,7 +358,7 @@ fn members(node: &Node) -> Option<HashSet<Key<'static>>> {
     values.iter().map(|value| Key::of(value).filter(|_| scalar(value))).collect()
 }
 
-/// The value of what is made of literals only.
+/// Evaluates a node that consists only of literals (constant folding).
 fn fold(node: Node) -> Planned {
     let patterns = HashMap::new();
     let mut machine = Machine::new(Vec::new(), &patterns, u64::MAX);
@@ -369,7 +370,7 @@ fn fold(node: Node) -> Planned {
     Ok(Node::Constant(value))
 }
 
-/// The value without what it borrows of the plan.
+/// Copies the value so that it borrows nothing from the plan.
 fn owned(value: Value<'_>) -> Result<Value<'static>, String> {
     Ok(match value {
         Value::String(text) => Value::shared(&text),
@@ -398,7 +399,7 @@ fn owned(value: Value<'_>) -> Result<Value<'static>, String> {
     })
 }
 
-/// A literal as evaluations see it: its text is borrowed of the plan.
+/// A literal as a runtime value that borrows its text from the plan.
 pub(crate) fn borrowed<'a>(value: &'a Value<'static>) -> Value<'a> {
     match value {
         Value::String(Text::Shared(text)) => Value::String(Text::Borrowed(text)),

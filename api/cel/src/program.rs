@@ -1,4 +1,4 @@
-//! A compiled expression, the variables it is given, and what one use of it may cost.
+//! A compiled expression, its input variables and its cost budget.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,17 +14,17 @@ use crate::plan::Plan;
 use crate::types::Type;
 use crate::value::{Value, from_json};
 
-/// Evaluates as often as wanted, from any thread.
+/// A compiled expression. Can be evaluated repeatedly and from any thread.
 #[derive(Debug)]
 pub struct Program {
     plan: Plan,
-    /// Those that the plan uses, by its numbers.
+    /// The variables that the plan uses, in the plan's order.
     variables: Vec<Arc<Variable>>,
     result: Type,
     estimate: Estimate,
 }
 
-/// Values for the variables of an environment. Those that an expression does not use may be given too.
+/// Values for the variables of an environment. Unused variables may be set too.
 #[derive(Clone, Debug, Default)]
 pub struct Variables<'a>(Vec<(&'a str, Input<'a>)>);
 
@@ -36,38 +36,38 @@ enum Input<'a> {
     Defined(Arc<Defined<'a>>),
 }
 
-/// A variable that is what another expression makes of the variables before it.
+/// A lazy variable, computed by another expression from the variables before it.
 #[derive(Debug)]
 pub(crate) struct Defined<'a> {
     name: &'a str,
     program: &'a Program,
     given: Variables<'a>,
-    /// Kept once somebody has asked.
+    /// The value, cached after the first use.
     found: OnceLock<Outcome<'a>>,
-    /// Levels of the expression, and of those that it needs in turn.
+    /// The depth of the expression plus that of the lazy variables it needs.
     depth: usize,
 }
 
-/// An evaluation within another takes as much of the stack as so many levels of an expression.
+/// The stack that a nested evaluation uses, in levels of an expression.
 const EVALUATION_LEVELS: usize = 3;
 
-/// Cost that is left to a series of evaluations.
+/// The remaining cost budget of a series of evaluations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
     pub left: u64,
-    /// What each of them may cost.
+    /// The cost limit of each evaluation.
     pub each: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvaluationError {
-    /// The expression has no value for these variables.
+    /// The expression fails for these variables.
     #[error("{0}")]
     Failed(String),
-    /// This evaluation cost more than one may.
+    /// This evaluation exceeded the cost limit of one evaluation.
     #[error("operation cancelled: actual cost limit exceeded")]
     TooCostly,
-    /// Nothing is left for this series of evaluations.
+    /// The budget of the series is exhausted.
     #[error("out of budget")]
     OutOfBudget,
 }
@@ -77,7 +77,7 @@ impl<'a> Variables<'a> {
         Self::default()
     }
 
-    /// Gives JSON, which has the type that the environment declares.
+    /// Sets a variable to JSON, which is read as the type that the environment declares.
     #[must_use]
     pub fn json(mut self, name: &'a str, json: &'a Json) -> Self {
         self.0.push((name, Input::Json(json)));
@@ -90,15 +90,16 @@ impl<'a> Variables<'a> {
         self
     }
 
-    /// Makes every use of the variable fail: the expression that defines it did.
+    /// Makes every use of the variable fail, because the expression that defines it failed.
     #[must_use]
     pub fn failed(mut self, name: &'a str, reason: impl Into<Arc<str>>) -> Self {
         self.0.push((name, Input::Failed(reason.into())));
         self
     }
 
-    /// Gives what `program` makes of the variables given so far. It is evaluated when an expression first needs the value,
-    /// which clones of these variables then know too; the cost is taken off the budget of that expression.
+    /// Defines a lazy variable as the result of `program` over the variables set so far. It is evaluated when an
+    /// expression first needs it, and charged to that expression's budget. Clones of these variables share the cached
+    /// value.
     #[must_use]
     pub fn defined(mut self, name: &'a str, program: &'a Program) -> Self {
         let used = |variable: &'a Arc<Variable>| Some((variable.name.as_str(), self.find(&variable.name)?.clone()));
@@ -113,7 +114,7 @@ impl<'a> Variables<'a> {
         self.0.iter().rev().find(|(known, _)| *known == name).map(|(_, input)| input)
     }
 
-    /// What an expression of `depth` levels gets.
+    /// The binding of a variable for an expression of `depth` levels.
     fn get(&self, variable: &'a Variable, depth: usize) -> Given<'a> {
         Given::Known(match self.find(&variable.name) {
             Some(Input::Json(json)) => {
@@ -123,7 +124,7 @@ impl<'a> Variables<'a> {
             Some(Input::Value(value)) => Ok(value.clone()),
             Some(Input::Failed(reason)) => Err(Fault::Failed(Arc::clone(reason))),
             Some(Input::Defined(one)) if one.depth + depth <= PLAN_DEPTH_MAX => return Given::Later(Arc::clone(one)),
-            Some(Input::Defined(_)) => Err("variables need each other too deeply".into()),
+            Some(Input::Defined(_)) => Err("variable references are nested too deeply".into()),
             None if variable.optional => Ok(Value::Optional(None)),
             None => Err(format!("no such attribute(s): {}", variable.name).into()),
         })
@@ -131,8 +132,8 @@ impl<'a> Variables<'a> {
 }
 
 impl<'a> Defined<'a> {
-    /// The value. What it costs to find it is taken off `left`, what is built for it counts as the caller's; without any left
-    /// it has none.
+    /// Returns the value, evaluating it if needed. The cost is deducted from `left` and the work is added to the
+    /// caller's `effort`. Fails if the budget runs out.
     pub fn value(&self, left: &mut u64, effort: &mut Effort) -> Outcome<'a> {
         if let Some(found) = self.found.get() {
             return found.clone();
@@ -153,7 +154,7 @@ impl<'a> Defined<'a> {
 }
 
 impl Budget {
-    /// For a series of evaluations, of which each may cost [`EXPRESSION_COST_MAX`].
+    /// A budget for a series of evaluations, each of which may cost [`EXPRESSION_COST_MAX`].
     pub fn new(left: u64) -> Self {
         Self { left, each: EXPRESSION_COST_MAX }
     }
@@ -165,12 +166,12 @@ impl Program {
         Self { plan, variables, result, estimate }
     }
 
-    /// The type of every value of the expression.
+    /// The static type of the result.
     pub fn result_type(&self) -> &Type {
         &self.result
     }
 
-    /// The least and most that an evaluation can cost, as far as the sizes of schemas tell; upstream's estimate.
+    /// Upstream's estimate of the lowest and highest cost of an evaluation, based on the size limits in the schemas.
     pub fn estimate(&self) -> Estimate {
         self.estimate
     }
@@ -180,7 +181,7 @@ impl Program {
         self.variables.iter().any(|used| used.name == variable)
     }
 
-    /// Evaluates the expression. What it costs is taken off the budget, also if it fails.
+    /// Evaluates the expression. The cost is deducted from the budget even if the evaluation fails.
     pub fn evaluate<'a>(
         &'a self,
         variables: &Variables<'a>,
@@ -189,7 +190,7 @@ impl Program {
         self.run(variables, budget).0
     }
 
-    /// The same, with what the cost does not show.
+    /// Like [`Self::evaluate`], but also returns the work that the cost does not count.
     fn run<'a>(
         &'a self,
         variables: &Variables<'a>,

@@ -1,4 +1,4 @@
-//! Regular expressions of one expression. What compiling them takes is bounded here: costs do not see it.
+//! Compiles the regular expressions of one expression. Bounds the compile time, which the cost model does not count.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ pub(crate) struct Validator {
 }
 
 impl Validator {
-    /// Whether a literal is a pattern, of whatever size. Beyond the weight limit nothing is parsed: [`literal`] rejects
-    /// the expression then, and says why.
+    /// Whether a literal is a valid pattern, regardless of its size. Past the weight limit nothing is parsed:
+    /// [`literal`] then rejects the expression with the reason.
     pub fn is_valid(&mut self, pattern: &str) -> bool {
         *self.known.entry(pattern.to_owned()).or_insert_with(|| {
             self.weight += pattern::weight(pattern);
@@ -30,8 +30,8 @@ impl Validator {
     }
 }
 
-/// Compiles a literal of an expression that has `others`. The more there are, the less memory is left for each.
-/// `weight` is that of the others, and grows by this one's: all share one limit.
+/// Compiles a literal pattern of an expression that already has `others` patterns. The more there are, the less memory
+/// each may use. `weight` is their running total, because all share one limit.
 pub(crate) fn literal(pattern: &str, others: usize, weight: &mut usize) -> Result<Regex, String> {
     *weight += pattern::weight(pattern);
     let compiled =
@@ -39,7 +39,7 @@ pub(crate) fn literal(pattern: &str, others: usize, weight: &mut usize) -> Resul
     compiled.map_err(|error| error.to_string())
 }
 
-/// Patterns that are no literals, for the length of one evaluation.
+/// Caches non-literal patterns for one evaluation.
 #[derive(Debug, Default)]
 pub(crate) struct Cache(Vec<(String, Arc<Regex>)>);
 

@@ -1,6 +1,6 @@
-//! The declared shape of JSON data: which types its parts have in expressions, how large they may get, how lists compare.
+//! The declared schema of JSON data: the CEL types of its parts, their maximum sizes, and how lists compare.
 //!
-//! Rules of upstream's `SchemaDeclType`: what a schema does not describe cannot be named in an expression.
+//! Follows upstream's `SchemaDeclType`: an expression cannot name a field that the schema does not describe.
 
 use std::sync::{Arc, LazyLock};
 
@@ -24,7 +24,7 @@ pub struct Schema {
 
 #[derive(Clone, Debug)]
 pub enum Shape {
-    /// Anything, as its JSON says: the objects of admission.
+    /// Any JSON, typed by its content, such as the objects in admission.
     Dyn,
     IntOrString,
     Bool,
@@ -39,7 +39,7 @@ pub enum Shape {
     List(Arc<ListSchema>),
     Map(Arc<MapSchema>),
     Object(Arc<ObjectSchema>),
-    /// What is no JSON and comes as a [`crate::Value`].
+    /// A non-JSON type, passed as a [`crate::Value`].
     Other(Type),
 }
 
@@ -66,9 +66,9 @@ pub struct MapSchema {
 
 #[derive(Clone, Debug)]
 pub struct ObjectSchema {
-    /// Unique within an expression's variables: types are told apart by it.
+    /// Unique among an expression's variables, because it identifies the type.
     pub name: String,
-    /// By the name that expressions use, see [`escape`].
+    /// Keyed by the name that expressions use, see [`escape`].
     pub fields: IndexMap<String, Field>,
     /// Whether every other field is allowed too, as `dyn`.
     pub open: bool,
@@ -116,7 +116,7 @@ impl Schema {
         Self::scalar(Shape::Double, 1, 0)
     }
 
-    /// A string of at most `max` bytes; 0 says that nothing is known.
+    /// A string of at most `max` bytes; 0 means unknown.
     pub fn string(max: i64) -> Self {
         Self::scalar(Shape::String, STRING_MIN, max)
     }
@@ -140,7 +140,8 @@ impl Schema {
         Self::scalar(Shape::Object(Arc::new(ObjectSchema { name: name.to_owned(), fields, open: false })), 2, 0)
     }
 
-    /// What is given as a [`crate::Value`]: an authorizer, the result of another expression.
+    /// The schema of a variable passed as a [`crate::Value`], such as an authorizer or the result of another
+    /// expression.
     pub fn of(of: Type) -> Self {
         Self { nullable: true, ..Self::scalar(Shape::Other(of), 1, -1) }
     }
@@ -163,11 +164,11 @@ impl Schema {
         }
     }
 
-    /// Reads an OpenAPI v3 schema as JSON, with the `x-kubernetes-` extensions of structural schemas. `name` becomes the
-    /// name of the type, and the start of the names of those within. `resource` says that this is the root of a resource,
-    /// whose `apiVersion`, `kind`, `metadata.name` and `metadata.generateName` are known without being declared.
+    /// Reads an OpenAPI v3 schema as JSON, with the `x-kubernetes-` extensions of structural schemas. `name` becomes
+    /// the name of the type and the prefix of nested type names. `resource` marks the root of a resource, whose
+    /// `apiVersion`, `kind`, `metadata.name` and `metadata.generateName` are known without being declared.
     ///
-    /// None for what expressions cannot see: data of unknown type, and lists and maps of such.
+    /// Returns `None` for data that expressions cannot access: values of unknown type, and lists and maps of them.
     pub fn from_openapi(schema: &Json, name: &str, resource: bool) -> Option<Self> {
         let mut read = Self::read(schema, name, resource)?;
         read.nullable = schema["nullable"] == true;
@@ -270,7 +271,7 @@ fn order(schema: &Json) -> ListOrder {
     }
 }
 
-/// Whether a resource declares itself what each has.
+/// Whether the schema itself declares the fields that every resource has.
 fn has_type_and_name(properties: &Json) -> bool {
     let metadata = &properties["metadata"];
     properties["kind"]["type"] == "string"

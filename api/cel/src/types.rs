@@ -8,11 +8,11 @@ use crate::schema::ObjectSchema;
 /// The type of an expression. `PartialEq` is exact: `dyn` equals only `dyn`.
 #[derive(Clone, Debug)]
 pub enum Type {
-    /// The type of what did not check; fits everything, so that one mistake is reported once.
+    /// The type of an expression that failed the check. It matches every type, so one mistake is reported once.
     Error,
     /// Known only when evaluated.
     Dyn,
-    /// A value of any one of the scalar types: device attributes.
+    /// A value of any scalar type, for DRA device attributes.
     Any,
     Null,
     Bool,
@@ -35,7 +35,7 @@ pub enum Type {
     Named(&'static str),
     /// As [`Type::Named`], but of the kind upstream calls opaque: `net.IP`, `net.CIDR`.
     Opaque(&'static str),
-    /// Stands for a type that the checker still looks for; none is left in a checked expression.
+    /// A type variable that the checker has not resolved yet. None remains in a checked expression.
     Variable(u32),
 }
 
@@ -90,7 +90,7 @@ impl Type {
         self.is_dyn() || matches!(self, Self::Error)
     }
 
-    /// What `optional_type(T)` holds, and whether it was one.
+    /// The `T` of `optional_type(T)` or else the type itself, and whether it was optional.
     pub(crate) fn unwrap_optional(&self) -> (&Self, bool) {
         match self {
             Self::Optional(of) => (of, true),
@@ -98,7 +98,7 @@ impl Type {
         }
     }
 
-    /// The name by which values of this type know it: what `type(x)` prints, what conversions name in errors.
+    /// The name of the type at runtime, as `type(x)` and conversion errors print it.
     pub fn runtime_name(&self) -> &str {
         match self {
             Self::Error => "error",
@@ -148,7 +148,7 @@ impl PartialEq for Type {
     }
 }
 
-/// As the checker's errors print types.
+/// Formats the type as in the checker's errors.
 impl fmt::Display for Type {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! Checks what can be known of literals: patterns, times, formats, and that lists and maps hold one type.
+//! Validates literals at compile time: patterns, times, format strings, and that lists and maps are homogeneous.
 
 use super::Checked;
 use crate::functions::format;
@@ -12,7 +12,7 @@ pub(super) fn check(expr: &Expr, checked: &Checked, issues: &mut Issues) {
     visit(expr, checked, false, &mut Validator::default(), issues);
 }
 
-/// `mixed` says that the expression is an argument of `format`, whose list holds what the text asks for.
+/// `mixed` is set inside an argument of `format`, whose list may hold different types.
 fn visit(expr: &Expr, checked: &Checked, mut mixed: bool, patterns: &mut Validator, issues: &mut Issues) {
     match &expr.kind {
         Kind::Call(call) => {

@@ -1,4 +1,4 @@
-//! Gives every expression its type and every name its meaning, with upstream's errors for what fits nothing.
+//! The type checker: resolves every name and infers every type, with upstream's error messages.
 
 mod literals;
 mod unify;
@@ -14,7 +14,7 @@ use crate::syntax::{Call, Expr, Field, Fold, Id, Kind, Literal};
 use crate::types::Type;
 use unify::{Unifier, instantiate, is_less_specific};
 
-/// What the checker found, by the id of the expression.
+/// The checker's results, indexed by expression id.
 #[derive(Debug)]
 pub(crate) struct Checked {
     pub types: Vec<Type>,
@@ -25,16 +25,16 @@ pub(crate) struct Checked {
 pub(crate) enum Meaning {
     #[default]
     None,
-    /// A variable of the environment, by its place there.
+    /// A variable of the environment, by its index there.
     Variable(usize),
-    /// A variable of a loop, by the number of those around it.
+    /// A loop variable, by its slot: the number of loop variables declared around it.
     Local(usize),
     /// The name of a type.
     Type(Type),
     Call {
         function: &'static Function,
         overloads: SmallVec<[&'static Overload; 1]>,
-        /// Whether what stands before the dot is part of the name, as in `optional.of(1)`.
+        /// Whether the part before the dot belongs to the function's name, as in `optional.of(1)`.
         qualified: bool,
     },
 }
@@ -55,7 +55,7 @@ struct Checker<'e> {
     locals: Vec<(String, Type)>,
 }
 
-/// Checks `expr`, whose ids are below `ids`. The result is whole if no issue was added.
+/// Checks `expr`, whose ids are below `ids`. The result is complete if no issue was added.
 pub(crate) fn check(environment: &Environment, expr: &Expr, ids: Id, issues: &mut Issues) -> Checked {
     let mut checker = Checker {
         environment,
@@ -70,7 +70,7 @@ pub(crate) fn check(environment: &Environment, expr: &Expr, ids: Id, issues: &mu
         checker.types[number] = checker.unifier.resolve(&checker.types[number], true);
     }
     if checker.unifier.is_exhausted() {
-        // Everything found since is a consequence.
+        // The other issues may be mere consequences of this one.
         *checker.issues = Issues::default();
         checker.issues.push(None, "the types of the expression are too large");
     }
@@ -176,7 +176,7 @@ impl Checker<'_> {
         self.types[expr.id as usize] = found;
     }
 
-    /// The type of what `name` names, if anything; `expr` gets its meaning.
+    /// Resolves `name`, records it as the meaning of `expr`, and returns its type.
     fn name(&mut self, expr: &Expr, name: &str) -> Option<Type> {
         let (meaning, found) = if let Some(place) = self.locals.iter().rposition(|(local, _)| local == name) {
             (Meaning::Local(place), self.locals[place].1.clone())
@@ -267,7 +267,7 @@ impl Checker<'_> {
         self.meanings[expr.id as usize] = Meaning::Call { function, overloads, qualified };
     }
 
-    /// Finds the signatures that fit the arguments; the result is `dyn` if they disagree about it.
+    /// Finds the overloads that match the arguments. The result is `dyn` if their result types differ.
     fn overload(
         &mut self,
         expr: &Expr,
@@ -321,7 +321,7 @@ impl Checker<'_> {
         result
     }
 
-    /// The type of an element; of an optional one, what it holds.
+    /// The type of an element, unwrapped if the element is optional.
     fn unwrapped(&mut self, expr: &Expr, optional: bool) -> Type {
         let found = self.get(expr);
         if !optional {
@@ -334,7 +334,8 @@ impl Checker<'_> {
         inner.clone()
     }
 
-    /// The type of all elements so far: `dyn` if they differ, which is refused later except where `format` takes them.
+    /// The common type of the elements so far. It is `dyn` if they differ, which is rejected later except in arguments
+    /// of `format`.
     fn join(&mut self, before: Option<Type>, found: Type) -> Type {
         let Some(before) = before else { return found };
         if !self.unifier.assignable(&before, &found) {

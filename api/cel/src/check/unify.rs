@@ -1,4 +1,4 @@
-//! Finds types for type variables. Rules of upstream's checker; a failed attempt leaves no trace.
+//! Unification of type variables, by the rules of upstream's checker. A failed attempt is rolled back.
 
 use std::sync::Arc;
 
@@ -8,20 +8,20 @@ use crate::types::Type;
 #[derive(Debug, Default)]
 pub(super) struct Unifier {
     found: Vec<Option<Type>>,
-    /// What variables were before, to undo failed attempts.
+    /// The previous bindings of variables, to undo a failed attempt.
     trail: Vec<(u32, Option<Type>)>,
     steps: usize,
 }
 
 impl Unifier {
-    /// The first of `count` new variables.
+    /// Allocates `count` type variables and returns the first.
     pub fn fresh(&mut self, count: u32) -> u32 {
         let first = self.found.len() as u32;
         self.found.resize(self.found.len() + count as usize, None);
         first
     }
 
-    /// Whether types became too large to compare; answers are worthless from then on.
+    /// Whether the types became too large to compare. Later results are meaningless.
     pub fn is_exhausted(&self) -> bool {
         self.steps > CHECK_STEPS_MAX
     }
@@ -43,7 +43,7 @@ impl Unifier {
         self.trail.push((number, before));
     }
 
-    /// Whether values of type `from` can stand where `to` is wanted; what that says about variables is kept.
+    /// Whether `from` is assignable to `to`. On success, the resulting bindings of type variables remain.
     pub fn assignable(&mut self, from: &Type, to: &Type) -> bool {
         self.all_assignable(std::slice::from_ref(from), std::slice::from_ref(to))
     }
@@ -134,7 +134,7 @@ impl Unifier {
         }
     }
 
-    /// `one` with everything known about its variables. With `finish`, unknown ones become `dyn`.
+    /// Substitutes all bound variables in `one`. With `finish`, unbound ones become `dyn`.
     pub fn resolve(&mut self, one: &Type, finish: bool) -> Type {
         if !self.step() {
             return Type::Dyn;
@@ -154,7 +154,7 @@ impl Unifier {
     }
 }
 
-/// `one` with its variables, counted from 0, replaced by those from `first` on.
+/// Renumbers the type variables of `one`, which count from 0, to start at `first`.
 pub(super) fn instantiate(one: &Type, first: u32) -> Type {
     match one {
         Type::Variable(number) => Type::Variable(number + first),
@@ -166,7 +166,7 @@ pub(super) fn instantiate(one: &Type, first: u32) -> Type {
     }
 }
 
-/// Whether `a` says no more than `b`.
+/// Whether `a` is at most as specific as `b`.
 pub(super) fn is_less_specific(a: &Type, b: &Type) -> bool {
     if a.is_dyn() || matches!(a, Type::Variable(_)) {
         return true;

@@ -1,17 +1,17 @@
-//! What a call costs when it is evaluated.
+//! The runtime cost of calls.
 
 use super::{CHECK, PATTERN, TRAVERSAL, scaled};
 use crate::value::{Special, Value};
 
-/// How the cost of a call follows from its arguments, whose receiver is the first.
+/// How the cost of a call depends on its arguments. The receiver counts as the first argument.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Charge {
     Fixed(u64),
-    /// The first argument is traversed so many times.
+    /// The first argument is traversed this many times.
     Traversal(f64),
-    /// The result is.
+    /// The result is traversed this many times.
     Result(f64),
-    /// Every string within the first argument is.
+    /// Every string within the first argument is traversed.
     Tree,
     Length(usize),
     Smaller,
@@ -35,7 +35,7 @@ pub(crate) enum Charge {
 }
 
 impl Charge {
-    /// `overload` is empty if several fit.
+    /// The cost rule of a call. `overload` is empty if several overloads match.
     pub fn of(function: &str, overload: &str) -> Self {
         match overload {
             "list_sets_contains_list" | "list_sets_intersects_list" => return Self::Sets(1.0),

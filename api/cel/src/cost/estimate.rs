@@ -1,5 +1,5 @@
-//! Estimates what an expression can cost from the sizes that schemas allow. A port of upstream's algorithm, step by step: it
-//! decides which rules are refused.
+//! Estimates the cost of an expression from the sizes that schemas allow. A step-by-step port of upstream's algorithm,
+//! because it decides which rules are rejected.
 
 use super::Estimate;
 use super::functions;
@@ -9,7 +9,7 @@ use crate::schema::Schema;
 use crate::syntax::{Call, Expr, Fold, Kind, Literal, RESULT};
 use crate::types::Type;
 
-/// What is known of an expression where it is an argument.
+/// The static information about an argument.
 #[derive(Clone)]
 pub(super) struct Argument<'e> {
     pub expr: &'e Expr,
@@ -18,12 +18,12 @@ pub(super) struct Argument<'e> {
     pub place: Place<'e>,
 }
 
-/// The part of a variable that an expression names.
+/// The schema of the part of a variable that an expression names.
 #[derive(Clone, Copy)]
 pub(super) enum Place<'e> {
-    /// Nothing of a variable.
+    /// The expression is not part of a variable.
     None,
-    /// Something whose schema is not known.
+    /// The schema is unknown.
     Lost,
     At(&'e Schema),
 }
@@ -96,8 +96,8 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    /// A part of what `expr` names. Of anything else it is the first variable itself: upstream's paths begin there, and it
-    /// ignores their first name.
+    /// The schema of a part of `expr`. If `expr` is not part of a variable, this is the first variable's schema:
+    /// upstream's paths begin there, and it ignores their first name.
     fn part(&self, expr: &Expr, name: &str) -> Place<'e> {
         match self.place(expr) {
             Place::None => {
@@ -166,7 +166,7 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    /// The schema of a variable. Names of types have that of the first variable, as upstream looks them up there.
+    /// The schema of a variable. Type names get that of the first variable, because upstream looks them up there.
     fn variable(&self, expr: &Expr) -> Place<'e> {
         let place = match self.checked.meanings[expr.id as usize] {
             Meaning::Variable(place) => place,
@@ -348,7 +348,7 @@ impl<'e> Estimator<'e> {
     }
 }
 
-/// Whether the loop never turns and stands for a variable.
+/// Whether the loop has no iterations and only binds a variable.
 fn is_variable(fold: &Fold) -> bool {
     let empty = matches!(&fold.range.kind, Kind::List(elements) if elements.is_empty());
     empty && matches!(fold.condition.kind, Kind::Literal(Literal::Bool(false))) && fold.accumulator != RESULT

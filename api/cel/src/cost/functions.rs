@@ -31,7 +31,7 @@ pub(super) fn estimate(
         (None, [first, rest @ ..]) => global(function, overload, first, rest),
         (None, []) => None,
     };
-    // Whatever has no rule takes the same time whatever it is given.
+    // A function without a rule has constant cost.
     found.unwrap_or((ONE, None))
 }
 
@@ -196,7 +196,7 @@ fn literal(of: &Argument<'_>, otherwise: u64) -> u64 {
 fn replaced(size: Estimate, old: Estimate, new: Estimate) -> Estimate {
     let often = |size: u64, old: u64| (size as f64 / old as f64).ceil() as u64;
     let (most, most_kept) = match old.min {
-        // Before and behind every character.
+        // An empty pattern matches before and after every character.
         0 => (size.max.saturating_add(1), size.max),
         _ if new.max <= old.min => (0, size.max),
         _ => (often(size.max, old.min), 0),

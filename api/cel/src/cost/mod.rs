@@ -1,6 +1,6 @@
-//! What expressions cost: estimated from schemas before they are accepted, counted while they are evaluated.
+//! The CEL cost model: static estimates from schemas before a rule is accepted, and runtime costs during evaluation.
 //!
-//! The numbers are upstream's. They decide which rules a definition may have, so that changing one breaks users.
+//! The numbers are upstream's. They decide which rules a CRD may have, so changing one breaks users.
 
 mod charge;
 mod estimate;
@@ -9,13 +9,13 @@ mod functions;
 pub(crate) use charge::Charge;
 pub(crate) use estimate::estimate;
 
-/// What traversing a string costs per character, and a pattern per character of its text.
+/// The cost per character of traversing a string, and of a pattern.
 pub(crate) const TRAVERSAL: f64 = 0.1;
 pub(crate) const PATTERN: f64 = 0.25;
-/// A question to the authorizer: two fit into one evaluation.
+/// The cost of an authorization check: two fit into one evaluation.
 pub(crate) const CHECK: u64 = 350_000;
 
-/// A range: of costs, or of sizes. Sums and products stop at the largest number.
+/// A range of costs or sizes. Sums and products saturate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Estimate {
     pub min: u64,

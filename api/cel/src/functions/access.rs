@@ -1,4 +1,4 @@
-//! Questions to the authorizer, see [`crate::Authorizer`].
+//! The authorizer library, see [`crate::Authorizer`].
 
 use std::sync::Arc;
 

@@ -75,7 +75,7 @@ pub(super) fn convert<'a>(args: &[Value<'a>], to: &Type) -> Outcome<'a> {
         (Value::Int(value), Type::Timestamp) => Timestamp::new(*value, 0, 0).map(Value::Timestamp),
         (Value::Uint(value), Type::Int) => i64::try_from(*value).map(Value::Int).map_err(|_| "integer overflow".into()),
         (Value::Uint(value), Type::Double) => Ok(Value::Double(*value as f64)),
-        // The bounds themselves are not whole in a double.
+        // The bounds are not exactly representable as doubles, so they are excluded.
         (Value::Double(value), Type::Int) if *value > i64::MIN as f64 && *value < i64::MAX as f64 => {
             Ok(Value::Int(*value as i64))
         }
@@ -90,7 +90,7 @@ pub(super) fn convert<'a>(args: &[Value<'a>], to: &Type) -> Outcome<'a> {
     }
 }
 
-/// Reads a value from text; none if the text is no such value.
+/// Parses text as a value of type `to`. Returns `None` if it is malformed.
 fn parse<'a>(text: &Text<'a>, to: &Type) -> Option<Outcome<'a>> {
     Some(Ok(match to {
         Type::Int => Value::Int(text.parse().ok()?),
@@ -111,14 +111,14 @@ fn parse<'a>(text: &Text<'a>, to: &Type) -> Option<Outcome<'a>> {
     }))
 }
 
-/// A double as Go reads it: too large a number is none.
+/// Parses a double like Go, which rejects numbers that overflow.
 fn double(text: &str) -> Option<f64> {
     let value: f64 = text.parse().ok()?;
     let named = text.trim_start_matches(['+', '-']).to_ascii_lowercase();
     (value.is_finite() || matches!(named.as_str(), "inf" | "infinity" | "nan")).then_some(value)
 }
 
-/// The text of a value; none if it has none.
+/// Converts a value to a string, or `None` if its type has no string form.
 pub(super) fn text(value: &Value<'_>) -> Result<Option<String>, Fault> {
     Ok(Some(match value {
         Value::Null => "null".to_owned(),

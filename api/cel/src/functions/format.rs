@@ -39,7 +39,7 @@ pub(super) fn run<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<
     Ok(formatted.into())
 }
 
-/// Replaces the clauses of `text` by what `each` makes of them and the number of their argument.
+/// Replaces each clause of `text` with the result of `each`, which gets the argument's index and the clause.
 fn interpolate(
     text: &str,
     count: usize,
@@ -103,7 +103,7 @@ impl Clause {
         Ok((clause, &rest[1..]))
     }
 
-    /// What the clause says of a type that it does not take.
+    /// The error for an argument type that the clause does not accept.
     fn refuse(self, found: &str) -> Fault {
         let takes = match self {
             Self::String => {
@@ -166,7 +166,7 @@ impl Clause {
         })
     }
 
-    /// Whether values of the type may be given; `dyn` may.
+    /// Whether the clause accepts the type. It always accepts `dyn`.
     fn takes(self, of: &Type) -> bool {
         match self {
             _ if matches!(of, Type::Dyn) => true,
@@ -282,7 +282,7 @@ pub(crate) fn check(at: u32, call: &Call, checked: &Checked, issues: &mut Issues
     }
 }
 
-/// The part of an argument that the clause does not take.
+/// The part of an argument that the clause rejects, if any.
 fn refused<'e>(clause: Clause, expr: &'e Expr, checked: &Checked) -> Option<&'e Expr> {
     if !clause.takes(checked.of(expr)) {
         return Some(expr);

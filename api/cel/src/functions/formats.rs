@@ -1,4 +1,4 @@
-//! Named formats of strings: `format.dns1123Label().validate(name)` has the errors, or none.
+//! Named string formats: `format.dns1123Label().validate(name)` returns the errors, or `optional.none()`.
 
 use pintle_api::names::{self, Rule};
 
@@ -7,7 +7,7 @@ use super::{Row, library_value, strings::string};
 use crate::fault::{Fault, Outcome};
 use crate::value::{Special, Timestamp, Value};
 
-/// A format, and the length that its pattern has for costs.
+/// A named format, and the pattern length that the cost model uses for it.
 #[derive(Debug)]
 pub struct NamedFormat {
     pub name: &'static str,

@@ -93,7 +93,7 @@ fn values<'a>(args: &[Value<'a>], at: usize) -> Result<Vec<Value<'a>>, Fault> {
     list(args, at)?.iter().collect()
 }
 
-/// The elements, for a list that is built of them.
+/// Copies the elements of a list argument and counts the allocation.
 fn counted<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], at: usize) -> Result<Vec<Value<'a>>, Fault> {
     machine.effort.build(list(args, at)?.len() * size_of::<Value<'_>>())?;
     values(args, at)
@@ -137,7 +137,7 @@ fn flatten<'a>(machine: &mut Machine<'a>, list: &List<'a>, depth: i64, flat: &mu
     Ok(())
 }
 
-/// The first argument in the order of the elements of argument `by`.
+/// Sorts the first argument by the elements of argument `by`.
 fn sort<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], by: usize) -> Outcome<'a> {
     let values = counted(machine, args, 0)?;
     let keys = counted(machine, args, by)?;
@@ -168,7 +168,7 @@ fn members<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], at: usize) -> Resu
     Ok(members)
 }
 
-/// Whether the list at `whole` has all elements of that at `part`.
+/// Whether list argument `whole` contains all elements of list argument `part`.
 fn includes<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], whole: usize, part: usize) -> Result<bool, Fault> {
     let members = members(machine, args, whole)?;
     for value in list(args, part)?.iter() {

@@ -1,4 +1,4 @@
-//! The functions of expressions: a table of signatures with upstream's ids, and what each does.
+//! The function library: tables of signatures with upstream's overload ids, and their implementations.
 //!
 //! A signature reads `id(arguments) result` or `receiver.id(arguments) result`; letters `A` and `B` stand for any type,
 //! `$` for each type that can be ordered, `#` for each that can be summed.
@@ -41,11 +41,11 @@ pub(crate) struct Overload {
     /// The receiver first.
     pub params: Vec<Type>,
     pub result: Type,
-    /// Number of types that stand for any.
+    /// Number of type parameters.
     pub variables: u32,
 }
 
-/// A name, its signatures separated by `;`, and what it does.
+/// A name, its signatures separated by `;`, and its implementation.
 type Row = (&'static str, &'static str, Run);
 
 const TABLES: &[&[Row]] = &[
@@ -72,13 +72,14 @@ pub(crate) fn find(name: &str) -> Option<&'static Function> {
     FUNCTIONS.get(name)
 }
 
-/// What upstream says of arguments that fit no signature: with their types, except for operators and a few others.
+/// Upstream's error for arguments that match no overload. It lists their types, except for operators and a few other
+/// functions.
 pub(crate) fn unfit(name: &str, args: &[Value<'_>]) -> Fault {
     let Some(first) = args.first() else { return Fault::failed(NO_OVERLOAD) };
     let number = matches!(first, Value::Int(_) | Value::Uint(_) | Value::Double(_));
     let time = matches!(first, Value::Duration(_) | Value::Timestamp(_));
     let text = matches!(first, Value::String(_) | Value::Bytes(_));
-    // Whether the first argument knows the operation at all.
+    // Whether the type of the first argument supports the operation at all.
     let knows = match name {
         "contains" | "startsWith" | "endsWith" | "!_" | "@in" => true,
         "_+_" => number || time || text || matches!(first, Value::List(_)),
@@ -134,7 +135,7 @@ fn overload(signature: &str) -> Overload {
     Overload { id: id.to_owned(), member: receiver.is_some(), params, result: parse(result), variables }
 }
 
-/// Splits at commas that stand in no brackets.
+/// Splits at commas outside angle brackets.
 fn split(types: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let (mut start, mut depth) = (0, 0);

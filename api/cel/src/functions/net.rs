@@ -1,4 +1,4 @@
-//! IP addresses and networks. Zones and IPv4 addresses within IPv6 are refused.
+//! The IP and CIDR libraries. Zones and IPv4-mapped IPv6 addresses are rejected.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -122,7 +122,7 @@ impl Ip {
         if self.0.is_ipv4() { 4 } else { 16 }
     }
 
-    /// The bits, the first at the top.
+    /// The address bits, left-aligned.
     fn bits(self) -> u128 {
         match self.0 {
             IpAddr::V4(ip) => u128::from(ip.to_bits()) << 96,

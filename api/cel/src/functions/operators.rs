@@ -1,4 +1,4 @@
-//! Operators, and what loops are made of. The logical ones and those that select are evaluated where they stand.
+//! Operators and the internal functions of loops. The evaluator implements logical and selection operators itself.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -114,7 +114,7 @@ const LESS_EQUALS: &str = order!("less_equals");
 const GREATER: &str = order!("greater");
 const GREATER_EQUALS: &str = order!("greater_equals");
 
-/// For what the evaluator does itself.
+/// A placeholder for functions that the evaluator implements itself.
 pub(super) fn special<'a>(_: &mut Machine<'a>, _: &[Value<'a>]) -> Outcome<'a> {
     Err(Fault::no_such_overload())
 }
@@ -185,7 +185,7 @@ fn concatenate<'a>(machine: &mut Machine<'a>, a: &List<'a>, b: &List<'a>) -> Out
     }
 }
 
-/// Adds to a set what it has not; to a list with keys too, but replaces elements of the same key.
+/// Adds the missing elements to a set or a map list. In a map list, an element replaces the one with the same key.
 fn merge<'a>(
     machine: &mut Machine<'a>,
     values: &mut Vec<Value<'a>>,
@@ -297,7 +297,7 @@ fn size<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-/// Adds an entry, or those of another map, to a map that has none of the keys.
+/// Adds an entry, or all entries of another map, to a map. The keys must be new.
 pub(crate) fn insert<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let Value::Map(Map::Values(entries)) = &args[0] else { return Err(Fault::no_such_overload()) };
     let mut entries = entries.clone();

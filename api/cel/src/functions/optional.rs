@@ -1,4 +1,4 @@
-//! Optional values. `or` and `orValue` look at their argument only if they need it, so the evaluator does them.
+//! Optional values. `or` and `orValue` evaluate their argument lazily, so the evaluator implements them.
 
 use super::{Row, operators::special};
 use crate::evaluate::Machine;

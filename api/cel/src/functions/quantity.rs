@@ -1,4 +1,4 @@
-//! Quantities, and those functions whose names versions share.
+//! The quantity library, and the comparison functions that it shares with the semver library.
 
 use std::cmp::Ordering;
 

@@ -30,7 +30,7 @@ pub struct Semver {
     build: String,
 }
 
-/// A part of what stands before a release, `rc.1`. Numbers come before words.
+/// One identifier of a pre-release such as `rc.1`. Numbers sort before words.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Number(u64),

@@ -95,7 +95,7 @@ fn texts<'v>(args: &'v [Value<'_>]) -> Result<[&'v str; 2], Fault> {
     Ok([string(args, 0)?, string(args, 1)?])
 }
 
-/// A new string, after counting it.
+/// Returns a new string and counts its allocation.
 fn built<'a>(machine: &mut Machine<'a>, text: String) -> Outcome<'a> {
     machine.effort.build(text.len())?;
     Ok(text.into())
@@ -112,7 +112,7 @@ fn out_of_range(at: i64) -> Fault {
     Fault::failed(format!("index out of range: {at}"))
 }
 
-/// Strings of a list, after counting them.
+/// Builds a list of strings and counts its allocation.
 fn list<'a, 't>(machine: &mut Machine<'a>, parts: impl Iterator<Item = &'t str>) -> Outcome<'a> {
     let mut values = Vec::new();
     for part in parts {
@@ -172,7 +172,7 @@ fn index_in_list<'a>(machine: &mut Machine<'a>, items: &List<'a>, wanted: &Value
     Ok(Value::Int(found))
 }
 
-/// The byte at which the character with this number begins.
+/// The byte offset of the character with this index.
 fn byte_of(text: &str, character: usize) -> usize {
     text.char_indices().nth(character).map_or(text.len(), |(at, _)| at)
 }

@@ -1,4 +1,4 @@
-//! Parts of points in time and of durations.
+//! Accessors of timestamps and durations.
 
 use super::Row;
 use crate::evaluate::Machine;
@@ -32,7 +32,7 @@ pub(super) const TABLE: &[Row] = &[
     ("getMilliseconds", parts!("milliseconds", duration), milliseconds),
 ];
 
-/// A part of a point in time, or how often `unit` fits into a duration.
+/// A component of a timestamp, or the number of whole `unit`s in a duration.
 fn part<'a>(args: &[Value<'a>], unit: Option<i64>, of: impl Fn(&Civil) -> i64) -> Outcome<'a> {
     match (&args[0], unit) {
         (Value::Duration(nanos), Some(unit)) => Ok(Value::Int(nanos / unit)),

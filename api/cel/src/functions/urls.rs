@@ -1,4 +1,4 @@
-//! URLs: those that may stand in a request, absolute or a path.
+//! The URL library. It accepts request URIs: absolute URLs and absolute paths.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub struct Url {
 
 impl Url {
     pub fn parse(text: &str) -> Result<Self, String> {
-        // A fragment is allowed, and only then told apart.
+        // Only the second parse splits off the fragment, which is allowed.
         url::Url::parse_request(text)?;
         Ok(Self { text: text.to_owned(), parts: url::Url::parse(text)? })
     }

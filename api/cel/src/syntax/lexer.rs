@@ -31,7 +31,7 @@ const SYMBOLS: &[&str] = &[
 ];
 const WORDS: &[&str] = &["in", "true", "false", "null"];
 
-/// The tokens of `text`, the last of which is [`Token::End`]. What is none is reported and skipped.
+/// The tokens of `text`, ending with [`Token::End`]. Unrecognized input is reported and skipped.
 pub(crate) fn tokens<'a>(text: &'a str, issues: &mut Issues) -> Vec<Lexeme<'a>> {
     let mut lexemes = Vec::new();
     let mut at = 0;
@@ -66,7 +66,7 @@ fn blank(rest: &str) -> usize {
     rest.bytes().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | 0x0c)).count()
 }
 
-/// The token at the start and its length, or the length of what is none.
+/// The token at the start and its length, or the length of the unrecognized input.
 fn next(rest: &str) -> Result<(Token, usize), usize> {
     let bytes = rest.as_bytes();
     if let Some(found) = quoted(rest) {
@@ -91,7 +91,7 @@ fn next(rest: &str) -> Result<(Token, usize), usize> {
     }
     match SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
         Some(symbol) => Ok((Token::Symbol(symbol), symbol.len())),
-        // Upstream's lexer has read one character more when it finds out that `=` alone is nothing.
+        // Upstream's lexer has consumed one more character by the time it rejects a lone `=`.
         None => Err(character_end(rest, if b"=&|".contains(&first) { 2 } else { 1 })),
     }
 }
@@ -160,7 +160,7 @@ fn character_end(text: &str, at: usize) -> usize {
     (at.min(text.len())..=text.len()).find(|end| text.is_char_boundary(*end)).unwrap_or(text.len())
 }
 
-/// Length of the escape sequence at the start, which is a backslash, or the byte at which it is none.
+/// The length of the escape sequence at the start (a backslash), or the offset of its first invalid byte.
 fn escape(bytes: &[u8]) -> Result<usize, usize> {
     let (start, count, allowed): (usize, usize, fn(&u8) -> bool) = match bytes.get(1) {
         Some(b'a' | b'b' | b'f' | b'n' | b'r' | b't' | b'v' | b'"' | b'\'' | b'\\' | b'?' | b'`') => return Ok(2),

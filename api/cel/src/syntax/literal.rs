@@ -1,13 +1,14 @@
 //! The values of literals: quotes, escapes, numbers.
 
-/// What a string or bytes literal holds, `text` with prefix and quotes. The lexer has checked the form of escapes.
+/// The content of a string or bytes literal. `text` includes prefix and quotes. The lexer has checked the form of
+/// escapes.
 pub(super) fn unquote(text: &str, is_bytes: bool) -> Result<Vec<u8>, &'static str> {
     let text = if is_bytes { &text[1..] } else { text };
     let plain = text.strip_prefix(['r', 'R']);
     let quoted = plain.unwrap_or(text);
     let quotes = if quoted.len() >= 6 && (quoted.starts_with("\"\"\"") || quoted.starts_with("'''")) { 3 } else { 1 };
     let inside = &quoted[quotes..quoted.len() - quotes];
-    // Whatever ends the lines of the expression's own text, its strings have `\n`.
+    // Line endings within a literal are normalized to `\n`.
     let inside =
         if inside.contains('\r') { inside.replace("\r\n", "\n").replace('\r', "\n") } else { inside.to_owned() };
     if plain.is_some() || !inside.contains('\\') {

@@ -1,6 +1,6 @@
 //! Macros: calls that stand for loops and tests, such as `has(a.b)` and `list.all(x, x > 0)`.
 //!
-//! Each becomes what upstream makes of it, node by node, since costs are counted on the result.
+//! Each expands to the same nodes as upstream, because costs are counted on the expansion.
 
 use super::parser::{Parser, Stop};
 use super::{Call, Element, Expr, Fold, Kind, Literal};
@@ -12,7 +12,7 @@ const SORTED: &str = "@__sortBy_input__";
 
 type Expanded = Result<Expr, Stop>;
 
-/// Makes the call at `at`, or what the macro of that name and number of arguments makes of it.
+/// Builds the call at `at`, or its expansion if a macro has that name and number of arguments.
 pub(super) fn expand(parser: &mut Parser<'_>, at: u32, call: Call) -> Expanded {
     let mut make = Make { parser, at };
     let count = call.args.len();
@@ -59,7 +59,7 @@ enum Into {
 
 enum Wrong {
     Stop,
-    /// An argument of the wrong form, which does not keep the rest of the expression from being read.
+    /// A malformed argument. Parsing continues after it.
     Argument {
         at: u32,
         message: String,
@@ -110,7 +110,7 @@ impl Make<'_, '_> {
         Ok(self.parser.make(self.at, Kind::Fold(fold.into()))?)
     }
 
-    /// A variable: `accumulator` has the value of `init` in `result`.
+    /// A let binding: `accumulator` has the value of `init` in `result`.
     fn let_in(&mut self, accumulator: &str, init: Expr, result: Expr) -> Made {
         let fold = Fold {
             range: self.list(None)?,
@@ -217,7 +217,8 @@ impl Make<'_, '_> {
         self.collect(call, names, Some(predicate), element, &Into::List)
     }
 
-    /// `map` and its kin: the last argument makes the elements, one before it says which.
+    /// Expands `map` and the `transform` macros. The last argument computes the elements; an optional one before it
+    /// filters them.
     fn transform(&mut self, mut call: Call, variables: usize, into: Into) -> Made {
         let message = if variables == 1 { "argument is not an identifier" } else { "argument must be a simple name" };
         let names = self.variables(&mut call.args, variables, message)?;
@@ -258,7 +259,7 @@ impl Make<'_, '_> {
         self.loop_over(call, names, [init, condition, step, result])
     }
 
-    /// `a.optMap(x, f)`: none if `a` is, else `f` of what it holds.
+    /// `a.optMap(x, f)`: none if `a` is none, else `f` applied to its value.
     fn optional(&mut self, mut call: Call, wrap: bool) -> Made {
         let (Some(target), function) = (call.target.take(), call.function) else { return Err(Wrong::Stop) };
         let mapped = call.args.pop().ok_or(Wrong::Stop)?;

@@ -1,4 +1,4 @@
-//! Text to tree: tokens, grammar, literals, macros. What comes out is not yet checked.
+//! Parses text into an unchecked syntax tree: tokens, grammar, literals and macros.
 
 mod lexer;
 mod literal;
@@ -8,7 +8,7 @@ mod parser;
 pub(crate) use macros::RESULT;
 pub(crate) use parser::{Options, parse};
 
-/// Names an expression within its tree; types and sizes are kept by it.
+/// Identifies an expression within its tree. Types and sizes are indexed by it.
 pub(crate) type Id = u32;
 
 #[derive(Clone, Debug)]
@@ -16,7 +16,7 @@ pub(crate) struct Expr {
     pub id: Id,
     /// The byte of the text that errors point at.
     pub at: u32,
-    /// Of the nodes below, as upstream counts nesting.
+    /// The depth of the subtree, as upstream counts nesting.
     pub depth: u16,
     pub kind: Kind,
 }
@@ -28,7 +28,7 @@ pub(crate) enum Kind {
     Select {
         operand: Box<Expr>,
         field: String,
-        /// Whether only the presence is asked, as `has(a.b)` does.
+        /// Whether this is a presence test, as in `has(a.b)`.
         test: bool,
     },
     Call(Call),
@@ -81,7 +81,8 @@ pub(crate) struct Field {
     pub optional: bool,
 }
 
-/// A loop over `range`, which every macro becomes: while `condition`, `accumulator` becomes `step`; then `result`.
+/// A comprehension over `range`, which macros expand to. While `condition` holds, `accumulator` is set to `step`; the
+/// value is `result`.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub range: Expr,
@@ -96,7 +97,7 @@ pub(crate) struct Fold {
 }
 
 impl Expr {
-    /// `a.b.c` as one name, if it is nothing else.
+    /// `a.b.c` as one name, if the expression is only a chain of identifiers.
     pub fn qualified_name(&self) -> Option<String> {
         match &self.kind {
             Kind::Ident(name) => Some(name.clone()),

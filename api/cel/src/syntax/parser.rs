@@ -8,14 +8,14 @@ use crate::escape::is_reserved;
 use crate::issue::Issues;
 use crate::limits::{DEPTH_MAX, EXPRESSION_CHARACTERS_MAX, NODES_MAX};
 
-/// What the environment adds to the syntax.
+/// Syntax extensions that the environment enables.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Options {
     /// `cel.bind`
     pub bindings: bool,
 }
 
-/// Says that parsing ended; the reason is among the issues.
+/// Signals that parsing stopped; the reason is among the issues.
 pub(super) struct Stop;
 type Parsed<T = Expr> = Result<T, Stop>;
 
@@ -36,14 +36,14 @@ const ENTRY_STARTS: &str = "{'[', '{', '}', '(', '.', ',', '-', '!', '?', 'true'
 const ARGUMENT_STARTS: &str = "{'[', '{', '(', ')', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 const INDEX_STARTS: &str = "{'[', '{', '(', '.', '-', '!', '?', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
-/// Operators with two sides that nest to the left, and their functions, the loosest first.
+/// Left-associative binary operators and their functions, lowest precedence first.
 const OPERATORS: &[&[(&str, &str)]] = &[
     &[("<", "_<_"), ("<=", "_<=_"), (">=", "_>=_"), (">", "_>_"), ("==", "_==_"), ("!=", "_!=_"), ("in", "@in")],
     &[("+", "_+_"), ("-", "_-_")],
     &[("*", "_*_"), ("/", "_/_"), ("%", "_%_")],
 ];
 
-/// Parses `text`; without errors among `issues`, the tree is whole. Also returns how many ids it uses.
+/// Parses `text`, and returns the tree and the number of ids it uses. The tree is complete if `issues` stays empty.
 pub(crate) fn parse(text: &str, options: Options, issues: &mut Issues) -> Option<(Expr, Id)> {
     let size = text.chars().count();
     if size > EXPRESSION_CHARACTERS_MAX {
@@ -88,7 +88,7 @@ impl<'a> Parser<'a> {
         self.is(symbol).then(|| self.advance())
     }
 
-    /// Takes the symbol that has to stand here. Like upstream, goes on if it is missing or one token stands before it.
+    /// Consumes the expected symbol. Like upstream, recovers if it is missing or preceded by one stray token.
     fn expect(&mut self, symbol: &str) -> Parsed<Lexeme<'a>> {
         if let Some(found) = self.take(symbol) {
             return Ok(found);
@@ -110,7 +110,7 @@ impl<'a> Parser<'a> {
         Ok(self.peek())
     }
 
-    /// Takes what ends a list or map, where a comma could stand too.
+    /// Consumes the closing bracket of a list or map, where a comma would be valid too.
     fn close(&mut self, symbol: &str) -> Parsed<()> {
         if self.take(symbol).is_some() {
             return Ok(());
@@ -232,7 +232,7 @@ impl<'a> Parser<'a> {
         self.member()
     }
 
-    /// Skips one token that cannot begin what stands in brackets, if what follows can.
+    /// Skips one stray token after an opening bracket, if the next token is a valid start.
     fn begin(&mut self, close: &str, wanted: &str) -> Parsed<()> {
         let begins = |parser: &Self, token| {
             parser.starts(token) || matches!(token, Token::Symbol(symbol) if symbol == close || symbol == "?")
@@ -346,7 +346,7 @@ impl<'a> Parser<'a> {
             }
             _ => {
                 let stop = self.unexpected(STARTS);
-                // Upstream drops the token and looks again, unless it may end what stands around.
+                // Upstream drops the token and retries, unless the token may close the enclosing construct.
                 let ends =
                     matches!(lexeme.token, Token::Symbol(")" | "]" | "}" | ":" | ",") | Token::End | Token::Escaped);
                 if !ends && self.ahead(1).token == Token::End {
@@ -367,7 +367,7 @@ impl<'a> Parser<'a> {
 
     fn name(&mut self) -> Parsed {
         let start = self.peek();
-        // A leading dot changes nothing: names stand in no container.
+        // A leading dot changes nothing, because the container (CEL's namespace) is empty.
         self.take(".");
         if self.peek().token != Token::Identifier {
             return Err(self.no_viable("."));
@@ -383,7 +383,7 @@ impl<'a> Parser<'a> {
                 self.arguments()?;
             }
             self.issues.push(start.at, format!("reserved identifier: {}", name.text));
-            // Not a stop: upstream goes on with what follows.
+            // Upstream continues parsing after this error.
             return self.make(start.at, Kind::Literal(Literal::Null));
         }
         match open {
@@ -395,7 +395,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// `a.b.C{...}`, if that is what stands here.
+    /// Parses `a.b.C{...}`, if the input continues with one.
     fn structure(&mut self) -> Parsed<Option<Expr>> {
         let mut length = 1;
         while self.ahead(length).token == Token::Symbol(".") && self.ahead(length + 1).token == Token::Identifier {

@@ -61,7 +61,7 @@ fn nothing_is_too_deep_or_too_large() {
     }
 }
 
-/// What the expression gives over an object with a long text, long bytes, and a thousand numbers.
+/// Evaluates the expression over an object with a long string, long bytes, and a thousand numbers.
 fn over_much(text: &str) -> String {
     let object = serde_json::json!({"text": "a".repeat(1_000_000), "bytes": "YWFh".repeat(250_000), "list": (0..1000).collect::<Vec<_>>()});
     let schema = serde_json::json!({"type": "object", "properties": {"text": {"type": "string"},

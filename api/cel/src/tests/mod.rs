@@ -1,4 +1,4 @@
-//! Expressions and what they give, retold from the language's conformance suite and upstream's library tests.
+//! Expressions and their results, adapted from the CEL conformance suite and upstream's library tests.
 
 mod errors;
 mod language;
@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 
 use crate::{Budget, CompileError, Environment, Program, Variables};
 
-/// Compiles an expression for good: variables that are older than it may keep what it gives.
+/// Compiles an expression and leaks it, so that longer-lived variables may cache its results.
 pub(super) fn compile(environment: &Environment, text: &str) -> Result<&'static Program, CompileError> {
     environment.compile(text).map(|program| &*Box::leak(Box::new(program)))
 }

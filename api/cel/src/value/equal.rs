@@ -123,7 +123,7 @@ impl<'a> Members<'a> {
         Ok(false)
     }
 
-    /// Whether it was new.
+    /// Adds a value and returns whether it was new.
     pub fn insert(&mut self, value: &Value<'a>, effort: &mut Effort) -> Result<bool, Fault> {
         let new = !self.has(value, effort)?;
         if new {
@@ -136,7 +136,7 @@ impl<'a> Members<'a> {
     }
 }
 
-/// What identifies an element of a list with keys. A missing key is part of it too.
+/// The key values that identify an element of a map list. A missing key counts as a value of its own.
 pub(crate) fn identity<'a>(item: &Value<'a>, keys: &[String]) -> Result<Vec<Option<Key<'a>>>, Fault> {
     let Value::Map(map) = item else {
         return Err("unexpected data format for element of array with x-kubernetes-list-type=map".into());
@@ -207,7 +207,7 @@ fn weight(json: &Json) -> usize {
     }
 }
 
-/// None with NaN.
+/// Compares two numbers. Returns `None` if one is NaN.
 fn numbers(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> {
     let double = |value: f64, whole: f64| value.partial_cmp(&whole);
     match (a, b) {
@@ -223,7 +223,7 @@ fn numbers(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> {
     }
 }
 
-/// The order of two values of one kind; numbers are of one kind.
+/// Orders two values of the same type. All numeric types compare with each other.
 pub(crate) fn compare(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering, Fault> {
     Ok(match (a, b) {
         (Value::Int(_) | Value::Uint(_) | Value::Double(_), Value::Int(_) | Value::Uint(_) | Value::Double(_)) => {

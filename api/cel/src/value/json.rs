@@ -74,7 +74,7 @@ fn formatted<'a>(text: &str, schema: &Schema) -> Outcome<'a> {
     }
 }
 
-/// JSON whose schema nobody declared.
+/// Converts JSON that has no schema.
 fn dynamic(json: &Json) -> Value<'_> {
     match json {
         Json::Null => Value::Null,
@@ -90,7 +90,8 @@ fn dynamic(json: &Json) -> Value<'_> {
 }
 
 impl Value<'_> {
-    /// The value as JSON: for patches, and for what policies report. An error for what JSON cannot hold.
+    /// Converts the value to JSON, for patches and for the output of policies. Fails for values that JSON cannot
+    /// represent.
     pub fn to_json(&self) -> Result<Json, String> {
         let fault = |fault| match fault {
             Fault::Failed(message) => message.to_string(),
@@ -103,7 +104,7 @@ impl Value<'_> {
             Self::Uint(value) => (*value).into(),
             Self::Double(value) => serde_json::Number::from_f64(*value)
                 .map(Json::Number)
-                .ok_or_else(|| format!("{value} is no number of JSON"))?,
+                .ok_or_else(|| format!("{value} is not a JSON number"))?,
             Self::String(Text::Borrowed(text)) => (*text).into(),
             Self::String(text) => text.to_string().into(),
             Self::Bytes(bytes) => base64::engine::general_purpose::STANDARD.encode(bytes).into(),
@@ -137,9 +138,9 @@ impl Value<'_> {
                 Special::Ip(ip) => ip.to_string().into(),
                 Special::Cidr(cidr) => cidr.to_string().into(),
                 Special::Semver(version) => version.to_string().into(),
-                Special::Format(_) | Special::Access(_) => return Err(format!("{} is no JSON", self.type_of())),
+                Special::Format(_) | Special::Access(_) => return Err(format!("{} cannot be converted to JSON", self.type_of())),
             },
-            Self::Type(_) => return Err("a type is no JSON".to_owned()),
+            Self::Type(_) => return Err("a type cannot be converted to JSON".to_owned()),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Maps: members of JSON objects as they are declared, or entries that an expression made.
+//! Maps: JSON objects viewed through their schema, or entries that an expression built.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub enum Map<'a> {
     Values(Arc<Entries<'a>>),
 }
 
-/// Keys with their values, in the order in which they were made.
+/// Map entries in insertion order.
 #[derive(Clone, Debug, Default)]
 pub struct Entries<'a>(pub(crate) IndexMap<Key<'a>, (Value<'a>, Value<'a>)>, Option<Arc<Value<'a>>>);
 
@@ -28,13 +28,13 @@ pub(crate) enum Key<'a> {
     Int(i64),
     /// Beyond `i64`.
     Uint(u64),
-    /// The bits of what is not whole.
+    /// The bits of a non-integral number.
     Double(u64),
     Text(Text<'a>),
 }
 
 impl<'a> Key<'a> {
-    /// None for what cannot be a key.
+    /// Returns `None` for a value that cannot be a key.
     pub fn of(value: &Value<'a>) -> Option<Self> {
         Some(match value {
             Value::Bool(value) => Self::Bool(*value),
@@ -75,7 +75,7 @@ impl Hash for Key<'_> {
 }
 
 impl<'a> Entries<'a> {
-    /// Makes selections of missing keys give `value`, as those of a device's attributes give an empty map.
+    /// Sets the value that missing keys yield. For example, a missing domain of device attributes yields an empty map.
     #[must_use]
     pub fn otherwise(mut self, value: Value<'a>) -> Self {
         self.1 = Some(Arc::new(value));
@@ -111,21 +111,21 @@ impl<'a> Map<'a> {
         match (self, key) {
             (Self::Json(..), Value::String(text)) => self.member(text),
             (Self::Json(_, schema), _) => {
-                // Declared maps refuse a key of another type, others have none such.
+                // A map with a schema rejects a key of another type; in a dynamic map the key is just absent.
                 (!matches!(schema.shape, Shape::Dyn)).then(|| Err(Fault::no_such_overload()))
             }
             (Self::Values(entries), _) => entries.0.get(&Key::of(key)?).map(|(_, value)| Ok(value.clone())),
         }
     }
 
-    /// The value of a string key; of objects, by the escaped name.
+    /// The value of a string key. Fields of objects are looked up by their escaped name.
     pub(crate) fn member(&self, name: &str) -> Option<Outcome<'a>> {
         match self {
             Self::Json(members, schema) => {
                 let (value, schema) = match &schema.shape {
                     Shape::Object(object) => {
                         let field = object.fields.get(name)?;
-                        // A null field is as good as none.
+                        // A null field counts as absent.
                         (members.get(&field.name).filter(|value| !value.is_null())?, &field.schema)
                     }
                     Shape::Map(map) => (members.get(name)?, &map.values),
@@ -137,7 +137,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// What a selection of a missing key gives, if not an error.
+    /// The value that missing keys yield, if one is set.
     pub(crate) fn otherwise(&self) -> Option<Outcome<'a>> {
         match self {
             Self::Values(entries) => entries.1.as_ref().map(|value| Ok((**value).clone())),

@@ -1,4 +1,4 @@
-//! Values of expressions. JSON is borrowed and gets its types where an expression looks at it; nothing is copied.
+//! Runtime values. JSON is borrowed, never copied, and gets its CEL type when an expression reads it.
 
 pub(crate) mod equal;
 mod json;
@@ -58,7 +58,7 @@ pub enum Text<'a> {
 pub enum List<'a> {
     Json(&'a [Json], &'a ListSchema),
     Values(Arc<Vec<Value<'a>>>),
-    /// What `+` makes of a list that is a set or has keys.
+    /// The result of `+` on a set or map list, which keeps its list type.
     Declared(Arc<Vec<Value<'a>>>, &'a ListSchema),
 }
 
@@ -128,7 +128,7 @@ impl<'a> Value<'a> {
         if let Self::String(text) = self { Some(text) } else { None }
     }
 
-    /// What `type(x)` gives.
+    /// The result of `type(x)`.
     pub fn type_of(&self) -> Type {
         match self {
             Self::Null => Type::Null,
@@ -149,7 +149,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether `optional.ofNonZeroValue` makes none of it.
+    /// Whether this is a zero value, for `optional.ofNonZeroValue`.
     pub(crate) fn is_zero(&self) -> bool {
         match self {
             Self::Null => true,
@@ -167,7 +167,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// What `size(x)` gives for what has a size, and 1 for the rest: the measure of costs.
+    /// The size for the cost model: `size(x)` for values that have one, else 1.
     pub(crate) fn size(&self) -> u64 {
         match self {
             Self::String(text) => text.chars().count() as u64,
@@ -228,7 +228,7 @@ impl<'a> List<'a> {
         self.len() == 0
     }
 
-    /// The element at `index`; an error if the JSON is not what was declared.
+    /// The element at `index`; an error if the JSON does not match its schema.
     pub(crate) fn get(&self, index: usize) -> Option<crate::fault::Outcome<'a>> {
         match self {
             Self::Json(items, schema) => Some(from_json(items.get(index)?, &schema.items)),
@@ -240,7 +240,7 @@ impl<'a> List<'a> {
         (0..self.len()).filter_map(|index| self.get(index))
     }
 
-    /// The declaration, if it says more than that elements have an order.
+    /// The list's schema, if it is a set or a map list.
     pub(crate) fn declared(&self) -> Option<&'a ListSchema> {
         match self {
             Self::Json(_, schema) | Self::Declared(_, schema) => {

@@ -1,11 +1,12 @@
-//! Whether `Object.spec{...}` and its kin stand where their names say: nothing else checks the types of patches.
+//! Checks that type names such as `Object.spec{...}` match their position in a patch. Nothing else checks the types of
+//! patches.
 
 use super::{List, Map, Value};
 use crate::limits::ERRORS_MAX;
 
 impl Value<'_> {
-    /// What is wrong with the names of objects within this one, such as `Object{spec: Object.status{}}`, or within the values of
-    /// a list of patches.
+    /// Returns an error for each nested object whose type name does not match its position, such as
+    /// `Object{spec: Object.status{}}`. Also checks the values of a list of JSON patches.
     pub fn misplaced(&self) -> Vec<String> {
         let mut found = Vec::new();
         let mut begin = |value: &Self| {
@@ -25,7 +26,7 @@ impl Value<'_> {
     }
 }
 
-/// Lists and maps have no names of their own: what is in them stands where they stand.
+/// Lists and maps have no type names, so their elements have the path of the list or map.
 fn look(value: &Value<'_>, place: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(object) => {
