@@ -1,6 +1,6 @@
-//! Lists of named quantities (`cpu: 500m, memory: 1Gi`), and what the containers of a pod ask for together.
+//! Resource lists (`cpu: 500m, memory: 1Gi`), and the total requests and limits of a pod.
 //!
-//! Pure functions on trees. What cannot be read as a quantity counts as absent: validation names it.
+//! Pure functions on trees. A value that is not a valid quantity counts as absent; validation reports it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use crate::quantity::{Format, Quantity};
 use crate::tree;
 
-/// Quantities by the name of what there is so much of.
+/// Quantities by resource name (upstream's `ResourceList`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Amounts(BTreeMap<String, Quantity>);
 
@@ -41,7 +41,7 @@ impl Amounts {
         self.0.is_empty()
     }
 
-    /// Takes over everything in `other`.
+    /// Copies all entries of `other`, replacing existing ones.
     pub fn extend(&mut self, other: &Self) {
         self.0.extend(other.0.iter().map(|(name, amount)| (name.clone(), *amount)));
     }
@@ -54,7 +54,7 @@ impl Amounts {
         }
     }
 
-    /// Raises to `other` what is less.
+    /// Raises each amount to at least that in `other`.
     pub fn raise(&mut self, other: &Self) {
         for (name, amount) in other.iter() {
             if self.get(name).is_none_or(|before| amount > before) {
@@ -63,7 +63,7 @@ impl Amounts {
         }
     }
 
-    /// What is more than in `other`, by how much; nothing is negative.
+    /// The amounts that exceed those in `other`, and by how much. Never negative.
     #[must_use]
     pub fn above(&self, other: &Self) -> Self {
         let more = |(name, amount): (&str, Quantity)| {
@@ -73,7 +73,7 @@ impl Amounts {
         Self(self.iter().filter_map(more).collect())
     }
 
-    /// Only what `keep` holds for.
+    /// The entries whose name satisfies `keep`.
     #[must_use]
     pub fn only(&self, keep: impl Fn(&str) -> bool) -> Self {
         Self(self.0.iter().filter(|(name, _)| keep(name)).map(|(name, amount)| (name.clone(), *amount)).collect())
@@ -101,12 +101,12 @@ impl fmt::Display for Amounts {
     }
 }
 
-/// So many whole things.
+/// A count as a quantity.
 pub(crate) fn count(things: usize) -> Quantity {
     Quantity::from_units(i64::try_from(things).unwrap_or(i64::MAX))
 }
 
-/// Whole units, as upstream shows what must be whole.
+/// Rounds to whole units, as upstream shows integer resources.
 pub(crate) fn whole(amount: Quantity) -> Quantity {
     if !amount.is_fractional() {
         return amount;
@@ -117,7 +117,7 @@ pub(crate) fn whole(amount: Quantity) -> Quantity {
     }
 }
 
-/// Which list of a container is summed up.
+/// Selects a container's requests or its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Requests,
@@ -133,13 +133,14 @@ impl Side {
     }
 }
 
-/// What the spec of a pod asks for: the sum of what runs together, at least what each init container needs, or what the pod
-/// as a whole says. The overhead of its runtime is left out.
+/// The requests or limits in a pod's spec: the sum over containers that run together, at least what each init container
+/// needs, or the pod-level resources if set. Excludes the runtime's overhead.
 pub fn asked(pod: &Value, side: Side) -> Amounts {
     total(pod, side, false)
 }
 
-/// What a pod holds: as [`asked`], with overhead, and with what its containers still have while they are resized.
+/// The resources that a pod holds: like [`asked`], plus overhead, plus what its containers still have during an
+/// in-place resize.
 pub fn held(pod: &Value, side: Side) -> Amounts {
     let mut total = total(pod, side, true);
     for (name, overhead) in Amounts::at(pod, "/spec/overhead").iter() {
@@ -147,7 +148,7 @@ pub fn held(pod: &Value, side: Side) -> Amounts {
         match (side, before) {
             (_, Some(before)) => total.set(name, before.plus(overhead)),
             (Side::Requests, None) => total.set(name, overhead),
-            // No limit stays no limit.
+            // Overhead does not turn an unlimited resource into a limited one.
             (Side::Limits, None) => (),
         }
     }
@@ -196,8 +197,8 @@ fn status_of<'a>(pod: &'a Value, statuses: &str, name: &str) -> Option<&'a Value
     tree::at(status, "/resources").is_some().then_some(status)
 }
 
-/// What a container has while its resources change: the most of what it is to get, what it was promised and what it has;
-/// what will not be given does not count.
+/// The resources of a container during a resize: the maximum of desired, allocated and actual. The desired ones do not
+/// count if the resize is infeasible.
 fn effective(spec: Amounts, status: &Value, side: Side, infeasible: bool) -> Amounts {
     let mut has = Amounts::at(status, side.pointer());
     if side == Side::Requests {

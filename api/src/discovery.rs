@@ -1,7 +1,7 @@
-//! What the server serves, as the documents below `/api` and `/apis` say it: plain lists and the aggregated form.
+//! The discovery documents below `/api` and `/apis`, in the legacy and the aggregated form.
 //!
-//! Pure functions of the served kinds and of what other servers answer for. Clients pick the form by media type; which one they get must be exactly the version
-//! they asked for (kubectl up to 1.29 understands only `v2beta1`).
+//! Pure functions of the served kinds and of the groups that aggregated API servers provide. Clients pick the form by
+//! media type, and must get exactly the version they asked for (kubectl up to 1.29 understands only `v2beta1`).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
@@ -20,7 +20,7 @@ pub enum Aggregated {
 }
 
 impl Aggregated {
-    /// By the `v=` parameter of the media type.
+    /// Parses the `v=` parameter of the media type.
     pub fn parse(version: &str) -> Option<Self> {
         match version {
             "v2" => Some(Self::V2),
@@ -36,7 +36,7 @@ impl Aggregated {
         }
     }
 
-    /// The media type to answer with.
+    /// The media type of the response.
     pub fn media_type(self) -> &'static str {
         match self {
             Self::V2 => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
@@ -120,7 +120,7 @@ fn resource(kind: &Kind) -> Value {
 
 /// First eight bytes of a hash over the kind in its storage version.
 fn storage_version_hash(kind: &Kind) -> String {
-    // Both views of an event, and both of an autoscaler, are stored as one.
+    // Both Event APIs share one storage version, as do both HPA versions.
     let (group, version) = match (kind.group(), kind.kind()) {
         ("events.k8s.io", "Event") => ("", "v1"),
         ("autoscaling", "HorizontalPodAutoscaler") => ("autoscaling", "v2"),
@@ -150,7 +150,7 @@ pub fn aggregated_core(kinds: &Kinds, form: Aggregated) -> Value {
     aggregated(&[("", vec!["v1"])], form, |group, version| aggregated_version(kinds, group, version))
 }
 
-/// `groups` in aggregated form (`GET /apis`). `describe` tells of one version, as [`aggregated_version`] does.
+/// `groups` in aggregated form (`GET /apis`). `describe` describes one version, as [`aggregated_version`] does.
 pub fn aggregated(groups: &Groups<'_>, form: Aggregated, describe: impl Fn(&str, &str) -> Value) -> Value {
     let items: Vec<Value> =
         groups.iter().map(|(group, versions)| aggregated_group(group, versions, &describe)).collect();
@@ -168,7 +168,7 @@ fn aggregated_group(group: &str, versions: &[&str], describe: impl Fn(&str, &str
     json!({"metadata": metadata, "versions": versions})
 }
 
-/// What this server has in one version of a group.
+/// The resources that this server serves in one version of a group.
 pub fn aggregated_version(kinds: &Kinds, group: &str, version: &str) -> Value {
     let resources: Vec<Value> =
         kinds.in_version(group, version).into_iter().map(|kind| aggregated_resource(kind)).collect();
@@ -195,7 +195,7 @@ fn aggregated_resource(kind: &Kind) -> Value {
     entry
 }
 
-/// Group and version stand only where they differ from the parent's.
+/// Group and version are set only where they differ from the parent's.
 fn aggregated_subresource(parent: &Kind, sub: &Subresource) -> Value {
     let (group, version, kind) = parent.gvk_of(sub);
     let same = (group, version) == (parent.group(), parent.version());

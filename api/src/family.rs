@@ -1,6 +1,7 @@
-//! The two families of IP addresses, for everything that exists once for each: ranges, addresses of Services, slices of endpoints, rules.
+//! IP families (IPv4 and IPv6), for everything that dual-stack has once per family: CIDRs, Service addresses,
+//! EndpointSlices, rules.
 //!
-//! Always holds: a setting for both is one text with a comma between, IPv4 first, as the flags of Kubernetes have it.
+//! Invariant: a dual-stack setting is one comma-separated string with IPv4 first, as in Kubernetes' flags.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,7 +16,7 @@ pub enum Family {
 impl Family {
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
-    /// As `ipFamilies` and `addressType` have it.
+    /// The name used in `ipFamilies` and `addressType`.
     pub fn name(self) -> &'static str {
         self.choose("IPv4", "IPv6")
     }
@@ -42,7 +43,7 @@ impl Family {
         parts(setting).find(|part| Self::of_text(part) == self)
     }
 
-    /// The address of this family that has a [`number`]. Bits that it has no room for are left out.
+    /// The address of this family for a [`number`]. Bits that do not fit are dropped.
     pub fn address(self, number: u128) -> IpAddr {
         self.choose(Ipv4Addr::from(number as u32).into(), Ipv6Addr::from(number).into())
     }
@@ -59,7 +60,7 @@ pub fn parts(setting: &str) -> impl Iterator<Item = &str> {
     setting.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
-/// An address as a number to count with.
+/// An address as an integer, for arithmetic.
 pub fn number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u32::from(address).into(),

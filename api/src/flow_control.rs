@@ -1,18 +1,19 @@
-//! The flow schemas and priority levels that every cluster has: whose requests wait when there is more to do than can be done.
+//! The built-in FlowSchemas and priority levels of API Priority and Fairness (APF), which decide whose requests wait
+//! under overload.
 //!
-//! What the mandatory ones say is fixed, and validation holds writes against it. The others are a beginning that
-//! administrators may change. Names and figures are those of Kubernetes, which tools and people know.
+//! The mandatory objects are fixed, and validation rejects changes to them. The suggested ones are defaults that
+//! administrators may change. Names and numbers are those of Kubernetes, which tools and people know.
 
 use serde_json::{Value, json};
 
-/// On objects that are kept as this table has them, until somebody sets it to `false`.
+/// The annotation on objects that the server resets to these defaults, until someone sets it to `false`.
 pub const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
-/// Schema and level of those who never wait.
+/// The FlowSchema and priority level of requests that never wait.
 pub const EXEMPT: &str = "exempt";
-/// Schema and level of what no other schema takes.
+/// The FlowSchema and priority level of requests that match no other FlowSchema.
 pub const CATCH_ALL: &str = "catch-all";
 
-/// Name, shares, what of them may be lent (percent), queues, and how many of these one flow uses.
+/// Name, shares, lendable percent, queues, and hand size.
 const LEVELS: [(&str, i32, i32, i32, i32); 6] = [
     ("system", 30, 33, 64, 6),
     ("node-high", 40, 25, 64, 6),
@@ -22,14 +23,14 @@ const LEVELS: [(&str, i32, i32, i32, i32); 6] = [
     ("global-default", 20, 50, 128, 6),
 ];
 
-/// Which requests of its subjects a schema takes.
+/// Which requests of its subjects a FlowSchema matches.
 #[derive(Clone, Copy)]
 enum What {
     All,
     Probes,
-    /// Of the group `coordination.k8s.io`, with these verbs.
+    /// Leases in `coordination.k8s.io`, with these verbs.
     Leases(&'static [&'static str]),
-    /// How a node says that it lives.
+    /// Node heartbeats: Nodes, their status, and Leases.
     NodeHealth,
 }
 
@@ -37,7 +38,7 @@ struct Schema {
     name: &'static str,
     level: &'static str,
     precedence: i32,
-    /// What tells flows apart.
+    /// The distinguisher method.
     by: Option<&'static str>,
     /// As `Kind:name`.
     subjects: &'static [&'static str],
@@ -80,7 +81,7 @@ static SCHEMAS: &[Schema] = &[
     schema(("global-default", "global-default", 9900), BY_USER, EVERYBODY, What::All),
 ];
 
-/// Whether what the object of this name says is fixed.
+/// Whether the object of this name is mandatory, so that its spec is fixed.
 pub fn is_mandatory(name: &str) -> bool {
     matches!(name, EXEMPT | CATCH_ALL)
 }

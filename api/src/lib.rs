@@ -1,9 +1,9 @@
-//! The Kubernetes object model of v1.36: kinds, schemas, codecs, discovery and OpenAPI documents, selectors, quantities,
-//! patches, defaulting, validation, warnings, quotas, Pod Security, tables, and the Status answers of the API.
+//! The Kubernetes object model of v1.36: kinds, schemas, codecs, discovery and OpenAPI documents, selectors,
+//! quantities, patches, defaulting, validation, warnings, quotas, Pod Security, tables, and Status responses.
 //!
-//! Objects are `serde_json::Value` trees. A body enters through [`codec`], which leaves only trees whose known fields have
-//! the types of their [`schema`]; everything behind that point may rely on it, and panics on nothing all the same.
-//! Layer 1: pure functions over values (signatures of [`tokens`] are salted); no I/O, no clock, no tasks. Imports `base` only.
+//! Objects are `serde_json::Value` trees. A body enters through [`codec`], which only produces trees whose known fields
+//! have the types of their [`schema`]. Later code may rely on that, but still must not panic on any input. Layer 1:
+//! pure functions over values (signatures of [`tokens`] are salted); no I/O, no clock, no tasks. Imports `base` only.
 
 pub mod amounts;
 pub mod apply;

@@ -1,4 +1,4 @@
-//! Bounds on what one object may cost, each with its reason (I11).
+//! Limits on the cost of one object, each with its reason (I11).
 
 /// Largest request body that is decoded. Upstream's limit; a few times what one Raft proposal may carry.
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
@@ -11,7 +11,7 @@ pub const DEPTH_MAX: usize = 128;
 /// some hundred bytes of tree: without this bound 3 MiB of input would cost gigabytes.
 pub const VALUES_MAX: usize = 400_000;
 
-/// Most unknown or duplicate fields reported for one body; the answer must stay far below the size of the question.
+/// Most unknown or duplicate fields reported for one body; the response must stay far smaller than the request.
 pub const FIELD_REPORTS_MAX: usize = 100;
 
 /// Longest field path in such a report, in bytes.
@@ -20,7 +20,7 @@ pub const FIELD_PATH_MAX: usize = 1024;
 /// Most YAML anchors and aliases in a body. Manifests use a handful; expansion is bounded by [`VALUES_MAX`] as well.
 pub const YAML_ALIASES_MAX: usize = 1_000;
 
-/// Most bytes of an answer's excerpt of a body that could not be read.
+/// Most bytes of an unreadable body that an error response quotes.
 pub const EXCERPT_BYTES_MAX: usize = 30;
 
 /// Most operations in one JSON patch. Upstream's limit.
@@ -30,30 +30,30 @@ pub const JSON_PATCH_OPERATIONS: usize = 10_000;
 /// size of a body.
 pub const JSON_PATCH_COPY_BYTES: usize = BODY_BYTES_MAX;
 
-/// Most elements that the operations of one JSON patch may push aside in lists: an insertion at the head of a list of
-/// [`VALUES_MAX`] moves megabytes, ten thousand of them keep a processor for a minute. This much takes less than a second,
-/// and lets a list of 8,000 be removed from its head one by one.
+/// Most list elements that the operations of one JSON patch may shift. An insertion at the head of a list of
+/// [`VALUES_MAX`] moves megabytes, and ten thousand of them occupy a CPU for a minute. This many take less than a
+/// second, and still allow removing a list of 8,000 from its head one by one.
 pub const JSON_PATCH_SHIFTS: usize = 32_000_000;
 
-/// Longest text of one error answer. Texts quote what was sent, which may be as long as a body.
+/// Longest message of an error response. Messages quote the input, which may be as long as a body.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
-/// Most warnings about one object, and the longest in bytes: a body of many odd entries must not become an answer many
-/// times its size.
+/// Most warnings about one object, and the longest in bytes: a body with many odd entries must not cause a response
+/// many times its size.
 pub const WARNINGS_MAX: usize = 64;
 pub const WARNING_BYTES_MAX: usize = 1024;
 
-/// Most errors that validation reports for one object: more than anybody reads, and a bound on the answer, in which each
-/// error takes some hundred bytes where its cause took ten.
+/// Most errors that validation reports for one object. It is more than anybody reads, and bounds the response, where an
+/// error takes a few hundred bytes for ten bytes of input.
 pub const FIELD_ERRORS_MAX: usize = 200;
 
 /// Most bytes that the annotations of one object may have, names included. Upstream's limit.
 pub const ANNOTATIONS_BYTES: usize = 256 * 1024;
 
-/// Largest program that a pattern may become, in bytes. Go's engine has a similar limit.
+/// Largest compiled pattern, in bytes. Go's engine has a similar limit.
 pub const PATTERN_BYTES_MAX: usize = 10 * 1024 * 1024;
 
-/// Cache of a pattern's matcher, in bytes: beyond it matching is slower and no less exact.
+/// Cache size of a pattern's matcher, in bytes. Beyond it, matching is slower but still exact.
 pub const PATTERN_CACHE_BYTES: usize = 128 * 1024;
 
 /// Most copies that the repetitions of a pattern may make of a part, nested ones together. Go's limit.

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use crate::tree::{self, Object};
 
-/// A header of pintle's lists: a revision since which the kind has not changed. A new leader whose cache has seen it need not read the list.
+/// A header on pintle's list responses: a revision since which the kind has not changed. A new leader whose cache has
+/// reached it need not read the list.
 pub const CHANGED_HEADER: &str = "pintle-changed-at";
 
 /// `metadata.ownerReferences[]`.
@@ -27,7 +28,7 @@ pub struct OwnerReference {
 
 /// Finalizer of an object whose dependents are deleted before it.
 pub const FINALIZER_FOREGROUND: &str = "foregroundDeletion";
-/// Finalizer of an object whose dependents are set free before it goes.
+/// Finalizer of an object whose dependents are orphaned before it is deleted.
 pub const FINALIZER_ORPHAN: &str = "orphan";
 
 /// Reads `metadata` of an object.
@@ -107,7 +108,7 @@ impl<'a> Meta<'a> {
         timestamp(self.0, "/metadata/deletionTimestamp")
     }
 
-    /// Whether deletion was asked for; the object stays until its finalizers and grace are done.
+    /// Whether deletion was requested. The object stays until its finalizers are removed and its grace period ends.
     pub fn is_deleting(self) -> bool {
         tree::at(self.0, "/metadata/deletionTimestamp").is_some()
     }

@@ -1,7 +1,7 @@
-//! What names may look like: object names by kind, labels, environment variables, ports, keys, and generated suffixes.
+//! Name validation: object names by kind, labels, environment variables, ports and keys. Also generates name suffixes.
 //!
-//! Each check answers with the texts Kubernetes uses, empty when the name is fine. The checks scan bytes; the regular
-//! expressions in the texts describe the same languages.
+//! Each check returns Kubernetes' error messages, or none if the name is valid. The checks scan bytes; the regular
+//! expressions in the messages describe the same languages.
 
 use pintle_base::rng;
 
@@ -252,7 +252,7 @@ pub fn http_header(value: &str) -> Vec<String> {
     vec![regex_text(rule, "[-A-Za-z0-9]+", &["X-Header-Name"])]
 }
 
-/// What the names of a kind must look like.
+/// The naming rule of a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     Subdomain,

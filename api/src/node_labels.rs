@@ -1,4 +1,5 @@
-//! The labels that a node may give itself. The API refuses others, and an agent does not start with them.
+//! The labels that a node may set on itself (NodeRestriction). The API server rejects others, and an agent refuses to
+//! start with them.
 
 /// Labels in the Kubernetes domains that a node may set on itself.
 const OWN_LABELS: &[&str] = &[
@@ -15,10 +16,11 @@ const OWN_LABELS: &[&str] = &[
     "topology.kubernetes.io/zone",
 ];
 const OWN_LABEL_DOMAINS: &[&str] = &["kubelet.kubernetes.io", "node.kubernetes.io"];
-/// Labels of this domain are for administrators to fence workloads in; no node may touch them.
+/// Administrators use labels of this domain to isolate workloads; no node may change them.
 const RESTRICTED_DOMAIN: &str = "node-restriction.kubernetes.io";
 
-/// Whether a node may set the label `key` on its own object. Labels by which it would attract pods are for administrators.
+/// Whether a node may set the label `key` on its own object. Labels that could attract pods are reserved for
+/// administrators.
 pub fn may_set(key: &str) -> bool {
     let domain = key.split_once('/').map_or("", |(domain, _)| domain);
     let below = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));

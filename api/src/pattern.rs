@@ -1,8 +1,9 @@
-//! Regular expressions in Go's syntax (RE2) on the crate `regex`: patterns of schemas, and those in expressions.
+//! Regular expressions in Go's syntax (RE2) on top of the `regex` crate, for patterns in CRD schemas and CEL
+//! expressions.
 //!
-//! The two differ in little: `\d`, `\w`, `\s` and `\b` mean ASCII in Go; a class of Go has no operators and no classes inside;
-//! Go knows `\Q...\E`, and bounds repetitions. [`Translator`] rewrites what differs and refuses what Go refuses. Matching takes
-//! linear time in both. Compiling does not, so a pattern is measured first: see [`weight`].
+//! The two differ little: `\d`, `\w`, `\s` and `\b` mean ASCII in Go; Go's classes have no operators and no nested
+//! classes; Go supports `\Q...\E`, and bounds repetitions. [`Translator`] rewrites the differences and rejects what Go
+//! rejects. Matching takes linear time in both. Compiling does not, so a pattern is measured first: see [`weight`].
 
 use std::fmt::Write as _;
 
@@ -12,20 +13,20 @@ use crate::limits::{
     PATTERN_CACHE_BYTES, PATTERN_FOLD_WEIGHT, PATTERN_LENGTH_MAX, PATTERN_REPEAT_MAX, PATTERN_WEIGHT_MAX,
 };
 
-/// Why a text is no pattern. Prints Go's text where the cause is one that Go knows.
+/// Why a pattern is invalid. Uses Go's message where Go has the same error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
     #[error("error parsing regexp: {0}")]
     Syntax(String),
-    /// The program would take more than it may.
+    /// The compiled pattern would exceed its size limit.
     #[error("error parsing regexp: expression too large: `{0}`")]
     TooLarge(String),
 }
 
-/// Compiles a pattern to a program of at most `size` bytes.
+/// Compiles a pattern to at most `size` bytes.
 ///
 /// # Errors
-/// The text is no pattern, or one that becomes too large.
+/// The pattern is invalid or too large.
 pub fn compile(pattern: &str, size: usize) -> Result<Regex, PatternError> {
     let (translated, weight) = Translator::run(pattern).map_err(PatternError::Syntax)?;
     check_weight(weight)?;
@@ -78,14 +79,14 @@ const CLASSES: [(char, &str, &str); 6] = [
     ('S', r"[^\t\n\f\r ]", r"[^\t\n\f\r ]"),
 ];
 
-/// Writes a pattern anew.
+/// Translates a pattern from Go's syntax to that of the `regex` crate.
 struct Translator<'a> {
     out: String,
-    /// How often the most repeated part occurs, of the pattern and of each open group, the innermost last.
+    /// The highest repeat count within the pattern and within each open group, innermost last.
     groups: Vec<u32>,
-    /// The same of what was read last; `None` where nothing stands that could be repeated.
+    /// The repeat count of the last item, or `None` if there is nothing to repeat.
     last: Option<u32>,
-    /// What follows the start of the repetition that was read last, if that was the last thing.
+    /// The input from the start of the last item, if that item was a repetition operator.
     repetition: Option<&'a str>,
     /// Whether the flag `i` has occurred. Where it ends is not tracked, which can only overestimate the weight.
     folds_case: bool,
@@ -110,7 +111,7 @@ impl<'a> Translator<'a> {
         Ok((this.out, this.weight))
     }
 
-    /// Takes what stands at the start of `rest`, and returns what follows.
+    /// Translates the item at the start of `rest`, and returns the remaining input.
     fn next(&mut self, rest: &'a str, pattern: &str) -> Result<&'a str, String> {
         let Some(c) = rest.chars().next() else { return Ok(rest) };
         let after = &rest[c.len_utf8()..];
@@ -124,7 +125,7 @@ impl<'a> Translator<'a> {
             }
             '(' => {
                 let (head, after) = rest.split_at(group_head(rest)?);
-                // Flags alone make no group: they hold for what follows.
+                // Flags alone open no group: they apply to what follows.
                 if !head.ends_with(')') {
                     self.groups.push(1);
                 }
@@ -179,7 +180,7 @@ impl<'a> Translator<'a> {
         };
     }
 
-    /// Notes a part, in which something occurs so many times.
+    /// Records an item with the given repeat count.
     fn one(&mut self, times: u32) {
         self.last = Some(times);
         if let Some(most) = self.groups.last_mut() {
@@ -187,7 +188,7 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// A repetition from `rest` to `after`; `before` was one too.
+    /// Translates the repetition operator between `rest` and `after`. `before` is set if the previous item was one too.
     fn repeat(
         &mut self,
         rest: &'a str,
@@ -212,7 +213,7 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// What makes a class expensive to compile.
+/// The properties of a class that make it expensive to compile.
 #[derive(Clone, Copy, Default)]
 struct Contents {
     /// How many `\p` and `\P` it has.
@@ -237,12 +238,12 @@ fn code_point(translated: &str) -> usize {
 
 const COUNT: &str = "invalid repeat count";
 
-/// What stands before `end`, with which `text` ends.
+/// The part of `text` before its suffix `end`.
 fn until<'a>(text: &'a str, end: &str) -> &'a str {
     &text[..text.len() - end.len()]
 }
 
-/// Length of what opens a group: `(`, `(?P<name>`, `(?i:`, or `(?i)`. Go knows the flags `imsU`.
+/// The length of a group's opening: `(`, `(?P<name>`, `(?i:`, or `(?i)`. Go supports the flags `imsU`.
 fn group_head(rest: &str) -> Result<usize, String> {
     let Some(inner) = rest.strip_prefix("(?") else { return Ok(1) };
     if inner.starts_with('<') || inner.starts_with("P<") {
@@ -255,7 +256,8 @@ fn group_head(rest: &str) -> Result<usize, String> {
     }
 }
 
-/// After `{`: how often a repetition repeats, or an error if too often, and what follows. `None`: the brace stands for itself.
+/// Parses a repetition after `{`. Returns its count, or an error if that is invalid, and the remaining input. `None`:
+/// the brace is a literal.
 fn repetition(rest: &str) -> Option<(Result<u32, ()>, &str)> {
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let (inner, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != ',')?);
@@ -334,7 +336,7 @@ fn literal_or_property<'a>(rest: &'a str, out: &mut String) -> Result<&'a str, S
         }
         '0'..='7' => {
             let len = after.bytes().take(2).take_while(|b| (b'0'..=b'7').contains(b)).count();
-            // A single digit but zero would refer to a group, which neither engine has.
+            // A single non-zero digit would be a backreference, which neither engine has.
             if c != '0' && len == 0 {
                 return Err(invalid_escape(rest));
             }

@@ -1,7 +1,7 @@
 //! Resource quantities (`500m`, `2Gi`, `1e3`): exact arithmetic and the canonical text that Kubernetes stores.
 //!
-//! A quantity is a whole number of billionths, as precise as upstream's own limit, in 128 bits: enough for every value
-//! up to 1.7e29. A finer value is rounded away from zero; a larger one is refused.
+//! A quantity is a 128-bit count of nano-units, which is upstream's precision and holds every value up to 1.7e29. A
+//! finer value is rounded away from zero; a larger one is rejected.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,7 +10,7 @@ use std::str::FromStr;
 use serde_json::Value;
 
 const NANO: i128 = 1_000_000_000;
-/// Largest amount a binary quantity holds; a larger one becomes this.
+/// Largest amount of a binary quantity; larger ones are capped to it.
 const BINARY_MAX: i128 = (i64::MAX as i128) * NANO;
 
 /// Which family of suffixes a quantity is written with.
@@ -97,7 +97,7 @@ impl Quantity {
         saturate(div_up(self.nanos, NANO))
     }
 
-    /// Thousandths, rounded away from zero; saturates.
+    /// Milli-units (millicores for CPU), rounded away from zero; saturates.
     pub fn milli(&self) -> i64 {
         saturate(div_up(self.nanos, NANO / 1000))
     }
@@ -119,7 +119,7 @@ impl Quantity {
         self.format
     }
 
-    /// The amount as a number, as exact as that can be.
+    /// The amount as the nearest float.
     pub fn as_f64(&self) -> f64 {
         self.nanos as f64 / NANO as f64
     }
@@ -130,7 +130,7 @@ impl Quantity {
         Self { format, ..self }
     }
 
-    /// Rounds away from zero to thousandths.
+    /// Rounds away from zero to milli-units.
     #[must_use]
     pub fn rounded_to_milli(self) -> Self {
         let step = NANO / 1000;
@@ -163,7 +163,7 @@ fn div_up(value: i128, step: i128) -> i128 {
     }
 }
 
-/// What a suffix means: base, exponent, family.
+/// The meaning of a suffix: base, exponent and format.
 enum Suffix {
     Ten(i32, Format),
     Two(u32),
@@ -229,7 +229,7 @@ fn check_tail(tail: &str) -> Result<(), ParseError> {
     if digits.bytes().all(|b| b.is_ascii_digit()) { Ok(()) } else { Err(ParseError::Format) }
 }
 
-/// Digits whose point stands `shift` places further right, as nanos; what is finer counts as one more.
+/// Converts decimal digits times 10^`exponent` to nano-units, rounding up.
 fn decimal_nanos(whole: &str, fraction: &str, exponent: i32) -> Result<i128, ParseError> {
     let digits = format!("{whole}{fraction}");
     let digits = digits.trim_start_matches('0');

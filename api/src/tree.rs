@@ -1,7 +1,7 @@
 //! Reading and writing inside objects (`serde_json::Value` trees) by JSON pointer.
 //!
-//! Every reader treats a missing field, a null and a value of the wrong type alike: absent. Wrong types are refused when
-//! a body is decoded; nothing behind that point may panic because of one.
+//! Every reader treats a missing field, a null and a value of the wrong type alike: as absent. Wrong types are rejected
+//! when a body is decoded; later code must not panic because of one.
 
 use serde_json::{Map, Value};
 
@@ -34,7 +34,7 @@ pub fn find<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
     Some(found).filter(|_| pointer.starts_with('/'))
 }
 
-/// Most objects have so few members that looking at each is quicker than a hash of the name.
+/// Most objects have so few members that a linear search is faster than hashing the name.
 fn member<'a>(members: &'a Object, name: &str) -> Option<&'a Value> {
     match members.len() {
         0..=12 => members.iter().find_map(|(other, value)| (other == name).then_some(value)),
@@ -109,11 +109,12 @@ pub fn remove(value: &mut Value, key: &str) -> Option<Value> {
     value.as_object_mut().and_then(|object| object.shift_remove(key))
 }
 
-/// Fields whose keys are users' own. An entry with an empty value is one, as in `node-role.kubernetes.io/worker: ""`.
+/// Fields that are maps with user-defined keys. An entry with an empty value counts, as in
+/// `node-role.kubernetes.io/worker: ""`.
 const MAPS: [&str; 5] = ["labels", "annotations", "matchLabels", "nodeSelector", "selector"];
 
-/// Whether two fields are the same to the API: absent, null, `""`, `{}` and `[]` are all "not set", but for the entries of maps such as labels
-/// within them, and order of keys does not count.
+/// Whether two fields are semantically equal. Absent, null, `""`, `{}` and `[]` all mean "not set", except as entries
+/// of maps such as labels. The order of keys is ignored.
 pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
     same_as(left, right, false)
 }

@@ -1,6 +1,6 @@
-//! URLs as Go's `net/url` reads them: addresses of webhooks, the format `uri` and URLs in expressions are judged by it.
+//! Parses URLs like Go's `net/url`, to validate webhook addresses, the `uri` format and URLs in CEL expressions.
 //!
-//! Always holds: what is no URL is an error in Go's words; work is linear in the text.
+//! Invariants: an invalid URL fails with Go's message; work is linear in the text.
 
 use std::net::IpAddr;
 
@@ -9,12 +9,12 @@ use crate::status::quote;
 /// Most parameters of a query that are read. Go's limit.
 const PARAMETERS_MAX: usize = 10_000;
 
-/// A parsed URL. Two are equal if they lead to the same place.
+/// A parsed URL. Two are equal if their parsed parts are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Url {
     /// In lower case.
     pub scheme: String,
-    /// What stands before `@`, with escapes; `None` without one.
+    /// The userinfo before `@`, with escapes; `None` without one.
     pub user: Option<String>,
     /// With the port, without escapes.
     pub host: String,
@@ -23,15 +23,15 @@ pub struct Url {
     pub query: String,
     /// Without escapes.
     pub fragment: String,
-    /// What follows the scheme of `mailto:a@b`.
+    /// The opaque part after the scheme, as in `mailto:a@b`.
     opaque: String,
 }
 
 impl Url {
-    /// Reads any URL.
+    /// Parses any URL.
     ///
     /// # Errors
-    /// Go's text.
+    /// The URL is invalid. The message is Go's.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
         let mut url = read(rest, false).map_err(|why| format!("parse {}: {why}", quote(rest)))?;
@@ -39,10 +39,10 @@ impl Url {
         Ok(url)
     }
 
-    /// Reads what may stand in a request: an absolute URL or path, without a fragment.
+    /// Parses a request URI: an absolute URL or path, without a fragment.
     ///
     /// # Errors
-    /// Go's text.
+    /// The URI is invalid. The message is Go's.
     pub fn parse_request(text: &str) -> Result<Self, String> {
         read(text, true).map_err(|why| format!("parse {}: {why}", quote(text)))
     }
@@ -64,7 +64,8 @@ impl Url {
         }
     }
 
-    /// Names and values of the query, in its order. What cannot be decoded is left out, and so is a query that is too long.
+    /// The query's names and values, in order. Pairs that cannot be decoded are skipped; a query with too many yields
+    /// none.
     pub fn parameters(&self) -> Vec<(String, String)> {
         if self.query.bytes().filter(|byte| *byte == b'&').count() >= PARAMETERS_MAX {
             return Vec::new();
@@ -164,7 +165,7 @@ fn read_host(scheme: &str, text: &str) -> Result<String, String> {
     }
 }
 
-/// Nothing, or a colon and digits, if any.
+/// Accepts an empty string, or a colon followed by zero or more digits.
 fn check_port(port: &str) -> Result<(), String> {
     let digits = port.strip_prefix(':').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
     if port.is_empty() || digits.is_some() {
@@ -173,7 +174,7 @@ fn check_port(port: &str) -> Result<(), String> {
     Err(format!("invalid port {} after host", quote(port)))
 }
 
-/// A path with those escapes that it needs, as it was written if it has them.
+/// The escaped path. It stays as written if it is already escaped correctly.
 fn read_path(text: &str) -> Result<String, String> {
     const PLAIN: &[u8] = b"-_.~$&+,/:;=@";
     let bytes = decode_bytes(text, Part::Path)?;
@@ -181,14 +182,14 @@ fn read_path(text: &str) -> Result<String, String> {
     Ok(if text.bytes().all(is_escaped) { text.to_owned() } else { escape(&bytes, PLAIN) })
 }
 
-/// Where text stands: in hosts fewer characters may, and fewer may be escaped.
+/// The part of a URL being decoded. Hosts allow fewer characters and fewer escapes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Host,
-    /// Of an IPv6 address.
+    /// The zone of an IPv6 address.
     Zone,
     Path,
-    /// A plus is a blank.
+    /// In a query, a plus stands for a space.
     Query,
 }
 
@@ -240,7 +241,7 @@ fn decode_bytes(text: &str, part: Part) -> Result<Vec<u8>, String> {
     Ok(out)
 }
 
-/// Escapes all but letters, digits and what is `plain`.
+/// Escapes everything but letters, digits and the bytes in `plain`.
 fn escape(bytes: &[u8], plain: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     for byte in bytes {

@@ -1,7 +1,9 @@
-//! JSON, YAML and protobuf against the golden files that upstream publishes with its API (Debian's golang-k8s-api-dev).
+//! Checks JSON, YAML and protobuf against the golden files that upstream publishes with its API (Debian's
+//! golang-k8s-api-dev).
 //!
-//! They are looked for in the folder that `PINTLE_K8S_TESTDATA` names; then where the set-up unpacks them, in
-//! `k8s-testdata` among the project's tools; then where the package installs them. Skipped, saying so, where they are not.
+//! The files are looked up in the directory `PINTLE_K8S_TESTDATA`, then in `k8s-testdata` among the project's tools,
+//! where the setup unpacks them, then where the package installs them. If they are missing, the tests print that and
+//! are skipped.
 
 use std::{
     fs,
@@ -15,7 +17,7 @@ use pintle_api::{
 use pintle_base::testing::skip;
 use serde_json::Value;
 
-/// Where the package has the files, below the root of what it unpacks to.
+/// The directory of the files, relative to the root of the unpacked package.
 const IN_PACKAGE: &str = "usr/share/gocode/src/k8s.io/api/testdata/HEAD";
 
 fn folder() -> Option<PathBuf> {
@@ -70,7 +72,8 @@ fn golden() -> Vec<Golden> {
     all
 }
 
-/// Upstream writes some absent members as null, trees here do not; elements that are null (zero times) are so in both.
+/// Removes null members, which upstream writes for some absent fields and our trees do not. Null elements (zero times)
+/// are the same in both.
 fn without_nulls(value: Value) -> Value {
     match value {
         Value::Object(map) => {

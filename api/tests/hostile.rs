@@ -1,4 +1,4 @@
-//! Whatever arrives, decoders answer with a tree or a status.
+//! For any input, decoders return a tree or a Status.
 
 use proptest::prelude::*;
 

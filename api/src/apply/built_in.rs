@@ -11,24 +11,24 @@ use crate::codec;
 use crate::kinds::{self, Kind};
 use crate::schema::{self, Cardinality, Field, Message, Omit, Shape as Form, Type as Kept};
 
-/// Where a value stands in the schema table.
+/// A position in the schema table, as the [`Type`] of a value.
 #[derive(Clone, Copy)]
 pub enum Place {
     Object(&'static Message),
-    /// What a field holds.
+    /// The value of a field.
     Field(&'static Field),
-    /// An element of its list or map.
+    /// An element of the field's list or map.
     Item(&'static Field),
     /// `kind` or `apiVersion`.
     Word,
-    /// An object of a custom kind: all but its metadata is unknown.
+    /// A custom resource: everything but its metadata is unknown.
     Custom,
-    /// Inside of what the table does not describe.
+    /// Inside a value that the table does not describe.
     Unknown,
 }
 
 impl Place {
-    /// The type of one value of a field, past types that only give a list another name.
+    /// The type of one value of a field, looking through wrapper types that only rename a list.
     fn single(field: &'static Field, one: Self) -> Self {
         match field.message() {
             Some(message) if message.shape == Form::Wrapper => message.wrapped().map_or(Self::Unknown, Self::of),
@@ -137,7 +137,7 @@ impl Type for Place {
     fn default(self, member: &str) -> Option<Value> {
         let field = self.message()?.field(member)?;
         serde_json::from_str(field.default).ok().or_else(|| {
-            // What is always written has the zero of its type as default.
+            // A field that is never omitted defaults to the zero value of its type.
             let always = field.cardinality == Cardinality::One && field.omit == Omit::Never;
             match field.ty {
                 Kept::String if always => Some("".into()),
@@ -169,8 +169,8 @@ fn is_nil(field: &Field) -> bool {
     }
 }
 
-/// A kind, or one of its subresources, in all its versions. Custom kinds have types of their own where their definitions
-/// have a schema; here only their metadata has.
+/// A kind, or one of its subresources, in all its versions. For custom resources only the metadata is typed here; their
+/// other types come from the CRD's schema.
 #[derive(Clone, Copy)]
 pub struct KindVersions<'k> {
     kind: &'k Kind,
@@ -189,7 +189,7 @@ impl<'k> KindVersions<'k> {
         Self { kind, subresource: "" }
     }
 
-    /// The same objects in another version; core events and those of `events.k8s.io` are the same.
+    /// The same kind in another version. Core Events and `events.k8s.io` Events count as one kind.
     fn at(&self, api_version: &str) -> Option<&'static Arc<Kind>> {
         let (group, version) = kinds::split_api_version(api_version)?;
         let kind = kinds::by_gvk(group, version, self.kind.kind())?;

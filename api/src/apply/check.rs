@@ -1,4 +1,4 @@
-//! Holds an applied configuration against its schema. The texts are upstream's, which users search for.
+//! Validates an applied configuration against its schema. The messages are upstream's, because users search for them.
 
 use serde_json::Value;
 
@@ -7,10 +7,10 @@ use super::types::{ListType, Scalar, Shape, Type, element_of};
 use crate::limits;
 use crate::patch::go_value;
 
-/// Says what is wrong with `value` as one of type `ty`.
+/// Checks that `value` is of type `ty`.
 ///
 /// # Errors
-/// One text for all faults.
+/// One message that lists all violations.
 pub fn check<T: Type>(ty: T, value: &Value) -> Result<(), String> {
     let mut check = Check { path: Vec::new(), faults: Vec::new() };
     check.value(ty, value);

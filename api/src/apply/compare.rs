@@ -1,6 +1,6 @@
-//! What differs between two states of an object, as sets of paths.
+//! Compares two states of an object, and returns the differences as sets of paths.
 //!
-//! Work is linear in their sizes, but for sorting lists whose elements changed. Equal parts cost a look each.
+//! Work is linear in their sizes, apart from sorting lists whose elements changed. Equal parts are visited once.
 
 use std::borrow::Cow;
 
@@ -11,11 +11,11 @@ use super::set::{Node, Set};
 use super::types::{Invalid, Type, Way, group, indexed, way};
 use crate::tree::Object;
 
-/// No path is in more than one of the sets, but for elements of lists that were or became ambiguous.
+/// The sets are disjoint, except for list elements that had or now have duplicate keys.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Changes<'a> {
     pub removed: Set<'a>,
-    /// In both, with other values.
+    /// Paths in both states, with different values.
     pub modified: Set<'a>,
     pub added: Set<'a>,
 }
@@ -29,7 +29,7 @@ pub fn compare<'a, T: Type>(ty: T, old: &'a Value, new: &'a Value) -> Result<Cha
     Ok(Changes { removed: found.removed.inner, modified: found.modified.inner, added: found.added.inner })
 }
 
-/// The differences at one place and below it.
+/// The differences at and below one path.
 #[derive(Default)]
 struct Found<'a> {
     removed: Part<'a>,
@@ -39,7 +39,7 @@ struct Found<'a> {
 
 #[derive(Default)]
 struct Part<'a> {
-    /// The place itself.
+    /// Whether the path itself is in the set.
     member: bool,
     inner: Set<'a>,
 }
@@ -54,7 +54,7 @@ static NULL: Value = Value::Null;
 
 fn any<'a, T: Type>(ty: T, old: Option<&'a Value>, new: Option<&'a Value>) -> Result<Found<'a>, Invalid> {
     match (old.and_then(|old| way(ty, old)), new.and_then(|new| way(ty, new))) {
-        // Without a schema a map can become a text: its members go, and the place has another value.
+        // Without a schema a map can become a string: its members are removed, and the path is modified.
         (Some(before), Some(after)) if before != after => {
             let (gone, come) = (one(before, ty, old, new)?, one(after, ty, old, new)?);
             Ok(Found {
@@ -139,14 +139,14 @@ fn members<'a, T: Type>(ty: T, old: Option<&'a Object>, new: Option<&'a Object>)
             return Ok(());
         }
         let Some(member) = ty.member(name) else { return Ok(()) };
-        // A list that is always written is there as null before it has elements.
+        // A list that is never omitted exists as null before it has elements.
         let nil = |there: bool| if member.nil && there { Some(&NULL) } else { None };
         let found = any(member.ty, before.or_else(|| nil(old.is_some())), after.or_else(|| nil(new.is_some())))?;
         level.add(&Element::field(name), found);
         Ok(())
     };
     let mut met = 0;
-    // Members mostly stand in the order of the schema: then no hashes are needed.
+    // Members are usually in schema order, which avoids hash lookups.
     let mut beside = old.into_iter().flatten().peekable();
     for (name, after) in new.into_iter().flatten() {
         let before = match beside.next_if(|(other, _)| *other == name) {
@@ -169,7 +169,7 @@ fn members<'a, T: Type>(ty: T, old: Option<&'a Object>, new: Option<&'a Object>)
             }
         }
     }
-    // What is written as null of a struct that comes or goes.
+    // The null members of a struct are added and removed with it.
     if let (Some(there), None) | (None, Some(there)) = (old, new) {
         for name in ty.nils().filter(|name| !there.contains_key(*name)) {
             let found = if old.is_none() { leaf(None, Some(&NULL)) } else { leaf(Some(&NULL), None) };
@@ -197,7 +197,7 @@ fn elements<'a, T: Type>(list: T, old: &'a [Value], new: &'a [Value]) -> Result<
         let (first, last) = (before.first().map(|(_, item)| *item), after.first().map(|(_, item)| *item));
         let found = match (before.len(), after.len()) {
             (0 | 1, 0 | 1) => any(list.element(), first, last)?,
-            // Who owns one of several that look alike cannot be said: they are one thing.
+            // Elements with duplicate keys cannot be owned separately, so they count as one.
             (0 | 1, _) => {
                 let mut found = ambiguous(first, |item| any(list.element(), Some(item), None))?;
                 found.added.member = true;

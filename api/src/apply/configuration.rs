@@ -1,4 +1,5 @@
-//! An applied configuration: what it names is set and owned, what it names no longer goes unless others own it.
+//! Applies a configuration: the fields that it names are set and owned. Fields that it stops naming are removed, unless
+//! others own them.
 
 use std::borrow::Cow;
 
@@ -19,24 +20,24 @@ use super::versions::Versions;
 use crate::meta::Meta;
 use crate::status::{Reason, Status};
 
-/// Whose the fields are that were set before anybody applied.
+/// The manager of fields that were set before the first apply.
 const BEFORE: &str = "before-first-apply";
 
-/// What an apply makes of an object.
+/// The result of an apply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// `None`: as it was.
+    /// The new object, or `None` if it is unchanged.
     pub object: Option<Value>,
     /// The text of its `managedFields`.
     pub managed: String,
 }
 
-/// Applies `config` to `live`, whose managers are `managed`; both in the writer's version. `live` is `None` if there is
-/// no such object. `force` takes fields from their owners.
+/// Applies `config` to `live`, whose managers are `managed`; both are in the writer's version. `live` is `None` if the
+/// object does not exist. `force` takes over conflicting fields from their owners.
 ///
 /// # Errors
-/// 409 with a cause for each field that another manager holds otherwise; 400 and 500, as upstream, if `config` does not
-/// fit the schema.
+/// 409 with a cause for each field that another manager owns with a different value. As upstream, 400 or 500 if
+/// `config` does not fit the schema.
 pub fn apply<V: Versions>(
     versions: &V,
     live: Option<&Value>,
@@ -65,7 +66,7 @@ pub fn apply<V: Versions>(
     if let Err(Refusal::Conflicts(conflicts)) = result {
         result = match last_applied::forgive(ty, work.live, writer, conflicts) {
             Some(conflicts) => Err(Refusal::Conflicts(conflicts)),
-            // Who applied from the client owned these fields under another name.
+            // Client-side apply owned these fields under another manager name.
             None => work.attempt(true),
         };
     }
@@ -121,7 +122,7 @@ impl<'a, V: Versions> Work<'a, V> {
             let then = (&last.fields(), &*last.identity.api_version);
             merged = prune(versions, merged, version, then, &managers)?;
         }
-        // What the configuration names is the applier's, whatever became of it in the object: only others lose fields.
+        // The applier owns every field that the configuration names, whatever the merge did; only others lose fields.
         let mut mine = managers.list.remove(own);
         let Changes { removed, modified, added } = compare(ty, live, &merged)?;
         let taken = Taken::of(versions, removed, modified.union(added));
@@ -152,7 +153,7 @@ impl<'a, V: Versions> Work<'a, V> {
         Ok(Applied { object: changed.then_some(merged), managed: managers.text() })
     }
 
-    /// The managers until now. Fields of an object that has none belong to [`BEFORE`].
+    /// The managers before this apply. If the object has none, its fields are assigned to [`BEFORE`].
     fn managers(&self) -> Result<Managers<'a>, Refusal<'a>> {
         let (versions, writer) = (self.versions, self.writer);
         let mut managers = Managers::read(self.managed).map_err(Refusal::Managers)?;

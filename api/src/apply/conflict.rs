@@ -1,10 +1,10 @@
-//! Fields that an applier wants to set otherwise than their owners, and the answer that says so.
+//! Apply conflicts: fields that an applier wants to change but others own, and the 409 response for them.
 
 use super::managers::{Identity, Operation};
 use super::set::Set;
 use crate::status::{Cause, Status, quote};
 
-/// What one manager would lose.
+/// The fields that one manager would lose.
 #[derive(Clone, Debug)]
 pub struct Conflict<'a> {
     pub manager: Identity<'a>,

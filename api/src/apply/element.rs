@@ -1,4 +1,4 @@
-//! One step of a path through an object: a member's name, or what tells an element of a list from the others.
+//! One step of a field path: a member's name, or the identity of a list element.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -19,11 +19,11 @@ pub enum Element<'a> {
     Key(Box<[(Cow<'a, str>, Literal<'a>)]>),
     /// An element of a set.
     Value(Literal<'a>),
-    /// An element of a list by its place. Nobody writes these any more; they may be read.
+    /// A list element by index. No longer written, but still read.
     Index(i64),
 }
 
-/// A value that somebody else may own.
+/// A borrowed or owned value.
 #[derive(Clone, Debug)]
 pub enum Literal<'a> {
     Borrowed(&'a Value),
@@ -108,7 +108,7 @@ fn shown(value: &Value) -> String {
     }
 }
 
-/// A total order of values: numbers, texts, truth values, lists, maps, null.
+/// A total order of values: numbers, strings, booleans, lists, maps, null.
 pub fn order(left: &Value, right: &Value) -> Ordering {
     match (left, right) {
         (Value::Number(a), Value::Number(b)) => match (a.as_i64(), b.as_i64()) {
@@ -148,13 +148,13 @@ fn rank(value: &Value) -> u8 {
     }
 }
 
-/// Whether two values are the same: order of members does not count, nor does how a number is written.
+/// Whether two values are equal, ignoring the order of members and the notation of numbers.
 pub fn equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Object(a), Value::Object(b)) => {
             a.len() == b.len()
                 && a.iter().zip(b).all(|((key, a), (beside, other))| {
-                    // Mostly both stand in the order of their schema.
+                    // Both are usually in schema order.
                     let found = if key == beside { Some(other) } else { b.get(key) };
                     found.is_some_and(|b| equal(a, b))
                 })

@@ -1,4 +1,4 @@
-//! From an object to the set of its paths, and from a set of paths to an object without them.
+//! Converts an object to the set of its field paths, and removes a set of paths from an object.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use super::set::{Node, Set};
 use super::types::{Invalid, Type, Way, element_of, group, indexed, way};
 use crate::tree::Object;
 
-/// The paths that whoever applies `value` owns.
+/// The paths that an applier of `value` owns.
 ///
 /// # Errors
 /// [`Invalid`] if elements of an associative list cannot be told apart.
@@ -15,7 +15,7 @@ pub fn fields<T: Type>(ty: T, value: &Value) -> Result<Set<'_>, Invalid> {
     owned(ty, value).map(|(_, inner)| inner)
 }
 
-/// Whether the place itself is owned, and what is below it.
+/// Whether the value's own path is owned, and the owned paths below it.
 fn owned<T: Type>(ty: T, value: &Value) -> Result<(bool, Set<'_>), Invalid> {
     let mut nodes = Vec::new();
     match (way(ty, value), value) {
@@ -34,7 +34,7 @@ fn owned<T: Type>(ty: T, value: &Value) -> Result<(bool, Set<'_>), Invalid> {
             while let Some((element, item)) = rest.first() {
                 let (same, others) = group(rest, element);
                 rest = others;
-                // Of several that look alike nobody owns anything below.
+                // Nothing is owned below elements with duplicate keys.
                 let inner = if same.len() == 1 { owned(ty.element(), item)?.1 } else { Set::default() };
                 nodes.push(Node { element: element.clone(), member: true, inner });
             }
@@ -44,8 +44,8 @@ fn owned<T: Type>(ty: T, value: &Value) -> Result<(bool, Set<'_>), Invalid> {
     Ok((false, Set::of(nodes)))
 }
 
-/// `set` with the declared members that lead to its paths: whoever owns a field owns the struct around it, when it comes
-/// to removing it.
+/// Adds to `set` the declared members that lead to its paths. For pruning, the owner of a field also owns the struct
+/// around it.
 pub fn with_parents<'a, T: Type>(ty: Option<T>, set: &Set<'a>) -> Set<'a> {
     set.map(|node| {
         let mut member = node.member;
@@ -89,14 +89,14 @@ pub fn without<T: Type>(ty: T, value: &Value, set: &Set<'_>) -> Result<Value, In
             }
             Ok(if out.is_empty() { Value::Null } else { Value::Array(out) })
         }
-        // What is owned as a whole goes as a whole.
+        // An atomic value is removed as a whole.
         (_, Value::Object(_) | Value::Array(_)) => Ok(Value::Null),
         (_, scalar) => Ok(scalar.clone()),
     }
 }
 
-/// Brings a set that was made under another schema in line with this one: below what is owned as a whole there are no
-/// paths. True if there were some.
+/// Adapts a set that was built under another schema to this one, by dropping the paths below atomic values. Returns
+/// whether there were any.
 pub fn conform<T: Type>(ty: T, set: &mut Set<'_>) -> bool {
     let mut changed = false;
     set.edit(|node| {

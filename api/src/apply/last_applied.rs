@@ -1,5 +1,5 @@
-//! From client-side apply to server-side apply: kubectl keeps its last configuration in an annotation, which says which
-//! fields are its own although they carry another manager's name.
+//! Migration from client-side to server-side apply. kubectl's last-applied annotation shows which fields are kubectl's,
+//! although another manager name owns them.
 
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ use crate::tree;
 
 pub const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// The one manager that takes over from itself. Whoever does not want that names another.
+/// The only manager that takes over its client-side fields. Users opt out by naming another field manager.
 const KUBECTL: &str = "kubectl";
 
 /// The conflicts that remain for `writer`; `None` if all are about fields that its last client-side apply set and that
@@ -43,7 +43,7 @@ pub fn forgive<'a, T: Type>(
     (!conflicts.is_empty()).then_some(conflicts)
 }
 
-/// Keeps the annotation true where there is one, so that client-side apply can go on later.
+/// Updates the annotation if the object has one, so that client-side apply still works later.
 pub fn renew(applied: &mut Applied, live: &Value, config: &Value, writer: &Writer<'_>) {
     let object = applied.object.as_ref().unwrap_or(live);
     let has = Meta::of(object).annotation(ANNOTATION).is_some_and(|text| !text.is_empty());

@@ -1,7 +1,7 @@
-//! `metadata.managedFields`: who set which fields, how, when and in which version.
+//! `metadata.managedFields`: which manager set which fields, by which operation, when and in which version.
 //!
-//! Kept as JSON text from write to write. Entries are read one by one when a write touches them; those it does not touch
-//! are copied as they were.
+//! The list stays JSON text between writes. An entry is decoded only when a write touches it; the others are copied
+//! unchanged.
 
 use std::borrow::Cow;
 
@@ -12,10 +12,10 @@ use serde_json::value::RawValue;
 use super::set::Set;
 use super::wire;
 
-/// Most entries of updates (appliers do not count); upstream's limit. Older ones are united.
+/// Most `Update` entries (appliers do not count); upstream's limit. Older ones are merged.
 pub const UPDATERS_MAX: usize = 10;
 
-/// Whose name united entries carry.
+/// The manager name of merged entries.
 const ANCIENT: &str = "ancient-changes";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,7 @@ impl Operation {
     }
 }
 
-/// Who writes: what tells entries apart. Appliers keep theirs when they change the version.
+/// The key of an entry. An applier keeps its entry when it changes the API version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity<'a> {
     pub name: Cow<'a, str>,
@@ -77,14 +77,14 @@ impl Identity<'_> {
 #[derive(Clone, Debug)]
 pub struct Manager<'a> {
     pub identity: Identity<'a>,
-    /// RFC 3339 with seconds, so that the order of texts is that of times; empty if unknown.
+    /// RFC 3339 with seconds, so that strings sort like times; empty if unknown.
     pub time: Cow<'a, str>,
     fields: Fields<'a>,
 }
 
 #[derive(Clone, Debug)]
 enum Fields<'a> {
-    /// As it was read.
+    /// The undecoded text.
     Text(&'a str),
     Set(Set<'a>),
 }
@@ -94,7 +94,7 @@ impl<'a> Manager<'a> {
         Self { identity, time: Cow::Borrowed(time), fields: Fields::Set(fields) }
     }
 
-    /// The fields of this manager; none where the text is broken.
+    /// The fields of this manager; empty if their text is malformed.
     pub fn fields(&self) -> Set<'a> {
         match &self.fields {
             Fields::Text(text) => wire::decode(text).unwrap_or_default(),
@@ -169,10 +169,10 @@ pub struct Managers<'a> {
 }
 
 impl<'a> Managers<'a> {
-    /// Reads the text of `managedFields`; an empty text has none.
+    /// Parses the text of `managedFields`. An empty text has no managers.
     ///
     /// # Errors
-    /// Why an entry is none.
+    /// An entry is invalid.
     pub fn read(text: &'a str) -> Result<Self, String> {
         if text.is_empty() {
             return Ok(Self::default());
@@ -203,10 +203,10 @@ impl<'a> Managers<'a> {
         Ok(Self { list })
     }
 
-    /// Reads what a client sent: every set of fields is looked at, and written anew.
+    /// Parses `managedFields` sent by a client. Every field set is decoded, and later re-encoded.
     ///
     /// # Errors
-    /// Why an entry is none.
+    /// An entry is invalid.
     pub fn check(text: &'a str) -> Result<Self, String> {
         let mut managers = Self::read(text)?;
         for manager in &mut managers.list {
@@ -246,7 +246,7 @@ impl<'a> Managers<'a> {
         out
     }
 
-    /// Unites the oldest updaters of each version until there are no more than [`UPDATERS_MAX`].
+    /// Merges the oldest updaters of each version until at most [`UPDATERS_MAX`] remain.
     pub fn cap(&mut self) {
         let is_updater = |manager: &Manager<'_>| manager.identity.operation == Operation::Update;
         let mut count = self.list.iter().filter(|manager| is_updater(manager)).count();
@@ -283,7 +283,7 @@ pub fn text_of(list: &Value) -> String {
     }
 }
 
-/// Whether two texts of `managedFields` say the same but for times.
+/// Whether two texts of `managedFields` are equal apart from their times.
 pub fn same(left: &str, right: &str) -> bool {
     left == right
         || match (Managers::read(left), Managers::read(right)) {

@@ -1,13 +1,13 @@
-//! An applied configuration laid over an object: what it names is set, everything else stays.
+//! Merges an applied configuration into an object: the fields that it names are set, and all others stay.
 //!
-//! Elements of lists take the configuration's order where it names them; the others stay near where they were.
+//! List elements that the configuration names take its order; the others stay near their old position.
 
 use serde_json::Value;
 
 use super::element::Element;
 use super::types::{Invalid, Type, element_of};
 
-/// Lays `config` over `live`; both are of type `ty`.
+/// Merges `config` into `live`; both are of type `ty`.
 ///
 /// # Errors
 /// [`Invalid`] if elements of an associative list cannot be told apart.
@@ -26,19 +26,19 @@ pub fn merge<T: Type>(ty: T, live: Value, config: &Value) -> Result<Value, Inval
         (Value::Array(live), Value::Array(config)) if ty.shape().has_elements() => {
             elements(ty, live, config).map(Value::Array)
         }
-        // Null takes a value away, but not what stands in a map or list that many may own.
+        // Null clears a value, but not the contents of a granular map or list, which others may own.
         (Value::Object(live), Value::Null) if ty.shape().has_members() && !live.is_empty() => Ok(Value::Object(live)),
         (Value::Array(live), Value::Null) if ty.shape().has_elements() && !live.is_empty() => Ok(Value::Array(live)),
         (_, config) => Ok(config.clone()),
     }
 }
 
-/// Where an element stands in the live list.
+/// The position of an element in the live list.
 #[derive(Clone, Copy, PartialEq)]
 enum Place {
     Nowhere,
     At(usize),
-    /// Several look alike: none of them is merged with.
+    /// Several elements have this key, so none of them is merged.
     Ambiguous,
 }
 
@@ -62,7 +62,7 @@ fn elements<T: Type>(list: T, live: Vec<Value>, config: &[Value]) -> Result<Vec<
         if let Some(number) = old.get(left).copied() {
             let same = new.get(right) == Some(&number);
             if !same && named[number] && right < new.len() && next.is_some_and(|next| next != number) {
-                // Named, but not the one whose turn it is: it comes where the configuration has it.
+                // Named by the configuration, but not next in its order: it is emitted when its turn comes.
                 left += 1;
                 continue;
             }
@@ -93,7 +93,7 @@ fn elements<T: Type>(list: T, live: Vec<Value>, config: &[Value]) -> Result<Vec<
     Ok(out)
 }
 
-/// Numbers the elements of both lists, one after the other: equal ones alike.
+/// Numbers the elements of `live`, then of `config`. Elements with the same identity get the same number.
 fn number<T: Type>(list: T, live: &[Value], config: &[Value]) -> Result<Vec<usize>, Invalid> {
     let mut found: Vec<(Element<'_>, usize)> = Vec::with_capacity(live.len() + config.len());
     for (at, item) in live.iter().chain(config).enumerate() {

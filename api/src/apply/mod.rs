@@ -1,13 +1,12 @@
-//! Server-side apply (KEP-555): many write one object, each owns the fields it set, and who applies a configuration keeps
-//! them as it says.
+//! Server-side apply (KEP-555): several field managers write one object, and each owns the fields that it set.
 //!
-//! [`apply()`] lays a configuration over an object; [`update()`] finds out what any other write took from whom. Both go
-//! from trees and the text of `managedFields` to the same; [`overlay()`] lays a configuration over an object and leaves
-//! owners alone. Paths of fields are an `element`, a `set` of them, and its `wire` form. Schemas take part as [`Type`],
-//! kinds as [`Versions`]; [`KindVersions`] is both for the kinds of Kubernetes.
+//! [`apply()`] merges an applied configuration into an object; [`update()`] computes how any other write changes
+//! ownership. Both work on trees and the text of `managedFields`. [`overlay()`] merges a configuration without changing
+//! ownership. Field paths consist of `element`s, are collected in a `set`, and are stored in their `wire` form. Schemas
+//! take part as [`Type`], kinds as [`Versions`]; [`KindVersions`] provides both for the built-in kinds.
 //!
-//! Always holds: work is linear in the sizes of object and managers, but for sorting; what upstream writes, this writes byte
-//! for byte.
+//! Invariants: apart from sorting, work is linear in the sizes of object and managers; the output matches upstream's
+//! byte for byte.
 
 mod built_in;
 mod check;

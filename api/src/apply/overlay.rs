@@ -1,4 +1,4 @@
-//! A configuration laid over an object without regard for owners, as mutating admission policies do it.
+//! Merges a configuration into an object without tracking ownership, for mutating admission policies.
 
 use serde_json::Value;
 
@@ -10,11 +10,11 @@ use super::types::{Type, Way, way};
 use super::versions::Versions;
 use crate::kinds::Kind;
 
-/// Lays `config` over `live`, an object of `kind`: what it names is set, everything else stays.
+/// Merges `config` into `live`, an object of `kind`: the fields that it names are set, and all others stay.
 ///
 /// # Errors
-/// Upstream's text if `config` does not fit the kind, or names a list, map or struct that can only be replaced as a whole:
-/// what others have set in it would be lost.
+/// Upstream's message if `config` does not fit the kind, or names an atomic list, map or struct, because replacing that
+/// would lose what others have set in it.
 pub fn overlay(kind: &Kind, live: Value, config: &Value) -> Result<Value, String> {
     match kind.rules() {
         Some(rules) => rules.overlay(kind, live, config),
@@ -22,10 +22,10 @@ pub fn overlay(kind: &Kind, live: Value, config: &Value) -> Result<Value, String
     }
 }
 
-/// As [`overlay()`], for the objects of `versions` in one of them.
+/// Like [`overlay()`], for an object in one of `versions`.
 ///
 /// # Errors
-/// The same.
+/// The same as for [`overlay()`].
 pub fn overlay_on<V: Versions>(versions: &V, api_version: &str, live: Value, config: &Value) -> Result<Value, String> {
     let ty = versions.root(api_version).ok_or_else(|| format!("no corresponding type for {api_version}"))?;
     check(ty, config).map_err(|why| format!("failed to convert patch object to typed object: {why}"))?;
@@ -38,7 +38,7 @@ pub fn overlay_on<V: Versions>(versions: &V, api_version: &str, live: Value, con
     merge(ty, live, config).map_err(|error| format!("failed to merge patch: {error}"))
 }
 
-/// Finds lists, maps and structs that are owned as a whole.
+/// Finds the atomic lists, maps and structs.
 fn find_wholes<'a, T: Type>(ty: T, value: &'a Value, path: &mut Vec<Element<'a>>, wholes: &mut Vec<String>) {
     if (value.is_object() || value.is_array()) && way(ty, value) == Some(Way::Whole) {
         wholes.push(path.iter().map(Element::to_string).collect());
@@ -46,7 +46,7 @@ fn find_wholes<'a, T: Type>(ty: T, value: &'a Value, path: &mut Vec<Element<'a>>
     match value {
         Value::Object(members) => {
             for (name, value) in members {
-                // Only what the schema names: the values of a map are its own affair.
+                // Only declared fields are checked, not the values of a map.
                 if let Some(member) = ty.member(name).filter(|member| member.declared) {
                     path.push(Element::field(name));
                     find_wholes(member.ty, value, path, wholes);

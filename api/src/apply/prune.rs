@@ -1,4 +1,4 @@
-//! Removes what an applier does not name any more and nobody else owns.
+//! Removes the fields that an applier no longer names and nobody else owns.
 
 use std::borrow::Cow;
 
@@ -10,8 +10,8 @@ use super::set::Set;
 use super::types::Invalid;
 use super::versions::{Versions, view};
 
-/// `merged`, an object in `version`, without what `last`, the fields of the applier's last time in `last_version`, held and
-/// `managers` (with the applier's new fields) do not.
+/// Prunes `merged`, an object in `version`. Removes the fields in `last`, the applier's previous set in `last_version`,
+/// unless one of `managers` owns them. `managers` includes the applier's new fields.
 ///
 /// # Errors
 /// [`Invalid`] if the object is not of its type.
@@ -28,14 +28,15 @@ pub fn prune<V: Versions>(
     let pruned = without(ty, &then, &last)?;
     let (pruned, at) = add_back(versions, &then, pruned, last_version, managers)?;
     let Some(pruned) = view(versions, &pruned, &at, last_version) else { return Ok(merged) };
-    // Of what is gone now, only what the applier held may go: the rest belongs to updaters or to nobody.
+    // Only fields that the applier owned may be removed; the rest belongs to updaters or to nobody.
     let mut gone = with_parents(Some(ty), &fields(ty, &then)?);
     gone.subtract(&with_parents(Some(ty), &fields(ty, &pruned)?));
     let done = without(ty, &then, &gone.common(&last))?;
     Ok(view(versions, &done, last_version, version).map_or(Value::Null, Cow::into_owned))
 }
 
-/// Puts back what managers own, version by version, `from` first. Returns the version of the result with it.
+/// Restores the fields that managers own, one version at a time, starting with `from`. Returns the result and its
+/// version.
 fn add_back<V: Versions>(
     versions: &V,
     merged: &Value,

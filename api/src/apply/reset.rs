@@ -1,6 +1,6 @@
-//! Which fields a write of a kind or of one of its subresources does not set, so that nobody owns them by it.
+//! Reset fields: the fields that a write to a kind or subresource ignores, and therefore does not take ownership of.
 //!
-//! Rule: `GetResetFields` of the kinds' strategies in upstream.
+//! Follows `GetResetFields` of upstream's strategies.
 
 use super::versions::Reset;
 use crate::kinds::Kind;
@@ -9,7 +9,7 @@ const STATUS: &[&[&str]] = &[&["status"]];
 const SPEC: &[&[&str]] = &[&["spec"]];
 const SPEC_AND_METADATA: &[&[&str]] = &[&["spec"], &["metadata"]];
 
-/// What differs from the rule that the object does not set the status, nor the status the specification.
+/// Exceptions to the rule that a write to the object ignores `status`, and a write to the status ignores `spec`.
 const EXCEPTIONS: &[(&str, &str, &str, Reset)] = &[
     ("", "Namespace", "finalize", Reset::These(STATUS)),
     (
@@ -54,7 +54,7 @@ const EXCEPTIONS: &[(&str, &str, &str, Reset)] = &[
     ("storage.k8s.io", "VolumeAttachment", "status", Reset::These(SPEC_AND_METADATA)),
 ];
 
-/// What a write of `subresource` (empty for the object itself) of `kind` does not set.
+/// The reset fields of a write to `subresource` (empty for the object itself) of `kind`.
 pub fn of(kind: &Kind, subresource: &str) -> Reset {
     let exception = EXCEPTIONS.iter().find(|(group, name, sub, _)| kind.is(group, name) && *sub == subresource);
     match (exception, subresource) {

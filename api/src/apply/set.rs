@@ -1,6 +1,6 @@
-//! Sets of paths, as trees: who owns what, and what a write changed.
+//! Sets of field paths, stored as trees. They record ownership and the changes of a write.
 //!
-//! Always holds: nodes are sorted by element, each element is there once, and none is there for nothing.
+//! Invariants: nodes are sorted by element, elements are unique, and no node is empty.
 
 use std::cmp::Ordering;
 
@@ -16,7 +16,7 @@ pub struct Node<'a> {
     pub element: Element<'a>,
     /// The path that ends here is in the set.
     pub member: bool,
-    /// What is in the set below.
+    /// The paths below this element.
     pub inner: Set<'a>,
 }
 
@@ -27,7 +27,7 @@ impl Node<'_> {
 }
 
 impl<'a> Set<'a> {
-    /// Takes nodes in any order; of equal elements the sets are united.
+    /// Builds a set from nodes in any order, merging those with equal elements.
     pub fn of(mut nodes: Vec<Node<'a>>) -> Self {
         nodes.retain(|node| !node.is_nothing());
         if !nodes.is_sorted_by(|a, b| a.element < b.element) {
@@ -57,7 +57,7 @@ impl<'a> Set<'a> {
         Some(&self.nodes[at])
     }
 
-    /// Everything that is in either.
+    /// The paths that are in either set.
     pub fn union(self, other: Self) -> Self {
         if self.is_empty() || other.is_empty() {
             return if self.is_empty() { other } else { self };
@@ -82,7 +82,7 @@ impl<'a> Set<'a> {
         Self { nodes }
     }
 
-    /// Takes the paths of `other` out; those below them stay. True if there were any.
+    /// Removes the paths of `other`, but not the paths below them. Returns whether any were removed.
     pub fn subtract(&mut self, other: &Set<'_>) -> bool {
         self.reduce(other, |mine, other| {
             let was = mine.member;
@@ -92,7 +92,7 @@ impl<'a> Set<'a> {
         })
     }
 
-    /// Lets `change` work on each pair of equal elements, then removes what became nothing.
+    /// Calls `change` for each pair of equal elements, then removes empty nodes.
     fn reduce(&mut self, other: &Set<'_>, mut change: impl FnMut(&mut Node<'a>, &Node<'_>) -> bool) -> bool {
         let mut changed = false;
         let mut rest = other.nodes.as_slice();
@@ -145,12 +145,12 @@ impl<'a> Set<'a> {
         }
     }
 
-    /// A set like this one with other nodes; `change` says what becomes of each.
+    /// A copy of the set with `change` applied to each top-level node.
     pub fn map(&self, change: impl FnMut(&Node<'a>) -> Node<'a>) -> Self {
         Self { nodes: self.nodes.iter().map(change).collect() }
     }
 
-    /// Lets `change` work on every node of this level, then removes what became nothing. No element may change.
+    /// Calls `change` for each top-level node, then removes empty nodes. `change` must not alter elements.
     pub fn edit(&mut self, change: impl FnMut(&mut Node<'a>)) {
         self.nodes.iter_mut().for_each(change);
         self.nodes.retain(|node| !node.is_nothing());

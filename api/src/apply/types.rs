@@ -1,4 +1,4 @@
-//! What values are, for who owns them: the one thing that this module asks of a schema.
+//! The type information that server-side apply needs from a schema.
 
 use std::borrow::Cow;
 
@@ -7,11 +7,11 @@ use serde_json::Value;
 use super::element::{Element, Literal};
 pub use crate::schema::ListType;
 
-/// The type of the value at one place of an object. A cheap reference into some schema.
+/// The type of the value at one path of an object. A cheap reference into a schema.
 pub trait Type: Copy {
     fn shape(self) -> Shape;
 
-    /// What is known of a member of a [`Shape::Map`]; `None` if there can be no such member.
+    /// Looks up a member of a [`Shape::Map`]; `None` if the type allows no such member.
     fn member(self, name: &str) -> Option<Member<Self>>;
 
     /// The type of the elements of a [`Shape::List`].
@@ -20,10 +20,10 @@ pub trait Type: Copy {
     /// Names of the members that tell the elements of a [`ListType::Map`] apart.
     fn keys(&self) -> impl Iterator<Item = &str>;
 
-    /// What a member of this type holds where it is left out.
+    /// The default value of an omitted member.
     fn default(self, member: &str) -> Option<Value>;
 
-    /// Names of the members that are [`Member::nil`]: they come and go with the struct they are in.
+    /// Names of the members that are [`Member::nil`]. They are added and removed with their struct.
     fn nils(&self) -> impl Iterator<Item = &str> {
         std::iter::empty()
     }
@@ -32,14 +32,14 @@ pub trait Type: Copy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     Scalar(Scalar),
-    /// A struct or a map, owned member by member or as a `whole`.
+    /// A struct or map, owned member by member, or atomic if `whole` is set.
     Map {
         whole: bool,
     },
     List(ListType),
-    /// The schema does not say: maps are owned member by member, all else as a whole.
+    /// No schema: maps are owned member by member, everything else is atomic.
     Unknown,
-    /// Anything, owned as a whole.
+    /// Any value, atomic.
     Opaque,
 }
 
@@ -67,21 +67,21 @@ pub enum Scalar {
 #[derive(Clone, Copy, Debug)]
 pub struct Member<T> {
     pub ty: T,
-    /// The struct names it; it is not one of any number of keys.
+    /// The member is a declared struct field, not an arbitrary map key.
     pub declared: bool,
-    /// Output shows it as null where there is nothing: then it neither comes nor goes, only what is in it does.
+    /// The member is serialized as null when empty, so only its contents are ever added or removed.
     pub nil: bool,
 }
 
-/// Why a value has no owners: it is not what its schema says. The texts are upstream's.
+/// A value does not match its schema, so ownership cannot be tracked. The messages are upstream's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
 
-/// What tells `item` from the other elements of a list of type `list`.
+/// The identity of `item` in a list of type `list`.
 ///
 /// # Errors
-/// [`Invalid`] if nothing does.
+/// [`Invalid`] if it has none.
 pub fn element_of<'a, T: Type>(list: T, item: &'a Value) -> Result<Element<'a>, Invalid> {
     let invalid = |text: &str| Err(Invalid(text.to_owned()));
     if list.shape() != Shape::List(ListType::Map) {
@@ -118,7 +118,7 @@ pub fn element_of<'a, T: Type>(list: T, item: &'a Value) -> Result<Element<'a>, 
     Ok(Element::Key(keys.into()))
 }
 
-/// How a value that is there is owned, given what it is.
+/// How a present value is owned: as a whole, per member, or per element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     Whole,
@@ -136,10 +136,10 @@ pub fn way<T: Type>(ty: T, value: &Value) -> Option<Way> {
     }
 }
 
-/// The elements of a list of type `list` with what tells them apart, sorted by that; equal ones in their order.
+/// The elements of a list of type `list` with their identities, stably sorted by identity.
 ///
 /// # Errors
-/// [`Invalid`] if nothing tells one apart.
+/// [`Invalid`] if an element has no identity.
 pub fn indexed<'a, T: Type>(list: T, items: &'a [Value]) -> Result<Vec<(Element<'a>, &'a Value)>, Invalid> {
     let mut found = Vec::with_capacity(items.len());
     for item in items {
@@ -151,7 +151,7 @@ pub fn indexed<'a, T: Type>(list: T, items: &'a [Value]) -> Result<Vec<(Element<
     Ok(found)
 }
 
-/// The first elements of `found` that are the same, and the others.
+/// Splits `found` into the leading entries that equal `element`, and the rest.
 pub fn group<'s, 'a>(found: &'s [(Element<'a>, &'a Value)], element: &Element<'_>) -> Pair<'s, 'a> {
     found.split_at(found.iter().take_while(|(other, _)| other == element).count())
 }

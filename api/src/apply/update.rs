@@ -1,4 +1,4 @@
-//! Who owns which fields after a write that is no apply: whoever writes owns what it changed.
+//! Field ownership after a write other than an apply: the writer owns the fields that it changed.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use super::set::Set;
 use super::types::Invalid;
 use super::versions::{Versions, view};
 
-/// Who writes, how and when.
+/// The field manager, version, subresource and time of a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer<'a> {
     pub manager: &'a str,
@@ -35,10 +35,11 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// The text of `managedFields` after `writer` has made `new` out of `old` (`None`: created it), given the text before.
-/// `None` if nothing changed in it.
+/// The new text of `managedFields` after `writer` changed `old` (`None` for a create) into `new`. `managed` is the
+/// previous text. Returns `None` if it is unchanged.
 ///
-/// Objects without managers stay without until somebody applies: they were written before fields had owners.
+/// An object without managers gets none until the first apply, because it was written before ownership was tracked.
+///
 /// # Errors
 /// [`Invalid`] if one of the objects is not of its type.
 pub fn update<V: Versions>(
@@ -70,7 +71,7 @@ pub fn update<V: Versions>(
             Some(own) => {
                 let manager = &mut managers.list[own];
                 let fields = manager.fields();
-                // Mostly the same fields change again and again: then only the time is new.
+                // Usually the same fields change repeatedly, and then only the time needs updating.
                 if !fields.covers(&mine) {
                     manager.set_fields(fields.union(mine));
                 }
@@ -83,12 +84,12 @@ pub fn update<V: Versions>(
     Ok(Some(managers.text()))
 }
 
-/// What a write took from others in one version.
+/// The fields that a write took from other managers, in one version.
 #[derive(Debug, Default)]
 pub(super) struct Taken<'a> {
-    /// Is not there any more.
+    /// Removed fields.
     pub removed: Set<'a>,
-    /// Is new or has another value.
+    /// Added or modified fields.
     pub set: Set<'a>,
 }
 
@@ -106,8 +107,8 @@ impl<'a> Taken<'a> {
     }
 }
 
-/// Takes from every manager what the write from `old` to `new` took, in the version in which it owns fields; from the
-/// one at `own` only what is gone. Managers of versions that are not served any more lose everything.
+/// Removes the fields that the write from `old` to `new` took from every manager, in that manager's version. The
+/// manager at `own` loses only removed fields. Managers of versions that are no longer served lose everything.
 pub(super) fn release<V: Versions>(
     versions: &V,
     (old, new): (&Value, &Value),
@@ -126,7 +127,7 @@ pub(super) fn release<V: Versions>(
     })
 }
 
-/// Shows `visit` every manager with what the write took in its version; `None` for a version that is not served.
+/// Calls `visit` for every manager with the fields taken in its version, or `None` if that version is not served.
 pub(super) fn each<'m, V: Versions>(
     versions: &V,
     (old, new): (&Value, &Value),
@@ -166,7 +167,7 @@ pub(super) fn each<'m, V: Versions>(
     Ok(())
 }
 
-/// Members of `metadata` that are the server's own.
+/// The members of `metadata` that the server owns.
 const OWN: [&str; 9] = [
     "name",
     "namespace",
@@ -179,7 +180,7 @@ const OWN: [&str; 9] = [
     "resourceVersion",
 ];
 
-/// Takes out what has no owner: kind, version and what the server itself writes into `metadata`.
+/// Removes the fields that have no manager: `kind`, `apiVersion`, and the server's own members of `metadata`.
 pub(super) fn strip(set: &mut Set<'_>) {
     set.edit(|node| match &node.element {
         Element::Field(name) if name == "kind" || name == "apiVersion" => node.member = false,

@@ -1,4 +1,4 @@
-//! What a kind must tell about itself so that the fields of its objects can have owners.
+//! The information that server-side apply needs about a kind and its versions.
 
 use std::borrow::Cow;
 
@@ -8,34 +8,34 @@ use super::element::Element;
 use super::set::Set;
 use super::types::Type;
 
-/// A kind in all versions in which somebody may own fields of its objects.
+/// A kind in all versions in which a manager may own fields.
 pub trait Versions {
     type Type: Type;
 
-    /// The type of objects in a version; `None` if it is not served any more: who owned fields in it owns nothing.
+    /// The type of objects in a version. `None` if the version is no longer served; its managers then own nothing.
     fn root(&self, api_version: &str) -> Option<Self::Type>;
 
-    /// An object of one version in another.
+    /// Converts an object from one version to another.
     fn convert(&self, object: &Value, from: &str, to: &str) -> Option<Value>;
 
-    /// An object before anybody has set a field.
+    /// An object with no fields set.
     fn blank(&self) -> Value;
 
-    /// What the written subresource (or the object itself) does not take from a writer.
+    /// The fields that a write to this subresource (or to the object itself) ignores.
     fn reset(&self) -> Reset;
 }
 
-/// Fields that nobody comes to own by a write.
+/// Fields that a write does not take ownership of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reset {
-    /// These, and all below them.
+    /// These paths and everything below them.
     These(&'static [&'static [&'static str]]),
-    /// All but these and what is below them; `*` is any element.
+    /// Everything except these paths and what is below them; `*` matches any element.
     AllBut(&'static [&'static [&'static str]]),
 }
 
 impl Reset {
-    /// Takes them out of `set`.
+    /// Removes the reset fields from `set`.
     pub fn apply(self, set: &mut Set<'_>) {
         match self {
             Self::These(paths) => paths.iter().for_each(|path| remove(set, path)),
@@ -57,7 +57,7 @@ fn remove(set: &mut Set<'_>, path: &[&str]) {
     });
 }
 
-/// `paths` are those that lead here, `depth` elements of each are behind.
+/// Keeps only `paths`, whose first `depth` elements have already matched.
 fn keep(set: &mut Set<'_>, paths: &[&'static [&'static str]], depth: usize) {
     set.edit(|node| {
         let on: Vec<&'static [&'static str]> =
@@ -70,7 +70,7 @@ fn keep(set: &mut Set<'_>, paths: &[&'static [&'static str]], depth: usize) {
     });
 }
 
-/// `object` in the version `to`, itself where it is in it already.
+/// `object` converted to the version `to`, or borrowed if it already has that version.
 pub fn view<'v, V: Versions>(versions: &V, object: &'v Value, from: &str, to: &str) -> Option<Cow<'v, Value>> {
     if from == to { Some(Cow::Borrowed(object)) } else { versions.convert(object, from, to).map(Cow::Owned) }
 }

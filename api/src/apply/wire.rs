@@ -1,7 +1,7 @@
-//! `FieldsV1`, the form in which sets of paths are stored and sent, byte for byte as upstream writes it.
+//! `FieldsV1`, the serialized form of a set of paths, byte for byte as upstream writes it.
 //!
-//! An object per level, with a member per element: `f:name`, `k:{"key":"value"}`, `v:value`, `i:0`; an empty object for a
-//! path that ends here, `.` among the members for one that goes on as well.
+//! Each level is an object with a member per element: `f:name`, `k:{"key":"value"}`, `v:value`, `i:0`. An empty object
+//! marks a path that ends there; a `.` member marks one that ends there and also continues.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -75,7 +75,7 @@ fn literal(value: &Value, out: &mut String) {
     }
 }
 
-/// Appends the inside of a JSON string, with the escapes of upstream's encoder; `html` for those that browsers need.
+/// Appends the content of a JSON string, with the escapes of upstream's encoder. `html` adds the HTML-safe escapes.
 pub fn escape(text: &str, html: bool, out: &mut String) {
     let mut kept = 0;
     for (at, character) in text.char_indices() {
@@ -99,10 +99,10 @@ pub fn escape(text: &str, html: bool, out: &mut String) {
     out.push_str(&text[kept..]);
 }
 
-/// Reads the wire form. Elements of unknown types are left out: a later version may know them.
+/// Parses the wire form. Elements of unknown types are skipped, because a later version may define them.
 ///
 /// # Errors
-/// Text that is no JSON object of objects, or holds an element that does not parse.
+/// The text is not a JSON object of objects, or has an element that does not parse.
 pub fn decode(text: &str) -> Result<Set<'_>, serde_json::Error> {
     let mut reader = serde_json::Deserializer::from_str(text);
     let (set, _) = Level.deserialize(&mut reader)?;
@@ -149,7 +149,7 @@ impl<'de> Visitor<'de> for Level {
             }
         }
         let set = Set::of(nodes);
-        // Nothing below: then the path itself is meant.
+        // An empty object means the path itself.
         let member = member || set.is_empty();
         Ok((set, member))
     }

@@ -1,6 +1,6 @@
-//! Second step of decoding text: a plain tree into one whose known fields have the types of their schema.
+//! Second step of decoding text: checks that the known fields of a plain tree have the types of their schema.
 //!
-//! Reports unknown and repeated fields in document order; the first wrong type ends it, with the words of Go's decoder.
+//! Reports unknown and duplicate fields in document order. The first wrong type fails with the message of Go's decoder.
 
 use serde_json::{Map, Value};
 
@@ -13,7 +13,7 @@ use crate::{
     schema::{Cardinality, Field, Message, Shape, Type},
 };
 
-/// Why a tree is no object of its kind. The text is what upstream's decoder says.
+/// Why a tree is not a valid object of its kind. The message is that of upstream's decoder.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConformError {
     #[error("{0}")]

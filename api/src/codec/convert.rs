@@ -1,4 +1,4 @@
-//! Kinds that are two views of one stored object: core and `events.k8s.io` events, autoscaling v1 and v2.
+//! Converts kinds that are two views of one stored object: core and `events.k8s.io` Events, and HPA v1 and v2.
 //!
 //! Storage holds [`storage_kind`]; the other view is converted on its way in and out. Everything else passes unchanged.
 
@@ -27,7 +27,7 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
-/// The kind as which objects of `kind` are stored; mostly itself.
+/// The kind as which objects of `kind` are stored; usually itself.
 pub fn storage_kind(kind: &Arc<Kind>) -> &Arc<Kind> {
     match (kind.group(), kind.version(), kind.kind()) {
         ("events.k8s.io", "v1", "Event") => kinds::by_gvk("", "v1", "Event").unwrap_or(kind),
@@ -99,7 +99,7 @@ fn put_annotation(map: &mut Object, key: &str, value: Value) {
     }
 }
 
-/// v1 knows CPU utilisation only; what else v2 has travels in annotations.
+/// v1 supports only CPU utilisation; the other v2 fields round-trip through annotations.
 fn hpa_to_v2(map: &mut Object) {
     let (metrics, behavior) = (take_annotation(map, METRICS), take_annotation(map, BEHAVIOR));
     let (current, conditions) = (take_annotation(map, CURRENT_METRICS), take_annotation(map, CONDITIONS));

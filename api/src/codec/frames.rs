@@ -18,7 +18,7 @@ pub fn watch_frame_json(event: &str, object: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The same around an object that is protobuf with its envelope.
+/// The protobuf watch frame, around an object that is already encoded with its envelope.
 pub fn watch_frame_protobuf(event: &str, object: &[u8]) -> Bytes {
     let mut message = Writer::default();
     let end = message.len();

@@ -31,7 +31,7 @@ fn wrong_kind(value: &Value, want: &str) -> String {
     format!("json: cannot unmarshal {} into Go value of type {want}", json_kind(value))
 }
 
-/// How Go's errors call a JSON value.
+/// The name of a JSON value's type in Go's errors.
 pub(crate) fn json_kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -43,10 +43,10 @@ pub(crate) fn json_kind(value: &Value) -> &'static str {
     }
 }
 
-/// RFC 3339 as Go reads it. jiff alone would also take blanks, missing seconds and week dates.
+/// Parses RFC 3339 like Go. jiff alone would also accept spaces, missing seconds and week dates.
 ///
 /// # Errors
-/// Go's text about a time that is none.
+/// The time is invalid. The message is Go's.
 pub fn parse_time(text: &str) -> Result<Timestamp, String> {
     let bad = || format!(r#"parsing time {text:?} as "2006-01-02T15:04:05Z07:00": cannot parse {text:?} as "2006""#);
     let bytes = text.as_bytes();
@@ -119,7 +119,7 @@ const UNITS: [(&str, i128); 8] = [
 /// Go's `time.ParseDuration`, in nanoseconds.
 ///
 /// # Errors
-/// Go's text about a duration that is none.
+/// The duration is invalid. The message is Go's.
 pub fn parse_duration(text: &str) -> Result<i64, String> {
     let bad = || format!("time: invalid duration {text:?}");
     let (negative, mut rest) = match text.as_bytes().first() {

@@ -1,10 +1,10 @@
-//! Bytes of the API into trees and back: JSON, YAML, Kubernetes protobuf.
+//! Decodes and encodes API objects: JSON, YAML and Kubernetes protobuf.
 //!
 //! Text goes through [`raw`] (parse), then [`conform`](mod@conform) (check against the schema); protobuf through
-//! [`envelope`] and [`read`]. All end in the one form of [`settle`], so equal objects have equal trees whichever way they
-//! came. Output: [`write`] for protobuf, serde for text, [`frames`] for watch streams.
+//! [`envelope`] and [`read`]. All end in the canonical form of [`settle`], so equal objects have equal trees in any
+//! encoding. Output: [`write`] for protobuf, serde for text, [`frames`] for watch streams.
 //!
-//! Always holds: no input panics; depth, size and number of values are bounded by `limits`.
+//! Invariants: no input panics; depth, size and number of values are bounded by `limits`.
 
 mod conform;
 mod convert;
@@ -51,18 +51,18 @@ pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 /// Media types a body may have, as error messages list them.
 pub const ACCEPTED: &[&str] = &[JSON, YAML, PROTOBUF];
 
-/// What to do about unknown and duplicate fields (`fieldValidation=`).
+/// The handling of unknown and duplicate fields (`fieldValidation=`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FieldValidation {
     Ignore,
-    /// The default of a request that does not say.
+    /// The default if the request does not set it.
     #[default]
     Warn,
     Strict,
 }
 
 impl FieldValidation {
-    /// Reads the query parameter; `None` if it is none of the three words. Empty is the default.
+    /// Parses the query parameter; `None` if it is not one of the three values. Empty means the default.
     pub fn parse(word: &str) -> Option<Self> {
         match word {
             "" | "Warn" => Some(Self::Warn),
@@ -82,7 +82,7 @@ pub struct Decoded {
     pub warnings: Vec<String>,
 }
 
-/// A way to write a body.
+/// The encoding of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     Json,
@@ -91,7 +91,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// By media type, parameters ignored. `None`: not one of ours.
+    /// The encoding of a media type, ignoring its parameters; `None` if it is unsupported.
     pub fn of_media_type(media_type: &str) -> Option<Self> {
         let essence = media_type.split(';').next().unwrap_or_default().trim();
         match essence.to_ascii_lowercase().as_str() {
@@ -106,7 +106,7 @@ impl Encoding {
 /// Decodes a request body that must be a `kind`. A missing content type means JSON.
 ///
 /// # Errors
-/// The Status to answer with: 413 too large, 415 unknown media type, 400 everything about the content.
+/// The Status to respond with: 413 if too large, 415 for an unknown media type, 400 for invalid content.
 pub fn decode(
     kind: &Kind,
     content_type: Option<&str>,
@@ -133,7 +133,7 @@ pub fn decode(
     from_tree(kind, parsed.value, &parsed.duplicates, &[], validation)
 }
 
-/// Checks a tree that is not a request body as it came: the result of a patch, an object from a store.
+/// Checks a tree that did not come directly from a request body, such as a patch result or a stored object.
 ///
 /// # Errors
 /// 400, as [`decode`].
@@ -141,7 +141,7 @@ pub fn conform(kind: &Kind, object: Value, validation: FieldValidation) -> Resul
     conform_patched(kind, object, &[], validation)
 }
 
-/// As [`conform`]; `notes` are what [`parse_noting`] said of the patch.
+/// Like [`conform`]; `notes` are the duplicate-key reports from [`parse_noting`] for the patch.
 ///
 /// # Errors
 /// 400, as [`decode`].
@@ -151,21 +151,21 @@ pub fn conform_patched(
     notes: &[String],
     validation: FieldValidation,
 ) -> Result<Decoded, Status> {
-    // The parsers bound the depth of bodies; what patches build is bounded here, free-form parts included.
+    // The parsers bound the depth of bodies; this bounds patch results, including their free-form parts.
     if is_deeper_than(&object, limits::DEPTH_MAX) {
         return Err(refusal(format!("the object is nested more than {} levels deep", limits::DEPTH_MAX)));
     }
     from_tree(kind, object, &[], notes, validation)
 }
 
-/// Checks `metadata` of an object inside another one, whose kind nobody knows. Returns it in the form that all objects have, and the paths of
-/// its unknown fields, which are left out.
+/// Checks the `metadata` of an embedded object of unknown kind. Returns it as a canonical `ObjectMeta`, and the paths
+/// of the unknown fields that were dropped.
 ///
 /// # Errors
-/// Go's text about the first field of the wrong type.
+/// Go's message for the first field of the wrong type.
 pub fn conform_metadata(metadata: Value) -> Result<(Value, Vec<String>), String> {
     let Some(message) = schema::message("meta.v1.ObjectMeta") else { return Ok((metadata, Vec::new())) };
-    // Null is as good as nothing.
+    // Null counts as absent.
     let metadata = if metadata.is_null() { Value::Object(Map::new()) } else { metadata };
     let done = conform::conform(message, metadata, &[]).map_err(|error| error.to_string())?;
     let path = |report: String| Some(report.strip_prefix("unknown field \"")?.strip_suffix('"')?.to_owned());
@@ -179,10 +179,10 @@ pub fn blank(kind: &Kind) -> Value {
     Value::Object(kind.schema().map(members).unwrap_or_default())
 }
 
-/// True if lists and objects are nested deeper than `levels`; looks no further down than that.
+/// Whether lists and objects are nested deeper than `levels`. Descends no further than that.
 ///
-/// Trees are walked and freed by recursion, so one that is deep enough ends the process: whoever builds a tree out of
-/// input in several steps (`copy` of a JSON patch doubles the depth each time) asks this before each step.
+/// Trees are walked and freed recursively, so a very deep one overflows the stack. Code that builds a tree from input
+/// in several steps must check this before each step (`copy` in a JSON patch can double the depth each time).
 pub fn is_deeper_than(value: &Value, levels: usize) -> bool {
     match value {
         Value::Array(list) => levels == 0 || list.iter().any(|v| is_deeper_than(v, levels - 1)),
@@ -191,18 +191,18 @@ pub fn is_deeper_than(value: &Value, levels: usize) -> bool {
     }
 }
 
-/// Parses a JSON or YAML document that has no kind: a patch.
+/// Parses a JSON or YAML document that has no kind, such as a patch.
 ///
 /// # Errors
-/// 400 with the parser's words; 413 if too large.
+/// 400 with the parser's message; 413 if too large.
 pub fn parse(encoding: Encoding, body: &[u8]) -> Result<Value, Status> {
     parse_noting(encoding, body).map(|(value, _)| value)
 }
 
-/// As [`parse`], with what there is to say of keys that occur twice in one object, in upstream's words.
+/// Like [`parse`], but also returns upstream's messages about duplicate keys.
 ///
 /// # Errors
-/// The same.
+/// The same as for [`parse`].
 pub fn parse_noting(encoding: Encoding, body: &[u8]) -> Result<(Value, Vec<String>), Status> {
     if body.len() > limits::BODY_BYTES_MAX {
         return Err(Status::too_large(limits::BODY_BYTES_MAX));
@@ -242,7 +242,7 @@ fn from_tree(
             map.insert(key.to_owned(), Value::String(value));
         }
     }
-    // An empty list of managers says "forget them", and none says nothing: the one list that must not be left out.
+    // An empty `managedFields` clears the managers and an absent one does not, so this one empty list must be kept.
     let forgets = map.get("metadata").and_then(|metadata| metadata.get("managedFields")) == Some(&Value::Array(vec![]));
     let refused = |error: ConformError| cannot_be_handled(kind, kind.version(), kind.kind(), &error.to_string());
     let mut done = match kind.rules() {
@@ -265,7 +265,7 @@ fn from_tree(
     Ok(Decoded { object: Value::Object(done.object), warnings })
 }
 
-/// Checks the metadata of a custom object as that of every object, and prunes the rest by its definition.
+/// Checks the metadata of a custom resource like that of any object, and prunes the rest by its CRD's schema.
 fn custom(rules: &dyn Rules, mut map: Map<String, Value>, duplicates: &[String]) -> Result<Conformed, ConformError> {
     let metadata = map.shift_remove("metadata").unwrap_or(Value::Null);
     let (own, others): (Vec<_>, Vec<_>) =
@@ -298,7 +298,7 @@ fn schema_of(kind: &Kind) -> Result<&'static Message, Status> {
     kind.schema().ok_or_else(|| refusal(format!("no schema for {kind}")))
 }
 
-/// Compares the words of the body with what the path asks for; a missing word is taken as right.
+/// Checks the body's `apiVersion` and `kind` against those of the request path. A missing one is accepted.
 fn check_kind(want: &Kind, api_version: &str, kind: &str) -> Result<(), Status> {
     let expected = want.api_version();
     let (got_kind, got_version) = (
@@ -385,7 +385,7 @@ fn decode_protobuf(
     Ok(Decoded { object: Value::Object(object), warnings: Vec::new() })
 }
 
-/// Decodes protobuf whose kind only its envelope knows: answers of a server, stored objects.
+/// Decodes protobuf of the kind that its envelope names, such as server responses and stored objects.
 ///
 /// # Errors
 /// 400 if the kind is unknown or the bytes do not fit it.
@@ -434,13 +434,13 @@ pub fn encode_protobuf(kind: &Kind, object: &Value) -> Bytes {
     envelope::seal(&kind.api_version(), kind.kind(), &encode_bare(kind, object)).into()
 }
 
-/// Protobuf without envelope: what a list holds per item.
+/// Protobuf without an envelope, as for the items of a list.
 pub fn encode_bare(kind: &Kind, object: &Value) -> Vec<u8> {
     kind.schema().map(|message| write::message(message, object)).unwrap_or_default()
 }
 
-/// Protobuf of a tree that says itself what it is: objects, lists, `Status`, `PartialObjectMetadata`... `None` if its
-/// kind has no protobuf form (`Table`, custom resources).
+/// Protobuf of a tree that names its own kind: objects, lists, `Status`, `PartialObjectMetadata`... `None` if the kind
+/// has no protobuf form (`Table`, custom resources).
 pub fn encode_any_protobuf(value: &Value) -> Option<Bytes> {
     let (api_version, kind) = (value.get("apiVersion")?.as_str()?, value.get("kind")?.as_str()?);
     let message = message_of(api_version, kind)?;

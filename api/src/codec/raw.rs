@@ -17,7 +17,7 @@ pub(super) struct Raw {
     pub duplicates: Vec<String>,
 }
 
-/// Why the bytes are no tree.
+/// Why the bytes cannot be parsed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ParseError {
     #[error("json parse error: {0}")]
@@ -37,7 +37,7 @@ pub(super) fn json(body: &[u8]) -> Result<Raw, ParseError> {
     Ok(Raw { value, duplicates: notes.duplicates.take() })
 }
 
-/// Upstream's words for the two everyday mistakes, the parser's own for the rest.
+/// Upstream's message for the two most common mistakes, and the parser's own for the rest.
 fn json_text(error: &serde_json::Error, body: &[u8]) -> String {
     if error.is_eof() {
         return "unexpected end of JSON input".into();
@@ -57,7 +57,8 @@ pub(super) fn yaml(body: &[u8]) -> Result<Raw, ParseError> {
     read_yaml(body, Notes::default())
 }
 
-/// What the YAML parser of Go says of repeated keys, for a document that [`yaml`] has read: only then are lines worth their price.
+/// The messages of Go's YAML parser about duplicate keys, for a document that [`yaml`] has read. A second pass, because
+/// tracking lines is only worth its cost when there are duplicates.
 pub(super) fn repeated_in_yaml(body: &[u8]) -> Vec<String> {
     read_yaml(body, Notes { tells_lines: true, ..Notes::default() }).map(|raw| raw.duplicates).unwrap_or_default()
 }
@@ -85,12 +86,12 @@ fn first_line(text: &str) -> String {
     text.lines().next().unwrap_or_default().to_owned()
 }
 
-/// What is collected while the visitor descends.
+/// The state that the visitor collects while it descends.
 #[derive(Default)]
 struct Notes {
     values: Cell<usize>,
     duplicates: Cell<Vec<String>>,
-    /// Of repeated keys, say in which line they stand, and not in which field. YAML only.
+    /// Report duplicate keys by line rather than by field path. YAML only.
     tells_lines: bool,
 }
 
@@ -118,7 +119,7 @@ impl Notes {
         self.duplicates.set(list);
     }
 
-    /// The next key, and the line where it stands if that counts.
+    /// The next key, and its location if lines are reported.
     fn key<'de, A: MapAccess<'de>>(&self, access: &mut A) -> Result<Option<(String, Location)>, A::Error> {
         if self.tells_lines {
             return Ok(access.next_key::<Spanned<String>>()?.map(|key| (key.value, key.defined)));
@@ -126,7 +127,7 @@ impl Notes {
         Ok(access.next_key()?.map(|key| (key, Location::UNKNOWN)))
     }
 
-    /// Paths found below `step` were relative to it; now they are relative to its parent.
+    /// Prepends `step` to the paths found below it, so that they are relative to its parent.
     fn prefix(&self, from: usize, step: fmt::Arguments<'_>) {
         if self.tells_lines {
             return;

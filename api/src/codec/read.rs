@@ -1,7 +1,7 @@
-//! Protobuf bytes into a tree, in the form [`super::settle`] describes.
+//! Decodes protobuf into a tree, in the form that [`super::settle`] describes.
 //!
-//! Unknown fields are skipped, as protobuf asks; everything else that does not fit is an error. Depth and number of
-//! values are bounded (I11).
+//! Unknown fields are skipped, as protobuf requires; any other mismatch is an error. Depth and number of values are
+//! bounded (I11).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Number, Value};

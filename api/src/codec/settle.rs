@@ -1,7 +1,8 @@
-//! Brings a decoded message into the form Go's JSON output has.
+//! Normalizes a decoded message to the form of Go's JSON output.
 //!
-//! Members stand in declaration order; what Go omits when empty is left out, what it always writes is there (`status: {}`,
-//! `divisor: "0"`). No member is null; only a zero time that is an element of a list or map is. So equal objects have equal trees, whichever encoding they came in.
+//! Members are in declaration order. Fields that Go omits when empty are left out, and those that it always writes are
+//! present (`status: {}`, `divisor: "0"`). No member is null, except a zero time as an element of a list or map. Equal
+//! objects therefore have equal trees in any encoding.
 
 use serde_json::{Map, Value};
 
@@ -14,7 +15,7 @@ pub(super) struct Head {
     pub api_version: Option<String>,
 }
 
-/// Builds the object from its members, which stand as in [`Message::flat`].
+/// Builds the object from its members, which are ordered as in [`Message::flat`].
 pub(super) fn object(message: &Message, head: Head, members: Vec<Option<Value>>) -> Map<String, Value> {
     let mut map = Map::new();
     for (key, value) in [("kind", head.kind), ("apiVersion", head.api_version)] {
@@ -50,7 +51,7 @@ fn is_omitted(field: &Field, value: &Value) -> bool {
     }
 }
 
-/// What Go writes for a field that is not there, other than null.
+/// The value that Go writes for an absent field, unless that is null or nothing.
 pub(super) fn zero(field: &Field) -> Option<Value> {
     if field.cardinality != Cardinality::One {
         return None;

@@ -233,7 +233,7 @@ fn deep_trees_from_patches_are_refused() {
     assert!(conform(revision, json!({"data": free}), FieldValidation::Ignore).is_err(), "free-form parts count too");
 }
 
-/// No golden file covers these two groups, so that what can be checked is that nothing is lost.
+/// No golden file covers these two groups, so this only checks that nothing is lost.
 #[test]
 fn definitions_and_services_of_apis_survive_protobuf() {
     let schema = json!({"type": "object", "properties": {

@@ -1,7 +1,7 @@
-//! The bytes of protobuf: a reader over a slice that trusts nothing, and a writer that works from the end to the front,
-//! so that the length of every nested message is known when it is written.
+//! The protobuf wire format: a reader for untrusted bytes, and a writer that works backwards, so that the length of
+//! every nested message is known when it is written.
 
-/// Why bytes are no protobuf message.
+/// Why bytes are not a valid protobuf message.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WireError {
     #[error("unexpected EOF")]
@@ -29,7 +29,7 @@ pub(super) const FIXED64: u8 = 1;
 pub(super) const BYTES: u8 = 2;
 pub(super) const FIXED32: u8 = 5;
 
-/// What a field's tag announces, read.
+/// A field's value, by wire type.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Scalar<'a> {
     Varint(u64),
@@ -163,7 +163,7 @@ impl Writer {
         self.close(number, end);
     }
 
-    /// Announces everything written since `end` as a field of nested bytes.
+    /// Writes the tag and length that make everything since `end` a length-delimited field.
     pub fn close(&mut self, number: u32, end: usize) {
         let length = self.len() - end;
         self.varint(length as u64);

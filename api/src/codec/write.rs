@@ -1,7 +1,7 @@
-//! A tree into protobuf bytes, byte for byte as upstream writes them.
+//! Encodes a tree as protobuf, byte for byte like upstream.
 //!
-//! Fields stand in number order; plain values are written even when zero, pointers only when there; map keys are sorted.
-//! A tree that does not fit its schema loses the values that do not fit; nothing panics.
+//! Fields are in number order. Plain values are written even when zero, pointers only when set; map keys are sorted.
+//! Values that do not fit the schema are dropped; nothing panics.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value};

@@ -1,7 +1,7 @@
-//! The next run of a schedule, by the clock on the wall of its zone.
+//! The next run of a schedule, by the wall clock of its zone.
 //!
-//! Always holds: times are walked in real order, so an hour that a clock skips has no runs, and one that it repeats has them
-//! twice, as upstream's library does it.
+//! Invariant: time advances in real order, as in upstream's library. An hour that daylight saving time skips has no
+//! runs, and one that it repeats has them twice.
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -9,7 +9,7 @@ use jiff::tz::TimeZone;
 
 use super::{Allowed, Schedule, Times};
 
-/// A schedule without a run in so many years (31 February) has none.
+/// A schedule with no run within this many years (31 February) never runs.
 const YEARS: i16 = 5;
 
 impl Schedule {
@@ -46,7 +46,7 @@ fn next(fields: &[Allowed; 5], after: Timestamp, zone: &TimeZone) -> Option<Time
                 .find(|minute| minutes.has(*minute))
                 .map_or(next_hour, |minute| at + 60 * i64::from(minute - wall.minute()))
         };
-        // A midnight that comes twice is found where it was first, which may be over.
+        // A repeated midnight resolves to its first occurrence, which may be in the past.
         at = later.max(at + 60);
     }
 }

@@ -1,7 +1,7 @@
-//! What the API fills in when a request leaves it out.
+//! Defaulting: the values that the API server fills in when a request omits them.
 //!
-//! Most defaults are rows of a table ([`rules`]); what depends on other fields is code beside the table: [`pod`] for pods
-//! and everything that carries a pod template, [`workload`], [`network`], [`other`]. Applying twice changes nothing.
+//! Most defaults are rows of a table ([`rules`]). Those that depend on other fields are code beside the table: [`pod`]
+//! for pods and pod templates, [`workload`], [`network`], [`other`]. Defaulting is idempotent.
 
 mod network;
 mod other;

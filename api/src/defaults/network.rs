@@ -1,4 +1,5 @@
-//! Defaults of services and what stands around them. Addresses, node ports and IP families are the allocator's to give.
+//! Defaults of Services, EndpointSlices and NetworkPolicies. The allocator assigns addresses, node ports and IP
+//! families.
 
 use serde_json::{Value, json};
 

@@ -161,7 +161,7 @@ pub(super) fn namespace(object: &mut Value) {
     }
 }
 
-/// What a node has is what it can give, unless it says otherwise.
+/// `allocatable` defaults to `capacity`.
 pub(super) fn node(object: &mut Value) {
     if let Some(status) = object.get_mut("status")
         && let Some(capacity) = tree::at(status, "/capacity").cloned()
@@ -205,7 +205,7 @@ pub(super) fn role_binding(object: &mut Value) {
 
 pub(super) fn autoscaler(version: &str, object: &mut Value) {
     rules::apply(object, &[("spec+/minReplicas", To::Int(1))]);
-    // v1 has the metrics that it does not know in an annotation.
+    // v1 stores the metrics that it has no fields for in an annotation.
     let has_others = tree::map(object, "/metadata/annotations")
         .is_some_and(|annotations| annotations.contains_key("autoscaling.alpha.kubernetes.io/metrics"));
     let Some(spec) = object.get_mut("spec") else { return };

@@ -61,7 +61,8 @@ static PROBE: Rules = &[
 pub(super) fn pod(object: &mut Value) {
     let Some(spec) = tree::object(object, "spec") else { return };
     self::spec(spec);
-    // Templates keep what their author wrote; a pod gets the shortest time in which it can still hear that it ends.
+    // Templates keep a negative grace period; a pod gets the shortest one in which it still receives the termination
+    // signal.
     if tree::int(spec, "/terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
         tree::set(spec, "terminationGracePeriodSeconds", 1);
     }
@@ -148,7 +149,7 @@ pub fn image_pull_policy(image: &str) -> &'static str {
     if is_latest { "Always" } else { "IfNotPresent" }
 }
 
-/// A limit without a request is the request too.
+/// A missing request defaults to the limit.
 fn requests_from_limits(holder: &mut Value) {
     let Some(limits) = tree::map(holder, "/resources/limits").cloned() else { return };
     let Some(requests) = tree::object(holder, "resources").and_then(|resources| tree::object(resources, "requests"))

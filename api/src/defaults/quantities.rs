@@ -1,12 +1,12 @@
-//! Quantities are stored in one canonical text (`0.5` is `500m`), wherever the schema has them. Requests and limits of
-//! containers are rounded up to thousandths, the finest a node can account for.
+//! Stores every quantity of the schema in canonical form (`0.5` is `500m`). Container requests and limits are rounded
+//! up to milli-units, the finest that a node can account for.
 
 use serde_json::Value;
 
 use crate::quantity::Quantity;
 use crate::schema::{Cardinality, Message, Shape};
 
-/// Rewrites every quantity in `value`. What does not parse stays as it is, for validation to name.
+/// Rewrites every quantity in `value`. One that does not parse stays as it is, for validation to report.
 pub(super) fn canonicalize(value: &mut Value, schema: &'static Message) {
     if schema.shape == Shape::Quantity {
         if let Ok(quantity) = Quantity::from_value(value) {
@@ -29,7 +29,7 @@ pub(super) fn canonicalize(value: &mut Value, schema: &'static Message) {
     }
 }
 
-/// Rounds the amounts of a resource list up to thousandths.
+/// Rounds the amounts of a resource list up to milli-units.
 pub(super) fn round_to_milli(list: Option<&mut Value>) {
     let Some(Value::Object(amounts)) = list else { return };
     for amount in amounts.values_mut() {

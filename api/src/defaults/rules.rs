@@ -1,6 +1,6 @@
-//! The language of the default tables: a path and the value that stands there if the request left it out.
+//! The language of the default tables: a path, and the value to set there if the request omitted it.
 //!
-//! A path is keys between slashes. `*` goes into every element of a list; a key with `+` is made an object if it is
+//! A path is keys between slashes. `*` enters every element of a list; a key with `+` is created as an object if it is
 //! missing; any other missing key ends the rule without effect. Null counts as missing.
 
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ pub(super) fn apply(object: &mut Value, rules: Rules) {
 
 fn apply_one(value: &mut Value, path: &str, to: To) {
     let Some((head, rest)) = path.split_once('/') else {
-        // Text fields cannot be told from absent ones upstream: an empty text is a missing one.
+        // Upstream cannot distinguish an empty string from an absent field, so it counts as missing.
         if let (To::Text(_), Some(Value::String(text))) = (to, value.get(path))
             && text.is_empty()
         {

@@ -29,7 +29,7 @@ const DIRECTIVE_PREFIXES: &[&str] = &["access_by_lua", "auth_", "http_auth", "se
 /// Most annotations that a message names.
 const NAMED_MAX: usize = 5;
 
-/// What an annotation protects.
+/// The scope that an annotation protects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     /// The paths of its own Ingress.

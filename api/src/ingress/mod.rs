@@ -1,19 +1,22 @@
-//! Which Ingresses and certificates are the agents' to serve. The controllers, the agents and the authorizer of nodes go by the same rules.
+//! Decides which Ingresses and certificates the agents serve. The controllers, the agents and the node authorizer share
+//! these rules.
 
 mod access;
 
 pub use access::Restrictions;
 
-/// What an IngressClass names as its controller if agents are to serve its Ingresses.
+/// The `spec.controller` of an IngressClass whose Ingresses the agents serve.
 pub const CONTROLLER: &str = "pintle.io/ingress";
 
-/// Names the class of an Ingress from before there were IngressClasses.
+/// The legacy annotation that names the class of an Ingress.
 pub const OLD_CLASS: &str = "kubernetes.io/ingress.class";
 
-/// On a Service of the namespace `kube-system`: the Secrets whose certificates agents show to its clients, as `namespace/name` with commas between.
+/// Annotation on a Service in `kube-system`: the Secrets whose certificates agents present to its clients, as
+/// comma-separated `namespace/name`.
 pub const SECRETS: &str = "pintle.io/certificate-secrets";
 
-/// What names of annotations on such a Service begin with that hold answers to challenges of ACME: `token.thumbprint`, with spaces between.
+/// Prefix of the annotations on such a Service that hold ACME challenge responses, as space-separated
+/// `token.thumbprint`.
 pub const CHALLENGES: &str = "challenges.pintle.io/";
 
 /// The name of an Ingress's class, by its field and by the annotation [`OLD_CLASS`].
@@ -21,7 +24,7 @@ pub fn class_of<'a>(field: Option<&'a str>, annotation: Option<&'a str>) -> Opti
     field.filter(|name| !name.is_empty()).or(annotation).filter(|name| !name.is_empty())
 }
 
-/// Whether a text of [`SECRETS`] names a Secret.
+/// Whether a value of [`SECRETS`] lists the Secret.
 pub fn names_secret(text: &str, namespace: &str, name: &str) -> bool {
     text.split(',').any(|one| one.split_once('/') == Some((namespace, name)))
 }

@@ -22,7 +22,7 @@ const fn body(group: &'static str, version: &'static str, kind: &'static str, me
     }
 }
 
-/// Options, subresource bodies, answers.
+/// Options, subresource bodies and responses.
 pub(super) static ROWS: &[Row] = &[
     body("autoscaling", "v1", "Scale", "autoscaling.v1.Scale"),
     body("policy", "v1", "Eviction", "policy.v1.Eviction"),

@@ -1,6 +1,7 @@
-//! Kinds that users define: how a definition becomes a [`Kind`] that takes the same way as a built-in one.
+//! Custom resources: turns a CRD version into a [`Kind`] that is handled like a built-in one.
 //!
-//! What tables say of built-in kinds, [`Rules`] says of a custom one; defaults, validation, tables and selectors ask it.
+//! [`Rules`] provides for a custom kind what tables provide for built-in kinds. Defaulting, validation, tables and
+//! selectors call it.
 
 use std::borrow::Cow;
 use std::fmt::Debug;
@@ -18,15 +19,15 @@ const STATUS: Subresource = Subresource { name: "status", group: "", version: ""
 const SCALE: Subresource =
     Subresource { name: "scale", group: "autoscaling", version: "v1", kind: "Scale", verbs: OWN_VERBS };
 
-/// What one version of a definition says about its objects. All functions take whole objects.
+/// The rules that one version of a CRD sets for its objects. All functions take whole objects.
 pub trait Rules: Debug + Send + Sync {
-    /// Removes what the schema does not know, and gives the paths of it (`spec.x`).
+    /// Removes the fields that the schema does not know, and returns their paths (`spec.x`).
     fn prune(&self, object: &mut Value) -> Vec<String>;
 
     /// Fills in the schema's defaults.
     fn default(&self, object: &mut Value);
 
-    /// Reports what is wrong with a new object, or with `object` as the next state of `old`. Metadata is checked elsewhere.
+    /// Validates a new object, or `object` as an update of `old`. Metadata is checked elsewhere.
     fn validate(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError>;
 
     /// Definitions of the columns after the name, as tables carry them.
@@ -38,7 +39,7 @@ pub trait Rules: Debug + Send + Sync {
     /// JSON pointer to a field by which objects can be selected; `None` if they cannot be selected by it.
     fn selectable(&self, field: &str) -> Option<&str>;
 
-    /// Where the values of the scale subresource stand.
+    /// The paths of the scale subresource's values.
     fn scale(&self) -> Option<&Scale>;
 
     /// As [`apply::update`](crate::apply::update()).
@@ -75,16 +76,16 @@ pub trait Rules: Debug + Send + Sync {
     fn overlay(&self, kind: &Kind, live: Value, config: &Value) -> Result<Value, String>;
 }
 
-/// Places of a scale subresource's values, as JSON pointers.
+/// The paths of a scale subresource's values, as JSON pointers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scale {
     pub wanted: String,
     pub current: String,
-    /// Text of a label selector; empty if there is none.
+    /// Points to a serialized label selector; empty if there is none.
     pub selector: String,
 }
 
-/// Names and abilities of one version of a custom kind.
+/// The names, scope and subresources of one version of a custom kind.
 #[derive(Clone, Debug, Default)]
 pub struct CustomKind {
     pub group: String,

@@ -1,8 +1,9 @@
-//! Which kinds exist, how they are named, what may be done with them and where they are stored.
+//! The registry of kinds: their names, verbs, subresources and storage prefixes.
 //!
-//! [`KINDS`] is what every server serves: each generally available resource of Kubernetes v1.36, and the alpha kinds of gangs.
-//! [`BODIES`] are the kinds that appear only as request or response bodies (options, subresource bodies, `Status`). Both are built once from
-//! plain tables. Custom kinds come and go with their definitions; [`Kinds`] holds all kinds of one moment.
+//! [`KINDS`] lists the resources that every server serves: each generally available resource of Kubernetes v1.36, and
+//! the alpha kinds of gang scheduling. [`BODIES`] are the kinds that appear only as request or response bodies
+//! (options, subresource bodies, `Status`). Both are built once from plain tables. Custom kinds come and go with their
+//! CRDs; [`Kinds`] is a snapshot of all kinds.
 
 mod bodies;
 mod custom;
@@ -22,7 +23,7 @@ use crate::schema::{self, Message};
 pub use custom::{CustomKind, Rules, Scale};
 pub use served::{Kinds, preference};
 
-/// One kind in one version, shared by all who deal with it. Compare by identity of group, version and kind.
+/// One kind in one version, shared through an `Arc`. Two are equal if group, version and kind are.
 #[derive(Debug)]
 pub struct Kind {
     group: Cow<'static, str>,
@@ -38,7 +39,7 @@ pub struct Kind {
     subresources: &'static [Subresource],
     storage_prefix: Cow<'static, str>,
     message: &'static str,
-    /// Of a custom kind, what its definition says.
+    /// The rules from the CRD, for a custom kind.
     rules: Option<Arc<dyn Rules>>,
 }
 
@@ -69,7 +70,7 @@ pub struct Subresource {
     pub verbs: &'static [&'static str],
 }
 
-/// `create` only: the kinds that answer a question and are not stored.
+/// `create` only, for kinds such as reviews that get a response and are not stored.
 pub const CREATE: &[&str] = &["create"];
 /// All verbs of stored kinds, in the order discovery lists them.
 pub const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
@@ -80,7 +81,7 @@ fn shared(rows: &'static [Row]) -> Vec<Arc<Kind>> {
 
 /// Every built-in resource. The first version of a group is its preferred one.
 pub static KINDS: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| shared(resources::ROWS));
-/// Options, subresource bodies, answers.
+/// Options, subresource bodies and responses.
 pub static BODIES: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| shared(bodies::ROWS));
 
 impl From<&'static Row> for Kind {
@@ -154,7 +155,7 @@ impl Kind {
         self.message
     }
 
-    /// What the definition of a custom kind says; `None` for built-in kinds, whose rules are tables.
+    /// The rules from a custom kind's CRD; `None` for built-in kinds, whose rules are tables.
     pub fn rules(&self) -> Option<&Arc<dyn Rules>> {
         self.rules.as_ref()
     }
@@ -178,7 +179,7 @@ impl Kind {
         self.verbs.contains(&verb)
     }
 
-    /// True if objects of this kind are kept.
+    /// Whether objects of this kind are persisted.
     pub fn is_stored(&self) -> bool {
         !self.storage_prefix.is_empty()
     }
@@ -259,12 +260,13 @@ pub fn by_resource(group: &str, version: &str, resource: &str) -> Option<&'stati
     BY_RESOURCE.get(&(group, version, resource)).copied()
 }
 
-/// Finds a built-in kind by the words of a body. The options kinds (`DeleteOptions`...) are found under every served version.
+/// Finds a built-in kind by group, version and kind. The options kinds (`DeleteOptions`...) are found under every
+/// served version.
 pub fn by_gvk(group: &str, version: &str, kind: &str) -> Option<&'static Arc<Kind>> {
     let exact = BY_KIND.get(&(group, version, kind)).copied();
     exact.or_else(|| {
         let options = BODIES.iter().find(|k| k.group() == bodies::META && k.kind == kind)?;
-        // Groups with a dot are those of definitions, or may be.
+        // A group with a dot may belong to a CRD.
         (group == bodies::META || group.contains('.') || serves(group, version)).then_some(options)
     })
 }

@@ -29,7 +29,7 @@ const fn status(group: &'static str, version: &'static str, kind: &'static str) 
 
 const SCALE: Subresource = sub("scale", ("autoscaling", "v1", "Scale"), GET_PATCH_UPDATE);
 
-/// A stored, cluster-wide kind with all verbs and neither nicknames nor subresources.
+/// A stored, cluster-scoped kind with all verbs and neither short names nor subresources.
 const fn cluster(
     (group, version, kind): (&'static str, &'static str, &'static str),
     (resource, singular): (&'static str, &'static str),
@@ -52,7 +52,7 @@ const fn cluster(
     }
 }
 
-/// The same within namespaces.
+/// Like [`cluster`], but namespaced.
 const fn namespaced(
     gvk: (&'static str, &'static str, &'static str),
     names: (&'static str, &'static str),
@@ -62,7 +62,7 @@ const fn namespaced(
     Row { namespaced: true, ..cluster(gvk, names, message, storage_prefix) }
 }
 
-/// A question: created, answered, not stored.
+/// A review: it is created and gets a response, but is not stored.
 const fn question(
     gvk: (&'static str, &'static str, &'static str),
     names: (&'static str, &'static str),
@@ -89,7 +89,8 @@ impl Row {
     }
 }
 
-/// Every generally available resource of v1.36, and those of gangs. The first version of a group is its preferred one.
+/// Every generally available resource of v1.36, and those of gang scheduling. The first version of a group is its
+/// preferred one.
 pub(super) static ROWS: &[Row] = &[
     namespaced(("", "v1", "Binding"), ("bindings", "binding"), "core.v1.Binding", "").verbs(CREATE),
     cluster(("", "v1", "ComponentStatus"), ("componentstatuses", "componentstatus"), "core.v1.ComponentStatus", "")

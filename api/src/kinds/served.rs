@@ -1,7 +1,7 @@
-//! All kinds that a server serves at one moment: the built-in ones and those of definitions.
+//! A snapshot of all served kinds: the built-in ones and those of CRDs.
 //!
-//! Always holds: a [`Kinds`] never changes; another set of definitions makes another one. A built-in version of a group is
-//! never shadowed by a definition.
+//! Invariants: a [`Kinds`] is immutable; a change of CRDs builds a new one. A CRD never shadows a built-in version of a
+//! group.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 
 use super::{KINDS, Kind, by_gvk, by_resource, serves};
 
-/// The kinds of one moment.
+/// A snapshot of the served kinds.
 #[derive(Debug, Default)]
 pub struct Kinds {
     /// By group; within a group by resource, versions in order of preference.
@@ -52,7 +52,7 @@ impl Kinds {
             .or_else(|| self.by_resource.get(group)?.get(resource)?.iter().find(|kind| kind.version() == version))
     }
 
-    /// Finds a kind by the words of a body.
+    /// Finds a kind by group, version and kind.
     pub fn by_gvk(&self, group: &str, version: &str, kind: &str) -> Option<&Arc<Kind>> {
         by_gvk(group, version, kind)
             .or_else(|| self.by_kind.get(group)?.get(kind)?.iter().find(|kind| kind.version() == version))

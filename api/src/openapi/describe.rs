@@ -1,6 +1,6 @@
 //! Descriptions of types and fields, from the JSON schemas that `k8s-openapi` carries.
 //!
-//! They are strings of the binary's read-only part; nothing is held between two calls.
+//! They are static strings in the binary; nothing is cached between calls.
 
 use schemars::{JsonSchema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value};

@@ -1,6 +1,7 @@
 //! The v2 document as protobuf (`openapi.v2.Document` of gnostic), which older kubectl and Helm read.
 //!
-//! Covers the members that our own v2 document has. The writer works backwards, so fields stand here from last to first.
+//! Covers the members that our own v2 document has. The writer works backwards, so fields are written from last to
+//! first.
 
 use serde_json::{Map, Value};
 

@@ -1,7 +1,7 @@
-//! Documents of the second edition that other servers wrote: what is taken of them, and how it becomes part of our own.
+//! Merges the OpenAPI v2 documents of aggregated API servers into our own.
 //!
-//! Pure. Always holds: nothing that the document had before changes. Two schemas of one name that differ in more than their
-//! descriptions both stay, the newcomer under another name.
+//! Pure. Invariant: existing entries never change. If two schemas of one name differ in more than their descriptions,
+//! both are kept, and the new one is renamed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +92,7 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
     }
 }
 
-/// True if two schemas say the same, in whatever words: releases describe the same fields differently.
+/// Whether two schemas are equal apart from descriptions, which differ between releases.
 fn agree(left: &Value, right: &Value) -> bool {
     let told = |members: &Object| members.iter().filter(|(key, value)| !is_prose(key, value)).count();
     match (left, right) {

@@ -1,8 +1,8 @@
 //! OpenAPI documents: v3 per group and version, v2 as JSON and as gnostic protobuf.
 //!
-//! Structure comes from the schema table, descriptions at run time from `k8s-openapi`. A document is built when first asked
-//! for and kept compressed (some 30 KB each), so that an idle server holds none. Building takes tens of milliseconds for a
-//! group version and some hundred for v2: call from where blocking is allowed. One is built at a time.
+//! Structure comes from the schema table, descriptions at run time from `k8s-openapi`. A document is built on first
+//! request and cached compressed (about 30 KB each), so an idle server holds none. Building takes tens of milliseconds
+//! for a group version and a few hundred for v2, so call it only where blocking is allowed. One is built at a time.
 
 mod describe;
 mod gnostic;
@@ -27,8 +27,8 @@ use crate::kinds::{self, Kind, Kinds};
 pub use join::excerpt;
 pub use resolve::{resolved, schema_of};
 
-/// Media type to answer with when [`v2_protobuf`] is sent. Clients ask for it with an `@` that an answer must not have:
-/// Go's parser, and with it kubectl, refuses such a Content-Type.
+/// The response media type of [`v2_protobuf`]. Clients request it with an `@`, which the response must not have: Go's
+/// parser, and therefore kubectl, rejects such a Content-Type.
 pub const V2_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
 /// Media types in `Accept` that mean [`v2_protobuf`].
@@ -37,7 +37,7 @@ pub const V2_PROTOBUF_ASKED: [&str; 2] = ["application/com.github.proto-openapi.
 /// Raised when the documents of an unchanged table change, so that clients drop what they cached under its hash.
 const REVISION: u32 = 1;
 
-/// Which grammar a document follows.
+/// The OpenAPI version of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grammar {
     V2,

@@ -1,7 +1,7 @@
-//! The paths of some kinds with their operations.
+//! The OpenAPI paths and operations of kinds.
 //!
-//! What clients read here: which parameters an operation takes (kubectl looks for `fieldValidation` and `dryRun` on PATCH),
-//! which kind it is about (`x-kubernetes-group-version-kind`), what it is called (`operationId`).
+//! Clients read three things here: the parameters of an operation (kubectl looks for `fieldValidation` and `dryRun` on
+//! PATCH), its kind (`x-kubernetes-group-version-kind`), and its name (`operationId`).
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ const LISTING: &[Parameter] = &[
 ];
 const NONE: &[Parameter] = &[];
 
-/// One operation before it is put into a grammar.
+/// One operation, independent of the OpenAPI version.
 struct Operation {
     method: &'static str,
     action: &'static str,
@@ -69,7 +69,7 @@ struct Operation {
     parameters: &'static [Parameter],
     /// Component of the request body.
     body: Option<String>,
-    /// Component of the answer; `None`: text or a stream.
+    /// Component of the response; `None` for text or a stream.
     answer: Option<String>,
     created: bool,
     media_types: &'static [&'static str],

@@ -1,4 +1,4 @@
-//! Schemas of kinds without references, for those who check types by them.
+//! Schemas of kinds with all references resolved, for type checking.
 
 use std::sync::Arc;
 
@@ -15,16 +15,16 @@ pub fn schema_of(kind: &Arc<Kind>) -> Option<Value> {
     Some(resolve(&schemas::reference(Grammar::V3, &kind.schema()?.openapi_name()), &components, &mut Vec::new()))
 }
 
-/// The schema of a custom kind, which refers to that of metadata. Takes as long.
+/// Resolves the schema of a custom kind, which refers to that of metadata. Takes some milliseconds.
 pub fn resolved(schema: &Value) -> Value {
     let scale: Vec<_> = kinds::by_gvk("autoscaling", "v1", "Scale").into_iter().collect();
     resolve(schema, &schemas::components(&scale, Grammar::V3, &Map::new()), &mut Vec::new())
 }
 
-/// `above` are the references that lead here: what refers to itself is an object of which nothing is known.
+/// `above` holds the references that lead here. A recursive reference becomes an untyped object.
 fn resolve(schema: &Value, components: &Map<String, Value>, above: &mut Vec<String>) -> Value {
     let reference = |schema: &Value| Some(schema.get("$ref")?.as_str()?.strip_prefix(REFERENCE)?.to_owned());
-    // One with a description beside it stands in `allOf`.
+    // A reference with a description is wrapped in `allOf`.
     let wrapped = || schema.get("allOf")?.as_array()?.iter().find_map(reference);
     if let Some(name) = reference(schema).or_else(wrapped) {
         let Some(target) = components.get(&name).filter(|_| !above.contains(&name)) else {

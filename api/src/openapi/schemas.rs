@@ -1,4 +1,4 @@
-//! The schema of every message that some kinds reach, in OpenAPI's words.
+//! The OpenAPI schemas of all messages that are reachable from some kinds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -139,7 +139,7 @@ impl Writer<'_> {
         }
         let target = reference(self.grammar, &message.openapi_name());
         match self.grammar {
-            // A reference may have no neighbours in v3; descriptions and defaults stand around it.
+            // A reference may have no siblings in v3, so descriptions and defaults go on a wrapper.
             Grammar::V3 => json!({"allOf": [target]}),
             Grammar::V2 => target,
         }
@@ -161,7 +161,7 @@ impl Writer<'_> {
     }
 }
 
-/// The `x-kubernetes-` marks of a field.
+/// Adds the `x-kubernetes-` extensions of a field.
 fn extend(field: &Field, property: &mut Map<String, Value>) {
     let mut mark = |name: &str, value: Value| property.insert(format!("x-kubernetes-{name}"), value);
     let keys: Vec<&str> = field.list_map_keys().collect();

@@ -1,4 +1,4 @@
-//! What clients look for in the documents.
+//! Tests of the parts of the documents that clients rely on.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! JSON patch (RFC 6902) as every Kubernetes reads it, bounded in operations, in what `copy` may add, and in the elements of lists that its
-//! operations push aside.
+//! JSON patch (RFC 6902) as Kubernetes applies it. The number of operations, the bytes that `copy` adds and the list
+//! elements shifted are bounded.
 //!
-//! Where Kubernetes departs from the RFC, clients rely on it: a member that is missing equals `null` in a test (kube-rs adds the first finalizer
-//! so), `replace` makes a member that is missing, and indices below zero count from the end of a list.
+//! Clients rely on Kubernetes' deviations from the RFC: a missing member equals `null` in a test (kube-rs adds the
+//! first finalizer that way), `replace` creates a missing member, and negative indices count from the end of a list.
 
 use std::borrow::Cow;
 
@@ -65,7 +65,8 @@ impl<'a> Operation<'a> {
         self.value.cloned().unwrap_or_default()
     }
 
-    /// What holds the place that `path` names; `role` says in messages which of an operation's paths it is.
+    /// The container of the value at `path`, and its key there. `role` names which of the operation's paths it is, for
+    /// messages.
     fn find<'d>(&self, document: &'d mut Value, path: &str, role: &str) -> Result<(Container<'d>, String), PatchError> {
         container(document, path).ok_or_else(|| {
             let place = match self.kind {
@@ -147,14 +148,14 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// What ends messages about something that is not there.
+/// The suffix of messages about a missing value.
 const MISSING: &str = "missing value";
 
 fn refused(text: impl Into<String>) -> PatchError {
     PatchError::Unprocessable(text.into())
 }
 
-/// Says where an operation went wrong.
+/// Adds the operation and path to an error.
 fn at(kind: &str, path: &str, error: PatchError) -> PatchError {
     match error {
         PatchError::Unprocessable(why) => refused(format!("error in {kind} for path: '{path}': {why}")),
@@ -167,7 +168,7 @@ fn wrong_type(got: &Value, place: &str, wanted: &str) -> PatchError {
     malformed(format!("error decoding patch: json: cannot unmarshal {got} into Go {place} of type {wanted}"))
 }
 
-/// What the operations of one patch have cost.
+/// The accumulated cost of one patch's operations.
 #[derive(Default)]
 struct Work {
     shifted: usize,
@@ -175,7 +176,7 @@ struct Work {
 }
 
 impl Work {
-    /// Elements of a list move by one place.
+    /// Counts list elements that shift by one position.
     fn shift(&mut self, elements: usize) -> Result<(), PatchError> {
         self.shifted = self.shifted.saturating_add(elements);
         if self.shifted > limits::JSON_PATCH_SHIFTS {
@@ -202,7 +203,7 @@ enum Container<'a> {
     List(&'a mut Vec<Value>),
 }
 
-/// What holds the place that `path` names, and the name of the place in it. What stands before the first slash does not count.
+/// The container of the value at `path`, and its key there. Text before the first slash is ignored.
 fn container<'a>(document: &'a mut Value, path: &str) -> Option<(Container<'a>, String)> {
     let (_, names) = path.split_once('/')?;
     let (parents, key) = match names.rsplit_once('/') {
@@ -232,7 +233,7 @@ fn unescape(name: &str) -> Cow<'_, str> {
     if name.contains('~') { name.replace("~1", "/").replace("~0", "~").into() } else { name.into() }
 }
 
-/// The place in a list that `key` names, below `end`; below zero it counts from `length`.
+/// The list index that `key` names, which must be below `end`. A negative one counts back from `length`.
 fn index(key: &str, length: usize, end: usize) -> Result<usize, PatchError> {
     let number: i64 = key.parse().map_err(|_| refused(format!("strconv.Atoi: parsing {key:?}: invalid syntax")))?;
     let place =
@@ -256,7 +257,7 @@ impl Container<'_> {
             Self::Map(map) => drop(map.insert(key.to_owned(), value)),
             Self::List(list) if key == "-" => list.push(value),
             Self::List(list) => {
-                // Below zero, the place after the last element is -1.
+                // When adding, -1 is the position after the last element.
                 let place = index(key, list.len() + 1, list.len() + 1)?;
                 work.shift(list.len() - place)?;
                 list.insert(place, value);

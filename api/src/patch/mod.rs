@@ -1,7 +1,7 @@
-//! The three ways to change an object without sending it whole: JSON patch (RFC 6902), merge patch (RFC 7386) and
-//! strategic merge patch. Server-side apply is no patch: see [`crate::apply`].
+//! The three patch types: JSON patch (RFC 6902), merge patch (RFC 7386) and strategic merge patch. For server-side
+//! apply see [`crate::apply`].
 //!
-//! All are pure: document and patch in, document out. On an error the document is to be thrown away.
+//! All are pure: document and patch in, document out. After an error the document must be discarded.
 
 mod json;
 mod merge;
@@ -26,12 +26,12 @@ pub enum PatchError {
     /// The patch is well formed but does not fit the object.
     #[error("{0}")]
     Unprocessable(String),
-    /// A JSON patch asks for a value that is not there.
+    /// A `test` operation of a JSON patch failed.
     #[error("{0}")]
     TestFailed(String),
     #[error("The allowed maximum operations in a JSON patch is {limit}, got {got}")]
     TooManyOperations { limit: usize, got: usize },
-    /// The operations would move more elements of lists than anybody waits for.
+    /// The operations would shift too many list elements.
     #[error("The operations of a JSON patch may shift {limit} list elements")]
     TooMuchWork { limit: usize },
 }
@@ -50,7 +50,7 @@ fn malformed(text: impl Into<String>) -> PatchError {
     PatchError::Malformed(text.into())
 }
 
-/// What a value is called in messages.
+/// The name of a value's type in messages.
 fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",

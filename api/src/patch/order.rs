@@ -1,10 +1,11 @@
-//! The order of a merged list: the patch's wish first, the server's order for what the patch does not mention.
+//! Orders a merged list: the patch's order comes first, and the server's applies to elements that the patch does not
+//! mention.
 
 use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-/// What tells the elements of a list apart: the text of the merge key, or of the scalar itself.
+/// The identity of a list element: the text of its merge key, or of the scalar itself.
 pub(super) fn identity(item: &Value, merge_key: &str) -> Option<String> {
     let value = if merge_key.is_empty() { item } else { item.get(merge_key)? };
     Some(value.to_string())
@@ -21,8 +22,8 @@ pub(super) fn positions(items: &[Value], merge_key: &str) -> HashMap<String, usi
     positions
 }
 
-/// Orders `merged`: elements that `wish` names stand in its order, the others keep the order of `server`, and the two
-/// rows are woven together by their places in `server`.
+/// Orders `merged`. Elements in `patch_order` take that order, the others keep the order of `server`, and the two
+/// sequences are interleaved by their positions in `server`.
 pub(super) fn normalize(merged: Vec<Value>, wish: &[Value], server: &[Value], merge_key: &str) -> Vec<Value> {
     let wished = positions(wish, merge_key);
     let placed = positions(server, merge_key);
@@ -38,8 +39,8 @@ pub(super) fn normalize(merged: Vec<Value>, wish: &[Value], server: &[Value], me
     weave(with_place(others), with_place(named))
 }
 
-/// Merges two rows of elements with their places. An element of `left` comes first only where both heads have a place
-/// and its place is smaller.
+/// Interleaves two sequences of elements with positions. An element of `left` comes first only if both heads have a
+/// position and its own is smaller.
 fn weave(left: Vec<(Option<usize>, Value)>, right: Vec<(Option<usize>, Value)>) -> Vec<Value> {
     let mut woven = Vec::with_capacity(left.len() + right.len());
     let mut left = left.into_iter().peekable();
@@ -55,7 +56,7 @@ fn weave(left: Vec<(Option<usize>, Value)>, right: Vec<(Option<usize>, Value)>) 
     }
 }
 
-/// Whether the elements of `patch` that are not directives appear in `wish` in the same relative order.
+/// Whether the elements of `patch` that are not directives appear in `patch_order` in the same relative order.
 pub(super) fn agrees(patch: &[Value], wish: &[Value], merge_key: &str) -> bool {
     let mut wish = wish.iter().map(|item| identity(item, merge_key));
     patch.iter().map(|item| identity(item, merge_key)).all(|wanted| wish.any(|item| item == wanted))

@@ -284,7 +284,7 @@ fn stripped(mut value: Value) -> Option<Value> {
     without_directives(value)
 }
 
-/// The value a patch leaves behind where there was nothing to patch; `None` if it is a directive as a whole.
+/// The value that a patch yields where there was no original; `None` if the whole value is a directive.
 fn without_directives(value: Value) -> Option<Value> {
     match value {
         Value::Object(object) if object.contains_key(PATCH) => None,

@@ -1,4 +1,4 @@
-//! Which checks make up a level, and since when each is as it is.
+//! The checks of each level, and the Kubernetes versions in which they changed.
 
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ pub(super) type Check = fn(&Value) -> Option<Violation>;
 struct Row {
     id: &'static str,
     level: Level,
-    /// Minor versions, rising, and the check that holds from each on.
+    /// Ascending minor versions, and the check that applies from each on.
     since: &'static [(u32, Check)],
     /// The check of the baseline that this one includes.
     replaces: &'static str,
@@ -27,7 +27,7 @@ const fn restricted(id: &'static str, since: &'static [(u32, Check)], replaces: 
     Row { id, level: Level::Restricted, since, replaces }
 }
 
-/// In the order in which refusals name them.
+/// In the order in which violations are reported.
 static ROWS: &[Row] = &[
     baseline("appArmorProfile", &[(0, app_armor)]),
     baseline("capabilities_baseline", &[(0, added_capabilities)]),
@@ -83,7 +83,7 @@ impl Row {
     }
 }
 
-/// In a user namespace root is nobody outside.
+/// Skips the check in a user namespace, where root is unprivileged on the host.
 fn outside_user_namespace(pod: &Value, check: Check) -> Option<Violation> {
     if tree::find(pod, "/spec/hostUsers") == Some(&Value::Bool(false)) { None } else { check(pod) }
 }

@@ -1,4 +1,4 @@
-//! Checks of single containers, and the words they share.
+//! Checks of single containers, and shared helpers for messages.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! Pod Security: what the labels of a namespace allow its pods to do to the machine they run on.
+//! Pod Security admission: the labels of a namespace limit the privileges of its pods.
 //!
-//! [`Policy::of`] reads the labels, [`violations`] holds a pod against a level, by the tables in [`checks`]. The texts are
-//! upstream's, word for word: people search for them. Pure functions on trees.
+//! [`Policy::of`] reads the labels, and [`violations`] checks a pod against a level, by the tables in [`checks`]. The
+//! messages are exactly upstream's, because people search for them. Pure functions on trees.
 
 mod checks;
 mod container;
@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::meta::Meta;
 use crate::status::{FieldError, Path};
 
-/// How much pods may do, from everything to next to nothing.
+/// A level of the Pod Security Standards, from least to most restrictive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Privileged,
@@ -37,7 +37,7 @@ pub struct Standard {
     pub version: Version,
 }
 
-/// What a namespace wants: which pods are refused, noted, and warned of.
+/// The policy of a namespace: the standards to enforce, to audit and to warn about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     pub enforce: Standard,
@@ -83,8 +83,8 @@ impl fmt::Display for Standard {
 }
 
 impl Policy {
-    /// What the labels of a namespace say, and what is wrong with them. Without a label everything is allowed; a wrong one
-    /// refuses the most and warns of nothing.
+    /// Reads the policy from the labels of a namespace, and returns their errors too. Without a label everything is
+    /// allowed. An invalid level means `restricted` for enforce, and `privileged` for audit and warn.
     pub fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
         let mut errors = Vec::new();
         let mut read = |mode: &str| {
@@ -114,7 +114,7 @@ impl Policy {
             audit: standard(audit, Level::Privileged),
             warn: standard(warn, Level::Privileged),
         };
-        // Whoever will be refused pods is warned of the templates they come from.
+        // Warn about the templates of pods that enforcement would reject.
         if let (Some(Some(level)), None) = (enforce.0, warn.0)
             && level > policy.warn.level
         {
@@ -137,14 +137,14 @@ fn wrong(mode: &str, text: &str, why: &str) -> FieldError {
     FieldError::invalid(&Path::new("metadata").child("labels").key(&format!("{PREFIX}{mode}")), text, why)
 }
 
-/// Why a check refuses a pod: what it is about, and what exactly is wrong with this pod.
+/// A failed check: its reason, and the details for this pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub reason: &'static str,
     pub detail: String,
 }
 
-/// Everything by which `pod` (metadata and spec; a template will do) goes beyond `standard`.
+/// All violations of `standard` by `pod`, which may also be a pod template.
 pub fn violations(standard: Standard, pod: &Value) -> Vec<Violation> {
     checks::of(standard).filter_map(|check| check(pod)).collect()
 }

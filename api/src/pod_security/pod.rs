@@ -1,4 +1,4 @@
-//! Checks of what a pod or its containers may set: a container's word counts before the pod's.
+//! Checks of settings that a pod or its containers may have. A container's setting overrides the pod's.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::container::{bad, containers, named, plural, quoted, setting, violatio
 use crate::meta::Meta;
 use crate::tree;
 
-/// `pod and containers "a", "b"`: who has set something it must not.
+/// Names the offenders: `pod and containers "a", "b"`.
 fn setters(pod: bool, containers: &[&str]) -> Option<String> {
     let containers = (!containers.is_empty()).then(|| named(containers));
     let all: Vec<String> = pod.then(|| "pod".to_owned()).into_iter().chain(containers).collect();
@@ -38,7 +38,7 @@ pub(super) fn host_process(pod: &Value) -> Option<Violation> {
     violation("hostProcess", format!("{setters} must not set securityContext.windowsOptions.hostProcess=true"))
 }
 
-/// The types of the profiles in `field` that are not allowed: whether the pod has one, which containers, and what they are.
+/// The forbidden profiles in `field`: whether the pod has one, which containers do, and the profile types.
 fn profiles<'a>(pod: &'a Value, field: &str) -> (bool, Vec<&'a str>, BTreeSet<&'a str>) {
     let mut types = BTreeSet::new();
     let mut is_bad = |profile: Option<&'a Value>| {
@@ -103,7 +103,7 @@ pub(super) fn missing_seccomp(pod: &Value) -> Option<Violation> {
     violation("seccompProfile", detail)
 }
 
-/// How seccomp was set before it had fields.
+/// Checks the legacy seccomp annotations.
 pub(super) fn seccomp_annotations(pod: &Value) -> Option<Violation> {
     const OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
     const OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";

@@ -8,7 +8,7 @@ use super::Violation;
 use super::container::{plural, quoted, violation};
 use crate::tree;
 
-/// What every pod may mount.
+/// The volume types that the restricted level allows.
 const HARMLESS: &[&str] = &[
     "configMap",
     "csi",

@@ -1,4 +1,4 @@
-//! What a write costs, and whether the quotas of its namespace have it.
+//! Quota admission: computes the usage of a write and checks it against the quotas of its namespace.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{CLAIMS, DEVICE_CLAIMS, PODS, Resource, SERVICES, name_of, pods, scopes};
 use crate::amounts::Amounts;
 
-/// A write of one object. `old` is there for updates.
+/// A write of one object. `old` is set for updates.
 pub struct Change<'a> {
     pub resource: Resource<'a>,
     pub subresource: &'a str,
@@ -17,7 +17,7 @@ pub struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// True if a write of this kind may cost something.
+    /// Whether this type of write can increase usage.
     pub fn is_charged(&self) -> bool {
         if self.resource.is_exempt() {
             return false;
@@ -32,11 +32,11 @@ impl Change<'_> {
     }
 }
 
-/// Charges a change to `quotas`, all of its namespace: for those that it costs something, their place in the list and what
-/// is used of them then.
+/// Charges a change to `quotas`, which are all quotas of its namespace. Returns the index and new usage of each quota
+/// whose usage grows.
 ///
 /// # Errors
-/// Upstream's words for what is missing or exceeded.
+/// Upstream's message about a missing value or an exceeded quota.
 pub fn charge(quotas: &[&Value], change: &Change<'_>, now: Timestamp) -> Result<Vec<(usize, Amounts)>, String> {
     if !change.is_charged() {
         return Ok(Vec::new());
@@ -69,7 +69,7 @@ pub fn charge(quotas: &[&Value], change: &Change<'_>, now: Timestamp) -> Result<
     let before = change.old.map(|old| (old, change.resource.usage(old, now)));
     let mut charged = Vec::new();
     for (at, hard, mut used) in matching {
-        // What the quota did not count before is new to it as a whole.
+        // If the old object was outside the quota's scopes, the whole usage is new.
         let counted = before.as_ref().filter(|(old, _)| scopes::all_match(quotas[at], change.resource, old));
         let more = usage.above(&counted.map(|(_, usage)| usage.clone()).unwrap_or_default());
         let more = more.only(|name| hard.get(name).is_some());
@@ -78,7 +78,7 @@ pub fn charge(quotas: &[&Value], change: &Change<'_>, now: Timestamp) -> Result<
         }
         let had = used.clone();
         used.add(&more);
-        // A status tells what is: it is counted, not refused.
+        // A status update reports facts, so it is counted but never rejected.
         let exceeds = |name: &str| more.get(name).is_some() && used.get(name) > hard.get(name);
         if change.subresource != "status" && hard.names().any(exceeds) {
             let (more, had, hard) = (more.only(exceeds), had.only(exceeds), hard.only(exceeds));

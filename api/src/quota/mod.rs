@@ -1,8 +1,8 @@
-//! Resource quotas: what a namespace may hold, and what each object counts for.
+//! ResourceQuota: the limits of a namespace, and the usage of each object.
 //!
-//! One set of rules for both sides: the API server charges a write to the quotas that match it ([`charge`]), the controller
-//! counts anew what there is ([`Recount`]). Pure functions on trees and on the time that the caller gives.
-//! Always holds: only what `status.hard` of a quota names is limited, so a quota begins to hold once it was counted.
+//! Both sides share these rules: the API server charges a write to the matching quotas ([`charge`]), and the controller
+//! recalculates usage ([`Recount`]). Pure functions on trees and on the time that the caller passes. Invariant: only
+//! the entries in a quota's `status.hard` are limited, so a quota takes effect once it has been counted.
 
 mod charge;
 mod objects;
@@ -43,7 +43,7 @@ const CLAIMS: Resource<'static> = Resource { group: "", name: "persistentvolumec
 const DEVICE_CLAIMS: Resource<'static> = Resource { group: "resource.k8s.io", name: "resourceclaims" };
 
 impl<'a> Resource<'a> {
-    /// What `count/…` calls it.
+    /// The resource's `count/…` entry.
     fn counted_as(self) -> String {
         match self.group {
             "" => format!("count/{}", self.name),
@@ -67,12 +67,12 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// Events come and go by themselves: no quota counts them.
+    /// Whether the resource is exempt from quotas. Events are, because they come and go by themselves.
     pub fn is_exempt(self) -> bool {
         matches!((self.group, self.name), ("" | "events.k8s.io", "events"))
     }
 
-    /// What one object of the resource counts for.
+    /// The quota usage of one object of the resource.
     pub fn usage(self, object: &Value, now: Timestamp) -> Amounts {
         let mut usage = match self {
             PODS => pods::usage(object, now),
@@ -88,13 +88,13 @@ impl<'a> Resource<'a> {
         usage
     }
 
-    /// True if every object counts for the same: it is enough to know how many there are.
+    /// Whether every object has the same usage, so that their number is enough.
     pub fn is_only_counted(self) -> bool {
         ![PODS, SERVICES, CLAIMS, DEVICE_CLAIMS].contains(&self)
     }
 }
 
-/// The resources that the entries of `spec.hard` are about, as far as one can tell by their names.
+/// The resources that the entries of `spec.hard` limit, as far as their names show.
 pub fn limited_resources(quota: &Value) -> BTreeSet<Resource<'_>> {
     let mut found = BTreeSet::new();
     for (name, _) in tree::entries(quota, "/spec/hard") {
@@ -109,12 +109,12 @@ pub fn limited_resources(quota: &Value) -> BTreeSet<Resource<'_>> {
     found
 }
 
-/// Counts anew what a quota limits.
+/// Recalculates the usage of a quota.
 pub struct Recount<'a> {
     quota: &'a Value,
     now: Timestamp,
     used: Amounts,
-    /// Entries that something was counted for, or could have been.
+    /// The entries whose resources have been counted.
     known: BTreeSet<String>,
 }
 
@@ -128,7 +128,7 @@ impl<'a> Recount<'a> {
         self.known.extend(limits.filter(|name| resource.is_limited_by(name)).map(str::to_owned));
     }
 
-    /// All objects of `resource` that the namespace has.
+    /// Counts all objects of `resource` in the namespace.
     pub fn objects(&mut self, resource: Resource<'_>, objects: &[Value]) {
         self.learn(resource);
         for object in objects.iter().filter(|object| scopes::all_match(self.quota, resource, object)) {
@@ -136,17 +136,18 @@ impl<'a> Recount<'a> {
         }
     }
 
-    /// How many objects of `resource` the namespace has; for those that are [only counted](Resource::is_only_counted).
+    /// Counts `number` objects of a resource that is [only counted](Resource::is_only_counted).
     pub fn number(&mut self, resource: Resource<'_>, number: usize) {
         self.learn(resource);
-        // They are in no scope, so a quota with scopes has none of them.
+        // These objects match no scope, so a quota with scopes counts none of them.
         if scopes::all_match(self.quota, resource, &Value::Null) {
             let each = resource.usage(&Value::Null, self.now);
             self.used.add(&each.names().map(|name| (name.to_owned(), count(number))).collect());
         }
     }
 
-    /// The status the quota must have; `None` if it has it. What could not be counted keeps its last number.
+    /// The new status of the quota, or `None` if it is unchanged. An entry that could not be counted keeps its last
+    /// value.
     pub fn status(self) -> Option<Value> {
         let hard = Amounts::at(self.quota, "/spec/hard");
         let before = Amounts::at(self.quota, "/status/used");

@@ -1,4 +1,4 @@
-//! What Services, volume claims and device claims count for.
+//! The quota usage of Services, PVCs and ResourceClaims.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use crate::tree;
 
 const CLAIMS: &str = "persistentvolumeclaims";
 const STORAGE: &str = "requests.storage";
-/// Between a storage class and what is limited of it.
+/// Separates a storage class from the limited resource in an entry's name.
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 const DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
-/// Devices that a claim for all of them may get at most. Upstream's figure.
+/// Most devices that a request with allocation mode `All` may get. Upstream's number.
 const ALL_DEVICES: usize = 32;
 
 pub(super) fn service_limited_by(name: &str) -> bool {
@@ -27,7 +27,7 @@ pub(super) fn service_usage(service: &Value) -> Amounts {
     let kind = tree::text(service, "/spec/type");
     let node_ports = match kind {
         "NodePort" => ports.len(),
-        // Those that are not given by themselves count if they are asked for.
+        // Without automatic allocation, only explicit node ports count.
         "LoadBalancer" if tree::at(service, "/spec/allocateLoadBalancerNodePorts") == Some(&Value::Bool(false)) => {
             ports.iter().filter(|port| tree::int(port, "/nodePort").unwrap_or(0) != 0).count()
         }
@@ -46,7 +46,7 @@ pub(super) fn claim_limited_by(name: &str) -> bool {
     matches!(of_all, CLAIMS | STORAGE)
 }
 
-/// The storage class of a claim; empty if it names none.
+/// The storage class of a PVC; empty if it names none.
 pub fn storage_class(claim: &Value) -> &str {
     let old = Meta::of(claim).annotation(CLASS_ANNOTATION);
     old.unwrap_or_else(|| tree::text(claim, "/spec/storageClassName"))
@@ -54,7 +54,7 @@ pub fn storage_class(claim: &Value) -> &str {
 
 pub(super) fn claim_usage(claim: &Value) -> Amounts {
     let storage = |pointer: &str| Amounts::at(claim, pointer).get("storage");
-    // A volume that grew too far to shrink again still takes its place.
+    // A volume that was expanded beyond its current request still uses the allocated size.
     let allocated = storage("/status/allocatedResources");
     let size = storage("/spec/resources/requests").map(|asked| allocated.map_or(asked, |has| has.max(asked)));
     let mut usage = Amounts::default();
@@ -85,7 +85,7 @@ pub(super) fn device_claim_usage(claim: &Value) -> Amounts {
     let entry = |request: &Value| format!("{}{DEVICES}", tree::text(request, "/deviceClassName"));
     let mut usage = Amounts::default();
     for request in tree::list(claim, "/spec/devices/requests") {
-        // Of alternatives the largest counts, for each class.
+        // Among alternatives, the largest counts for each class.
         let mut most: BTreeMap<String, usize> = BTreeMap::new();
         let alternatives = tree::list(request, "/firstAvailable").iter();
         for one in alternatives.chain(tree::at(request, "/exactly")) {

@@ -1,4 +1,4 @@
-//! What pods count for: themselves, and what their containers ask for, until they have ended.
+//! The quota usage of pods: their count, and their containers' requests and limits, until they terminate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::tree;
 const REQUESTS: &str = "requests.";
 const HUGE_PAGES: &str = "hugepages-";
 const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
-/// Entries of quotas beside those made of a resource's name.
+/// The fixed quota entries for pods. Others are derived from a resource's name.
 const ENTRIES: &[&str] = &[
     "pods",
     "cpu",
@@ -25,7 +25,7 @@ const ENTRIES: &[&str] = &[
     "limits.memory",
     "limits.ephemeral-storage",
 ];
-/// Where one of these is limited, each container must say how much it needs. Upstream keeps this for old quotas only.
+/// If one of these is limited, each container must specify it. Upstream keeps this for old quotas only.
 const DEMANDED: &[&str] = &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
 pub(super) fn limited_by(name: &str) -> bool {
@@ -48,7 +48,7 @@ pub(super) fn usage(pod: &Value, now: Timestamp) -> Amounts {
     }
 }
 
-/// The entries of quotas that requests and limits count for.
+/// Maps requests and limits to quota entries.
 fn entries(requests: &Amounts, limits: &Amounts) -> Amounts {
     let mut usage = Amounts::default();
     usage.set("pods", count(1));
@@ -66,13 +66,14 @@ fn entries(requests: &Amounts, limits: &Amounts) -> Amounts {
     usage
 }
 
-/// False for a pod that has ended, or should have: one on a lost node must not keep its successor from starting.
+/// False for a pod that has terminated or is past its deletion deadline: a pod on a lost node must not block its
+/// replacement.
 pub fn is_counted(pod: &Value, now: Timestamp) -> bool {
     let ended = matches!(tree::text(pod, "/status/phase"), "Succeeded" | "Failed");
     !ended && ends_at(pod).is_none_or(|end| now <= end)
 }
 
-/// When a pod that is being deleted stops to count, whatever becomes of it.
+/// The time at which a terminating pod stops counting, whatever its state.
 pub fn ends_at(pod: &Value) -> Option<Timestamp> {
     let meta = Meta::of(pod);
     let grace = SignedDuration::from_secs(meta.deletion_grace_seconds()?);
@@ -83,7 +84,7 @@ pub(super) fn is_terminating(pod: &Value) -> bool {
     tree::int(pod, "/spec/activeDeadlineSeconds").is_some_and(|seconds| seconds >= 0)
 }
 
-/// What containers leave out though a quota on `limits` demands it.
+/// Checks that every container specifies the resources that a quota on `limits` requires.
 pub(super) fn demand(pod: &Value, limits: &BTreeSet<&str>) -> Result<(), String> {
     let whole = |side: &str| {
         tree::entries(pod, &format!("/spec/resources/{side}"))

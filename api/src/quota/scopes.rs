@@ -1,4 +1,4 @@
-//! Scopes: which objects a quota is about.
+//! Quota scopes, which select the objects that a quota applies to.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use super::{CLAIMS, PODS, Resource, pods};
 use crate::strategy::qos_class;
 use crate::tree;
 
-/// True if `object` is in every scope of `quota`. Only pods and volume claims are in any.
+/// Whether `object` matches every scope of `quota`. Only pods and PVCs match any.
 pub(super) fn all_match(quota: &Value, resource: Resource<'_>, object: &Value) -> bool {
     let simple = tree::list(quota, "/spec/scopes").iter().filter_map(Value::as_str);
     let selected = tree::list(quota, "/spec/scopeSelector/matchExpressions");
@@ -37,7 +37,7 @@ fn has_pod(scope: &str, operator: &str, values: &[Value], pod: &Value) -> bool {
     }
 }
 
-/// True if the expression selects something that has `value`, or nothing.
+/// Whether the scope expression matches `value`, which may be absent.
 fn selects(operator: &str, values: &[Value], value: Option<&str>) -> bool {
     let listed = value.is_some_and(|value| values.iter().any(|one| one == value));
     match operator {
@@ -49,7 +49,7 @@ fn selects(operator: &str, values: &[Value], value: Option<&str>) -> bool {
     }
 }
 
-/// A claim may be on its way from one class to another: it is in the scope of each.
+/// A PVC may be moving from one VolumeAttributesClass to another; it matches the scope of each.
 fn has_claim(operator: &str, values: &[Value], claim: &Value) -> bool {
     const CLASSES: [&str; 3] = [
         "/spec/volumeAttributesClassName",

@@ -15,7 +15,7 @@ fn pod(requests: Value, limits: Value) -> Value {
     json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}})
 }
 
-/// Charges `new` (instead of `old`) to one quota: what is used then, or why not.
+/// Charges `new` (replacing `old`) to one quota, and returns the new usage or the error.
 fn charged(quota: &Value, resource: (&str, &str), new: &Value, old: Option<&Value>) -> String {
     let (name, subresource) = resource.1.split_once('/').unwrap_or((resource.1, ""));
     let resource = Resource { group: resource.0, name };

@@ -1,9 +1,9 @@
-//! What every message of the Kubernetes API is made of: numbers, names, types, merge rules.
+//! The schema of every Kubernetes API message: field numbers, names, types and merge rules.
 //!
-//! One embedded text table (`tables.txt`, written by `scripts/gen-api-tables.py`) is parsed once, on first use, into
-//! about half a megabyte of records that live as long as the process. Codec, patches, defaults and OpenAPI walk them.
+//! One embedded text table (`tables.txt`, written by `scripts/gen-api-tables.py`) is parsed on first use into about
+//! half a megabyte of structs that live as long as the process. Codec, patches, defaults and OpenAPI walk them.
 //!
-//! Always holds: fields of a [`Message`] stand in the order JSON output has; message references are resolved.
+//! Invariants: the fields of a [`Message`] are in JSON output order; message references are resolved.
 
 mod parse;
 
@@ -53,7 +53,7 @@ pub struct Message {
     by_number: Vec<u16>,
     /// Members of the JSON object in output order, inlined ones in place: owner and position there.
     flat: Vec<(MessageId, u16)>,
-    /// For each own field, where it (or the first member inlined through it) stands in `flat`.
+    /// For each own field, its position in `flat`, or that of the first member inlined through it.
     starts: Vec<u16>,
     /// JSON name -> position in `flat`, sorted by name.
     by_json: Vec<(&'static str, u16)>,
@@ -97,7 +97,7 @@ pub enum Type {
     Message(MessageId),
 }
 
-/// How often a field is there.
+/// Whether a field is a plain value, a pointer, a list or a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cardinality {
     /// A plain Go value: always there, protobuf writes it even when zero.
@@ -145,7 +145,7 @@ pub struct Field {
     pub cardinality: Cardinality,
     pub omit: Omit,
     pub required: bool,
-    /// The members of its message stand in the parent's JSON object.
+    /// The members of its message are inlined into the parent's JSON object.
     pub inline: bool,
     /// Name of the Go string type (`core.v1.Protocol` or, of the same package, `Protocol`); empty if plain.
     pub named: &'static str,
@@ -158,7 +158,7 @@ pub struct Field {
     pub list_keys: &'static str,
     /// The map or struct is owned as a whole.
     pub atomic: bool,
-    /// It is not, although its type says so.
+    /// The field is owned member by member, although its type is atomic.
     pub granular: bool,
     /// JSON text of the documented default; empty if none.
     pub default: &'static str,
@@ -223,7 +223,7 @@ impl Message {
         self.position(json).map(|at| self.flat_field(at))
     }
 
-    /// Where the member with this JSON name stands in [`Self::flat`].
+    /// The position in [`Self::flat`] of the member with this JSON name.
     pub fn position(&self, json: &str) -> Option<usize> {
         let at = self.by_json.binary_search_by(|(name, _)| (*name).cmp(json)).ok()?;
         Some(usize::from(self.by_json[at].1))

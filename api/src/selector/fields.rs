@@ -40,7 +40,7 @@ static METADATA: [Selectable; 2] = [
     at("metadata.namespace", "/metadata/namespace", Read::Scalar),
 ];
 
-/// What may be selected beside name and namespace, by group and kind.
+/// The selectable fields besides name and namespace, by group and kind.
 static TABLE: &[(&str, &str, &[Selectable])] = &[
     (
         "",
@@ -112,7 +112,7 @@ static EVENT: &[Selectable] = &[
     at("type", "/type", Read::Scalar),
 ];
 
-/// Where the value of a field stands, and how it is read.
+/// The JSON pointer of a selectable field, and how to read it.
 fn selectable(kind: &Kind, name: &str) -> Option<(Cow<'static, str>, Read)> {
     if let Some(pointer) = kind.rules().and_then(|rules| rules.selectable(name)) {
         return Some((pointer.to_owned().into(), Read::Scalar));
@@ -175,7 +175,7 @@ impl Fields {
         self.0.iter().find(|term| term.field == field && !term.negated).map(|term| term.value.as_str())
     }
 
-    /// True if metadata is enough to tell what the selector selects.
+    /// Whether the selector can be evaluated on metadata alone.
     pub fn is_about_metadata(&self) -> bool {
         self.0.iter().all(|term| term.pointer.starts_with("/metadata/"))
     }
@@ -184,7 +184,8 @@ impl Fields {
         self.holds_for(|pointer| tree::at(object, pointer).map(text))
     }
 
-    /// Whether an object is selected whose fields `find` finds as texts, by their pointers; also those below lists.
+    /// Whether the selector matches an object whose fields `find` returns as strings by JSON pointer, including
+    /// pointers into lists.
     pub fn holds_for<'a>(&self, find: impl Fn(&str) -> Option<Cow<'a, str>>) -> bool {
         self.0.iter().all(|term| term.holds(&find) != term.negated)
     }
@@ -194,7 +195,7 @@ fn text(value: &Value) -> Cow<'_, str> {
     value.as_str().map_or_else(|| value.to_string().into(), Cow::Borrowed)
 }
 
-/// The fields that objects of `kind` can be selected by, beside name and namespace, where the object has them.
+/// The JSON pointers of the selectable fields of `kind`, besides name and namespace.
 pub fn pointers(kind: &Kind) -> impl Iterator<Item = &'static str> + Clone {
     own(kind).iter().map(|field| field.pointer)
 }
@@ -237,7 +238,7 @@ impl fmt::Display for Fields {
     }
 }
 
-/// Kinds with selectable fields of their own say so in one way, all others in another.
+/// The error for an unsupported field. Its wording depends on whether the kind has selectable fields of its own.
 fn unsupported(kind: &Kind, field: &str) -> Status {
     if !own(kind).is_empty() {
         return Status::bad_request(format!("field label not supported: {field}"));

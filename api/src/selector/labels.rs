@@ -29,7 +29,7 @@ pub struct Requirement {
     values: Vec<String>,
 }
 
-/// A selector text or object that means nothing; the message is what the API answers.
+/// An invalid selector. The message goes into the API response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(pub(super) String);
@@ -202,7 +202,7 @@ impl Labels {
         self.holds_for(|key| labels.and_then(|labels| labels.get(key)).and_then(Value::as_str))
     }
 
-    /// Whether labels match whose values `value` finds.
+    /// Whether the selector matches the labels that `value` looks up.
     pub fn holds_for<'a>(&self, value: impl Fn(&str) -> Option<&'a str>) -> bool {
         !self.nothing && self.requirements.iter().all(|requirement| requirement.matches(value(&requirement.key)))
     }

@@ -14,7 +14,7 @@ pub(super) enum Token {
     NotEquals,
     Open,
     Word(String),
-    /// Symbols that mean nothing together.
+    /// An invalid sequence of symbols.
     Bad(String),
 }
 

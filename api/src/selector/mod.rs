@@ -1,6 +1,6 @@
 //! Label and field selectors: parsing, matching on object trees, and the text form.
 //!
-//! Always holds: a parsed selector is valid, so matching cannot fail. Which fields may be selected is a table per kind
+//! Invariant: a parsed selector is valid, so matching cannot fail. A table per kind lists the selectable fields
 //! ([`fields`]); label selectors exist as query text and as `LabelSelector` objects ([`labels`]).
 
 pub mod fields;

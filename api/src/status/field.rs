@@ -1,6 +1,6 @@
-//! Where in an object something is wrong, and what: the causes inside an `Invalid` status.
+//! Field paths and field errors: the causes inside an `Invalid` status.
 //!
-//! [`Path`] is written as clients print it (`spec.containers[0].env[1].name`, `metadata.labels[key]`). The texts of
+//! [`Path`] is written as clients print it (`spec.containers[0].env[1].name`, `metadata.labels[key]`). The messages of
 //! [`FieldError`] are those of Kubernetes, because tools and people match on them.
 
 use std::collections::HashSet;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::Cause;
 
-/// A place in an object.
+/// The path of a field in an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Path(String);
 
@@ -97,12 +97,12 @@ impl ErrorKind {
     }
 }
 
-/// One thing wrong with one field.
+/// One validation error of one field.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldError {
     pub kind: ErrorKind,
     pub field: String,
-    /// The value that was refused; `None` where the text does not repeat it. Boxed, for this is an error's type.
+    /// The rejected value; `None` if the message does not quote it. Boxed to keep the error small.
     pub bad: Option<Box<Value>>,
     pub detail: String,
 }
@@ -120,7 +120,7 @@ impl FieldError {
         Self::new(ErrorKind::Invalid, path, Some(bad.into()), detail)
     }
 
-    /// Invalid for a reason that is not its own value, which the text leaves out.
+    /// An `Invalid` error whose message omits the value, because the value is not the cause.
     pub fn invalid_there(path: &Path, detail: impl Into<String>) -> Self {
         Self::new(ErrorKind::Invalid, path, None, detail)
     }

@@ -1,8 +1,8 @@
-//! What the API answers when it does not answer with an object: `Status`, with the codes, reasons and texts that
-//! clients of Kubernetes match on and kubectl prints.
+//! `Status`, the response body of errors and of successes without an object. Has the codes, reasons and messages that
+//! Kubernetes clients match on and kubectl prints.
 //!
-//! Errors of all other crates are mapped to a [`Status`] in one place of the API server; the constructors here are the
-//! only source of the texts.
+//! The API server maps the errors of all other crates to a [`Status`] in one place; the constructors here are the only
+//! source of the messages.
 
 mod field;
 
@@ -80,7 +80,7 @@ fn is_zero(seconds: &u32) -> bool {
     *seconds == 0
 }
 
-/// `metadata` of a status; `continue` is set in the 410 answer to an expired page token.
+/// `metadata` of a status; `continue` is set in the 410 response to an expired continue token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListMeta {
@@ -88,14 +88,14 @@ pub struct ListMeta {
     pub resource_version: String,
     #[serde(skip_serializing_if = "String::is_empty", rename = "continue")]
     pub continue_token: String,
-    /// Lines for `Warning` headers of the answer; no part of its body.
+    /// The `Warning` headers of the response; not part of its body.
     #[serde(skip)]
     pub warnings: Vec<String>,
 }
 
-/// The answer to a request that failed, or that succeeded with nothing to show.
+/// The response to a request that failed, or that succeeded without an object.
 ///
-/// It is the error of nearly every operation: what few of them set is boxed, so that results stay small.
+/// It is the error type of nearly every operation, so rarely used fields are boxed to keep results small.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
@@ -160,13 +160,13 @@ impl Status {
         self
     }
 
-    /// The answer to a deletion that is complete.
+    /// The response to a completed deletion.
     pub fn success(group: &str, resource: &str, name: &str, uid: &str) -> Self {
         let details = Details { uid: uid.into(), ..details(group, resource, name) };
         Self { status: "Success".into(), ..Self::default() }.about(details)
     }
 
-    /// A plain success, as subresources without an object answer (binding, eviction).
+    /// A plain success, for subresources that return no object (binding, eviction).
     pub fn created() -> Self {
         Self { status: "Success".into(), code: 201, ..Self::default() }
     }
@@ -248,7 +248,7 @@ impl Status {
         Self::failure(401, Reason::Unauthorized, "Unauthorized")
     }
 
-    /// `action` is what was asked: `create`, `watch`...
+    /// `action` is the requested verb: `create`, `watch`...
     pub fn method_not_supported(group: &str, resource: &str, action: &str) -> Self {
         let message = format!("{action} is not supported on resources of kind {:?}", qualified(group, resource));
         Self::failure(405, Reason::MethodNotAllowed, message).about(details(group, resource, ""))
@@ -299,7 +299,8 @@ impl Status {
         Self::expired(format!("too old resource version: {asked} ({oldest})"))
     }
 
-    /// A page token is older than the compaction. `inconsistent` is the token that goes on at the newest revision.
+    /// A continue token is older than the last compaction. `inconsistent` is a token that resumes at the newest
+    /// revision.
     pub fn expired_continue(inconsistent: impl Into<String>) -> Self {
         let mut status = Self::expired(
             "The provided continue parameter is too old to display a consistent list result. You can start a new list \
@@ -348,7 +349,7 @@ impl Status {
             .about(Details { retry_after_seconds, ..Details::default() })
     }
 
-    /// An eviction that a disruption budget does not allow now.
+    /// An eviction that a PodDisruptionBudget (PDB) does not allow now.
     pub fn disruption_budget(budget: &str, needed: i64, healthy: i64) -> Self {
         let mut status =
             Self::too_many_requests("Cannot evict pod as it would violate the pod's disruption budget.", 0);
@@ -370,14 +371,14 @@ impl Status {
         Self::failure(503, Reason::ServiceUnavailable, message)
     }
 
-    /// Takes along what was warned of before this was known.
+    /// Prepends the warnings that were collected before this status.
     #[must_use]
     pub fn after_warnings(mut self, warnings: Vec<String>) -> Self {
         self.metadata.warnings.splice(0..0, warnings);
         self
     }
 
-    /// The HTTP status code to answer with.
+    /// The HTTP status code of the response.
     pub fn http_code(&self) -> u16 {
         match (self.code, self.status.as_str()) {
             (0, "Failure") => 500,

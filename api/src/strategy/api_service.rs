@@ -1,4 +1,4 @@
-//! APIServices without a Service: what they name is answered by the server that keeps them, so it is always available.
+//! Local APIServices, which have no Service. This server handles their requests itself, so they are always available.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ const AVAILABLE: &str = "Available";
 const LOCAL: [(&str, &str); 3] =
     [("status", "True"), ("reason", "Local"), ("message", "Local APIServices are always available")];
 
-/// Says of an APIService without a Service that it is available. False if that was said already, or is for others to say.
+/// Marks a local APIService as available. Returns false if it already was, or is not local.
 pub fn local_condition(service: &mut Value, now: Timestamp) -> bool {
     if tree::at(service, "/spec/service").is_some_and(Value::is_object) {
         return false;

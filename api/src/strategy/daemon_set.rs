@@ -1,4 +1,4 @@
-//! Daemon sets: the count of their templates, by which pods were told apart before revisions had hashes.
+//! The template generation of a DaemonSet, which identified the pods of a template before revision hashes existed.
 
 use serde_json::Value;
 
@@ -7,7 +7,8 @@ use crate::tree;
 
 const GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// Writes on `set` how many templates it has had. Only the server counts, but a new object may bring its count along.
+/// Updates the template generation annotation of `set`. Only the server increments it, but a new object may bring its
+/// own value.
 pub(super) fn count_template(set: &mut Value, old: Option<&Value>) {
     let count = |set: &Value| Meta::of(set).annotation(GENERATION).and_then(|text| text.parse().ok()).unwrap_or(0_i64);
     let template = |set| tree::at(set, "/spec/template");

@@ -1,4 +1,4 @@
-//! How deletion begins: at once, after a grace that the object's node observes, or not again.
+//! Graceful deletion: decides whether an object is removed at once, after a grace period, or is already being deleted.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
@@ -7,14 +7,14 @@ use crate::kinds::Kind;
 use crate::meta::{Meta, MetaMut, format_time};
 use crate::tree;
 
-/// What is to be done with an object whose deletion was asked for.
+/// The action to take on an object whose deletion was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deletion {
-    /// The object carries its deletion time and no grace: remove it, or store it if finalizers hold it.
+    /// The object has a deletion timestamp and no grace period: remove it, or store it if it has finalizers.
     Now,
-    /// The object carries its deletion time and a grace: store it; its node ends it.
+    /// The object has a deletion timestamp and a grace period: store it, and its node terminates it.
     Graceful,
-    /// Deletion is under way and this request asks for nothing sooner: leave the object.
+    /// Deletion is under way and this request does not shorten it: leave the object unchanged.
     Pending,
 }
 
@@ -34,12 +34,12 @@ pub fn begin_deletion(kind: &Kind, object: &mut Value, requested: Option<i64>, n
     if period == 0 { Deletion::Now } else { Deletion::Graceful }
 }
 
-/// Only pods have somebody who observes a grace.
+/// Only pods are deleted gracefully.
 fn is_graceful(kind: &Kind) -> bool {
     (kind.group(), kind.kind()) == ("", "Pod")
 }
 
-/// The grace of a pod: as asked, else as its spec says; none if no node runs it or it has ended.
+/// The grace period of a pod: the requested one, else that of its spec. Zero if it is unscheduled or has terminated.
 fn grace(pod: &Value, requested: Option<i64>) -> i64 {
     let ended = matches!(tree::text(pod, "/status/phase"), "Succeeded" | "Failed");
     if ended || tree::text(pod, "/spec/nodeName").is_empty() {
@@ -64,7 +64,7 @@ fn shorten(object: &mut Value, requested: Option<i64>, mut period: i64, now: Tim
     if current == 0 {
         return Deletion::Now;
     }
-    // Without a wish of its own the request changes nothing, unless the pod has ended meanwhile.
+    // A request without a grace period changes nothing, unless the pod has terminated meanwhile.
     if requested.is_none() && period != 0 || period >= current {
         return Deletion::Pending;
     }
@@ -72,7 +72,7 @@ fn shorten(object: &mut Value, requested: Option<i64>, mut period: i64, now: Tim
         let earlier = SignedDuration::from_secs(current.saturating_sub(period));
         due.checked_sub(earlier).unwrap_or(due)
     });
-    // Time that has passed already is no time to end in: the node still gets its word.
+    // Never move the deadline into the past, so that the node still gets to terminate the pod.
     let due = due.map(|due| due.max(now));
     if due == Some(now) && period != 0 {
         period = 1;

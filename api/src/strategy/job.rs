@@ -1,4 +1,4 @@
-//! Jobs: the selector that the server makes, so that no two jobs count each other's pods.
+//! Generates the selector of a Job, so that no two Jobs count each other's pods.
 
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ pub fn select_own_pods(job: &mut Value) {
             ("batch.kubernetes.io/job-name", &name),
             ("job-name", &name),
         ] {
-            // What the user says stands, and is refused by validation if it is another job's.
+            // Keep the user's value; validation rejects it if it belongs to another Job.
             tree::set_default(labels, key, value.as_str());
         }
     }

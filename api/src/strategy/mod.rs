@@ -1,5 +1,5 @@
-//! What the registry does to an object before it validates and stores it, kind by kind: which fields a request may set,
-//! when `generation` moves, how deletion begins, what a subresource may touch.
+//! Registry strategies: how each kind's objects are prepared before validation and storage. They decide which fields a
+//! request may set, when `generation` is incremented, how deletion begins, and what a subresource may change.
 //!
 //! Pure functions on trees. The order of a write is: decode, default, prepare (here), admission, validate, store.
 
@@ -35,18 +35,18 @@ pub fn allows_create_on_update(kind: &Kind) -> bool {
     rows::of(kind).created_on_update
 }
 
-/// Whether a deletion is answered with the object also when it is gone at once.
+/// Whether a delete returns the object even if it is removed immediately.
 pub fn returns_deleted(kind: &Kind) -> bool {
     rows::of(kind).returned
 }
 
-/// What a deletion without a policy does to the objects that an object of this kind owns.
+/// The default handling of dependents when a delete request sets no propagation policy.
 pub fn dependents(kind: &Kind) -> Dependents {
     rows::of(kind).dependents
 }
 
-/// Makes a decoded, defaulted body the first state of an object: no status but the initial one, generation 1, no traces
-/// of another life. Name, uid and time are the registry's to set.
+/// Prepares a decoded, defaulted body for creation: sets the initial status and generation, and clears deletion
+/// metadata. The registry sets name, uid and creation time.
 pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
     MetaMut::of(object)
         .clear("deletionTimestamp")
@@ -89,7 +89,7 @@ pub fn prepare_for_create(kind: &Kind, object: &mut Value) {
     }
 }
 
-/// Namespaces are emptied before they go: the finalizer of their controller is always there.
+/// Adds the `kubernetes` finalizer, so that the namespace controller empties a namespace before it is removed.
 fn namespace_finalizer(object: &mut Value) {
     let present = tree::list(object, "/spec/finalizers").iter().any(|finalizer| finalizer == "kubernetes");
     if present {
@@ -102,8 +102,8 @@ fn namespace_finalizer(object: &mut Value) {
     }
 }
 
-/// Makes a body the next state of `old`: status as it was, generation moved if the wish changed, fields that only the
-/// server sets taken over where the request left them out.
+/// Prepares a body as an update of `old`: keeps the old status, increments the generation if the desired state changed,
+/// and copies server-set fields that the request omitted.
 pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
     keep_server_metadata(new, old);
     if kind.has_status() {
@@ -120,7 +120,7 @@ pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
     move_generation(kind, new, old);
 }
 
-/// Metadata that no update changes, set where the request left it out.
+/// Copies immutable metadata from `old` where the request omitted it.
 fn keep_server_metadata(new: &mut Value, old: &Value) {
     let Some(metadata) = tree::object(new, "metadata") else { return };
     for key in ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "generateName"] {
@@ -141,8 +141,8 @@ fn keep(new: &mut Value, old: &Value, key: &str) {
     }
 }
 
-/// Counts a change of what the user wants. Generation tells a controller's `observedGeneration` what it has seen, so
-/// nothing that controllers, schedulers and nodes write may move it.
+/// Increments the generation if the desired state changed. Controllers compare it with `observedGeneration`, so writes
+/// by controllers, schedulers and nodes must not change it.
 fn move_generation(kind: &Kind, new: &mut Value, old: &Value) {
     let fields = rows::of(kind).counted;
     let changed = match kind.rules() {
@@ -152,7 +152,7 @@ fn move_generation(kind: &Kind, new: &mut Value, old: &Value) {
     set_generation(new, Meta::of(old).generation() + i64::from(changed));
 }
 
-/// All of a custom object but its metadata is the user's wish; its status has been taken from `old` before.
+/// For a custom resource, everything but metadata counts as desired state. Its status was already copied from `old`.
 fn same_but_for_metadata(new: &Value, old: &Value) -> bool {
     let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new == old };
     let fields = |object: &serde_json::Map<String, Value>| object.keys().filter(|key| *key != "metadata").count();
@@ -168,12 +168,12 @@ fn set_generation(object: &mut Value, generation: i64) {
     }
 }
 
-/// The subresources through which a user changes what is wanted. The others are written by the system: a binding, a
-/// finalizer taken away or a status is nobody's wish.
+/// The subresources through which a user changes the desired state. The system writes the others (binding, finalize,
+/// status), and they do not change the generation.
 const WISHES: [&str; 2] = ["ephemeralcontainers", "resize"];
 
-/// Makes a body written to a subresource the next state of `old`: only what the subresource is about is taken from it.
-/// `scale` is not written through here, see [`set_scale`].
+/// Prepares a body written to a subresource as an update of `old`, taking only the subresource's own fields from it.
+/// For `scale` see [`set_scale`].
 pub fn prepare_for_subresource(kind: &Kind, subresource: &str, new: &mut Value, old: &Value) {
     keep_server_metadata(new, old);
     match (kind.group(), kind.kind(), subresource) {
@@ -203,7 +203,7 @@ pub fn prepare_for_subresource(kind: &Kind, subresource: &str, new: &mut Value, 
     }
 }
 
-/// Everything but metadata and status stays; of metadata, what tells whose object it is.
+/// Resets everything but metadata and status to `old`, and also the metadata that the kind protects from status writes.
 fn status_only(kind: &Kind, new: &mut Value, old: &Value) {
     take_from_old(new, old, &["status"]);
     for key in rows::of(kind).kept_by_status {
@@ -223,13 +223,12 @@ fn status_only(kind: &Kind, new: &mut Value, old: &Value) {
     }
 }
 
-/// The conditions by which a certificate request is decided. Approvers set them, signers must not.
+/// The conditions that decide a CertificateSigningRequest. Approvers set them, signers must not.
 pub(crate) const APPROVED: &str = "Approved";
 pub(crate) const DENIED: &str = "Denied";
 pub(crate) const VERDICTS: [&str; 2] = [APPROVED, DENIED];
 
-/// Takes the conditions of one type over from `old`, unless there are more or fewer of them: that is for validation to
-/// refuse.
+/// Copies the conditions of one type from `old`, unless their number changed, which validation rejects.
 fn keep_conditions(new: &mut Value, old: &Value, condition: &str) {
     let is_it = |one: &Value| tree::text(one, "/type") == condition;
     let kept: Vec<&Value> = tree::list(old, "/status/conditions").iter().filter(|one| is_it(one)).collect();

@@ -1,4 +1,4 @@
-//! Pods: quality of service, and the narrow writes that their subresources allow.
+//! Pods: the QoS class, and the restricted writes that their subresources allow.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -9,9 +9,11 @@ use crate::meta::format_time;
 use crate::quantity::Quantity;
 use crate::tree;
 
-/// `Guaranteed`, `Burstable` or `BestEffort`, from what the containers (or the pod as a whole) ask for.
+/// The QoS class (`Guaranteed`, `Burstable` or `BestEffort`), from the resources of the containers or of the pod as a
+/// whole.
 ///
-/// Guaranteed: every container limits cpu and memory and requests exactly that. Best effort: nothing is asked for.
+/// Guaranteed: every container limits cpu and memory and requests exactly that. BestEffort: there are no requests or
+/// limits.
 pub fn qos_class(pod: &Value) -> &'static str {
     let whole = tree::at(pod, "/spec/resources").filter(|resources| asks(resources));
     let holders: Vec<&Value> = match whole {
@@ -47,7 +49,8 @@ fn is_guaranteed(resources: &Value) -> bool {
     })
 }
 
-/// Tells of a pod with scheduling gates that it waits for them: without it users see a pod that is pending for no reason.
+/// Adds the `SchedulingGated` condition to a pod with scheduling gates. Without it, users see a pod that is pending for
+/// no reason.
 pub fn gated_condition(pod: &mut Value, now: Timestamp) {
     if tree::list(pod, "/spec/schedulingGates").is_empty() {
         return;
@@ -68,8 +71,8 @@ pub fn gated_condition(pod: &mut Value, now: Timestamp) {
     tree::set(status, "conditions", conditions);
 }
 
-/// A status write cannot take back what the server gave: the quality of service stays, and so does which generation
-/// the status and each condition speak of, if the write leaves that out.
+/// Preserves fields across a status write: the QoS class always, and `observedGeneration` of the status and of each
+/// condition if the write omits it.
 pub(super) fn keep_status(new: &mut Value, old: &Value) {
     let Some(status) = new.get_mut("status").filter(|status| status.is_object()) else { return };
     if let Some(class) = tree::some_text(old, "/status/qosClass") {
@@ -95,7 +98,7 @@ fn keep_observed(new: &mut Value, old: &Value) {
     }
 }
 
-/// Takes from `new` only the amounts its containers ask for, and how they are resized.
+/// Takes only the containers' `resources` and `resizePolicy` from `new`.
 pub(super) fn resized_only(new: &mut Value, old: &Value) {
     let asked = new.clone();
     super::take_from_old(new, old, &[]);

@@ -1,7 +1,7 @@
-//! What writes of one kind do differently: one row for each stored kind, so that no kind is forgotten by one of many tables.
+//! The write behaviour of each stored kind, in one row per kind so that none can be missing from one of several tables.
 //!
-//! Everything here is what upstream's strategies and stores say of the kind. A kind without a row of its own (there is none
-//! among [`crate::kinds::KINDS`], a test holds that) is treated like a ConfigMap.
+//! It follows upstream's strategies and stores. A kind without a row is treated like a ConfigMap; a test checks that
+//! every stored kind of [`crate::kinds::KINDS`] has one.
 
 use crate::kinds::Kind;
 
@@ -11,25 +11,25 @@ pub(super) struct Row {
     kind: &'static str,
     /// `metadata.generation` of a new object; 0 for kinds that do not have it from the start.
     pub first_generation: i64,
-    /// The fields whose change moves `metadata.generation`.
+    /// The fields whose change increments `metadata.generation`.
     pub counted: &'static [&'static str],
     /// An update without a resourceVersion overwrites whatever is there.
     pub unconditional: bool,
     /// An update of an object that is not there creates it.
     pub created_on_update: bool,
-    /// A deletion is answered with the object, not with a Status, when the object is gone at once.
+    /// A delete that removes the object immediately returns the object rather than a Status.
     pub returned: bool,
-    /// What a deletion without a policy does to the objects that the deleted one owns.
+    /// The default handling of dependents when a delete request sets no propagation policy.
     pub dependents: Dependents,
     /// Metadata that a write to `status` cannot change.
     pub kept_by_status: &'static [&'static str],
 }
 
-/// What becomes of the objects that a deleted one owns, unless the request says.
+/// The default garbage collection policy for the dependents of a deleted object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dependents {
     Deleted,
-    /// They stay: what clients of the first versions of these kinds expect.
+    /// They are orphaned, as clients of the first versions of these kinds expect.
     Orphaned,
     /// The kind owns nothing: policies have no effect.
     None,
@@ -55,12 +55,12 @@ const fn row(group: &'static str, kind: &'static str) -> Row {
 }
 
 impl Row {
-    /// Generation 1 at creation, moved by changes of `fields`.
+    /// Generation 1 at creation, incremented by changes of `fields`.
     const fn counts(self, fields: &'static [&'static str]) -> Self {
         Self { first_generation: 1, counted: fields, ..self }
     }
 
-    /// No generation at creation, moved by changes of `fields`.
+    /// No generation at creation, incremented by changes of `fields`.
     const fn counts_later(self, fields: &'static [&'static str]) -> Self {
         Self { counted: fields, ..self }
     }
@@ -93,7 +93,7 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const RESOURCE: &str = "resource.k8s.io";
 const STORAGE: &str = "storage.k8s.io";
 
-/// All custom kinds. What moves their generation is no list of fields, see `move_generation`.
+/// The row of all custom kinds. Their generation does not depend on a list of fields, see `bump_generation`.
 static CUSTOM: Row = row("", "").counts(&[]).conditional();
 
 static ROWS: &[Row] = &[
@@ -147,7 +147,7 @@ static ROWS: &[Row] = &[
     row(ADMISSION, "ValidatingAdmissionPolicyBinding").counts(SPEC).conditional(),
     row(ADMISSION, "ValidatingWebhookConfiguration").counts(WEBHOOKS).conditional(),
     row("apiextensions.k8s.io", "CustomResourceDefinition").counts(SPEC).conditional(),
-    // What a priority is worth never changes, so the first generation stays.
+    // The value of a PriorityClass is immutable, so the generation stays 1.
     row("scheduling.k8s.io", "PriorityClass").counts(&[]),
     row("scheduling.k8s.io", "PodGroup").status_keeps(METADATA),
     row("scheduling.k8s.io", "Workload"),

@@ -1,8 +1,8 @@
-//! Services: the two spellings of the cluster address, what an update keeps that its author left out, and what goes with a
-//! change of the type.
+//! Services: keeps `clusterIP` and `clusterIPs` in sync, preserves allocated values that an update omits, and drops
+//! fields when the type changes.
 //!
-//! Values that the server gave (cluster addresses, node ports, the health check's port) stay with a Service until it no
-//! longer needs them: `kubectl replace` of the manifest that made it changes none of them.
+//! Allocated values (cluster IPs, node ports, the health check port) stay with a Service until it no longer needs them,
+//! so `kubectl replace` with the original manifest changes none of them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::tree;
 
-/// Brings `clusterIP` and `clusterIPs` in line. On an update takes over what was given and left out, and drops what the new
-/// type has no use for.
+/// Syncs `clusterIP` and `clusterIPs`. On an update, also copies omitted allocated values from `old`, and drops fields
+/// that the new type does not use.
 pub(super) fn normalize(new: &mut Value, old: Option<&Value>) {
     if let Some(old) = old {
         keep_given(new, old);
@@ -79,7 +79,7 @@ fn node_ports(service: &Value) -> HashSet<i64> {
     tree::list(service, "/spec/ports").iter().filter_map(node_port).collect()
 }
 
-/// Ports are known by their names, whatever else the update changes about them.
+/// Preserves allocated node ports. Ports are matched by name, whatever else the update changes about them.
 fn keep_node_ports(new: &mut Value, old: &Value) {
     let taken = node_ports(new);
     let given: HashMap<&str, i64> = tree::list(old, "/spec/ports")
@@ -95,7 +95,7 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
     }
 }
 
-/// Clients know one field or both. Who sets only the old one, or changes only the old one, means both.
+/// Old clients know only `clusterIP`. Setting or changing it alone applies to `clusterIPs` too.
 fn cluster_ips(new: &mut Value, old: Option<&Value>) {
     let single = tree::text(new, "/spec/clusterIP").to_owned();
     let many = tree::list(new, "/spec/clusterIPs");
@@ -115,7 +115,8 @@ fn cluster_ips(new: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// Fields that the new type has no use for go, if they are what was stored: what the request itself sets is for validation.
+/// Drops fields that the new type does not use, if they are unchanged. Values that the request itself sets are left to
+/// validation.
 fn drop_unneeded(new: &mut Value, old: &Value) {
     let same = |new: &Value, key: &str| {
         let pointer = format!("/spec/{key}");
@@ -153,7 +154,7 @@ fn drop_unneeded(new: &mut Value, old: &Value) {
     }
 }
 
-/// A name elsewhere has no address here, so nothing about addresses means anything.
+/// An ExternalName Service has no cluster IP, so its IP settings are dropped.
 fn drop_what_a_name_has_not(service: &mut Value) {
     if kind(service) == "ExternalName"
         && let Some(spec) = service.get_mut("spec")

@@ -1,4 +1,4 @@
-//! What writes may touch, as the registry uses it.
+//! Tests of which fields a write may change, called as the registry calls them.
 
 use serde_json::{Value, json};
 
@@ -172,7 +172,7 @@ fn ports_keep_their_node_ports_by_name() {
     let dns = || vec![port("tcp", 53, "TCP", 30053), port("udp", 53, "UDP", 30053)];
     assert_eq!(given(dns(), vec![port("tcp", 5353, "TCP", 0), port("udp", 5353, "UDP", 0)]), [30053, 30053]);
     assert_eq!(given(dns(), vec![port("renamed", 53, "TCP", 0), port("udp", 53, "UDP", 0)]), [0, 30053]);
-    // What the update itself gives to another port is not given twice.
+    // A node port that the update assigns to another port is not preserved as well.
     assert_eq!(given(dns(), vec![port("tcp", 53, "TCP", 0), port("web", 80, "TCP", 30053)]), [0, 30053]);
 }
 

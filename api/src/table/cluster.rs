@@ -63,7 +63,7 @@ static EVENT: &[Column] = &[
 ];
 
 static QUOTA: &[Column] =
-    &[NAME, text("Request", "Use and bound of counts and requests."), text("Limit", "Use and bound of limits."), AGE];
+    &[NAME, text("Request", "Usage and quota of counts and requests."), text("Limit", "Usage and quota of limits."), AGE];
 
 static COMPONENT: &[Column] = &[
     NAME,

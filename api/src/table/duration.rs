@@ -1,4 +1,4 @@
-//! Durations as people read them: two to three digits that matter.
+//! Human-readable durations, with two or three significant digits.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
@@ -8,7 +8,7 @@ use crate::meta;
 /// `3s`, `5m30s`, `17m`, `3h5m`, `26h`, `3d4h`, `200d`, `2y100d`, `9y`.
 pub fn human(duration: SignedDuration) -> String {
     let seconds = duration.as_secs();
-    // Clocks of machines differ a little: a second in the future is now.
+    // Tolerate clock skew: up to a second in the future counts as now.
     if seconds < -1 {
         return "<invalid>".to_owned();
     }

@@ -1,8 +1,8 @@
-//! Server-side tables: what `kubectl get` prints.
+//! Server-side printing: the Tables that `kubectl get` shows.
 //!
-//! A kind has columns and a function that makes the cells of a row; kinds without an entry show name and creation time.
-//! Columns of priority 1 appear with `-o wide`; their cells are always sent. Texts in cells are Kubernetes' own, because
-//! scripts cut them out.
+//! A kind has columns and a function that builds the cells of a row; kinds without an entry show name and creation
+//! time. Columns of priority 1 appear with `-o wide`; their cells are always sent. Cell texts match Kubernetes, because
+//! scripts parse them.
 
 mod cells;
 mod cluster;
@@ -32,7 +32,7 @@ pub struct Row {
     pub conditions: Vec<Value>,
 }
 
-/// How much of the object stands in each row.
+/// How much of the object each row includes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Include {
     None,
@@ -43,7 +43,7 @@ pub enum Include {
 }
 
 impl Include {
-    /// Reads the query parameter `includeObject`; `None` if it has no such meaning.
+    /// Parses the query parameter `includeObject`; `None` if the value is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         match text {
             "" | "Metadata" => Some(Self::Metadata),

@@ -52,7 +52,7 @@ static INGRESS: &[Column] = &[
 
 static INGRESS_CLASS: &[Column] = &[
     NAME,
-    text("Controller", "Who serves ingresses of the class."),
+    text("Controller", "Controller that serves Ingresses of the class."),
     text("Parameters", "Object that configures the controller."),
     AGE,
 ];

@@ -1,4 +1,4 @@
-//! Rows of scaling, certificates, admission, flow control, priorities, groups of pods and resource claims.
+//! Rows of HPAs, certificates, admission, flow control, priorities, PodGroups and ResourceClaims.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -43,20 +43,20 @@ static CREATED: &[Column] = &[NAME, super::columns::CREATED_AT];
 static AUTOSCALER: &[Column] = &[
     NAME,
     text("Reference", "Object that is scaled."),
-    text("Targets", "Metrics, now and as wanted."),
+    text("Targets", "Current and target values of the metrics."),
     text("MinPods", "Fewest pods."),
     text("MaxPods", "Most pods."),
-    text("Replicas", "Pods there are."),
+    text("Replicas", "Current number of pods."),
     AGE,
 ];
 
 static REQUEST: &[Column] = &[
     NAME,
     AGE,
-    text("SignerName", "Who is asked to sign."),
-    text("Requestor", "Who asks."),
-    text("RequestedDuration", "For how long."),
-    text("Condition", "What became of the request."),
+    text("SignerName", "Signer that is asked to sign."),
+    text("Requestor", "User who made the request."),
+    text("RequestedDuration", "Requested lifetime of the certificate."),
+    text("Condition", "State of the request."),
 ];
 
 static BUNDLE: &[Column] = &[NAME, text("SignerName", "Whose certificates the bundle holds.")];
@@ -83,7 +83,7 @@ static FLOW_SCHEMA: &[Column] = &[
     NAME,
     text("PriorityLevel", "Level that requests go to."),
     text("MatchingPrecedence", "The lower, the earlier it is tried."),
-    text("DistinguisherMethod", "What tells flows apart."),
+    text("DistinguisherMethod", "How requests are divided into flows."),
     AGE,
     text("MissingPL", "Whether that level is missing."),
 ];
@@ -103,19 +103,19 @@ static PRIORITY_CLASS: &[Column] = &[
     number("Value", "Priority of pods of the class."),
     flag("Global-Default", "Whether pods without a class get it."),
     AGE,
-    wide("PreemptionPolicy", "Whether pods of the class push out others."),
+    wide("PreemptionPolicy", "Whether pods of the class preempt others."),
 ];
 
 static POD_GROUP: &[Column] = &[
     NAME,
     text("Policy", "How the pods of the group are scheduled."),
     text("Workload", "Workload whose template the group was made from."),
-    text("Status", "What became of the group."),
+    text("Status", "State of the group."),
     AGE,
 ];
 
 static RUNTIME_CLASS: &[Column] = &[NAME, text("Handler", "Configuration of the container runtime."), AGE];
-static CLAIM: &[Column] = &[NAME, text("State", "What became of the claim."), AGE];
+static CLAIM: &[Column] = &[NAME, text("State", "State of the claim."), AGE];
 
 static SLICE: &[Column] = &[
     NAME,
@@ -126,7 +126,7 @@ static SLICE: &[Column] = &[
 ];
 
 static API_SERVICE: &[Column] =
-    &[NAME, text("Service", "Service that serves the version."), text("Available", "Whether it answers."), AGE];
+    &[NAME, text("Service", "Service that serves the version."), text("Available", "Whether the API is available."), AGE];
 
 fn plain(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![cells::name(object), cells::age(object, now)]

@@ -20,7 +20,7 @@ pub(super) fn conditions(pod: &Value) -> Vec<Value> {
     vec![json!({"type": "Completed", "status": "True", "reason": reason, "message": message})]
 }
 
-/// What is counted over the containers.
+/// Totals over the containers.
 struct Tally {
     reason: String,
     ready: usize,
@@ -93,8 +93,8 @@ fn count(status: &Value, restarts: &mut i64, last: &mut Option<Timestamp>) {
     *last = (*last).max(meta::timestamp(status, "/lastState/terminated/finishedAt"));
 }
 
-/// Looks at the init containers in order, up to the first that has not done its part; true if there is one. Restarts of
-/// sidecars are left in the tally, because they go on counting beside those of the app.
+/// Scans the init containers in order, and returns true at the first one that has not finished or, for a sidecar,
+/// started. Restarts of sidecars stay in the tally, because they count together with those of the app containers.
 fn init_containers(pod: &Value, tally: &mut Tally) -> bool {
     let all = tree::list(pod, "/spec/initContainers");
     let sidecars = sidecars(pod);

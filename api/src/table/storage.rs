@@ -1,4 +1,4 @@
-//! Rows of volumes, claims and what provides them.
+//! Rows of PVs, PVCs, storage classes and CSI objects.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ static VOLUME: &[Column] = &[
     NAME,
     text("Capacity", "Size of the volume."),
     text("Access Modes", "How the volume can be mounted."),
-    text("Reclaim Policy", "What happens when its claim goes."),
+    text("Reclaim Policy", "What happens to the volume when its PVC is deleted."),
     text("Status", "Phase of the volume."),
     text("Claim", "Claim the volume is bound to."),
     text("StorageClass", "Class of the volume."),
@@ -53,8 +53,8 @@ static CLAIM: &[Column] = &[
 
 static CLASS: &[Column] = &[
     NAME,
-    text("Provisioner", "Who makes volumes of the class."),
-    text("ReclaimPolicy", "What happens to them when their claim goes."),
+    text("Provisioner", "Provisioner of the volumes of the class."),
+    text("ReclaimPolicy", "What happens to a volume when its PVC is deleted."),
     text("VolumeBindingMode", "When claims are bound."),
     text("AllowVolumeExpansion", "Whether claims may grow."),
     AGE,
@@ -85,7 +85,7 @@ static CSI_DRIVER: &[Column] = &[
 ];
 
 static CAPACITY: &[Column] =
-    &[NAME, text("StorageClassName", "Class the space is for."), text("Capacity", "How much there is.")];
+    &[NAME, text("StorageClassName", "Class the space is for."), text("Capacity", "Available capacity.")];
 
 /// Access modes in short, in a fixed order.
 fn access_modes(object: &Value, pointer: &str) -> Value {
@@ -101,7 +101,7 @@ fn phase(object: &Value) -> Value {
     if Meta::of(object).is_deleting() { json!("Terminating") } else { json!(tree::text(object, "/status/phase")) }
 }
 
-/// The class, in the field or in the annotation it used to be.
+/// The storage class, from the legacy annotation or the field.
 fn storage_class(object: &Value) -> Value {
     let old = Meta::of(object).annotation("volume.beta.kubernetes.io/storage-class");
     json!(old.unwrap_or_else(|| tree::text(object, "/spec/storageClassName")))

@@ -1,4 +1,4 @@
-//! Rows of pods and of what runs them.
+//! Rows of pods and workloads.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ static POD: &[Column] = &[
     AGE,
     wide("IP", "Address of the pod."),
     wide("Node", "Node the pod runs on."),
-    wide("Nominated Node", "Node that is being cleared for the pod."),
+    wide("Nominated Node", "Node nominated for the pod by preemption."),
     wide("Readiness Gates", "How many extra readiness conditions hold."),
 ];
 

@@ -1,6 +1,7 @@
-//! Bootstrap tokens: the Secrets they are kept in, and how long they live.
+//! Bootstrap tokens: their Secrets and their expiration.
 //!
-//! One reading of the expiration for the API server, which refuses what is over, and for the cleaner, which deletes it.
+//! The API server, which rejects expired tokens, and the token cleaner, which deletes them, share this parser of the
+//! expiration.
 
 use std::time::Duration;
 
@@ -8,26 +9,26 @@ use jiff::Timestamp;
 
 pub const NAMESPACE: &str = "kube-system";
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Entry of the Secret's data that says when the token ends, RFC 3339.
+/// The Secret data key of the token's expiration time, in RFC 3339.
 pub const EXPIRATION: &str = "expiration";
-/// Entry that is `true` if one node may join with the token, and no other after it.
+/// The data key that is `true` if only one node may join with the token.
 pub const SINGLE_USE: &str = "single-use";
-/// Entry that names the node that has joined with such a token.
+/// The data key that names the node that joined with a single-use token.
 pub const USED_BY: &str = "used-by";
-/// What is before the token's id in the name of its user.
+/// The prefix before the token's id in its user name.
 pub const USER_PREFIX: &str = "system:bootstrap:";
-/// What is before the token's id in the name of its Secret.
+/// The prefix before the token's id in the name of its Secret.
 pub const NAME_PREFIX: &str = "bootstrap-token-";
 
-/// How much of a token's life is left.
+/// The remaining lifetime of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
-    /// It does not say when it ends.
+    /// The token has no expiration.
     Endless,
     /// Never zero.
     Left(Duration),
     Over,
-    /// It says when it ends, but nobody can read it: counts as over, as upstream.
+    /// The expiration cannot be parsed. As upstream, the token counts as expired.
     Unreadable,
 }
 
@@ -37,7 +38,7 @@ impl Life {
     }
 }
 
-/// What is left at `now` of the life of a token with this `expiration`, empty if it has none.
+/// The lifetime left at `now` for a token with this `expiration`, which is empty if it has none.
 pub fn life(expiration: &[u8], now: Timestamp) -> Life {
     if expiration.is_empty() {
         return Life::Endless;

@@ -1,8 +1,7 @@
-//! Compact JWS with ES256 or RS256: sign, verify, and the public half as a JWK.
+//! JWTs as compact JWS with ES256 or RS256: signing, verification, and the public keys as JWKs.
 //!
-//! Bytes in, bytes out: what a token claims, and when it ends, is the caller's. Signatures take their randomness from the
-//! system's generator. Always holds: the key decides the algorithm, so a token cannot choose how
-//! it is checked; only keys given in the configuration verify.
+//! The caller checks the claims, including expiry. Signatures take their randomness from the system's generator.
+//! Invariants: the key decides the algorithm, so a token cannot choose how it is verified; only configured keys verify.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +17,7 @@ use serde_json::{Value, json};
 pub use super::key::to_pkcs8;
 use super::key::{PublicKey, p256_spki, rsa_spki};
 
-/// Longest token that is looked at. A bound token is about 1 KiB; long names and many audiences stay below 8 KiB.
+/// Longest token that is parsed. A bound token is about 1 KiB; long names and many audiences stay below 8 KiB.
 pub const TOKEN_MAX: usize = 16 * 1024;
 
 /// Why a signing key cannot be used.
@@ -103,7 +102,7 @@ impl Signer {
 /// The private key tokens are signed with, and all public keys that are accepted.
 pub struct Keys {
     signer: Signer,
-    /// Of the tokens that it signs.
+    /// The header of the tokens that it signs.
     header: Header,
     verifiers: BTreeMap<String, VerifyKey>,
     random: SystemRandom,
@@ -171,7 +170,7 @@ impl Keys {
     }
 }
 
-/// Reads the issuer without checking anything, to decide whose token this is. `None` if it is no JWT.
+/// Reads the issuer without verifying anything, to decide whose token this is. `None` if it is not a JWT.
 pub fn unverified_issuer(token: &str) -> Option<String> {
     #[derive(Deserialize)]
     struct Issuer {

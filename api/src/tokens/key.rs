@@ -40,7 +40,7 @@ impl PublicKey {
         }
     }
 
-    /// The name of its signatures in a JWS.
+    /// The JWS `alg` of its signatures.
     pub(super) fn algorithm(&self) -> &'static str {
         match self {
             Self::P256(_) => "ES256",

@@ -1,17 +1,17 @@
-//! Tokens of service accounts that are kept in Secrets: the form of the Secret, and what its token claims.
+//! Legacy service account tokens, which are stored in Secrets: the format of the Secret and the token's claims.
 //!
-//! They have no audience and do not expire: such a token lives as long as the Secret that holds it and the service account
-//! it names. Rule: upstream's `LegacyClaims` and `legacyValidator`.
+//! They have no audience and do not expire: a token is valid as long as its Secret and its service account exist.
+//! Follows upstream's `LegacyClaims` and `legacyValidator`.
 
 use serde::{Deserialize, Serialize};
 
 use super::account_user;
 
 pub const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
-/// Annotations that name the service account: which one by name, and which of that name.
+/// The annotations that identify the service account, by name and by uid.
 pub const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
-/// Label of a Secret whose token is withdrawn though it is kept.
+/// The label of a Secret that still exists but whose token is invalidated.
 pub const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// Entries of the Secret's data.
 pub const TOKEN: &str = "token";
@@ -36,7 +36,7 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// What a token in `secret` claims for the service account `account` of the same namespace.
+    /// The claims of a token in `secret` for the service account `account` of the same namespace.
     pub fn new(namespace: &str, secret: &str, account: &str, account_uid: &str) -> Self {
         Self {
             iss: ISSUER.to_owned(),

@@ -1,7 +1,7 @@
-//! Credentials as the API defines them: what they look like, what they claim, and how they are signed.
+//! Service account and bootstrap tokens: their formats, claims and signatures.
 //!
-//! Shared by the API server, which hands out and checks them, and by the controllers that fill and clean Secrets. Whether
-//! what a token names still lives is asked by whoever can see the cluster.
+//! Shared by the API server, which issues and verifies them, and by the controllers that populate and clean up Secrets.
+//! The caller checks whether the objects that a token names still exist.
 
 pub mod bootstrap;
 pub mod jwt;

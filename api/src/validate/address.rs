@@ -1,4 +1,4 @@
-//! ServiceCIDRs and IPAddresses: what Services take their addresses from, and who holds one.
+//! ServiceCIDRs and IPAddresses: the ranges of Service addresses, and the allocated addresses.
 
 use std::net::IpAddr;
 
@@ -34,7 +34,7 @@ pub(super) fn service_cidr(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// True if a valid network names an address inside of it.
+/// Whether a valid CIDR has bits set beyond its prefix length.
 fn has_host_bits(cidr: &str) -> bool {
     let Some((address, length)) = cidr.split_once('/') else { return false };
     let length: u32 = length.parse().unwrap_or(0);

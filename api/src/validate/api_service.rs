@@ -1,4 +1,4 @@
-//! APIServices: their name says which group and version they are about; what is answered here needs no trust.
+//! APIServices. The name must match group and version; a local one may have no TLS settings.
 
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
-//! HorizontalPodAutoscalers: their target, the metrics and the pace of scaling.
+//! HorizontalPodAutoscalers (HPAs): target, metrics and scaling behaviour.
 //!
-//! Objects stored before a rule was made can still be changed elsewhere: metrics and pace are checked when they are new.
+//! Metrics and behaviour are checked only when they change, so that objects that predate a rule can still be updated.
 
 use serde_json::Value;
 
@@ -87,7 +87,7 @@ fn reference(errors: &mut Errors, value: &Value, path: &Path) {
     }
 }
 
-/// The `apiVersion` of another object; one without a group only if it may be of the `core` group.
+/// Checks the `apiVersion` of a referenced object. It may omit the group only if `core` is set.
 fn group(errors: &mut Errors, value: &Value, core: bool, path: &Path) {
     let version = tree::text(value, "/apiVersion");
     let complaint = match version.split('/').count() {
@@ -130,7 +130,7 @@ fn metrics(errors: &mut Errors, spec_value: &Value, groups: bool) {
     }
 }
 
-/// What one metric is, and which value of it is aimed at.
+/// Checks one metric's source and target value.
 fn source(errors: &mut Errors, field: &str, value: &Value, groups: bool, path: &Path) {
     if field == "object" {
         let (described, at) =

@@ -1,7 +1,7 @@
-//! Certificate signing requests: who decides about them, and that a decision stays.
+//! CertificateSigningRequests: who may approve or deny them, and that the decision is final.
 //!
-//! The verdict (conditions Approved and Denied) is written through the approval subresource alone, by those who may
-//! approve; the status subresource belongs to signers.
+//! The conditions Approved and Denied are written only through the approval subresource, by approvers; the status
+//! subresource belongs to signers.
 
 use serde_json::Value;
 

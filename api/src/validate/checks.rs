@@ -13,7 +13,7 @@ use crate::tree;
 
 pub(super) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 
-/// `texts` are what is wrong with `value`.
+/// Reports each of `texts` as an error of `value`.
 pub(super) fn invalid(errors: &mut Errors, path: &Path, value: &str, texts: Vec<String>) {
     errors.extend(texts.into_iter().map(|text| FieldError::invalid(path, value, text)));
 }
@@ -27,7 +27,7 @@ pub(super) fn required<'a>(errors: &mut Errors, value: &'a Value, key: &str, pat
     found
 }
 
-/// The text field `key` must be one of `allowed`; if it may be missing, `optional`.
+/// The string field `key` must be one of `allowed`, or may be missing if `optional`.
 pub(super) fn choice(errors: &mut Errors, value: &Value, key: &str, path: &Path, allowed: &[&str], optional: bool) {
     let found = value.get(key).and_then(Value::as_str).unwrap_or_default();
     match found {
@@ -162,7 +162,7 @@ pub(super) fn label_selector(errors: &mut Errors, selector: Option<&Value>, path
     }
 }
 
-/// Names that occur twice among `names`, reported at the path that `at` makes of the position.
+/// Reports duplicates among `names`, at the path that `at` returns for their index.
 pub(super) fn unique<'a>(errors: &mut Errors, names: impl Iterator<Item = &'a str>, at: impl Fn(usize) -> Path) {
     let mut seen = HashSet::new();
     for (index, name) in names.enumerate() {

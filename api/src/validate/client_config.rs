@@ -1,5 +1,4 @@
-//! Where the server finds a webhook, and which reviews it understands: the same for webhooks of admission and for those that
-//! convert custom resources.
+//! Validates a webhook's client config and review versions, for both admission and CRD conversion webhooks.
 
 use std::collections::HashSet;
 
@@ -11,7 +10,7 @@ use crate::status::{FieldError, Path};
 use crate::tree;
 use crate::url::Url;
 
-/// Versions of a review that this server writes.
+/// The review versions that this server can send.
 pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 const URL_FORM: &str = "; desired format: https://host[/path]";
@@ -64,7 +63,7 @@ fn path_errors(whole: &str) -> Vec<String> {
         _ if !whole.starts_with('/') => errors.push("must start with a '/'".to_owned()),
         _ => (),
     }
-    // The first character goes, whatever it is.
+    // Skip the first character, even if it is not a slash.
     let segments = whole.chars().next().map_or("", |first| &whole[first.len_utf8()..]);
     for (index, segment) in segments.strip_suffix('/').unwrap_or(segments).split('/').enumerate() {
         if segment.is_empty() {
@@ -76,8 +75,8 @@ fn path_errors(whole: &str) -> Vec<String> {
     errors
 }
 
-/// The errors of the versions of reviews that a webhook understands. `missing` is said of an empty list, `known` asks for one that
-/// this server writes.
+/// Validates the review versions that a webhook supports. `missing` is the message for an empty list; `known` requires
+/// a version that this server can send.
 pub fn review_versions(versions: &[Value], missing: &str, known: bool, path: &Path) -> Vec<FieldError> {
     if versions.is_empty() {
         return vec![FieldError::required(path, missing)];

@@ -9,7 +9,7 @@ use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
 
-/// Which list of the pod a container stands in.
+/// The list of the pod that a container is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     App,
@@ -30,10 +30,10 @@ impl Role {
 /// Names that containers may refer to.
 pub(super) struct Context<'a> {
     pub(super) volumes: &'a HashSet<&'a str>,
-    /// Volumes backed by a claim whose mode may be a block device.
+    /// Volumes backed by a PVC, which may be a block device.
     pub(super) claims: &'a HashSet<&'a str>,
     pub(super) host_network: bool,
-    /// The containers of a pod, not of a template: what defaults fill in is there.
+    /// The containers belong to a pod rather than a template, so pod-only defaults have been applied.
     pub(super) of_pod: bool,
 }
 

@@ -134,7 +134,7 @@ pub(super) fn secret_step(new: &Value, old: &Value, errors: &mut Errors) {
     immutable_data(new, old, &["data"], errors);
 }
 
-/// Events of both groups are one kind in store; the new form has more that must be there.
+/// Events of both groups are stored as one kind; the new form has more required fields.
 pub(super) fn event(object: &Value, errors: &mut Errors) {
     let namespace = Meta::of(object).namespace();
     let (key, pointer) = if object.get("regarding").is_some() {

@@ -24,7 +24,7 @@ static ENV_FIELDS: [&str; 9] = [
 pub(super) static VOLUME_FIELDS: [&str; 5] =
     ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 
-/// Fields that exist in pods at all; others have no meaning to name.
+/// Other valid pod fields, which get a different error than unknown ones.
 static POD_FIELDS: [&str; 4] = ["metadata.annotations", "metadata.labels", "spec.restartPolicy", "status.phase"];
 
 static CONTAINER_RESOURCES: [&str; 6] = [

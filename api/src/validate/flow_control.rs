@@ -12,11 +12,11 @@ use crate::tree;
 const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 const PRECEDENCE_MAX: i64 = 10_000;
 const QUEUES_MAX: i64 = 10_000_000;
-/// Bits that choosing a flow's queues may take.
+/// The hash bits available for shuffle sharding a flow's queues.
 const HASH_BITS: f64 = 60.0;
 const NOT_BELOW_ZERO: &str = "must be a non-negative integer";
 
-/// The spec of a mandatory object is the one of the table.
+/// The spec of a mandatory object must equal the built-in one.
 fn fixed(object: &Value, all: Vec<Value>, errors: &mut Errors) {
     let name = Meta::of(object).name();
     if !flow_control::is_mandatory(name) {
@@ -24,7 +24,7 @@ fn fixed(object: &Value, all: Vec<Value>, errors: &mut Errors) {
     }
     let spec = |object: &Value| {
         let mut spec = tree::at(object, "/spec").cloned().unwrap_or_default();
-        // Only of this one an administrator may change the figures.
+        // An administrator may change the numbers of the exempt level only.
         if name == EXEMPT {
             tree::remove(&mut spec, "exempt");
         }
@@ -105,7 +105,7 @@ fn rule(rule: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Kind of a subject, and the field that says who.
+/// The kinds of subjects, and the field that names each.
 const SUBJECTS: [(&str, &str); 3] = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
 
 fn subject(subject: &Value, path: &Path, errors: &mut Errors) {
@@ -162,7 +162,8 @@ fn resource_rule(rule: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The members of a list that must have some (`none` is what to say otherwise), or `*` alone: then nothing.
+/// Checks a list that may be `*` alone, and returns the members to check further (none for `*`). `none` is the error
+/// for an empty list.
 fn some<'a>(
     rule: &'a Value,
     key: &str,
@@ -241,7 +242,7 @@ pub(super) fn level(object: &Value, errors: &mut Errors) {
     fixed(object, flow_control::levels(), errors);
 }
 
-/// What exempt and limited levels both say.
+/// Checks the fields that exempt and limited levels share.
 fn shares(level: &Value, path: &Path, errors: &mut Errors) {
     if let Some(shares) = tree::int(level, "/nominalConcurrencyShares").filter(|shares| *shares < 0) {
         errors.push(FieldError::invalid(&path.child("nominalConcurrencyShares"), shares, NOT_BELOW_ZERO));

@@ -1,7 +1,7 @@
-//! The rule for kinds without rules of their own: what the schema requires must be there.
+//! The rule for kinds without rules of their own: fields that the schema requires must be set.
 //!
-//! Only texts and objects count as missing: an empty list, a zero or a `false` is written by some clients as nothing at
-//! all, and the kinds' own rules upstream accept that.
+//! Only strings and objects count as missing. Some clients omit an empty list, a zero or a `false`, and upstream's
+//! rules for these kinds accept that.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use crate::kinds::Kind;
 use crate::schema::{Cardinality, Message, Shape, Type};
 use crate::status::{FieldError, Path};
 
-/// Required texts that may be empty all the same: the empty audience is that of the API server.
+/// Required strings that may still be empty: the empty audience is that of the API server.
 static MAY_BE_EMPTY: &[(&str, &str)] = &[("TokenRequest", "audience")];
 
 pub(super) fn nothing(_: &Value, _: &mut Errors) {}

@@ -12,7 +12,7 @@ use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
 
-/// All annotations of an object, keys and values.
+/// Most bytes of all annotations of an object, keys and values.
 const ANNOTATIONS_MAX: usize = limits::ANNOTATIONS_BYTES;
 const FIELD_MANAGER_MAX: usize = 128;
 
@@ -157,7 +157,7 @@ pub(super) fn step(_kind: &Kind, new: &Value, old: &Value, errors: &mut Errors) 
     finalizers_format(now, before, &path.child("finalizers"), errors);
 }
 
-/// Finalizers that were there keep their names, whatever they look like.
+/// Checks the names of added finalizers only; existing ones may be invalid.
 fn finalizers_format(now: Meta<'_>, before: Meta<'_>, path: &Path, errors: &mut Errors) {
     let old: HashSet<&str> = before.finalizers().collect();
     for finalizer in now.finalizers().filter(|finalizer| !old.contains(finalizer)) {

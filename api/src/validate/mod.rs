@@ -1,8 +1,8 @@
-//! Whether an object may be stored: the rules of its kind, with the field paths and texts that Kubernetes answers.
+//! Validation: the rules of each kind, with the field paths and messages of Kubernetes.
 //!
 //! Validation runs after defaulting and after names and addresses were allocated, on the tree as it would be stored.
-//! Rules for metadata are the same for all kinds ([`meta`]); each family of kinds has a file; kinds without rules of their
-//! own are checked for required fields by schema ([`generic`]). Nothing here looks at other objects.
+//! Rules for metadata are the same for all kinds ([`meta`]); each family of kinds has a file; kinds without rules of
+//! their own are checked for required fields by schema ([`generic`]). Nothing here looks at other objects.
 
 mod address;
 mod affinity;
@@ -43,8 +43,8 @@ use crate::status::{FieldError, Path};
 pub use meta::delete_options;
 pub use pod_update::{ephemeral_containers as pod_ephemeral_containers, resize as pod_resize};
 
-/// What validation collects: the first [`limits::FIELD_ERRORS_MAX`] errors. A body of many wrong entries must not become
-/// an answer many times its size.
+/// The first [`limits::FIELD_ERRORS_MAX`] validation errors. A body with many invalid entries must not cause a response
+/// many times its size.
 #[derive(Default)]
 struct Errors(Vec<FieldError>);
 
@@ -67,9 +67,9 @@ struct Rules {
     kind: &'static str,
     /// Rules that hold for every stored state.
     object: fn(&Value, &mut Errors),
-    /// Rules for objects that do not exist yet. Those that do may have been stored before the rule was made.
+    /// Rules for creation only, because existing objects may predate them.
     create: fn(&Value, &mut Errors),
-    /// Rules about the step from old (second) to new (first).
+    /// Rules for an update, given the new and the old object.
     step: fn(&Value, &Value, &mut Errors),
     /// Rules about writes to the status subresource, new and old.
     status: fn(&Value, &Value, &mut Errors),
@@ -168,7 +168,7 @@ fn of(kind: &Kind) -> Option<&'static Rules> {
     RULES.iter().find(|rules| rules.group == kind.group() && rules.kind == kind.kind())
 }
 
-/// The errors of a new object.
+/// Validates a new object.
 pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     meta::object(kind, object, &mut errors);
@@ -183,7 +183,7 @@ pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-/// The errors of a change from `old` to `new`. `new` must carry the resourceVersion it was read at.
+/// Validates an update from `old` to `new`. `new` must carry the resourceVersion it was read at.
 pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     meta::step(kind, new, old, &mut errors);
@@ -194,14 +194,14 @@ pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     if let Some(rules) = of(kind) {
         (rules.step)(new, old, &mut errors);
     }
-    // A pod that exists keeps what later rules would refuse; only what may change at all is checked, by the step.
+    // An existing pod may keep values that newer rules reject. The update rules check only its mutable fields.
     if (kind.group(), kind.kind()) != ("", "Pod") {
         rules_of(kind, new, &mut errors);
     }
     errors.0
 }
 
-/// The errors of a write to the status subresource.
+/// Validates a write to the status subresource.
 pub fn update_status(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     meta::step(kind, new, old, &mut errors);
@@ -215,7 +215,7 @@ pub fn update_status(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     errors.0
 }
 
-/// The errors of a verdict on a certificate request.
+/// Validates a write to the approval subresource of a CertificateSigningRequest.
 pub fn certificate_approval(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     meta::step(kind, new, old, &mut errors);

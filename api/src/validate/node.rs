@@ -35,7 +35,7 @@ fn amounts(errors: &mut Errors, object: &Value) {
     }
 }
 
-/// Of a node's spec only taints and schedulability change; ranges and provider are given once.
+/// Only taints and schedulability of a node's spec change; pod CIDRs and provider ID can be set once.
 pub(super) fn step(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
     let ranges = |object| tree::list(object, "/spec/podCIDRs").to_vec();

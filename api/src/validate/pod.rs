@@ -12,7 +12,7 @@ use crate::tree;
 
 static DNS_POLICIES: [&str; 4] = ["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"];
 
-/// Longest `spec.dnsConfig.searches` and what it may hold.
+/// Limits of `spec.dnsConfig`.
 const DNS_NAMESERVERS_MAX: usize = 3;
 const DNS_SEARCHES_MAX: usize = 32;
 const DNS_SEARCH_CHARACTERS_MAX: usize = 2048;

@@ -1,6 +1,6 @@
-//! PodGroups, which say how their pods are scheduled together, and Workloads, which hold templates of them.
+//! PodGroups, which define how their pods are scheduled together, and Workloads, which hold their templates.
 //!
-//! Always holds: the spec of neither kind changes once it is stored.
+//! Invariant: the spec of both kinds is immutable.
 
 use std::collections::HashSet;
 
@@ -11,18 +11,18 @@ use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
 
-// Rule: the declarative tags of upstream's scheduling/v1alpha2 types.
+// Follows the declarative validation tags of upstream's scheduling/v1alpha2 types.
 const TEMPLATES_MAX: usize = 8;
 const CLAIMS_MAX: usize = 4;
 const TOPOLOGIES_MAX: usize = 1;
-/// Higher priorities are the system's.
+/// Higher priorities are reserved for the system.
 const PRIORITY_MAX: i64 = 1_000_000_000;
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
 const REASON: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 
-/// Says what is wrong with a name.
+/// Validates a name and returns its errors.
 type Format = fn(&str) -> Vec<String>;
 
 pub(super) fn group(object: &Value, errors: &mut Errors) {

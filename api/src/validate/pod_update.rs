@@ -1,5 +1,5 @@
-//! What may change in a pod that exists: very little. Images, deadline, more tolerations; gates may only go; everything
-//! else has a subresource or means a new pod.
+//! Pod updates. Only images and the deadline may change, tolerations be added, and scheduling gates be removed. Other
+//! changes need a subresource or a new pod.
 
 use std::collections::{HashMap, HashSet};
 
@@ -190,7 +190,7 @@ fn no_resurrection(errors: &mut Errors, new: &Value, old: &Value, list: &str, pa
     }
 }
 
-/// Elements and their places, by name; the first of equal names counts.
+/// Elements and their indexes, by name; the first of equal names counts.
 fn by_name(items: &[Value]) -> HashMap<&str, (usize, &Value)> {
     let mut found = HashMap::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {

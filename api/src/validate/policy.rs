@@ -1,5 +1,5 @@
-//! Admission policies and their bindings. Whether their expressions compile is checked by the API server's admission: this
-//! crate knows no expressions.
+//! Admission policies and their bindings. The API server's admission checks that their expressions compile, because
+//! this crate does not depend on CEL.
 
 use serde_json::Value;
 
@@ -15,10 +15,10 @@ const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
 const NOT_FOUND_ACTIONS: [&str; 2] = ["Deny", "Allow"];
 const PATCH_TYPES: [&str; 2] = ["ApplyConfiguration", "JSONPatch"];
-/// Nothing about a deletion can be changed.
+/// DELETE is absent, because a deletion cannot be mutated.
 const MUTATING_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
 const NOT_EMPTY: &str = "must be non-empty if specified";
-/// Words that no variable can be named by.
+/// CEL's reserved words, which cannot name a variable.
 #[rustfmt::skip]
 const RESERVED: [&str; 21] = [
     "true", "false", "null", "in", "as", "break", "const", "continue", "else", "for", "function", "if", "import", "let",

@@ -113,7 +113,7 @@ fn subject(errors: &mut Errors, subject: &Value, namespaced: bool, path: &Path) 
     }
 }
 
-/// A binding is about one role for ever: change the subjects, not what they get.
+/// `roleRef` is immutable; only the subjects may change.
 pub(super) fn binding_step(new: &Value, old: &Value, errors: &mut Errors) {
     if !tree::same(tree::at(new, "/roleRef"), tree::at(old, "/roleRef")) {
         let bad = tree::at(new, "/roleRef").cloned().unwrap_or_default();

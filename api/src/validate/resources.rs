@@ -1,4 +1,4 @@
-//! Amounts of resources that containers and pods ask for.
+//! Resource requests and limits of containers and pods.
 
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ fn is_standard_for_containers(name: &str) -> bool {
     matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-")
 }
 
-/// Only these may be promised more often than they exist.
+/// Whether the resource may be overcommitted, so that its request may be below its limit.
 fn may_be_overcommitted(name: &str) -> bool {
     !name.starts_with("hugepages-") && (!name.contains('/') || name.contains("kubernetes.io/"))
 }
@@ -26,7 +26,7 @@ pub(super) fn name(errors: &mut Errors, name: &str, path: &Path) -> bool {
     valid
 }
 
-/// The name of something a container may ask for.
+/// Checks the name of a container resource.
 pub(super) fn container_name(errors: &mut Errors, resource: &str, path: &Path) {
     if name(errors, resource, path) && !resource.contains('/') && !is_standard_for_containers(resource) {
         errors.push(FieldError::invalid(path, resource, "must be a standard resource for containers"));

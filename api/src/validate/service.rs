@@ -12,7 +12,7 @@ use crate::tree;
 static TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 static EMPTY: Value = Value::Null;
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
-/// The older way to say `loadBalancerSourceRanges`.
+/// The legacy annotation for `loadBalancerSourceRanges`.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 pub(super) fn object(object: &Value, errors: &mut Errors) {
@@ -256,7 +256,7 @@ fn health_port(spec: &Value) -> Option<i64> {
     tree::int(spec, "/healthCheckNodePort").filter(|port| *port != 0)
 }
 
-/// An address that was given stays, as long as the service has one.
+/// An allocated cluster IP is immutable as long as the Service needs one.
 pub(super) fn step(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
     let external = |object| tree::text(object, "/spec/type") == "ExternalName";

@@ -1,4 +1,4 @@
-//! Persistent volumes, claims and storage classes.
+//! PersistentVolumes, PVCs and StorageClasses.
 
 use serde_json::Value;
 
@@ -98,7 +98,7 @@ pub(super) fn claim(object: &Value, errors: &mut Errors) {
     claim_spec(errors, tree::at(object, "/spec").unwrap_or(&EMPTY), &spec());
 }
 
-/// A `PersistentVolumeClaimSpec`, of a claim or of a template of one.
+/// A `PersistentVolumeClaimSpec`, of a PVC or of a PVC template.
 pub(super) fn claim_spec(errors: &mut Errors, spec: &Value, path: &Path) {
     access_modes(errors, spec, path, "at least 1 access mode is required");
     checks::label_selector(errors, tree::at(spec, "/selector"), &path.child("selector"));
@@ -110,11 +110,11 @@ pub(super) fn claim_spec(errors: &mut Errors, spec: &Value, path: &Path) {
     }
 }
 
-/// A claim may grow and change its attributes class; nothing else, once bound.
+/// Once bound, a PVC may only grow and change its VolumeAttributesClass.
 pub(super) fn claim_step(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
     let mut expected = old.clone();
-    // The default class may come after the claim.
+    // The default StorageClass may be assigned after the PVC was created.
     let has_class = tree::at(old, "/spec/storageClassName").is_some()
         || tree::at(old, "/metadata/annotations/volume.beta.kubernetes.io~1storage-class").is_some();
     if let Some(spec) = expected.get_mut("spec") {

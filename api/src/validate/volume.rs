@@ -9,7 +9,7 @@ use crate::names;
 use crate::status::{FieldError, Path};
 use crate::tree;
 
-/// Texts that must be given, by source.
+/// The required string fields of each volume source.
 static REQUIRED: &[(&str, &[&str])] = &[
     ("hostPath", &["path"]),
     ("nfs", &["server", "path"]),

@@ -1,5 +1,5 @@
-//! Configurations of admission webhooks. Whether their match conditions compile is checked by the API server's admission:
-//! this crate knows no expressions.
+//! Admission webhook configurations. The API server's admission checks that their match conditions compile, because
+//! this crate does not depend on CEL.
 
 use std::collections::HashSet;
 
@@ -94,7 +94,7 @@ pub(super) fn rule(errors: &mut Errors, rule: &Value, path: &Path) {
     checks::choice(errors, rule, "scope", path, &SCOPES, true);
 }
 
-/// A wildcard may not stand beside what it includes.
+/// A wildcard may not be listed together with a resource that it covers.
 fn resources(errors: &mut Errors, resources: &[&str], path: &Path) {
     if resources.is_empty() {
         errors.push(FieldError::required(path, ""));

@@ -1,4 +1,4 @@
-//! Kinds that keep pods running from a template, and what limits or scales them.
+//! Workloads that run pods from a template, PodDisruptionBudgets and Scale.
 
 use std::borrow::Cow;
 
@@ -219,8 +219,8 @@ pub(super) fn stateful_set(object: &Value, errors: &mut Errors) {
     selected_template(errors, &as_its_pods_see_it(spec), &path, "StatefulSet");
 }
 
-/// The spec with the template as the controller completes it for each pod: claims made from `volumeClaimTemplates` are
-/// volumes, in place of those of the same names, and names in the DNS come from the pod and the set's service.
+/// The spec with the template as the controller completes it for each pod. PVCs from `volumeClaimTemplates` replace
+/// volumes of the same name, and hostname and subdomain come from the pod and the set's Service.
 fn as_its_pods_see_it(spec: &Value) -> Cow<'_, Value> {
     let claims = tree::list(spec, "/volumeClaimTemplates");
     let named = ["hostname", "subdomain"].iter().any(|key| tree::at(spec, &format!("/template/spec/{key}")).is_some());
@@ -241,7 +241,7 @@ fn as_its_pods_see_it(spec: &Value) -> Cow<'_, Value> {
     Cow::Owned(spec)
 }
 
-/// Rules about what never changes again, so that sets with older mistakes can still be changed.
+/// Checks immutable fields on creation only, so that existing sets with invalid ones can still be updated.
 pub(super) fn new_stateful_set(object: &Value, errors: &mut Errors) {
     let path = spec();
     for (index, claim) in tree::list(object, "/spec/volumeClaimTemplates").iter().enumerate() {
@@ -253,7 +253,7 @@ pub(super) fn new_stateful_set(object: &Value, errors: &mut Errors) {
     }
 }
 
-/// The selector is what tells a controller its pods; it never changes.
+/// The selector identifies a controller's pods, and is immutable.
 pub(super) fn selector_step(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/spec/selector", &spec().child("selector"));
 }

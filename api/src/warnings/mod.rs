@@ -1,9 +1,9 @@
-//! What the author of an object should know though it is stored: lines for `Warning` headers, which `kubectl` prints.
+//! Warnings about objects that are stored anyway. They are sent as `Warning` headers, which `kubectl` prints.
 //!
-//! Two sources: what upstream's strategies say about a kind, in their words ([`ROWS`]), and what this server stores and does
-//! nothing with yet ([`unenforced`]). Pure functions on trees, run after validation. Always holds: a body of many odd entries
-//! gets no more than [`limits::WARNINGS_MAX`] lines, none longer than [`limits::WARNING_BYTES_MAX`], and takes time in
-//! proportion to its size.
+//! There are two sources: the warnings of upstream's strategies, with their wording ([`ROWS`]), and features that this
+//! server stores but does not implement yet ([`unenforced`]). Pure functions on trees, run after validation.
+//! Invariants: a body gets at most [`limits::WARNINGS_MAX`] warnings, none longer than [`limits::WARNING_BYTES_MAX`],
+//! and takes time proportional to its size.
 
 mod network;
 mod node;
@@ -22,7 +22,7 @@ use crate::meta::Meta;
 use crate::status::Path;
 use crate::{names, tree};
 
-/// The lines of one write.
+/// The warnings of one write.
 #[derive(Default)]
 struct Warnings(Vec<String>);
 
@@ -35,13 +35,13 @@ impl Warnings {
         }
     }
 
-    /// A line about one field.
+    /// Adds a warning about one field.
     fn at(&mut self, path: &Path, text: impl Display) {
         self.say(format!("{}: {text}", path.as_str()));
     }
 }
 
-/// A write that is about to be stored. `old` is there for updates.
+/// A write that is about to be stored. `old` is set for updates.
 struct Write<'a> {
     kind: &'a Kind,
     new: &'a Value,
@@ -49,13 +49,13 @@ struct Write<'a> {
 }
 
 impl Write<'_> {
-    /// Changes of a template are told by the generation, which all kinds that have one count.
+    /// Whether the template may have changed. Every kind with a template tracks that in its generation.
     fn changes_template(&self) -> bool {
         self.old.is_none_or(|old| Meta::of(old).generation() != Meta::of(self.new).generation())
     }
 }
 
-/// What upstream says about writes of one kind.
+/// Upstream's warnings for one kind.
 struct Row {
     group: &'static str,
     kind: &'static str,
@@ -103,7 +103,7 @@ static ROWS: &[Row] = &[
     row(ADMISSION, "ValidatingWebhookConfiguration", other::static_suffix),
 ];
 
-/// What to tell the author of an object that is created, or updated from `old`.
+/// The warnings for an object that is created, or updated from `old`.
 pub fn of_write(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Warnings::default();
     unenforced::say(kind, new, &mut warnings);
@@ -113,14 +113,14 @@ pub fn of_write(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     warnings.0
 }
 
-/// What to tell who writes the status of an object.
+/// The warnings for a status update.
 pub fn of_status(kind: &Kind, new: &Value) -> Vec<String> {
     let mut warnings = Warnings::default();
     network::status(kind, new, &mut warnings);
     warnings.0
 }
 
-/// Where the pods of a kind are described: the pointer to their template, and its path in messages.
+/// The JSON pointer to the pod template of a kind; empty for a pod itself.
 fn template_of(kind: &str) -> Option<&'static str> {
     match kind {
         "Pod" => Some(""),
@@ -133,7 +133,7 @@ fn template_of(kind: &str) -> Option<&'static str> {
     }
 }
 
-/// Names that pods get as their host names, or as the beginning of them.
+/// Warns if a name that becomes (the prefix of) a pod's hostname is not a DNS label.
 fn host_name(object: &Value, used: &str, warnings: &mut Warnings) {
     let errors = names::dns_label(Meta::of(object).name());
     if !errors.is_empty() {
@@ -144,7 +144,7 @@ fn host_name(object: &Value, used: &str, warnings: &mut Warnings) {
     }
 }
 
-/// Annotations that something else replaced, with what.
+/// Warns about the deprecated annotations in `table`.
 fn deprecated_annotations(object: &Value, path: &Path, table: &[(&str, &str)], warnings: &mut Warnings) {
     let annotations = tree::at(object, "/metadata/annotations");
     for (key, text) in table {

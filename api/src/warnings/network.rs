@@ -120,7 +120,7 @@ pub(super) fn service(write: &Write<'_>, warnings: &mut Warnings) {
     }
 }
 
-/// Objects that a controller of this cluster writes are as they should be, and there are many of them.
+/// Whether a built-in controller manages the object. Such objects are valid and numerous, so they are skipped.
 fn is_managed(object: &Value, label: &str, controllers: &[&str]) -> bool {
     Meta::of(object).label(label).is_some_and(|manager| controllers.contains(&manager))
 }

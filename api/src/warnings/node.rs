@@ -1,4 +1,4 @@
-//! Labels of nodes that were renamed, wherever something selects nodes, and fields of nodes that mean nothing.
+//! Warnings about deprecated node labels in node selectors, and about obsolete Node fields.
 
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ static LABELS: &[(&str, &str)] = &[
     ("node-role.kubernetes.io/master", r#"use "node-role.kubernetes.io/control-plane" instead"#),
 ];
 
-/// What became of a label, if it went.
+/// The deprecation message of a label, if it has one.
 pub(super) fn deprecated_label(label: &str) -> Option<&'static str> {
     LABELS.iter().find(|(known, _)| *known == label).map(|(_, text)| *text)
 }

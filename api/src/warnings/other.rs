@@ -1,4 +1,4 @@
-//! Kinds with one thing to say.
+//! Warnings for kinds that have only a few.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::rand::SystemRandom;
@@ -71,7 +71,7 @@ pub(super) fn static_suffix(write: &Write<'_>, warnings: &mut Warnings) {
     }
 }
 
-/// A certificate and a key that do not belong together serve nobody; who mixed them up learns it here and not from a browser.
+/// Warns if a TLS Secret's certificate and key do not match, so that the user need not learn it from a browser.
 pub(super) fn secret(write: &Write<'_>, warnings: &mut Warnings) {
     if tree::text(write.new, "/type") != "kubernetes.io/tls" {
         return;

@@ -1,4 +1,4 @@
-//! Pods and what makes them: fields that went, values that mean something else than their author thinks.
+//! Warnings for pods and workloads: deprecated fields, and values that are easily misunderstood.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
@@ -24,11 +24,11 @@ const SECCOMP: &str = r#"non-functional in v1.27+; use the "seccompProfile" fiel
 const APP_ARMOR_CONTAINER: &str = "container.apparmor.security.beta.kubernetes.io/";
 const APP_ARMOR: &str = r#"deprecated since v1.30; use the "appArmorProfile" field instead"#;
 const MATCHES_NO_POD: &str = "a null labelSelector results in matching no pod";
-/// From here on a job may not be able to list all indexes that failed.
+/// Above these numbers a Job may be unable to list all failed indexes.
 const COMPLETIONS_TRACKED: i64 = 100_000;
 const PARALLELISM_TRACKED: i64 = 10_000;
 
-/// People rarely update pods; controllers and nodes do it all the time.
+/// Warns on creation only: people rarely update pods, while controllers and nodes do it all the time.
 pub(super) fn pod(write: &Write<'_>, warnings: &mut Warnings) {
     if write.old.is_none() {
         host_name(write.new, "the Pod's hostname", warnings);
@@ -139,7 +139,7 @@ fn described(pod: &Value, path: &Path, warnings: &mut Warnings) {
     network::host_addresses(spec, &at, warnings);
 }
 
-/// Indexes of what was there before.
+/// The indexes of items that duplicate an earlier one.
 fn repeated<T: Hash + Eq>(items: impl Iterator<Item = T>) -> Vec<usize> {
     let mut seen = HashSet::new();
     items.enumerate().filter_map(|(index, item)| (!seen.insert(item)).then_some(index)).collect()
@@ -188,7 +188,7 @@ fn selects(term: &Value, path: &Path, warnings: &mut Warnings) {
     }
 }
 
-/// Nobody can have a part of a byte.
+/// Warns about fractional byte values.
 pub(super) fn whole_bytes(amounts: Option<&Value>, path: &Path, warnings: &mut Warnings) {
     for resource in ["memory", "ephemeral-storage", "storage"] {
         let amount =
@@ -200,7 +200,7 @@ pub(super) fn whole_bytes(amounts: Option<&Value>, path: &Path, warnings: &mut W
     }
 }
 
-/// Profiles by annotation: seccomp's do nothing any more, AppArmor's only until they are removed.
+/// Warns about profile annotations: the seccomp ones have no effect, and the AppArmor ones are deprecated.
 fn profiles(pod: &Value, spec: &Value, path: &Path, warnings: &mut Warnings) {
     let Some(annotations) = tree::at(pod, "/metadata/annotations") else { return };
     let at = |key: &str| path.child("metadata").child("annotations").key(key);
@@ -225,7 +225,7 @@ fn profiles(pod: &Value, spec: &Value, path: &Path, warnings: &mut Warnings) {
     }
 }
 
-/// Whether the field says what the annotation says.
+/// Whether the field and the annotation name the same profile.
 fn is_profile(field: Option<&Value>, annotation: &str) -> bool {
     let Some(field) = field else { return false };
     match (tree::text(field, "/type"), annotation.strip_prefix("localhost/")) {
@@ -236,7 +236,7 @@ fn is_profile(field: Option<&Value>, annotation: &str) -> bool {
     }
 }
 
-/// A variable may build on an earlier one of its name; one that does not hides it.
+/// Warns about a variable that hides an earlier one of the same name, unless it builds on it.
 fn variables(container: &Value, path: &Path, warnings: &mut Warnings) {
     let variables = tree::list(container, "/env");
     for index in repeated(variables.iter().map(|variable| tree::text(variable, "/name"))) {
@@ -249,20 +249,20 @@ fn variables(container: &Value, path: &Path, warnings: &mut Warnings) {
     }
 }
 
-/// The ports of one number and protocol that were seen, each with the first place it was seen at.
+/// The uses of one container port and protocol, each with the path of its first occurrence.
 #[derive(Default)]
 struct Seen {
     first: Option<Path>,
-    /// Without a port of the host.
+    /// The first use without a host port.
     inside: Option<Path>,
     exact: HashMap<(String, i64), Path>,
-    /// By port of the host: on all its addresses, and on one.
+    /// By host port: bound to all host addresses, and to a single one.
     everywhere: HashMap<i64, Path>,
     somewhere: HashMap<i64, Path>,
 }
 
 impl Seen {
-    /// What `port` of the host on `ip` clashes with, in upstream's words. Remembers it.
+    /// Records host port `port` on `ip`, and returns upstream's warning if it conflicts with an earlier use.
     fn clash(&mut self, ip: &str, port: i64, path: &Path) -> Option<String> {
         let exact = self.exact.get(&(ip.to_owned(), port));
         let loose = if port == 0 { self.first.as_ref() } else { self.inside.as_ref() };

@@ -1,11 +1,11 @@
-//! Warnings by kind: an object, and the lines that follow.
+//! Warnings by kind: an object, and its expected warnings.
 
 use serde_json::{Value, json};
 
 use super::{of_status, of_write, unenforced};
 use crate::{kinds, limits, patch};
 
-/// The lines about a new object, but for those of the table of what is not enforced yet.
+/// The warnings for a new object, except those about unenforced features.
 #[track_caller]
 fn check(group: &str, kind: &str, object: Value, want: &[&str]) {
     let of = kinds::by_gvk(group, "v1", kind).expect("known kind");

@@ -1,8 +1,8 @@
-//! What this server stores and does nothing with yet. Somebody who writes a policy believes that it holds: each write
-//! says that it does not.
+//! Warnings about features that this server stores but does not implement yet. Users assume that what they write takes
+//! effect, so each write warns that it does not.
 //!
-//! [`ROWS`] is the whole truth about this: who makes a kind work removes its rows, and a test holds the table against the
-//! kinds there are.
+//! [`ROWS`] is the complete list. Remove a kind's rows when you implement it; a test checks the table against all
+//! kinds.
 
 use serde_json::Value;
 
@@ -10,11 +10,11 @@ use super::{Warnings, template_of};
 use crate::kinds::Kind;
 use crate::tree;
 
-/// What a row is about.
+/// The objects that a row applies to.
 enum About {
     /// Objects of one kind: group and kind.
     Kind(&'static str, &'static str),
-    /// Some objects of a kind that works otherwise.
+    /// Some objects of a kind that otherwise works.
     Some(&'static str, &'static str),
     /// Pods, and all templates that pods are made from. The row's condition sees the pod's spec.
     Pods,
@@ -22,7 +22,7 @@ enum About {
 
 struct Row {
     about: About,
-    /// Which of them.
+    /// Selects the objects that get the warning.
     concerns: fn(&Value) -> bool,
     text: &'static str,
 }
@@ -65,7 +65,8 @@ static ROWS: &[Row] = &[
     pods(|spec| !tree::list(spec, "/resourceClaims").is_empty(), DEVICES),
 ];
 
-/// Whether the spec or template of a group asks for more than a policy. Pods are disrupted one by one, as the mode `Pod` says.
+/// Whether a PodGroup spec or template sets fields that have no effect. Pods are always disrupted one by one, as in the
+/// mode `Pod`.
 fn has_idle_field(group: &Value) -> bool {
     let fields = ["schedulingConstraints", "resourceClaims", "priority", "priorityClassName"];
     group["disruptionMode"] == "PodGroup" || fields.iter().any(|field| !tree::same(group.get(field), None))
@@ -90,7 +91,7 @@ fn has_unmounted_volume(spec: &Value) -> bool {
     volumes.flatten().any(|(key, source)| !source.is_null() && !mounted.contains(&key.as_str()))
 }
 
-/// Says of a write what it will not do.
+/// Adds the warnings about unimplemented features that `object` uses.
 pub(super) fn say(kind: &Kind, object: &Value, warnings: &mut Warnings) {
     let pod = template_of(kind.kind()).and_then(|at| tree::at(object, &format!("{at}/spec")));
     for row in ROWS {

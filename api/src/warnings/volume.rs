@@ -1,4 +1,4 @@
-//! Volumes: plugins that were removed, files of one volume that hide each other, amounts that no disk has.
+//! Warnings about volumes: removed plugins, overlapping file paths, and fractional sizes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use super::{Warnings, Write, deprecated_annotations, node, pod};
 use crate::status::Path;
 use crate::tree;
 
-/// Volume plugins that went, with what upstream says of them.
+/// Removed volume plugins, with upstream's warnings.
 static REMOVED: &[(&str, &str)] = &[
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
@@ -29,7 +29,7 @@ static ANNOTATIONS: &[(&str, &str)] = &[
 
 /// Longest path that a kernel takes, in bytes.
 const PATH_MAX: usize = 4096;
-/// Directories of one path that are looked at: real ones have a few, and each costs a comparison of the whole path.
+/// Most parent directories checked for one path. Real paths have a few, and each costs a comparison of the whole path.
 const DIRECTORIES_MAX: usize = 64;
 
 fn removed(source: &Value, path: &Path, warnings: &mut Warnings) {
@@ -82,10 +82,11 @@ pub(super) fn claim_spec(spec: Option<&Value>, path: &Path, warnings: &mut Warni
 struct Files(BTreeMap<String, String>);
 
 impl Files {
-    /// Adds a file and tells what it clashes with: itself, a file where it needs a directory, or a directory in its place.
+    /// Adds a file and returns its conflict, if any: the same path, a file where it needs a directory, or a directory
+    /// at its path.
     fn add(&mut self, path: &str, source: &str) -> Option<String> {
         let path = path.trim_end_matches('/');
-        // A longer path can be no file's.
+        // No file can have a longer path.
         if path.is_empty() || path.len() > PATH_MAX {
             return None;
         }
@@ -110,7 +111,7 @@ impl Files {
     }
 }
 
-/// Two keys in one place: the container sees one of them, or does not start.
+/// Warns about overlapping file paths: the container sees only one of the files, or does not start.
 fn overlaps(volume: &Value, warnings: &mut Warnings) {
     let name = tree::text(volume, "/name");
     for (kind, named, title) in

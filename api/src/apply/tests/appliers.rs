@@ -47,7 +47,7 @@ fn what_others_own_stays() {
             r#"one Apply v1 {"f:list":{"k:{\"name\":\"a\"}":{".":{},"f:name":{}}}}"#,
         ],
     );
-    // An updater set it: the applier shares it, and lets it go.
+    // An updater set the field: the applier shares it, then releases it.
     check(
         &[
             ("update user", json!({"struct": {"name": "a", "value": 1}}), ""),
@@ -60,7 +60,7 @@ fn what_others_own_stays() {
             r#"user Update v1 {"f:struct":{".":{},"f:name":{},"f:value":{}}}"#,
         ],
     );
-    // Nobody but the applier owned the element; what an updater put into it keeps it.
+    // Only the applier owned the element; the field that an updater added keeps it.
     check(
         &[
             ("apply one", json!({"list": [{"name": "a"}, {"name": "b"}]}), ""),
@@ -149,7 +149,7 @@ fn without_a_schema_maps_are_granular_and_lists_atomic() {
             r#"user Update v1 {"f:free":{"f:list":{}}}"#,
         ],
     );
-    // A map that becomes a text, and back.
+    // A map that becomes a string, and back.
     check(
         &[
             ("update a", json!({"free": {"x": {"y": 1}}}), ""),

@@ -1,4 +1,5 @@
-//! What managers cost, printed (`-- --nocapture`) beside what the text of the object costs, which every write pays anyway.
+//! Prints the cost of tracking managers (`-- --nocapture`) beside that of the object's text, which every write pays
+//! anyway.
 
 use std::time::Instant;
 

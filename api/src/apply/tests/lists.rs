@@ -37,7 +37,7 @@ fn elements_that_look_alike_are_one_thing() {
         set(&[1, 1, 3, 4, 5]),
         &[r#"one Apply v1 {"f:set":{"v:5":{}}}"#, r#"a Update v1 {"f:set":{".":{},"v:1":{},"v:3":{},"v:4":{}}}"#],
     );
-    // Whoever takes their place owns it.
+    // The manager that replaces them owns the replacement.
     check(
         &[("update a", set(&[1, 1, 3, 4]), ""), ("force one", set(&[1]), "")],
         set(&[1, 3, 4]),

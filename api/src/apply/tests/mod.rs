@@ -1,4 +1,4 @@
-//! Rows of writes with what they leave: the object, and who owns what.
+//! Sequences of writes, with the expected object and field ownership.
 
 mod appliers;
 mod cost;
@@ -98,7 +98,7 @@ impl Type for &'static Sketch {
     }
 }
 
-/// Versions v1, v2 and v3 of one kind; `field_v1` is called `field_v2` in v2. v4 is not served any more.
+/// Versions v1, v2 and v3 of one kind; `field_v1` is called `field_v2` in v2. v4 is no longer served.
 pub struct Kinds;
 
 impl Versions for Kinds {
@@ -173,7 +173,7 @@ impl State {
     }
 }
 
-/// Carries out steps, each with the error it must have (or none), and holds what is left against `want`.
+/// Runs steps, each with its expected error if any, and compares the result with `want`.
 #[track_caller]
 pub fn check(steps: &[(&str, Value, &str)], want: Value, managers: &[&str]) -> State {
     let mut state = State::default();

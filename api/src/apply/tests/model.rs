@@ -1,4 +1,4 @@
-//! Random appliers and updaters against a model that knows only which leaf has which value, and whose it is.
+//! Random appliers and updaters against a model that tracks only each leaf's value and owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ impl Model {
         self.values = new.clone();
     }
 
-    /// False if others hold fields otherwise.
+    /// Returns false if the apply conflicts with other managers.
     fn apply(&mut self, manager: &'static str, config: &Leaves, force: bool) -> bool {
         let differs = |leaf: &String| self.values.get(leaf).is_some_and(|value| *value != config[leaf]);
         let is_owned =

@@ -1,5 +1,5 @@
-//! Built-in kinds, written to as recorded from upstream's own field manager (v1.36): object, managers and errors are the
-//! same, byte for byte.
+//! Replays writes to built-in kinds recorded from upstream's field manager (v1.36). Object, managers and errors must
+//! match byte for byte.
 
 use serde::Deserialize;
 use serde_json::Value;

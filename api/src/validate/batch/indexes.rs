@@ -1,9 +1,9 @@
 //! Lists of completion indexes: `0-3,5,7`.
 
-/// First and last index of one part of a list.
+/// The first and last index of one part of a list.
 ///
 /// # Errors
-/// Upstream's text about a part that is none of an indexed job with so many completions.
+/// Upstream's message if the part is invalid for a Job with this many completions.
 fn interval(part: &str, completions: i64) -> Result<(i64, i64), String> {
     let index = |text: &str| match text.parse::<i64>() {
         Err(_) => Err(format!("cannot convert string to integer for index: {text:?}")),
@@ -23,10 +23,10 @@ fn interval(part: &str, completions: i64) -> Result<(i64, i64), String> {
     }
 }
 
-/// How many indexes `list` names.
+/// The number of indexes in `list`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The list is invalid.
 pub(super) fn count(list: &str, completions: i64) -> Result<i64, String> {
     let (mut count, mut previous) = (0, None);
     for part in list.split(',').filter(|_| !list.is_empty()) {
@@ -40,7 +40,7 @@ pub(super) fn count(list: &str, completions: i64) -> Result<i64, String> {
     Ok(count)
 }
 
-/// The first index that is in both lists; parts that are none are left out.
+/// The first index that is in both lists. Invalid parts are skipped.
 pub(super) fn common(a: &str, b: &str, completions: i64) -> Option<i64> {
     let intervals = |list: &str| -> Vec<(i64, i64)> {
         list.split(',').filter_map(|part| interval(part, completions).ok()).collect()

@@ -111,7 +111,7 @@ fn job_spec(errors: &mut Errors, spec: &Value, path: &Path) {
     restart_policy(errors, spec, &template);
 }
 
-/// Completions by index, and how many of them may fail: bounds on the length of their lists in the status.
+/// Checks the fields of Indexed Jobs. The limits bound the length of the index lists in the status.
 fn indexes(errors: &mut Errors, spec: &Value, path: &Path) {
     let number = |key: &str| spec.get(key).and_then(Value::as_i64);
     let (completions, parallelism) = (number("completions"), number("parallelism"));
@@ -157,7 +157,7 @@ fn is_indexed(spec: &Value) -> bool {
     tree::text(spec, "/completionMode") == "Indexed"
 }
 
-/// Each index is part of a host name, the last one of the longest.
+/// Each index becomes part of a pod's hostname; the last index gives the longest.
 fn host_names(object: &Value, errors: &mut Errors) {
     let completions = tree::int(object, "/spec/completions").filter(|completions| *completions > 0);
     let Some(last) = completions.filter(|_| is_indexed(tree::at(object, "/spec").unwrap_or(&EMPTY))) else { return };
@@ -197,8 +197,8 @@ pub(super) fn job_step(new: &Value, old: &Value, errors: &mut Errors) {
     completions_step(errors, new, old, &path);
 }
 
-/// A suspended job without pods may still be told where its pods run and what they ask for: that is how queueing systems
-/// let jobs start.
+/// A suspended Job without pods may still change its pods' scheduling directives and resources. Queueing systems admit
+/// Jobs that way.
 fn may_be_placed_anew(job: &Value) -> bool {
     let is_suspended =
         |condition: &Value| tree::text(condition, "/type") == "Suspended" && tree::text(condition, "/status") == "True";
@@ -258,7 +258,7 @@ fn completions_step(errors: &mut Errors, new: &Value, old: &Value, path: &Path) 
     }
 }
 
-/// Rules for cron jobs that do not exist yet: older ones keep a name that is too long, and a zone that was known once.
+/// Rules for new CronJobs only: existing ones may keep a name that is too long, or a time zone that is no longer known.
 pub(super) fn new_cron_job(object: &Value, errors: &mut Errors) {
     let name = Meta::of(object).name();
     if name.len() > CRON_JOB_NAME_MAX {

@@ -1,4 +1,4 @@
-//! The policies of a job: what follows from failed pods, and which successes are enough.
+//! The pod failure policy and the success policy of a Job.
 
 use std::collections::HashSet;
 

@@ -1,6 +1,6 @@
-//! Writes to the status of a job. Other controllers may manage jobs, and clients rely on what a status never does.
+//! Validates Job status updates. Other controllers may manage Jobs, and clients rely on the invariants of the status.
 //!
-//! Always holds: most rules apply only to what a write changes, so that a status which was wrong before can still be mended.
+//! Most rules apply only to fields that the write changes, so that an already invalid status can still be fixed.
 
 use std::collections::HashSet;
 
@@ -11,7 +11,7 @@ use super::{EMPTY, Errors, checks, indexes, is_indexed};
 use crate::status::{FieldError, Path};
 use crate::tree;
 
-/// One side of the write.
+/// The old or the new Job of an update.
 #[derive(Clone, Copy)]
 struct Side<'a>(&'a Value);
 
@@ -166,7 +166,7 @@ fn counts(errors: &mut Errors, new: Side<'_>, old: Side<'_>, path: &Path) {
     let over = new.is_over();
     let ends = over != old.is_over();
     let spec = tree::at(new.0, "/spec").unwrap_or(&EMPTY);
-    // Those of an indexed job whose completions follow its parallelism may become fewer.
+    // The succeeded count of an elastic Indexed Job may decrease.
     let elastic = is_indexed(spec) && tree::int(spec, "/completions") == tree::int(spec, "/parallelism");
     let table = [
         (

@@ -1,11 +1,11 @@
-//! Registrations of group versions.
+//! APIServices.
 
 use serde_json::{Value, json};
 
 use super::{compare, create, kind};
 use crate::{defaults, patch};
 
-/// The errors of a good registration into which `change` is merged.
+/// The errors of a valid APIService into which `change` is merged.
 #[track_caller]
 fn check(change: Value, want: &[&str]) {
     let object = json!({"metadata": {"name": "v1.example.com"}, "spec": {"group": "example.com", "version": "v1",

@@ -1,4 +1,4 @@
-//! Flow schemas and priority levels: what they must say, and what of the mandatory ones is fixed.
+//! FlowSchemas and priority levels: required fields, and the fixed specs of the mandatory ones.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Jobs: how they are indexed, their policies, and what their status may become.
+//! Jobs: indexes, policies and status updates.
 
 use serde_json::{Value, json};
 

@@ -312,7 +312,7 @@ fn claims_of_a_stateful_set_are_volumes_of_its_pods() {
     let block = json!({"spec": {"volumeClaimTemplates": [claim(json!({"spec": {"volumeMode": "Block"}}))], "template":
         {"spec": {"containers": [container(json!({"volumeDevices": [{"name": "data", "devicePath": "/dev/x"}]}))]}}}});
     check("apps", "StatefulSet", block, &[]);
-    // A claim takes the place of a volume of the same name; names in the DNS are the controller's to give.
+    // A PVC template replaces a volume of the same name; the controller sets hostname and subdomain.
     let mut doubled = set("data", claim(json!({})));
     doubled["spec"]["template"]["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
     doubled["spec"]["template"]["spec"]["hostname"] = json!("Not.A.Label");

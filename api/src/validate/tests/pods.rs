@@ -1,4 +1,4 @@
-//! Rules for pods: what they may be, and what may change in them.
+//! Validation of new pods and of pod updates.
 
 use serde_json::{Value, json};
 
