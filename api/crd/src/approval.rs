@@ -6,7 +6,7 @@ use pintle_api::tree;
 use pintle_api::url::Url;
 use serde_json::Value;
 
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 const ANNOTATION: &str = "api-approved.kubernetes.io";
 const MORE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";

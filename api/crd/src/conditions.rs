@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use crate::approval::{self, Approval};
 use crate::schema::Schema;
-use crate::trail::Trail;
+use crate::lazy_path::Trail;
 use crate::validate::{is_certificate_bundle, structural_errors};
 
 /// The names in use by the CRDs of one group: plural, singular and short names; kinds and list kinds.

@@ -23,7 +23,7 @@ pub mod openapi;
 mod scale;
 mod schema;
 mod table;
-mod trail;
+mod lazy_path;
 pub mod validate;
 mod version;
 pub mod warnings;

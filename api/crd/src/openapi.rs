@@ -12,7 +12,7 @@ use pintle_api::tree::{self, Object};
 use serde_json::{Map, Value, json};
 
 use crate::schema::Schema;
-use crate::trail::Trail;
+use crate::lazy_path::Trail;
 use crate::validate::structural_errors;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";

@@ -6,7 +6,7 @@ use pintle_api::kinds;
 use pintle_api::status::FieldError;
 use serde_json::Value;
 
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 use crate::version::pointer;
 
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use crate::apply::CustomVersions;
 use crate::scale::Scale;
 use crate::schema::{Schema, TooManyDefaults};
 use crate::table::Columns;
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 /// The schemas of all served versions, by `apiVersion`.
 pub(crate) type Served = Arc<[(String, Arc<Schema>)]>;

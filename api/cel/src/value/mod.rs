@@ -3,7 +3,7 @@
 pub(crate) mod equal;
 mod json;
 mod map;
-mod places;
+mod type_names;
 pub(crate) mod show;
 pub(crate) mod time;
 

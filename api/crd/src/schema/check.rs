@@ -9,13 +9,13 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use super::fault::{Fault, Outcome, Why};
+use super::violation::{Fault, Outcome, Why};
 use super::format::Format;
 use super::node::{Additional, Check, Node, Type};
 use super::number::{self, Number};
 use super::ratchet::Pair;
 use crate::limits::{ERRORS_MAX, VALIDATION_STEPS_MAX};
-use crate::trail::Trail;
+use crate::lazy_path::Trail;
 
 /// One validation of one value.
 pub(super) struct Checker {

@@ -6,7 +6,7 @@ use pintle_api::status::FieldError;
 use serde_json::{Map, Value};
 
 use super::node::{ListType, Node};
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 /// The duplicates anywhere in `value`.
 pub(super) fn check(value: &Value, node: &Node, at: &Trail<'_>, errors: &mut Errors) {

@@ -8,7 +8,7 @@ use pintle_api::{codec, names, validate};
 use serde_json::{Value, json};
 
 use super::node::Node;
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 /// Coerces the metadata of embedded resources to `ObjectMeta`, and adds the paths of unknown fields to `unknown`.
 /// Malformed metadata stays as it is, for [`check`] to report.

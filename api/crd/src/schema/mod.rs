@@ -7,7 +7,7 @@
 
 mod check;
 mod defaults;
-mod fault;
+mod violation;
 mod format;
 mod lists;
 mod meta;
@@ -23,7 +23,7 @@ mod tests;
 use pintle_api::status::FieldError;
 use serde_json::Value;
 
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 use check::Checker;
 use node::Compiler;
 use ratchet::Pair;

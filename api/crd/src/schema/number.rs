@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use super::fault::{Fault, Outcome, Why};
+use super::violation::{Fault, Outcome, Why};
 use super::format::Format;
 use super::node::{Check, Node, Type};
-use crate::trail::Trail;
+use crate::lazy_path::Trail;
 
 /// A number in an object: a 64-bit integer or a float.
 #[derive(Clone, Copy, Debug, PartialEq)]

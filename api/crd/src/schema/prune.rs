@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::node::Node;
 use crate::limits::UNKNOWN_FIELDS_MAX;
-use crate::trail::Trail;
+use crate::lazy_path::Trail;
 
 const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 

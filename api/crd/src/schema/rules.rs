@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::node::{Node, Type as Kept};
 use super::ratchet::Pair;
 use crate::fieldpath;
-use crate::trail::{Errors, Trail, without_value};
+use crate::lazy_path::{Errors, Trail, without_value};
 
 /// Longest result of a `messageExpression`. Upstream's limit.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;

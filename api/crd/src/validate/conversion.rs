@@ -10,7 +10,7 @@ use rustls_pki_types::pem::PemObject;
 use serde_json::Value;
 
 use super::Leniency;
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 pub(super) fn is_review_known(versions: &[Value]) -> bool {
     versions.iter().any(|version| REVIEW_VERSIONS.iter().any(|known| version == known))

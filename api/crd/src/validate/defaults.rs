@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::schema::{Node, at as check, errors_of};
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 /// One step from an object with metadata down to a default.
 #[derive(Clone)]

@@ -12,7 +12,7 @@ mod openapi;
 mod props;
 mod rules;
 mod serving;
-mod site;
+mod rule_form;
 mod spec;
 mod structural;
 #[cfg(test)]
@@ -28,7 +28,7 @@ use serde_json::Value;
 use crate::approval;
 use crate::conditions;
 use crate::schema::Schema;
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 use props::{Props, schemas};
 
 pub(crate) use conversion::is_certificate_bundle;

@@ -3,7 +3,7 @@
 use pintle_api::{names, tree};
 use serde_json::Value;
 
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 /// Checks the names at `pointer`; those that are missing are fine here.
 pub(super) fn check(definition: &Value, pointer: &str, at: &Trail<'_>, errors: &mut Errors) {

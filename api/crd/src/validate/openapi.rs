@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::Leniency;
 use super::props::Props;
-use super::site;
-use crate::trail::{Errors, Trail};
+use super::rule_form;
+use crate::lazy_path::{Errors, Trail};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 
@@ -226,7 +226,7 @@ impl<'a> OpenApi<'a, '_> {
     fn rules(&mut self, s: Props<'_>, at: &Trail<'_>) {
         let at = at.child("x-kubernetes-validations");
         for (index, rule) in s.list("x-kubernetes-validations").iter().enumerate() {
-            site::check_form(s, Props(rule), &at.index(index), self.errors);
+            rule_form::check_form(s, Props(rule), &at.index(index), self.errors);
         }
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::props::Props;
 use crate::schema::{ListType, Node, Rule, Rules, Type};
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 /// How many of the most expensive rules are named when the total cost is too high. Rules below 1% of the limit never
 /// are.

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::fieldpath;
 use crate::limits::SELECTABLE_FIELDS_MAX;
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 pub(super) fn deprecation(version: &Value, at: &Trail<'_>, errors: &mut Errors) {
     let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) else { return };

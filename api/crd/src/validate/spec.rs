@@ -12,7 +12,7 @@ use super::props::{Props, schemas};
 use super::rules::Walk;
 use super::{Leniency, conversion, names, serving, structural};
 use crate::schema::Schema;
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 /// The value of `key` that all versions have; `None` if they differ. Upstream moves it out of the versions.
 pub(super) fn shared<'a>(versions: &'a [Value], key: &str) -> Option<Option<&'a Value>> {

@@ -8,7 +8,7 @@ use pintle_api::status::FieldError;
 use serde_json::Value;
 
 use super::props::Props;
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {

@@ -4,7 +4,7 @@ use pintle_api::status::{ErrorKind, FieldError, Path};
 use serde_json::Value;
 
 use crate::limits::ERRORS_MAX;
-use crate::trail::{Trail, without_value};
+use crate::lazy_path::{Trail, without_value};
 
 /// One violation of the schema.
 #[derive(Clone, Debug)]

@@ -4,7 +4,7 @@ use pintle_api::status::FieldError;
 
 use super::props::Props;
 use crate::fieldpath;
-use crate::trail::{Errors, Trail};
+use crate::lazy_path::{Errors, Trail};
 
 const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
