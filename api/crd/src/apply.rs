@@ -13,30 +13,30 @@ type BuiltIn = <KindVersions<'static> as Versions>::Type;
 
 /// A position in a CRD's schema, as the type of a value for server-side apply.
 #[derive(Clone, Copy)]
-pub(crate) struct Place<'a>(At<'a>);
+pub(crate) struct SchemaCursor<'a>(At<'a>);
 
 #[derive(Clone, Copy)]
 enum At<'a> {
     /// `is_resource`: the value is an object with type and metadata. `preserves_unknown`: this schema or one above it
     /// preserves unknown fields.
-    Node { node: &'a Node, whole: bool, keeps: bool },
+    Node { node: &'a Node, is_resource: bool, preserves_unknown: bool },
     /// `metadata`, `kind`, `apiVersion`: the same in all objects.
     BuiltIn(BuiltIn),
     /// A value that the schema does not describe.
     Unknown,
 }
 
-impl<'a> Place<'a> {
-    fn below(node: &'a Node, keeps: bool) -> Self {
-        Self(At::Node { node, whole: node.embedded, keeps: keeps || node.preserve })
+impl<'a> SchemaCursor<'a> {
+    fn below(node: &'a Node, preserves_unknown: bool) -> Self {
+        Self(At::Node { node, is_resource: node.embedded, preserves_unknown: preserves_unknown || node.preserve })
     }
 }
 
-impl Type for Place<'_> {
+impl Type for SchemaCursor<'_> {
     fn shape(self) -> Shape {
         let node = match self.0 {
             At::Node { node, .. } => node,
-            At::BuiltIn(place) => return place.shape(),
+            At::BuiltIn(cursor) => return cursor.shape(),
             At::Unknown => return Shape::Unknown,
         };
         match node.ty {
@@ -57,36 +57,38 @@ impl Type for Place<'_> {
 
     fn member(self, name: &str) -> Option<Member<Self>> {
         let unknown = Some(Member { ty: Self(At::Unknown), declared: false, nil: false });
-        let (node, whole, keeps) = match self.0 {
-            At::Node { node, whole, keeps } => (node, whole, keeps),
-            At::BuiltIn(place) => {
-                let Member { ty, declared, nil } = place.member(name)?;
+        let (node, is_resource, preserves_unknown) = match self.0 {
+            At::Node { node, is_resource, preserves_unknown } => (node, is_resource, preserves_unknown),
+            At::BuiltIn(cursor) => {
+                let Member { ty, declared, nil } = cursor.member(name)?;
                 return Some(Member { ty: Self(At::BuiltIn(ty)), declared, nil });
             }
             At::Unknown => return unknown,
         };
-        if whole && matches!(name, "metadata" | "kind" | "apiVersion") {
+        if is_resource && matches!(name, "metadata" | "kind" | "apiVersion") {
             let Member { ty, declared, nil } = BuiltIn::Custom.member(name)?;
             return Some(Member { ty: Self(At::BuiltIn(ty)), declared, nil });
         }
         if let Some(node) = node.property(name) {
-            return Some(Member { ty: Self::below(node, keeps), declared: true, nil: false });
+            return Some(Member { ty: Self::below(node, preserves_unknown), declared: true, nil: false });
         }
         match &node.additional {
-            Additional::Schema(node) => Some(Member { ty: Self::below(node, keeps), declared: false, nil: false }),
+            Additional::Schema(node) => {
+                Some(Member { ty: Self::below(node, preserves_unknown), declared: false, nil: false })
+            }
             Additional::Any(true) => unknown,
             Additional::Any(false) => None,
-            Additional::Unset if keeps || node.properties.is_empty() => unknown,
+            Additional::Unset if preserves_unknown || node.properties.is_empty() => unknown,
             Additional::Unset => None,
         }
     }
 
     fn element(self) -> Self {
         match self.0 {
-            At::Node { node, keeps, .. } => {
-                node.items.as_deref().map_or(Self(At::Unknown), |node| Self::below(node, keeps))
+            At::Node { node, preserves_unknown, .. } => {
+                node.items.as_deref().map_or(Self(At::Unknown), |node| Self::below(node, preserves_unknown))
             }
-            At::BuiltIn(place) => Self(At::BuiltIn(place.element())),
+            At::BuiltIn(cursor) => Self(At::BuiltIn(cursor.element())),
             At::Unknown => self,
         }
     }
@@ -94,7 +96,7 @@ impl Type for Place<'_> {
     fn keys(&self) -> impl Iterator<Item = &str> {
         let (own, built_in) = match &self.0 {
             At::Node { node, .. } => (node.keys(), None),
-            At::BuiltIn(place) => (&[][..], Some(place.keys())),
+            At::BuiltIn(cursor) => (&[][..], Some(cursor.keys())),
             At::Unknown => (&[][..], None),
         };
         own.iter().map(|key| &**key).chain(built_in.into_iter().flatten())
@@ -102,15 +104,15 @@ impl Type for Place<'_> {
 
     fn default(self, member: &str) -> Option<Value> {
         match self.0 {
-            At::Node { node, .. } => node.property(member)?.preset().cloned(),
-            At::BuiltIn(place) => place.default(member),
+            At::Node { node, .. } => node.property(member)?.default_value().cloned(),
+            At::BuiltIn(cursor) => cursor.default(member),
             At::Unknown => None,
         }
     }
 
     fn nils(&self) -> impl Iterator<Item = &str> {
         let built_in = match &self.0 {
-            At::BuiltIn(place) => Some(place.nils()),
+            At::BuiltIn(cursor) => Some(cursor.nils()),
             At::Node { .. } | At::Unknown => None,
         };
         built_in.into_iter().flatten()
@@ -137,12 +139,12 @@ impl<'a> CustomVersions<'a> {
 }
 
 impl<'a> Versions for CustomVersions<'a> {
-    type Type = Place<'a>;
+    type Type = SchemaCursor<'a>;
 
-    fn root(&self, api_version: &str) -> Option<Place<'a>> {
+    fn root(&self, api_version: &str) -> Option<SchemaCursor<'a>> {
         let (_, schema) = self.served.iter().find(|(own, _)| own == api_version)?;
         let node = schema.root();
-        Some(Place(At::Node { node, whole: true, keeps: node.preserve }))
+        Some(SchemaCursor(At::Node { node, is_resource: true, preserves_unknown: node.preserve }))
     }
 
     /// Only the version's name changes; fields that a webhook would move count as new.

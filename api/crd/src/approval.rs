@@ -6,7 +6,7 @@ use pintle_api::tree;
 use pintle_api::url::Url;
 use serde_json::Value;
 
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 
 const ANNOTATION: &str = "api-approved.kubernetes.io";
 const MORE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
@@ -21,16 +21,16 @@ pub(crate) enum Approval {
     Approved,
 }
 
-pub(crate) fn is_protected(definition: &Value) -> bool {
-    let group = tree::text(definition, "/spec/group");
+pub(crate) fn is_protected(crd: &Value) -> bool {
+    let group = tree::text(crd, "/spec/group");
     ["k8s.io", "kubernetes.io"]
         .iter()
         .any(|domain| group.strip_suffix(domain).is_some_and(|before| before.is_empty() || before.ends_with('.')))
 }
 
 /// The state of the annotation, and a message that describes it.
-pub(crate) fn of(definition: &Value) -> (Approval, String) {
-    let text = Meta::of(definition).annotation(ANNOTATION).unwrap_or_default();
+pub(crate) fn of(crd: &Value) -> (Approval, String) {
+    let text = Meta::of(crd).annotation(ANNOTATION).unwrap_or_default();
     if text.is_empty() {
         let why = format!("protected groups must have approval annotation {ANNOTATION:?}, {MORE}");
         return (Approval::Missing, why);
@@ -48,19 +48,19 @@ pub(crate) fn of(definition: &Value) -> (Approval, String) {
 }
 
 /// A new CRD needs a valid annotation; an update may keep the stored state.
-pub(crate) fn check(definition: &Value, old: Option<&Value>, errors: &mut Errors) {
-    if !is_protected(definition) {
+pub(crate) fn check(crd: &Value, old: Option<&Value>, errors: &mut Errors) {
+    if !is_protected(crd) {
         return;
     }
-    let (state, why) = of(definition);
+    let (state, why) = of(crd);
     if old.is_some_and(|old| of(old).0 == state) {
         return;
     }
-    let at = Trail::Root("metadata.annotations");
+    let at = LazyPath::Root("metadata.annotations");
     match state {
         Approval::Missing => errors.required(&at.key(ANNOTATION), why),
         Approval::Invalid => {
-            let text = Meta::of(definition).annotation(ANNOTATION).unwrap_or_default();
+            let text = Meta::of(crd).annotation(ANNOTATION).unwrap_or_default();
             errors.invalid(&at.key(ANNOTATION), text, why);
         }
         Approval::Approved | Approval::Bypassed => {}

@@ -12,8 +12,8 @@ use pintle_api::tree;
 use serde_json::{Map, Value, json};
 
 use crate::approval::{self, Approval};
+use crate::lazy_path::LazyPath;
 use crate::schema::Schema;
-use crate::lazy_path::Trail;
 use crate::validate::{is_certificate_bundle, structural_errors};
 
 /// The names in use by the CRDs of one group: plural, singular and short names; kinds and list kinds.
@@ -25,10 +25,10 @@ pub struct Taken {
 
 impl Taken {
     /// Collects the accepted names of the CRDs in `group`.
-    pub fn of<'a>(group: &str, definitions: impl IntoIterator<Item = &'a Value>) -> Self {
+    pub fn of<'a>(group: &str, crds: impl IntoIterator<Item = &'a Value>) -> Self {
         let mut taken = Self::default();
-        for definition in definitions.into_iter().filter(|one| tree::text(one, "/spec/group") == group) {
-            taken.add(tree::at(definition, "/status").unwrap_or(&Value::Null));
+        for crd in crds.into_iter().filter(|one| tree::text(one, "/spec/group") == group) {
+            taken.add(tree::at(crd, "/status").unwrap_or(&Value::Null));
         }
         taken
     }
@@ -44,8 +44,8 @@ impl Taken {
 }
 
 /// Whether the condition of this type is `True`.
-pub fn is_true(definition: &Value, ty: &str) -> bool {
-    find(tree::list(definition, "/status/conditions"), ty).is_some_and(|found| tree::text(found, "/status") == "True")
+pub fn is_true(crd: &Value, ty: &str) -> bool {
+    find(tree::list(crd, "/status/conditions"), ty).is_some_and(|found| tree::text(found, "/status") == "True")
 }
 
 fn find<'a>(conditions: &'a [Value], ty: &str) -> Option<&'a Value> {
@@ -65,10 +65,10 @@ struct Condition {
 ///
 /// `served` means that the server already handles requests for the resource. Only then is the CRD `Established`, so a
 /// client that waits for the condition is never too early.
-pub fn status(definition: &Value, taken: &Taken, served: bool, now: Timestamp) -> Option<Value> {
-    let old = definition.get("status").cloned().unwrap_or_else(|| json!({}));
+pub fn status(crd: &Value, taken: &Taken, served: bool, now: Timestamp) -> Option<Value> {
+    let old = crd.get("status").cloned().unwrap_or_else(|| json!({}));
     let mut conditions = tree::list(&old, "/conditions").to_vec();
-    let spec = tree::at(definition, "/spec/names").cloned().unwrap_or_default();
+    let spec = tree::at(crd, "/spec/names").cloned().unwrap_or_default();
     let accepted = tree::at(&old, "/acceptedNames").cloned().unwrap_or_default();
     let mut names = accepted.clone();
     if spec != accepted {
@@ -76,12 +76,12 @@ pub fn status(definition: &Value, taken: &Taken, served: bool, now: Timestamp) -
         (names, condition) = accept(&spec, &accepted, taken);
         set(&mut conditions, condition, now);
     }
-    established(definition, &mut conditions, served, now);
-    match not_structural(definition) {
+    established(crd, &mut conditions, served, now);
+    match not_structural(crd) {
         Some(condition) => set(&mut conditions, condition, now),
         None => conditions.retain(|condition| tree::text(condition, "/type") != "NonStructuralSchema"),
     }
-    approval(definition).into_iter().for_each(|condition| set(&mut conditions, condition, now));
+    approval(crd).into_iter().for_each(|condition| set(&mut conditions, condition, now));
     let mut new = old.clone();
     tree::set(&mut new, "conditions", conditions);
     tree::set(&mut new, "acceptedNames", names);
@@ -96,17 +96,17 @@ fn accept(spec: &Value, accepted: &Value, taken: &Taken) -> (Value, Condition) {
     let in_use = |name: &str, own: &str, used: &HashSet<String>| {
         (name != own && used.contains(name)).then(|| format!("{name:?} is already in use"))
     };
-    let mut judge = |key: &str, reason: &'static str, wrong: Option<String>, names: &mut Map<String, Value>| match wrong
-    {
-        Some(message) => conflict = Some((reason, message)),
-        None => match spec.get(key) {
-            Some(name) => drop(names.insert(key.to_owned(), name.clone())),
-            None => drop(names.shift_remove(key)),
-        },
-    };
+    let mut resolve =
+        |key: &str, reason: &'static str, wrong: Option<String>, names: &mut Map<String, Value>| match wrong {
+            Some(message) => conflict = Some((reason, message)),
+            None => match spec.get(key) {
+                Some(name) => drop(names.insert(key.to_owned(), name.clone())),
+                None => drop(names.shift_remove(key)),
+            },
+        };
     let text = |names: &Value, key: &str| names.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     for (key, reason) in [("plural", "PluralConflict"), ("singular", "SingularConflict")] {
-        judge(key, reason, in_use(&text(spec, key), &text(accepted, key), &taken.resources), &mut names);
+        resolve(key, reason, in_use(&text(spec, key), &text(accepted, key), &taken.resources), &mut names);
     }
     let own: HashSet<&str> = tree::list(accepted, "/shortNames").iter().filter_map(Value::as_str).collect();
     let short = tree::list(spec, "/shortNames").iter().filter_map(Value::as_str);
@@ -118,11 +118,11 @@ fn accept(spec: &Value, accepted: &Value, taken: &Taken) -> (Value, Condition) {
         [one] => Some(one.clone()),
         _ => Some(format!("[{}]", wrong.join(", "))),
     };
-    judge("shortNames", "ShortNamesConflict", wrong, &mut names);
+    resolve("shortNames", "ShortNamesConflict", wrong, &mut names);
     for (key, reason) in [("kind", "KindConflict"), ("listKind", "ListKindConflict")] {
-        judge(key, reason, in_use(&text(spec, key), &text(accepted, key), &taken.kinds), &mut names);
+        resolve(key, reason, in_use(&text(spec, key), &text(accepted, key), &taken.kinds), &mut names);
     }
-    judge("categories", "", None, &mut names);
+    resolve("categories", "", None, &mut names);
     let (status, (reason, message)) = match conflict {
         Some(conflict) => ("False", conflict),
         None => ("True", ("NoConflicts", "no conflicts found".to_owned())),
@@ -131,14 +131,14 @@ fn accept(spec: &Value, accepted: &Value, taken: &Taken) -> (Value, Condition) {
 }
 
 /// Sets the `Established` condition. Once true it stays true, even if names conflict later.
-fn established(definition: &Value, conditions: &mut Vec<Value>, served: bool, now: Timestamp) {
+fn established(crd: &Value, conditions: &mut Vec<Value>, served: bool, now: Timestamp) {
     let is = |conditions: &[Value], ty: &str| {
         find(conditions, ty).is_some_and(|found| tree::text(found, "/status") == "True")
     };
     if is(conditions, "Established") {
         return;
     }
-    let bundle = tree::text(definition, "/spec/conversion/webhook/clientConfig/caBundle");
+    let bundle = tree::text(crd, "/spec/conversion/webhook/clientConfig/caBundle");
     let (status, reason, message) = if !is(conditions, "NamesAccepted") {
         if find(conditions, "Established").is_some() {
             return;
@@ -155,15 +155,15 @@ fn established(definition: &Value, conditions: &mut Vec<Value>, served: bool, no
 }
 
 /// The `NonStructuralSchema` condition: CRDs stored by older servers may have non-structural schemas.
-fn not_structural(definition: &Value) -> Option<Condition> {
+fn not_structural(crd: &Value) -> Option<Condition> {
     let ty = "NonStructuralSchema";
     let mut errors = Vec::new();
-    if tree::flag(definition, "/spec/preserveUnknownFields") {
-        let path = Trail::Root("spec.preserveUnknownFields").path();
+    if tree::flag(crd, "/spec/preserveUnknownFields") {
+        let path = LazyPath::Root("spec.preserveUnknownFields").path();
         errors.push(pintle_api::status::FieldError::invalid(&path, true, "must be false"));
     }
-    let versions = Trail::Root("spec.versions");
-    for (index, version) in tree::list(definition, "/spec/versions").iter().enumerate() {
+    let versions = LazyPath::Root("spec.versions");
+    for (index, version) in tree::list(crd, "/spec/versions").iter().enumerate() {
         let Some(schema) = tree::at(version, "/schema/openAPIV3Schema") else { continue };
         if let Err(error) = Schema::compile(schema) {
             let name = tree::text(version, "/name");
@@ -177,11 +177,11 @@ fn not_structural(definition: &Value) -> Option<Condition> {
     Some(Condition { ty, status: "True", reason: "Violations", message })
 }
 
-fn approval(definition: &Value) -> Option<Condition> {
-    if !approval::is_protected(definition) {
+fn approval(crd: &Value) -> Option<Condition> {
+    if !approval::is_protected(crd) {
         return None;
     }
-    let (state, message) = approval::of(definition);
+    let (state, message) = approval::of(crd);
     let (status, reason) = match state {
         Approval::Invalid => ("False", "InvalidAnnotation"),
         Approval::Missing => ("False", "MissingAnnotation"),

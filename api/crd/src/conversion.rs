@@ -43,9 +43,9 @@ pub fn request(webhook: &Value, objects: Vec<Value>, desired: &str, uid: &str) -
 ///
 /// # Errors
 /// The response is invalid. The message is upstream's; the API request that needed the objects fails with it.
-pub fn accept(request: &Value, originals: &[Value], answer: Value) -> Result<Vec<Value>, String> {
+pub fn accept(request: &Value, originals: &[Value], review: Value) -> Result<Vec<Value>, String> {
     let of = originals.first().map(kind_text).unwrap_or_default();
-    let converted = converted(request, answer).map_err(|why| format!("conversion webhook for {of} failed: {why}"))?;
+    let converted = converted(request, review).map_err(|why| format!("conversion webhook for {of} failed: {why}"))?;
     if converted.len() != originals.len() {
         let (found, want) = (converted.len(), originals.len());
         return Err(format!("conversion webhook for {of} returned {found} objects, expected {want}"));
@@ -68,17 +68,17 @@ fn kind_text(object: &Value) -> String {
     format!("{}, Kind={}", tree::text(object, "/apiVersion"), tree::text(object, "/kind"))
 }
 
-fn converted(request: &Value, mut answer: Value) -> Result<Vec<Value>, String> {
+fn converted(request: &Value, mut review: Value) -> Result<Vec<Value>, String> {
     let is_v1 = tree::text(request, "/apiVersion") == "apiextensions.k8s.io/v1";
     // v1beta1 never required the kind and uid to match.
     if is_v1
-        && (tree::text(&answer, "/apiVersion"), tree::text(&answer, "/kind"))
+        && (tree::text(&review, "/apiVersion"), tree::text(&review, "/kind"))
             != ("apiextensions.k8s.io/v1", "ConversionReview")
     {
-        let got = kind_text(&answer);
+        let got = kind_text(&review);
         return Err(format!("expected webhook response of apiextensions.k8s.io/v1, Kind=ConversionReview, got {got}"));
     }
-    let response = answer.get_mut("response").filter(|response| !response.is_null()).ok_or("no response provided")?;
+    let response = review.get_mut("response").filter(|response| !response.is_null()).ok_or("no response provided")?;
     let (want, got) = (tree::text(request, "/request/uid"), tree::text(response, "/uid"));
     if is_v1 && want != got {
         return Err(format!("expected response.uid={want:?}, got {got:?}"));

@@ -84,8 +84,8 @@ impl Definition {
     ///
     /// # Errors
     /// The CRD was stored by a server with other rules, and cannot be served.
-    pub fn parse(definition: &Value) -> Result<Self, ParseError> {
-        let spec = definition.get("spec").unwrap_or(&Value::Null);
+    pub fn parse(crd: &Value) -> Result<Self, ParseError> {
+        let spec = crd.get("spec").unwrap_or(&Value::Null);
         let versions = tree::list(spec, "/versions");
         if !versions.iter().any(|version| tree::flag(version, "/storage")) {
             return Err(ParseError::NoStorage);
@@ -108,14 +108,14 @@ impl Definition {
         let parsed = parsed.map(|(version, schema)| Arc::new(Version::read(spec, version, schema, served.clone())));
         let is_webhook = tree::text(spec, "/conversion/strategy") == "Webhook";
         Ok(Self {
-            name: Meta::of(definition).name().to_owned(),
-            uid: Meta::of(definition).uid().to_owned(),
+            name: Meta::of(crd).name().to_owned(),
+            uid: Meta::of(crd).uid().to_owned(),
             group: group.to_owned(),
             scope: if tree::text(spec, "/scope") == "Cluster" { Scope::Cluster } else { Scope::Namespaced },
             names: Names::read(spec.get("names").unwrap_or(&Value::Null)),
-            accepted: Names::read(definition.pointer("/status/acceptedNames").unwrap_or(&Value::Null)),
-            established: conditions::is_true(definition, "Established"),
-            deleting: Meta::of(definition).is_deleting(),
+            accepted: Names::read(crd.pointer("/status/acceptedNames").unwrap_or(&Value::Null)),
+            established: conditions::is_true(crd, "Established"),
+            deleting: Meta::of(crd).is_deleting(),
             webhook: tree::at(spec, "/conversion/webhook").filter(|_| is_webhook).cloned().map(Arc::new),
             versions: parsed.collect(),
         })
@@ -167,9 +167,9 @@ fn schema(spec: &Value, version: &Value) -> Result<Schema, ParseError> {
 }
 
 /// Prepares a new CRD for storage: resets its status, which the server owns.
-pub fn prepare_create(definition: &mut Value) {
-    tree::set(definition, "status", json!({}));
-    store_version(definition);
+pub fn prepare_create(crd: &mut Value) {
+    tree::set(crd, "status", json!({}));
+    store_version(crd);
 }
 
 /// Prepares an updated CRD for storage: keeps the old status and records a new storage version.
@@ -179,14 +179,14 @@ pub fn prepare_update(new: &mut Value, old: &Value) {
 }
 
 /// Adds the storage version to `status.storedVersions`.
-fn store_version(definition: &mut Value) {
-    let storage = tree::list(definition, "/spec/versions").iter().find(|version| tree::flag(version, "/storage"));
+fn store_version(crd: &mut Value) {
+    let storage = tree::list(crd, "/spec/versions").iter().find(|version| tree::flag(version, "/storage"));
     let Some(name) = storage.and_then(|version| version.get("name")).cloned() else { return };
-    let mut stored = tree::list(definition, "/status/storedVersions").to_vec();
+    let mut stored = tree::list(crd, "/status/storedVersions").to_vec();
     if !stored.contains(&name) {
         stored.push(name);
     }
-    if let Some(status) = tree::object(definition, "status") {
+    if let Some(status) = tree::object(crd, "status") {
         tree::set(status, "storedVersions", stored);
     }
 }

@@ -7,19 +7,19 @@ use serde_json::Value;
 
 /// A field path as a linked list on the stack: each step points to its parent.
 #[derive(Clone, Copy)]
-pub(crate) enum Trail<'a> {
+pub(crate) enum LazyPath<'a> {
     /// Where the walk began; empty for an object itself.
     Root(&'a str),
-    Child(&'a Trail<'a>, &'a str),
-    Key(&'a Trail<'a>, &'a str),
-    Index(&'a Trail<'a>, usize),
+    Child(&'a LazyPath<'a>, &'a str),
+    Key(&'a LazyPath<'a>, &'a str),
+    Index(&'a LazyPath<'a>, usize),
 }
 
 /// The root of an object. Upstream's paths have no name for it, and print this.
 const NOWHERE: &str = "<nil>";
 
-impl<'a> Trail<'a> {
-    pub const OBJECT: Trail<'static> = Trail::Root("");
+impl<'a> LazyPath<'a> {
+    pub const OBJECT: LazyPath<'static> = LazyPath::Root("");
 
     pub fn child(&'a self, name: &'a str) -> Self {
         Self::Child(self, name)
@@ -49,7 +49,7 @@ impl<'a> Trail<'a> {
     }
 }
 
-impl fmt::Display for Trail<'_> {
+impl fmt::Display for LazyPath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Root(text) => f.write_str(text),
@@ -77,23 +77,23 @@ impl Errors {
     }
 
     pub fn extend(&mut self, errors: impl IntoIterator<Item = FieldError>) {
-        let room = crate::limits::ERRORS_MAX.saturating_sub(self.0.len());
-        self.0.extend(errors.into_iter().take(room));
+        let remaining = crate::limits::ERRORS_MAX.saturating_sub(self.0.len());
+        self.0.extend(errors.into_iter().take(remaining));
     }
 
-    pub fn required(&mut self, at: &Trail<'_>, detail: impl Into<String>) {
+    pub fn required(&mut self, at: &LazyPath<'_>, detail: impl Into<String>) {
         if !self.is_full() {
             self.push(FieldError::required(&at.path(), detail));
         }
     }
 
-    pub fn forbidden(&mut self, at: &Trail<'_>, detail: impl Into<String>) {
+    pub fn forbidden(&mut self, at: &LazyPath<'_>, detail: impl Into<String>) {
         if !self.is_full() {
             self.push(FieldError::forbidden(&at.path(), detail));
         }
     }
 
-    pub fn invalid(&mut self, at: &Trail<'_>, bad: impl Into<Value>, detail: impl Into<String>) {
+    pub fn invalid(&mut self, at: &LazyPath<'_>, bad: impl Into<Value>, detail: impl Into<String>) {
         if !self.is_full() {
             self.push(FieldError::invalid(&at.path(), bad, detail));
         }

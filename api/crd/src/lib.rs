@@ -18,12 +18,12 @@ mod fieldpath;
 #[cfg(any(test, debug_assertions))]
 pub mod fuzzing;
 mod jsonpath;
+mod lazy_path;
 pub mod limits;
 pub mod openapi;
 mod scale;
 mod schema;
 mod table;
-mod lazy_path;
 pub mod validate;
 mod version;
 pub mod warnings;

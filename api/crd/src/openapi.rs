@@ -11,8 +11,8 @@ use pintle_api::openapi::{Grammar, components_of, paths_of};
 use pintle_api::tree::{self, Object};
 use serde_json::{Map, Value, json};
 
+use crate::lazy_path::LazyPath;
 use crate::schema::Schema;
-use crate::lazy_path::Trail;
 use crate::validate::structural_errors;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
@@ -31,8 +31,8 @@ pub struct Description {
 }
 
 /// Describes `kind`, a version of `crd`. Returns `None` if the CRD has no such version.
-pub fn describe(definition: &Value, kind: &Arc<Kind>, grammar: Grammar) -> Option<Description> {
-    let spec = definition.get("spec")?;
+pub fn describe(crd: &Value, kind: &Arc<Kind>, grammar: Grammar) -> Option<Description> {
+    let spec = crd.get("spec")?;
     let own = tree::list(spec, "/versions").iter().find(|own| tree::text(own, "/name") == kind.version())?;
     let fields = tree::list(own, "/selectableFields").iter().map(|field| tree::text(field, "/jsonPath"));
     let fields: Vec<Value> = fields.map(|path| json!({"fieldPath": path.trim_start_matches('.')})).collect();
@@ -86,10 +86,10 @@ fn list(item: &str, kind: &Kind, grammar: Grammar) -> Value {
 /// The schema of one object. It lists all fields or none, because kubectl treats a list of fields as complete.
 fn object(schema: Option<&Value>, preserves: bool, grammar: Grammar) -> Value {
     let structural =
-        |schema: &&Value| Schema::compile(schema).is_ok() && structural_errors(schema, &Trail::OBJECT).is_empty();
+        |schema: &&Value| Schema::compile(schema).is_ok() && structural_errors(schema, &LazyPath::OBJECT).is_empty();
     let Some(schema) = schema.filter(structural) else { return json!({"type": "object"}) };
-    let keeps = preserves || tree::flag(schema, "/x-kubernetes-preserve-unknown-fields");
-    if grammar == Grammar::V2 && keeps {
+    let preserves_unknown = preserves || tree::flag(schema, "/x-kubernetes-preserve-unknown-fields");
+    if grammar == Grammar::V2 && preserves_unknown {
         return json!({"type": "object"});
     }
     let mut schema = convert(schema, grammar);
@@ -120,8 +120,8 @@ fn convert(schema: &Value, grammar: Grammar) -> Value {
     {
         *property = convert(property, grammar);
     }
-    let keeps = grammar == Grammar::V2 && tree::flag(schema, "/x-kubernetes-preserve-unknown-fields");
-    if tree::flag(schema, "/x-kubernetes-embedded-resource") && !keeps {
+    let preserves_unknown = grammar == Grammar::V2 && tree::flag(schema, "/x-kubernetes-preserve-unknown-fields");
+    if tree::flag(schema, "/x-kubernetes-embedded-resource") && !preserves_unknown {
         embed(&mut out, grammar);
     }
     Value::Object(out)
@@ -147,17 +147,17 @@ fn simplify(schema: &mut Object) {
     for key in ["allOf", "oneOf", "anyOf", "not"] {
         schema.shift_remove(key);
     }
-    let keeps = flag(schema, "x-kubernetes-preserve-unknown-fields");
+    let preserves_unknown = flag(schema, "x-kubernetes-preserve-unknown-fields");
     let nullable = schema.shift_remove("nullable") == Some(Value::Bool(true));
     if nullable {
         schema.shift_remove("type");
     }
-    if nullable || keeps {
+    if nullable || preserves_unknown {
         schema.shift_remove("items");
         schema.shift_remove("properties");
     }
     let ty = schema.get("type").and_then(Value::as_str);
-    if ty == Some("array") && !schema.contains_key("items") || keeps && ty == Some("object") {
+    if ty == Some("array") && !schema.contains_key("items") || preserves_unknown && ty == Some("object") {
         schema.shift_remove("type");
     }
     // A nullable field has no type in v2, so it cannot be required.

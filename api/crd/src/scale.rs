@@ -6,13 +6,13 @@ use pintle_api::kinds;
 use pintle_api::status::FieldError;
 use serde_json::Value;
 
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 use crate::version::pointer;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Scale {
     /// The paths as JSON pointers.
-    pub places: kinds::Scale,
+    pub pointers: kinds::Scale,
     /// The paths as in the CRD (`.spec.replicas`), for errors.
     wanted: String,
     current: String,
@@ -26,18 +26,18 @@ impl Scale {
         let (wanted, current) = (text("specReplicasPath"), text("statusReplicasPath"));
         let (wanted, current) = (wanted.unwrap_or_default(), current.unwrap_or_default());
         let selector = text("labelSelectorPath");
-        let places = kinds::Scale {
+        let pointers = kinds::Scale {
             wanted: pointer(&wanted),
             current: pointer(&current),
             selector: selector.as_deref().map(pointer).unwrap_or_default(),
         };
-        Self { places, wanted, current, selector }
+        Self { pointers, wanted, current, selector }
     }
 
     pub fn errors(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         for path in [&self.wanted, &self.current] {
-            let at = Trail::Root(path);
+            let at = LazyPath::Root(path);
             match find(object, path).map(|found| found.map(|value| (value, value.as_i64()))) {
                 Err(error) => errors.invalid(&at, 0, error),
                 Ok(Some((value, None))) => errors.invalid(&at, 0, wrong(path, value, "int64")),
@@ -52,9 +52,9 @@ impl Scale {
         }
         let Some(path) = &self.selector else { return errors.0 };
         match find(object, path) {
-            Err(error) => errors.invalid(&Trail::Root(path), "", error),
+            Err(error) => errors.invalid(&LazyPath::Root(path), "", error),
             Ok(Some(value)) if !value.is_string() => {
-                errors.invalid(&Trail::Root(path), "", wrong(path, value, "string"))
+                errors.invalid(&LazyPath::Root(path), "", wrong(path, value, "string"))
             }
             Ok(_) => {}
         }

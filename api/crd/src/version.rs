@@ -10,10 +10,10 @@ use pintle_api::tree;
 use serde_json::Value;
 
 use crate::apply::CustomVersions;
+use crate::lazy_path::{Errors, LazyPath};
 use crate::scale::Scale;
 use crate::schema::{Schema, TooManyDefaults};
 use crate::table::Columns;
-use crate::lazy_path::{Errors, Trail};
 
 /// The schemas of all served versions, by `apiVersion`.
 pub(crate) type Served = Arc<[(String, Arc<Schema>)]>;
@@ -82,7 +82,7 @@ impl Rules for Version {
             false => self.schema.is_filled(object),
         };
         if !is_filled(object) && old.is_none_or(is_filled) {
-            errors.invalid(&Trail::OBJECT, Value::Null, TooManyDefaults.to_string());
+            errors.invalid(&LazyPath::OBJECT, Value::Null, TooManyDefaults.to_string());
         }
         errors.extend(match old {
             Some(old) => self.schema.validate_update(object, old),
@@ -105,7 +105,7 @@ impl Rules for Version {
         }
         if errors.0.iter().any(is_blocked) {
             let text = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
-            errors.invalid(&Trail::OBJECT, Value::Null, text);
+            errors.invalid(&LazyPath::OBJECT, Value::Null, text);
         } else {
             errors.extend(self.schema.validate_rules(object, old));
         }
@@ -125,7 +125,7 @@ impl Rules for Version {
     }
 
     fn scale(&self) -> Option<&kinds::Scale> {
-        self.scale.as_ref().map(|scale| &scale.places)
+        self.scale.as_ref().map(|scale| &scale.pointers)
     }
 
     fn update(

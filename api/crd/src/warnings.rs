@@ -8,15 +8,15 @@ use serde_json::Value;
 use crate::schema::is_enforced;
 
 /// Warns about formats in a CRD that are not enforced. On an update, only about new ones.
-pub fn of_definition(definition: &Value, old: Option<&Value>) -> Vec<String> {
+pub fn of_definition(crd: &Value, old: Option<&Value>) -> Vec<String> {
     let known: HashSet<String> = old.map(unknown_formats).unwrap_or_default().into_iter().collect();
-    let formats = unknown_formats(definition).into_iter().filter(|format| !known.contains(format));
+    let formats = unknown_formats(crd).into_iter().filter(|format| !known.contains(format));
     formats.take(pintle_api::limits::WARNINGS_MAX).map(|format| format!("unrecognized format {format:?}")).collect()
 }
 
-fn unknown_formats(definition: &Value) -> Vec<String> {
+fn unknown_formats(crd: &Value) -> Vec<String> {
     let mut formats = Vec::new();
-    for version in tree::list(definition, "/spec/versions") {
+    for version in tree::list(crd, "/spec/versions") {
         if let Some(schema) = tree::at(version, "/schema/openAPIV3Schema") {
             collect(schema, &mut formats);
         }

@@ -9,13 +9,13 @@ use std::fmt::Write as _;
 
 use serde_json::Value;
 
-use super::violation::{Fault, Outcome, Why};
 use super::format::Format;
 use super::node::{Additional, Check, Node, Type};
 use super::number::{self, Number};
 use super::ratchet::Pair;
+use super::violation::{Cause, Outcome, Violation};
+use crate::lazy_path::LazyPath;
 use crate::limits::{ERRORS_MAX, VALIDATION_STEPS_MAX};
-use crate::lazy_path::Trail;
 
 /// One validation of one value.
 pub(super) struct Checker {
@@ -24,26 +24,26 @@ pub(super) struct Checker {
 
 impl Checker {
     /// The violations in `value`; with `pair`, only those in changed parts.
-    pub fn run(node: &Node, value: &Value, pair: Option<Pair<'_>>) -> Vec<Fault> {
+    pub fn run(node: &Node, value: &Value, pair: Option<Pair<'_>>) -> Vec<Violation> {
         let mut checker = Self { steps: 0 };
-        let mut outcome = checker.ratcheted(node, value, &Trail::OBJECT, pair);
+        let mut outcome = checker.ratcheted(node, value, &LazyPath::OBJECT, pair);
         if checker.steps > VALIDATION_STEPS_MAX {
             let text = "validation was aborted: schema and object together are too large";
-            outcome.add(Fault::plain(text.to_owned()));
+            outcome.add(Violation::plain(text.to_owned()));
         }
-        outcome.faults
+        outcome.violations
     }
 
     /// Validates a value, and drops its violations if it equals the old value.
-    fn ratcheted(&mut self, node: &Node, value: &Value, at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
+    fn ratcheted(&mut self, node: &Node, value: &Value, at: &LazyPath<'_>, pair: Option<Pair<'_>>) -> Outcome {
         let mut outcome = self.value(node, value, at, pair);
         if !outcome.is_valid() && pair.is_some_and(|pair| pair.is_unchanged()) {
-            outcome.faults.clear();
+            outcome.violations.clear();
         }
         outcome
     }
 
-    fn value(&mut self, node: &Node, value: &Value, at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
+    fn value(&mut self, node: &Node, value: &Value, at: &LazyPath<'_>, pair: Option<Pair<'_>>) -> Outcome {
         let mut outcome = Outcome::default();
         self.steps += 1;
         if self.steps > VALIDATION_STEPS_MAX {
@@ -85,7 +85,7 @@ impl Checker {
     }
 
     /// `anyOf`, `oneOf`, `allOf`, `not`.
-    fn junctors(&mut self, node: &Node, value: &Value, at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
+    fn junctors(&mut self, node: &Node, value: &Value, at: &LazyPath<'_>, pair: Option<Pair<'_>>) -> Outcome {
         let mut outcome = Outcome::default();
         for check in &node.checks {
             match check {
@@ -100,14 +100,14 @@ impl Checker {
                     }
                     if valid != nodes.len() {
                         let more = if valid == 0 { ". None validated" } else { "" };
-                        outcome.add(Fault::plain(format!(
+                        outcome.add(Violation::plain(format!(
                             "{:?} must validate all the schemas (allOf){more}",
                             at.to_string()
                         )));
                     }
                 }
                 Check::Not(node) if self.value(node, value, at, pair).is_valid() => {
-                    outcome.add(Fault::plain(format!("{:?} must not validate the schema (not)", at.to_string())));
+                    outcome.add(Violation::plain(format!("{:?} must not validate the schema (not)", at.to_string())));
                 }
                 _ => {}
             }
@@ -116,7 +116,7 @@ impl Checker {
         outcome
     }
 
-    fn any_of(&mut self, nodes: &[Node], value: &Value, at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
+    fn any_of(&mut self, nodes: &[Node], value: &Value, at: &LazyPath<'_>, pair: Option<Pair<'_>>) -> Outcome {
         let mut best: Option<Outcome> = None;
         for node in nodes {
             let part = self.value(node, value, at, pair);
@@ -128,12 +128,12 @@ impl Checker {
             }
         }
         let mut outcome = Outcome::default();
-        outcome.add(Fault::plain(format!("{:?} must validate at least one schema (anyOf)", at.to_string())));
+        outcome.add(Violation::plain(format!("{:?} must validate at least one schema (anyOf)", at.to_string())));
         outcome.merge(best.unwrap_or_default());
         outcome
     }
 
-    fn one_of(&mut self, nodes: &[Node], value: &Value, at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
+    fn one_of(&mut self, nodes: &[Node], value: &Value, at: &LazyPath<'_>, pair: Option<Pair<'_>>) -> Outcome {
         let (mut best, mut first, mut valid) = (None::<Outcome>, None::<Outcome>, 0);
         for node in nodes {
             let part = self.value(node, value, at, pair);
@@ -152,12 +152,12 @@ impl Checker {
             if valid == 0 { "Found none valid".to_owned() } else { format!("Found {valid} valid alternatives") };
         let mut outcome = Outcome::default();
         let path = at.to_string();
-        outcome.add(Fault::plain(format!("{path:?} must validate one and only one schema (oneOf). {found}")));
+        outcome.add(Violation::plain(format!("{path:?} must validate one and only one schema (oneOf). {found}")));
         outcome.merge(best.unwrap_or_default());
         outcome
     }
 
-    fn items(&mut self, node: &Node, items: &[Value], at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
+    fn items(&mut self, node: &Node, items: &[Value], at: &LazyPath<'_>, pair: Option<Pair<'_>>) -> Outcome {
         let mut outcome = Outcome::default();
         if let Some(schema) = &node.items {
             let old = pair.map(Pair::items);
@@ -175,11 +175,11 @@ impl Checker {
             match check {
                 Check::MinItems(min) if size < *min => {
                     let text = format!("{at} in body should have at least {min} items");
-                    outcome.add(Fault::new(at, text, Why::Other(size.into())));
+                    outcome.add(Violation::new(at, text, Cause::Other(size.into())));
                 }
                 Check::MaxItems(max) if size > *max => {
                     let text = format!("{at} in body should have at most {max} items");
-                    outcome.add(Fault::new(at, text, Why::TooMany { actual: size, max: *max }));
+                    outcome.add(Violation::new(at, text, Cause::TooMany { actual: size, max: *max }));
                 }
                 _ => {}
             }
@@ -192,7 +192,7 @@ impl Checker {
         &mut self,
         node: &Node,
         fields: &serde_json::Map<String, Value>,
-        at: &Trail<'_>,
+        at: &LazyPath<'_>,
         pair: Option<Pair<'_>>,
     ) -> Outcome {
         let mut outcome = Outcome::default();
@@ -201,11 +201,11 @@ impl Checker {
             match check {
                 Check::MinProperties(min) if size < *min => {
                     let text = format!("{at} in body should have at least {min} properties");
-                    outcome.add(Fault::new(at, text, Why::Other(size.into())));
+                    outcome.add(Violation::new(at, text, Cause::Other(size.into())));
                 }
                 Check::MaxProperties(max) if size > *max => {
                     let text = format!("{at} in body should have at most {max} properties");
-                    outcome.add(Fault::new(at, text, Why::TooMany { actual: size, max: *max }));
+                    outcome.add(Violation::new(at, text, Cause::TooMany { actual: size, max: *max }));
                 }
                 _ => {}
             }
@@ -214,7 +214,7 @@ impl Checker {
             Additional::Any(false) => {
                 for key in fields.keys().filter(|key| node.property(key).is_none()) {
                     let text = format!("{at}.{key} in body is a forbidden property");
-                    outcome.add(Fault::new(at, text, Why::Other(key.as_str().into())));
+                    outcome.add(Violation::new(at, text, Cause::Other(key.as_str().into())));
                 }
             }
             Additional::Schema(schema) => {
@@ -238,15 +238,15 @@ impl Checker {
         }
         for name in node.required().iter().filter(|name| !fields.contains_key(&***name)) {
             let at = at.child(name);
-            outcome.add(Fault::new(&at, format!("{at} in body is required"), Why::Required));
+            outcome.add(Violation::new(&at, format!("{at} in body is required"), Cause::Required));
         }
         outcome
     }
 
-    fn field(&mut self, node: &Node, key: &str, value: &Value, at: &Trail<'_>, pair: Option<Pair<'_>>) -> Outcome {
+    fn field(&mut self, node: &Node, key: &str, value: &Value, at: &LazyPath<'_>, pair: Option<Pair<'_>>) -> Outcome {
         // The old and new object are converted to the same version, so these two always look unchanged. Do not ratchet
         // them.
-        let is_type = matches!(at, Trail::Root("")) && matches!(key, "kind" | "apiVersion");
+        let is_type = matches!(at, LazyPath::Root("")) && matches!(key, "kind" | "apiVersion");
         let at = at.child(key);
         match pair.filter(|_| !is_type).and_then(|pair| pair.field(key)) {
             Some(pair) => self.ratcheted(node, value, &at, Some(pair)),
@@ -256,7 +256,7 @@ impl Checker {
 }
 
 /// Whether the value is of the type that the schema names.
-fn type_of(node: &Node, format: Option<&Format>, value: &Value, at: &Trail<'_>) -> Outcome {
+fn type_of(node: &Node, format: Option<&Format>, value: &Value, at: &LazyPath<'_>) -> Outcome {
     let ok = Outcome { matches: 1, ..Outcome::default() };
     let want = if node.int_or_string { "integer,string" } else { node.ty.word() };
     let wants = |ty: Type| {
@@ -295,11 +295,11 @@ fn type_of(node: &Node, format: Option<&Format>, value: &Value, at: &Trail<'_>) 
     if fits { ok } else { Outcome::of(wrong_type(at, want, found.word())) }
 }
 
-fn wrong_type(at: &Trail<'_>, want: &str, found: &str) -> Fault {
-    Fault::new(at, format!("{at} in body must be of type {want}: {found:?}"), Why::Type(found.into()))
+fn wrong_type(at: &LazyPath<'_>, want: &str, found: &str) -> Violation {
+    Violation::new(at, format!("{at} in body must be of type {want}: {found:?}"), Cause::Type(found.into()))
 }
 
-fn allowed(node: &Node, value: &Value, at: &Trail<'_>) -> Outcome {
+fn allowed(node: &Node, value: &Value, at: &LazyPath<'_>) -> Outcome {
     let values = node.checks.iter().find_map(|check| match check {
         Check::Enum(values) => Some(values),
         _ => None,
@@ -313,7 +313,7 @@ fn allowed(node: &Node, value: &Value, at: &Trail<'_>) -> Outcome {
     let mut text = format!("{at} in body should be one of [");
     let texts: Vec<String> = texts.collect();
     let _ = write!(text, "{}]", texts.join(" "));
-    Outcome::of(Fault::new(at, text, Why::Enum { value: value.clone(), allowed: texts }))
+    Outcome::of(Violation::new(at, text, Cause::Enum { value: value.clone(), allowed: texts }))
 }
 
 /// Compares numbers by value, however they are written. As upstream, only the integer part of the value counts if the
@@ -329,31 +329,33 @@ fn is_same(allowed: &Value, value: &Value) -> bool {
 }
 
 /// Checks length and pattern, and reports the first failure.
-fn string(node: &Node, text: &str, at: &Trail<'_>) -> Outcome {
+fn string(node: &Node, text: &str, at: &LazyPath<'_>) -> Outcome {
     let mut length = None;
     let mut length = || *length.get_or_insert_with(|| i64::try_from(text.chars().count()).unwrap_or(i64::MAX));
     for check in &node.checks {
-        let fault = match check {
+        let violation = match check {
             Check::MaxLength(max) if length() > *max => {
-                Fault::new(at, format!("{at} in body should be at most {max} chars long"), Why::TooLong(*max))
+                Violation::new(at, format!("{at} in body should be at most {max} chars long"), Cause::TooLong(*max))
             }
-            Check::MinLength(min) if length() < *min => {
-                Fault::new(at, format!("{at} in body should be at least {min} chars long"), Why::Other(text.into()))
-            }
+            Check::MinLength(min) if length() < *min => Violation::new(
+                at,
+                format!("{at} in body should be at least {min} chars long"),
+                Cause::Other(text.into()),
+            ),
             Check::Pattern(pattern) => match pattern.is_match(text) {
                 Some(true) => continue,
                 Some(false) => {
                     let message = format!("{at} in body should match '{}'", pattern.text);
-                    Fault::new(at, message, Why::Other(text.into()))
+                    Violation::new(at, message, Cause::Other(text.into()))
                 }
                 None => {
                     let message = format!("{at} in body should match '{}, but pattern is invalid'", pattern.text);
-                    Fault::new(at, message, Why::Other(text.into()))
+                    Violation::new(at, message, Cause::Other(text.into()))
                 }
             },
             _ => continue,
         };
-        return Outcome::of(fault);
+        return Outcome::of(violation);
     }
     Outcome::default()
 }

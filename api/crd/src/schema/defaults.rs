@@ -12,13 +12,13 @@ pub struct TooManyDefaults;
 
 /// Applies defaults and counts the values that it adds.
 pub(super) struct Filler {
-    room: usize,
+    remaining: usize,
 }
 
 impl Filler {
     /// Defaults fields that are missing, or null but not nullable. Default values are defaulted in turn.
     pub fn run(value: &mut Value, node: &Node) -> Result<(), TooManyDefaults> {
-        Self { room: DEFAULT_VALUES_MAX }.apply(value, node)
+        Self { remaining: DEFAULT_VALUES_MAX }.apply(value, node)
     }
 
     fn apply(&mut self, value: &mut Value, node: &Node) -> Result<(), TooManyDefaults> {
@@ -28,7 +28,7 @@ impl Filler {
         match value {
             Value::Object(fields) => {
                 for (name, property) in &node.properties {
-                    let Some(default) = property.preset() else { continue };
+                    let Some(default) = property.default_value() else { continue };
                     if fields.get(&**name).is_none_or(|value| value.is_null() && !property.nullable) {
                         fields.insert(name.to_string(), self.copy(default)?);
                     }
@@ -52,14 +52,14 @@ impl Filler {
 
     fn element(&mut self, value: &mut Value, node: Option<&Node>) -> Result<(), TooManyDefaults> {
         let Some(node) = node else { return Ok(()) };
-        if let (Value::Null, false, Some(default)) = (&*value, node.nullable, node.preset()) {
+        if let (Value::Null, false, Some(default)) = (&*value, node.nullable, node.default_value()) {
             *value = self.copy(default)?;
         }
         self.apply(value, node)
     }
 
     fn copy(&mut self, default: &Value) -> Result<Value, TooManyDefaults> {
-        self.room = self.room.checked_sub(count(default)).ok_or(TooManyDefaults)?;
+        self.remaining = self.remaining.checked_sub(count(default)).ok_or(TooManyDefaults)?;
         Ok(default.clone())
     }
 }
@@ -70,22 +70,23 @@ pub(super) fn is_filled(value: &Value, node: &Node, left_out: Option<&str>) -> b
         return true;
     }
     let lacks = |value: Option<&Value>, node: &Node| {
-        node.preset().is_some() && value.is_none_or(|value| value.is_null() && !node.nullable)
+        node.default_value().is_some() && value.is_none_or(|value| value.is_null() && !node.nullable)
     };
-    let is_whole = |value: &Value, node: Option<&Node>| {
+    let is_complete = |value: &Value, node: Option<&Node>| {
         node.is_none_or(|node| !lacks(Some(value), node) && is_filled(value, node, None))
     };
     match value {
         Value::Object(fields) => {
-            let present =
-                |(name, value): (&String, &Value)| is_whole(value, node.property(name).or_else(|| node.additional()));
+            let present = |(name, value): (&String, &Value)| {
+                is_complete(value, node.property(name).or_else(|| node.additional()))
+            };
             let is_missing = node.properties.iter().any(|(name, node)| {
                 let value = fields.get(&**name);
                 (left_out != Some(&**name) || value.is_some()) && lacks(value, node)
             });
             !is_missing && fields.iter().all(present)
         }
-        Value::Array(items) => items.iter().all(|item| is_whole(item, node.items.as_deref())),
+        Value::Array(items) => items.iter().all(|item| is_complete(item, node.items.as_deref())),
         _ => true,
     }
 }

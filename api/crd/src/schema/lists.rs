@@ -6,10 +6,10 @@ use pintle_api::status::FieldError;
 use serde_json::{Map, Value};
 
 use super::node::{ListType, Node};
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 
 /// The duplicates anywhere in `value`.
-pub(super) fn check(value: &Value, node: &Node, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn check(value: &Value, node: &Node, at: &LazyPath<'_>, errors: &mut Errors) {
     if !node.below.lists {
         return;
     }
@@ -38,7 +38,7 @@ pub(super) fn check(value: &Value, node: &Node, at: &Trail<'_>, errors: &mut Err
     }
 }
 
-fn keys(items: &[Value], node: &Node, at: &Trail<'_>, errors: &mut Errors) {
+fn keys(items: &[Value], node: &Node, at: &LazyPath<'_>, errors: &mut Errors) {
     if let Some((index, item)) = items.iter().enumerate().find(|(_, item)| !item.is_object() && !item.is_null()) {
         errors.invalid(&at.index(index), item.clone(), "must be an object for an array of list-type map");
         return;
@@ -51,7 +51,7 @@ fn keys(items: &[Value], node: &Node, at: &Trail<'_>, errors: &mut Errors) {
 }
 
 /// Reports each duplicate value once, at its second occurrence.
-fn duplicates(values: impl Iterator<Item = Value>, at: &Trail<'_>, errors: &mut Errors) {
+fn duplicates(values: impl Iterator<Item = Value>, at: &LazyPath<'_>, errors: &mut Errors) {
     let mut seen: HashMap<String, usize> = HashMap::new();
     for (index, mut value) in values.enumerate() {
         value.sort_all_objects();

@@ -8,11 +8,11 @@ use pintle_api::{codec, names, validate};
 use serde_json::{Value, json};
 
 use super::node::Node;
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 
 /// Coerces the metadata of embedded resources to `ObjectMeta`, and adds the paths of unknown fields to `unknown`.
 /// Malformed metadata stays as it is, for [`check`] to report.
-pub(super) fn conform(value: &mut Value, node: &Node, at: &Trail<'_>, unknown: &mut Vec<String>) {
+pub(super) fn conform(value: &mut Value, node: &Node, at: &LazyPath<'_>, unknown: &mut Vec<String>) {
     if !node.below.embedded {
         return;
     }
@@ -51,7 +51,7 @@ fn metadata_errors(metadata: Value) -> impl Iterator<Item = FieldError> {
 }
 
 /// Validates `apiVersion`, `kind` and `metadata` of the embedded resources in `value`.
-pub(super) fn check(value: &Value, node: &Node, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn check(value: &Value, node: &Node, at: &LazyPath<'_>, errors: &mut Errors) {
     if !node.below.embedded || errors.is_full() {
         return;
     }
@@ -76,7 +76,7 @@ pub(super) fn check(value: &Value, node: &Node, at: &Trail<'_>, errors: &mut Err
     }
 }
 
-pub(super) fn check_embedded(fields: &Object, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn check_embedded(fields: &Object, at: &LazyPath<'_>, errors: &mut Errors) {
     for name in ["apiVersion", "kind"] {
         let at = at.child(name);
         match fields.get(name) {

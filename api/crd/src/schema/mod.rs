@@ -7,7 +7,6 @@
 
 mod check;
 mod defaults;
-mod violation;
 mod format;
 mod lists;
 mod meta;
@@ -19,11 +18,12 @@ mod ratchet;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod violation;
 
 use pintle_api::status::FieldError;
 use serde_json::Value;
 
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 use check::Checker;
 use node::Compiler;
 use ratchet::Pair;
@@ -70,7 +70,7 @@ impl Schema {
         prune::nulls(object, Some(&self.root));
         removed.0.sort_unstable();
         let mut inner = Vec::new();
-        meta::conform(object, &self.root, &Trail::OBJECT, &mut inner);
+        meta::conform(object, &self.root, &LazyPath::OBJECT, &mut inner);
         inner.sort_unstable();
         removed.0.extend(inner);
         removed.0.truncate(crate::limits::UNKNOWN_FIELDS_MAX);
@@ -97,15 +97,15 @@ impl Schema {
 
     /// Validates a new object: types, limits, formats. Its own metadata is not checked.
     pub fn validate(&self, object: &Value) -> Vec<FieldError> {
-        self.check(object, None, &Trail::OBJECT)
+        self.check(object, None, &LazyPath::OBJECT)
     }
 
     /// Validates an update with ratcheting: values that are unchanged from `old` are allowed.
     pub fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        self.check(new, Some(Pair { node: &self.root, new, old }), &Trail::OBJECT)
+        self.check(new, Some(Pair { node: &self.root, new, old }), &LazyPath::OBJECT)
     }
 
-    fn check(&self, object: &Value, pair: Option<Pair<'_>>, base: &Trail<'_>) -> Vec<FieldError> {
+    fn check(&self, object: &Value, pair: Option<Pair<'_>>, base: &LazyPath<'_>) -> Vec<FieldError> {
         errors_of(&self.root, object, pair, base)
     }
 
@@ -114,21 +114,21 @@ impl Schema {
     pub fn validate_rules(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut errors = Errors::default();
         let pair = old.map(|old| Pair { node: &self.root, new: object, old });
-        rules::check(&self.root, object, pair, &Trail::OBJECT, &mut errors);
+        rules::check(&self.root, object, pair, &LazyPath::OBJECT, &mut errors);
         errors.0
     }
 
     /// Validates `apiVersion`, `kind` and `metadata` of embedded resources.
     pub fn validate_embedded(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        meta::check(object, &self.root, &Trail::OBJECT, &mut errors);
+        meta::check(object, &self.root, &LazyPath::OBJECT, &mut errors);
         errors.0
     }
 
     /// Finds duplicate values in lists of type `set`, and duplicate keys in lists of type `map`.
     pub fn validate_lists(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        lists::check(object, &self.root, &Trail::OBJECT, &mut errors);
+        lists::check(object, &self.root, &LazyPath::OBJECT, &mut errors);
         errors.0
     }
 }
@@ -138,8 +138,8 @@ pub(crate) fn is_enforced(ty: &str, format: &str) -> bool {
     format::of(ty, format).is_some()
 }
 
-pub(crate) fn errors_of(node: &Node, value: &Value, pair: Option<Pair<'_>>, base: &Trail<'_>) -> Vec<FieldError> {
-    Checker::run(node, value, pair).into_iter().map(|fault| fault.into_error(base)).collect()
+pub(crate) fn errors_of(node: &Node, value: &Value, pair: Option<Pair<'_>>, base: &LazyPath<'_>) -> Vec<FieldError> {
+    Checker::run(node, value, pair).into_iter().map(|violation| violation.into_error(base)).collect()
 }
 
 /// Checks on a default value, reported at its path in the CRD.
@@ -149,12 +149,12 @@ pub(crate) mod at {
     /// Whether pruning removes nothing from the value.
     pub fn is_pruned(node: &Node, value: &Value) -> bool {
         let mut removed = prune::Removed::default();
-        prune::prune(&mut value.clone(), Some(node), node.embedded, &Trail::Root("default"), &mut removed);
+        prune::prune(&mut value.clone(), Some(node), node.embedded, &LazyPath::Root("default"), &mut removed);
         removed.0.is_empty()
     }
 
     /// A default must pass the CEL rules both as a new value and as an unchanged one.
-    pub fn rules(node: &Node, value: &Value, at: &Trail<'_>, errors: &mut Errors) {
+    pub fn rules(node: &Node, value: &Value, at: &LazyPath<'_>, errors: &mut Errors) {
         let before = errors.0.len();
         rules::check(node, value, None, at, errors);
         if errors.0.len() == before {
@@ -162,16 +162,16 @@ pub(crate) mod at {
         }
     }
 
-    pub fn embedded(node: &Node, value: &Value, at: &Trail<'_>, errors: &mut Errors) {
+    pub fn embedded(node: &Node, value: &Value, at: &LazyPath<'_>, errors: &mut Errors) {
         meta::check(value, node, at, errors);
     }
 
     /// As [`embedded`] for an object with type and metadata.
-    pub fn embedded_whole(node: &Node, value: &Value, errors: &mut Errors) {
+    pub fn embedded_resource(node: &Node, value: &Value, errors: &mut Errors) {
         match value.as_object() {
-            Some(fields) if !node.embedded => meta::check_embedded(fields, &Trail::OBJECT, errors),
+            Some(fields) if !node.embedded => meta::check_embedded(fields, &LazyPath::OBJECT, errors),
             _ => {}
         }
-        meta::check(value, node, &Trail::OBJECT, errors);
+        meta::check(value, node, &LazyPath::OBJECT, errors);
     }
 }

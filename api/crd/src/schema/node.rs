@@ -151,7 +151,7 @@ impl Node {
         !matches!(self.additional, Additional::Unset)
     }
 
-    pub fn preset(&self) -> Option<&Value> {
+    pub fn default_value(&self) -> Option<&Value> {
         self.rare.as_ref()?.default.as_ref()
     }
 
@@ -171,11 +171,11 @@ impl Node {
         })
     }
 
-    fn what_is_below(&self) -> Below {
+    fn subtree_features(&self) -> Below {
         let properties = self.properties.iter().map(|(_, node)| node);
         let children = properties.chain(self.items.as_deref()).chain(self.additional());
         let own = Below {
-            defaults: self.preset().is_some(),
+            defaults: self.default_value().is_some(),
             lists: self.list != ListType::Atomic,
             embedded: self.embedded,
             rules: self.rules().is_some(),
@@ -283,7 +283,7 @@ impl Compiler {
             int_or_string: flag("x-kubernetes-int-or-string"),
             below: Below::default(),
         };
-        node.below = node.what_is_below();
+        node.below = node.subtree_features();
         Ok(node)
     }
 

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use super::violation::{Fault, Outcome, Why};
 use super::format::Format;
 use super::node::{Check, Node, Type};
-use crate::lazy_path::Trail;
+use super::violation::{Cause, Outcome, Violation};
+use crate::lazy_path::LazyPath;
 
 /// A number in an object: a 64-bit integer or a float.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -71,7 +71,7 @@ pub(super) fn is_whole(float: f64) -> bool {
 }
 
 /// Range of the format, `multipleOf`, `minimum`, `maximum`.
-pub(super) fn check(node: &Node, format: Option<&Format>, value: &Number, at: &Trail<'_>) -> Outcome {
+pub(super) fn check(node: &Node, format: Option<&Format>, value: &Number, at: &LazyPath<'_>) -> Outcome {
     let ty = if node.int_or_string { Type::Any } else { node.ty };
     let format = format.map(|format| &*format.name).unwrap_or_default();
     let range = |number: Number, what: &str| {
@@ -83,11 +83,11 @@ pub(super) fn check(node: &Node, format: Option<&Format>, value: &Number, at: &T
             _ => true,
         };
         let format = if format.is_empty() { "(default format)".to_owned() } else { format!("with format {format}") };
-        (!fits).then(|| Fault::plain(format!("{what} value must be of type {} {format} in {at}", ty.word())))
+        (!fits).then(|| Violation::plain(format!("{what} value must be of type {} {format} in {at}", ty.word())))
     };
     let mut outcome = Outcome::default();
     let checked = range(*value, "Checked");
-    checked.into_iter().for_each(|fault| outcome.add(fault));
+    checked.into_iter().for_each(|violation| outcome.add(violation));
     for check in &node.checks {
         let (limit, what) = match check {
             Check::MultipleOf(factor) => (*factor, "MultipleOf"),
@@ -102,9 +102,9 @@ pub(super) fn check(node: &Node, format: Option<&Format>, value: &Number, at: &T
             Number::Int(_) if wrong.is_none() => Number::Int(limit as i64),
             _ => Number::Float(limit),
         };
-        wrong.into_iter().for_each(|fault| outcome.add(fault));
+        wrong.into_iter().for_each(|violation| outcome.add(violation));
         if let Some(text) = compare(check, *value, limit) {
-            outcome.add(Fault::new(at, format!("{at} in body should be {text}"), Why::Other(value.json())));
+            outcome.add(Violation::new(at, format!("{at} in body should be {text}"), Cause::Other(value.json())));
         }
     }
     outcome.matches += 1;

@@ -10,10 +10,10 @@ use pintle_cel::limits::OBJECT_COST_MAX;
 use pintle_cel::{self as cel, Budget, CompileError, Environment, EvaluationError, Program, Type, Variables};
 use serde_json::Value;
 
-use super::node::{Node, Type as Kept};
+use super::node::{Node, Type as NodeType};
 use super::ratchet::Pair;
 use crate::fieldpath;
-use crate::lazy_path::{Errors, Trail, without_value};
+use crate::lazy_path::{Errors, LazyPath, without_value};
 
 /// Longest result of a `messageExpression`. Upstream's limit.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
@@ -44,12 +44,12 @@ pub(crate) struct Rule {
 impl Rules {
     /// Compiles the rules of `schema`; `None` if it has none. `is_resource`: its values are objects with type and
     /// metadata.
-    pub fn compile(schema: &Value, whole: bool) -> Option<Self> {
+    pub fn compile(schema: &Value, is_resource: bool) -> Option<Self> {
         let rules = tree::list(schema, "/x-kubernetes-validations");
         if rules.is_empty() {
             return None;
         }
-        let types = cel::Schema::from_openapi(schema, "selfType", whole);
+        let types = cel::Schema::from_openapi(schema, "selfType", is_resource);
         let min_size = types.as_ref().map(|types| types.min_size);
         let types = types.unwrap_or_else(cel::Schema::any);
         let plain = Environment::new().variable("self", types.clone());
@@ -110,22 +110,22 @@ fn message(expression: &str, environment: &Environment) -> Result<Program, Strin
 }
 
 /// Evaluates the rules at and below `node` for `value`, whose path is `at`.
-pub(super) fn check(node: &Node, value: &Value, pair: Option<Pair<'_>>, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn check(node: &Node, value: &Value, pair: Option<Pair<'_>>, at: &LazyPath<'_>, errors: &mut Errors) {
     if node.below.rules {
-        let mut judge = Judge { errors, budget: Budget::new(OBJECT_COST_MAX) };
-        let _ = judge.value(node, value, pair, pair, at);
+        let mut evaluator = RuleEvaluator { errors, budget: Budget::new(OBJECT_COST_MAX) };
+        let _ = evaluator.value(node, value, pair, pair, at);
     }
 }
 
 /// The cost budget is exhausted, so no more rules are evaluated.
-struct Spent;
+struct BudgetExhausted;
 
-struct Judge<'e> {
+struct RuleEvaluator<'e> {
     errors: &'e mut Errors,
     budget: Budget,
 }
 
-impl Judge<'_> {
+impl RuleEvaluator<'_> {
     /// `old` is the value's own pair; `near` is that of the nearest enclosing value that has one. Failures are
     /// ratcheted if `near` is unchanged.
     fn value(
@@ -134,8 +134,8 @@ impl Judge<'_> {
         value: &Value,
         old: Option<Pair<'_>>,
         near: Option<Pair<'_>>,
-        at: &Trail<'_>,
-    ) -> Result<(), Spent> {
+        at: &LazyPath<'_>,
+    ) -> Result<(), BudgetExhausted> {
         if !node.below.rules || value.is_null() {
             return Ok(());
         }
@@ -177,8 +177,8 @@ impl Judge<'_> {
         value: &Value,
         old: Option<Pair<'_>>,
         near: Option<Pair<'_>>,
-        at: &Trail<'_>,
-    ) -> Result<(), Spent> {
+        at: &LazyPath<'_>,
+    ) -> Result<(), BudgetExhausted> {
         let ty = if node.int_or_string { "" } else { node.ty.word() };
         if rules.min_size.is_none() {
             let text = "rule compiler initialization error: failed to convert to declType for CEL validation rules";
@@ -204,22 +204,28 @@ impl Judge<'_> {
             match program.evaluate(&variables, &mut self.budget) {
                 Ok(cel::Value::Bool(true)) => {}
                 Ok(_) => {
-                    let (detail, spent) = self.detail(rule, &variables);
+                    let (detail, exhausted) = self.detail(rule, &variables);
                     if rule.uses_old() || !near.is_some_and(Pair::is_unchanged) {
                         self.errors.push(failure(rule, node, value, at, detail));
                     }
-                    if spent {
-                        return Err(Spent);
+                    if exhausted {
+                        return Err(BudgetExhausted);
                     }
                 }
-                Err(error) => self.broken(rule, &error, ty, at)?,
+                Err(error) => self.evaluation_failed(rule, &error, ty, at)?,
             }
         }
         Ok(())
     }
 
     /// Reports a rule whose evaluation failed.
-    fn broken(&mut self, rule: &Rule, error: &EvaluationError, ty: &str, at: &Trail<'_>) -> Result<(), Spent> {
+    fn evaluation_failed(
+        &mut self,
+        rule: &Rule,
+        error: &EvaluationError,
+        ty: &str,
+        at: &LazyPath<'_>,
+    ) -> Result<(), BudgetExhausted> {
         let name = rule.name();
         let (text, goes_on) = match error {
             EvaluationError::OutOfBudget => (
@@ -240,7 +246,7 @@ impl Judge<'_> {
             EvaluationError::Failed(why) => (format!("{why} evaluating rule: {name}"), true),
         };
         self.errors.invalid(at, ty, text);
-        if goes_on { Ok(()) } else { Err(Spent) }
+        if goes_on { Ok(()) } else { Err(BudgetExhausted) }
     }
 
     /// The error message, from `messageExpression` if that yields a usable one, and whether evaluating it exhausted the
@@ -272,13 +278,13 @@ impl Judge<'_> {
 }
 
 /// The error for a rule that evaluates to false. Objects and lists are not quoted.
-fn failure(rule: &Rule, node: &Node, value: &Value, at: &Trail<'_>, detail: String) -> FieldError {
+fn failure(rule: &Rule, node: &Node, value: &Value, at: &LazyPath<'_>, detail: String) -> FieldError {
     let path = match (rule.path.as_str(), at.is_root()) {
         ("", _) => at.path(),
         (below, true) => Path::new(below),
         (below, false) => at.path().child(below),
     };
-    let bad = (!matches!(node.ty, Kept::Object | Kept::Array)).then(|| Box::new(value.clone()));
+    let bad = (!matches!(node.ty, NodeType::Object | NodeType::Array)).then(|| Box::new(value.clone()));
     match rule.reason {
         Some(kind @ (ErrorKind::Forbidden | ErrorKind::Required)) => without_value(kind, &path, detail),
         Some(kind) => FieldError { bad, ..without_value(kind, &path, "") },

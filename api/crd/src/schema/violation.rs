@@ -3,22 +3,22 @@
 use pintle_api::status::{ErrorKind, FieldError, Path};
 use serde_json::Value;
 
+use crate::lazy_path::{LazyPath, without_value};
 use crate::limits::ERRORS_MAX;
-use crate::lazy_path::{Trail, without_value};
 
 /// One violation of the schema.
 #[derive(Clone, Debug)]
-pub(super) struct Fault {
+pub(super) struct Violation {
     /// The value's path, or `None` if the violation concerns the whole object.
     at: Option<String>,
     /// Upstream's message. Violations with the same message are reported once.
     text: String,
-    why: Why,
+    why: Cause,
 }
 
 /// The kind of field error that a violation becomes, with the value that the error quotes.
 #[derive(Clone, Debug)]
-pub(super) enum Why {
+pub(super) enum Cause {
     Required,
     Enum { value: Value, allowed: Vec<String> },
     TooLong(i64),
@@ -27,42 +27,42 @@ pub(super) enum Why {
     Other(Value),
 }
 
-impl Fault {
-    pub fn new(at: &Trail<'_>, text: String, why: Why) -> Self {
+impl Violation {
+    pub fn new(at: &LazyPath<'_>, text: String, why: Cause) -> Self {
         Self { at: Some(at.to_string()), text, why }
     }
 
     pub fn plain(text: String) -> Self {
-        Self { at: None, text, why: Why::Other("".into()) }
+        Self { at: None, text, why: Cause::Other("".into()) }
     }
 
     /// Converts to a field error, for a value at `base`.
-    pub fn into_error(self, base: &Trail<'_>) -> FieldError {
+    pub fn into_error(self, base: &LazyPath<'_>) -> FieldError {
         let path = match self.at.as_deref() {
             None | Some("") => base.path(),
             Some(at) => match base {
-                Trail::Root("") => Path::new(at),
+                LazyPath::Root("") => Path::new(at),
                 base => Path::new(base.to_string()).child(at),
             },
         };
         match self.why {
-            Why::Required => FieldError::required(&path, ""),
-            Why::Enum { value, allowed } => {
+            Cause::Required => FieldError::required(&path, ""),
+            Cause::Enum { value, allowed } => {
                 FieldError::not_supported(&path, value, &allowed.iter().map(String::as_str).collect::<Vec<_>>())
             }
-            Why::TooLong(max) => match usize::try_from(max) {
+            Cause::TooLong(max) => match usize::try_from(max) {
                 Ok(max) => FieldError::too_long(&path, max),
                 Err(_) => without_value(ErrorKind::TooLong, &path, "value is too long"),
             },
-            Why::TooMany { actual, max } => match (usize::try_from(actual), usize::try_from(max)) {
+            Cause::TooMany { actual, max } => match (usize::try_from(actual), usize::try_from(max)) {
                 (Ok(actual), Ok(max)) => FieldError::too_many(&path, actual, max),
                 _ => FieldError {
                     bad: Some(Box::new(actual.into())),
                     ..without_value(ErrorKind::TooMany, &path, "has too many items")
                 },
             },
-            Why::Type(value) => FieldError::type_invalid(&path, value, self.text),
-            Why::Other(value) => FieldError::invalid(&path, value, self.text),
+            Cause::Type(value) => FieldError::type_invalid(&path, value, self.text),
+            Cause::Other(value) => FieldError::invalid(&path, value, self.text),
         }
     }
 }
@@ -70,32 +70,32 @@ impl Fault {
 /// The result of validating one value against one schema.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    pub faults: Vec<Fault>,
+    pub violations: Vec<Violation>,
     /// The number of passed checks. The failed alternative with the most is taken to be the intended one.
     pub matches: usize,
 }
 
 impl Outcome {
-    pub fn of(fault: Fault) -> Self {
-        Self { faults: vec![fault], matches: 0 }
+    pub fn of(violation: Violation) -> Self {
+        Self { violations: vec![violation], matches: 0 }
     }
 
     pub fn is_valid(&self) -> bool {
-        self.faults.is_empty()
+        self.violations.is_empty()
     }
 
-    pub fn add(&mut self, fault: Fault) {
-        if self.faults.len() < ERRORS_MAX && !self.faults.iter().any(|known| known.text == fault.text) {
-            self.faults.push(fault);
+    pub fn add(&mut self, violation: Violation) {
+        if self.violations.len() < ERRORS_MAX && !self.violations.iter().any(|known| known.text == violation.text) {
+            self.violations.push(violation);
         }
     }
 
     pub fn merge(&mut self, other: Self) {
         self.matches += other.matches;
-        if self.faults.is_empty() {
-            self.faults = other.faults;
+        if self.violations.is_empty() {
+            self.violations = other.violations;
         } else {
-            other.faults.into_iter().for_each(|fault| self.add(fault));
+            other.violations.into_iter().for_each(|violation| self.add(violation));
         }
     }
 

@@ -10,13 +10,13 @@ use rustls_pki_types::pem::PemObject;
 use serde_json::Value;
 
 use super::Leniency;
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 
 pub(super) fn is_review_known(versions: &[Value]) -> bool {
     versions.iter().any(|version| REVIEW_VERSIONS.iter().any(|known| version == known))
 }
 
-pub(super) fn check(spec: &Value, rules: &Leniency, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn check(spec: &Value, rules: &Leniency, at: &LazyPath<'_>, errors: &mut Errors) {
     let Some(conversion) = tree::at(spec, "/conversion") else { return };
     let client = tree::at(conversion, "/webhook/clientConfig");
     let reviews = tree::list(conversion, "/webhook/conversionReviewVersions");
@@ -45,7 +45,7 @@ pub(super) fn check(spec: &Value, rules: &Leniency, at: &Trail<'_>, errors: &mut
     }
 }
 
-fn webhook(client: &Value, rules: &Leniency, at: &Trail<'_>, errors: &mut Errors) {
+fn webhook(client: &Value, rules: &Leniency, at: &LazyPath<'_>, errors: &mut Errors) {
     match (client.get("url").and_then(Value::as_str), tree::at(client, "/service")) {
         (None, None) | (Some(_), Some(_)) => errors.required(at, "exactly one of url or service is required"),
         (Some(address), None) => errors.extend(client_config::url(address, &at.child("url").path())),
@@ -80,7 +80,7 @@ pub(crate) fn is_certificate_bundle(bundle: &str) -> bool {
     bundle.is_empty() || read_bundle(bundle).is_ok()
 }
 
-pub(super) fn has_bad_certificates(definition: &Value) -> bool {
-    let bundle = tree::text(definition, "/spec/conversion/webhook/clientConfig/caBundle");
+pub(super) fn has_bad_certificates(crd: &Value) -> bool {
+    let bundle = tree::text(crd, "/spec/conversion/webhook/clientConfig/caBundle");
     !is_certificate_bundle(bundle)
 }

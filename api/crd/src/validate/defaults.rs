@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::lazy_path::{Errors, LazyPath};
 use crate::schema::{Node, at as check, errors_of};
-use crate::lazy_path::{Errors, Trail};
 
 /// One step from an object with metadata down to a default.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ pub(super) struct Defaults<'e> {
 }
 
 impl Defaults<'_> {
-    pub fn root(&mut self, node: &Node, at: &Trail<'_>) {
+    pub fn root(&mut self, node: &Node, at: &LazyPath<'_>) {
         self.node(node, node, &mut Vec::new(), false, true, at);
     }
 
@@ -31,8 +31,8 @@ impl Defaults<'_> {
         root: &'a Node,
         steps: &mut Vec<Step<'a>>,
         inside: bool,
-        whole: bool,
-        at: &Trail<'_>,
+        is_resource: bool,
+        at: &LazyPath<'_>,
     ) {
         if !node.below.defaults || self.errors.is_full() {
             return;
@@ -40,7 +40,7 @@ impl Defaults<'_> {
         if node.embedded && !steps.is_empty() {
             return self.node(node, node, &mut Vec::new(), false, true, at);
         }
-        if let Some(default) = node.preset() {
+        if let Some(default) = node.default_value() {
             if inside {
                 self.in_metadata(default, node, root, steps, at);
             } else {
@@ -53,14 +53,14 @@ impl Defaults<'_> {
             steps.pop();
         }
         for (name, property) in &node.properties {
-            let inside = inside || whole && matches!(&**name, "metadata" | "apiVersion" | "kind");
+            let inside = inside || is_resource && matches!(&**name, "metadata" | "apiVersion" | "kind");
             steps.push(Step::Child(name));
             self.node(property, root, steps, inside, false, &at.child("properties").key(name));
             steps.pop();
         }
     }
 
-    fn value(&mut self, default: &Value, node: &Node, at: &Trail<'_>) {
+    fn value(&mut self, default: &Value, node: &Node, at: &LazyPath<'_>) {
         let at = at.child("default");
         if self.pruned && !check::is_pruned(node, default) {
             self.errors.invalid(&at, default.clone(), "must not have unknown fields");
@@ -76,7 +76,7 @@ impl Defaults<'_> {
     }
 
     /// Validates a default inside metadata by validating the object that it would produce.
-    fn in_metadata(&mut self, default: &Value, node: &Node, root: &Node, steps: &[Step<'_>], at: &Trail<'_>) {
+    fn in_metadata(&mut self, default: &Value, node: &Node, root: &Node, steps: &[Step<'_>], at: &LazyPath<'_>) {
         let at = at.child("default");
         let mut object = steps.iter().rev().fold(default.clone(), |value, step| match step {
             Step::Child(name) => json!({*name: value}),
@@ -88,7 +88,7 @@ impl Defaults<'_> {
             }
         }
         let mut found = Errors::default();
-        check::embedded_whole(root, &object, &mut found);
+        check::embedded_resource(root, &object, &mut found);
         if found.0.is_empty() {
             self.errors.extend(errors_of(node, default, None, &at));
         } else {

@@ -10,9 +10,9 @@ mod defaults;
 mod names;
 mod openapi;
 mod props;
+mod rule_form;
 mod rules;
 mod serving;
-mod rule_form;
 mod spec;
 mod structural;
 #[cfg(test)]
@@ -27,8 +27,8 @@ use serde_json::Value;
 
 use crate::approval;
 use crate::conditions;
+use crate::lazy_path::{Errors, LazyPath};
 use crate::schema::Schema;
-use crate::lazy_path::{Errors, Trail};
 use props::{Props, schemas};
 
 pub(crate) use conversion::is_certificate_bundle;
@@ -80,7 +80,7 @@ impl Leniency {
         let any = |is: &dyn Fn(Props<'_>) -> bool| schemas(old).any(|schema| schema.any(&|s| is(s)));
         let bad_keys = |s: Props<'_>| {
             let mut errors = Errors::default();
-            openapi::map_and_set_items(s, &Trail::OBJECT, &mut errors);
+            openapi::map_and_set_items(s, &LazyPath::OBJECT, &mut errors);
             !errors.0.is_empty()
         };
         let reviews = tree::list(old, "/spec/conversion/webhook/conversionReviewVersions");
@@ -114,12 +114,12 @@ impl Leniency {
 }
 
 /// Why a schema is not structural.
-pub(crate) fn structural_errors(schema: &Value, at: &Trail<'_>) -> Vec<FieldError> {
+pub(crate) fn structural_errors(schema: &Value, at: &LazyPath<'_>) -> Vec<FieldError> {
     structural::check(Props(schema), at)
 }
 
 fn is_structural(schema: Props<'_>) -> bool {
-    Schema::compile(schema.0).is_ok() && structural::check(schema, &Trail::OBJECT).is_empty()
+    Schema::compile(schema.0).is_ok() && structural::check(schema, &LazyPath::OBJECT).is_empty()
 }
 
 fn has_unpruned_defaults(schema: Props<'_>) -> bool {
@@ -129,7 +129,7 @@ fn has_unpruned_defaults(schema: Props<'_>) -> bool {
     let errors_with = |pruned: bool| {
         let mut errors = Errors::default();
         if let Ok(compiled) = Schema::compile(schema.0) {
-            defaults::Defaults { errors: &mut errors, pruned }.root(compiled.root(), &Trail::OBJECT);
+            defaults::Defaults { errors: &mut errors, pruned }.root(compiled.root(), &LazyPath::OBJECT);
         }
         errors.0.len()
     };
@@ -146,16 +146,16 @@ fn metadata(errors: Vec<FieldError>) -> impl Iterator<Item = FieldError> {
 }
 
 /// Validates a new CRD, including its metadata.
-pub fn create(definition: &Value) -> Vec<FieldError> {
+pub fn create(crd: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    errors.extend(kind().into_iter().flat_map(|kind| metadata(validate::create(kind, definition))));
-    let wanted = format!("{}.{}", tree::text(definition, "/spec/names/plural"), tree::text(definition, "/spec/group"));
-    let name = tree::text(definition, "/metadata/name");
+    errors.extend(kind().into_iter().flat_map(|kind| metadata(validate::create(kind, crd))));
+    let wanted = format!("{}.{}", tree::text(crd, "/spec/names/plural"), tree::text(crd, "/spec/group"));
+    let name = tree::text(crd, "/metadata/name");
     if !name.is_empty() && name != wanted {
-        errors.invalid(&Trail::Root("metadata.name"), name, "must be spec.names.plural+\".\"+spec.group");
+        errors.invalid(&LazyPath::Root("metadata.name"), name, "must be spec.names.plural+\".\"+spec.group");
     }
-    spec::check(definition, &Leniency::none(), &mut errors);
-    rest(definition, None, &mut errors);
+    spec::check(crd, &Leniency::none(), &mut errors);
+    rest(crd, None, &mut errors);
     errors.0
 }
 
@@ -167,7 +167,7 @@ pub fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut immutable = |pointer: &str, path: &str| {
         let (new, old) = (tree::text(new, pointer), tree::text(old, pointer));
         if new != old {
-            errors.invalid(&Trail::Root(path), new, "field is immutable");
+            errors.invalid(&LazyPath::Root(path), new, "field is immutable");
         }
     };
     if conditions::is_true(old, "Established") {
@@ -184,30 +184,30 @@ pub fn update(new: &Value, old: &Value) -> Vec<FieldError> {
 pub fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     errors.extend(kind().into_iter().flat_map(|kind| metadata(validate::update_status(kind, new, old))));
-    names::check(new, "/status/acceptedNames", &Trail::Root("status.acceptedNames"), &mut errors);
+    names::check(new, "/status/acceptedNames", &LazyPath::Root("status.acceptedNames"), &mut errors);
     errors.0
 }
 
-fn rest(definition: &Value, old: Option<&Value>, errors: &mut Errors) {
-    names::check(definition, "/status/acceptedNames", &Trail::Root("status.acceptedNames"), errors);
-    stored_versions(definition, errors);
-    approval::check(definition, old, errors);
-    let preserves = |definition: &Value| tree::flag(definition, "/spec/preserveUnknownFields");
-    if preserves(definition) && !old.is_some_and(preserves) {
+fn rest(crd: &Value, old: Option<&Value>, errors: &mut Errors) {
+    names::check(crd, "/status/acceptedNames", &LazyPath::Root("status.acceptedNames"), errors);
+    stored_versions(crd, errors);
+    approval::check(crd, old, errors);
+    let preserves = |crd: &Value| tree::flag(crd, "/spec/preserveUnknownFields");
+    if preserves(crd) && !old.is_some_and(preserves) {
         let text =
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        errors.invalid(&Trail::Root("spec.preserveUnknownFields"), true, text);
+        errors.invalid(&LazyPath::Root("spec.preserveUnknownFields"), true, text);
     }
 }
 
 /// Every version in `status.storedVersions` must stay in `spec.versions`.
-fn stored_versions(definition: &Value, errors: &mut Errors) {
-    let at = Trail::Root("status.storedVersions");
-    let stored = tree::list(definition, "/status/storedVersions");
+fn stored_versions(crd: &Value, errors: &mut Errors) {
+    let at = LazyPath::Root("status.storedVersions");
+    let stored = tree::list(crd, "/status/storedVersions");
     if stored.is_empty() {
         return errors.invalid(&at, stored.to_vec(), "must have at least one stored version");
     }
-    let versions = tree::list(definition, "/spec/versions");
+    let versions = tree::list(crd, "/spec/versions");
     let names: HashSet<&str> = versions.iter().map(|version| tree::text(version, "/name")).collect();
     for version in versions.iter().filter(|version| tree::flag(version, "/storage")) {
         let name = tree::text(version, "/name");

@@ -3,11 +3,11 @@
 use pintle_api::{names, tree};
 use serde_json::Value;
 
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 
 /// Checks the names at `pointer`; those that are missing are fine here.
-pub(super) fn check(definition: &Value, pointer: &str, at: &Trail<'_>, errors: &mut Errors) {
-    let Some(found) = tree::at(definition, pointer) else { return };
+pub(super) fn check(crd: &Value, pointer: &str, at: &LazyPath<'_>, errors: &mut Errors) {
+    let Some(found) = tree::at(crd, pointer) else { return };
     for key in ["plural", "singular", "kind", "listKind"] {
         let name = tree::text(found, &format!("/{key}"));
         let mixed = matches!(key, "kind" | "listKind");
@@ -25,7 +25,7 @@ pub(super) fn check(definition: &Value, pointer: &str, at: &Trail<'_>, errors: &
     labels(found, "categories", at, errors);
 }
 
-fn labels(found: &Value, key: &str, at: &Trail<'_>, errors: &mut Errors) {
+fn labels(found: &Value, key: &str, at: &LazyPath<'_>, errors: &mut Errors) {
     let list = found.get(key).and_then(Value::as_array).into_iter().flatten();
     for (index, name) in list.enumerate() {
         let name = name.as_str().unwrap_or_default();

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Leniency;
 use super::props::Props;
 use super::rule_form;
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 
@@ -18,7 +18,7 @@ pub(super) fn is_type(word: &str) -> bool {
 
 /// The constraints that a schema inherits from the schemas around it.
 #[derive(Clone, Copy)]
-struct Around<'a> {
+struct Context<'a> {
     /// Why no defaults are allowed here.
     no_defaults: Option<&'a str>,
     /// Below `metadata`, `kind` or `apiVersion` of an object.
@@ -33,17 +33,17 @@ pub(super) struct OpenApi<'a, 'e> {
 }
 
 impl<'a> OpenApi<'a, '_> {
-    pub fn root(&mut self, schema: Props<'a>, at: &Trail<'_>) {
-        self.schema(schema, Around { no_defaults: None, in_metadata: false, is_root: true }, at);
+    pub fn root(&mut self, schema: Props<'a>, at: &LazyPath<'_>) {
+        self.schema(schema, Context { no_defaults: None, in_metadata: false, is_root: true }, at);
     }
 
-    fn schema(&mut self, s: Props<'a>, around: Around<'_>, at: &Trail<'_>) {
-        self.standard(s, around, at);
+    fn schema(&mut self, s: Props<'a>, context: Context<'_>, at: &LazyPath<'_>) {
+        self.standard(s, context, at);
         if s.flag("uniqueItems") {
             let text = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
             self.errors.forbidden(&at.child("uniqueItems"), text);
         }
-        self.children(s, around, at);
+        self.children(s, context, at);
         if s.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
             self.errors.invalid(&at.child("x-kubernetes-preserve-unknown-fields"), false, "must be true or undefined");
         }
@@ -56,12 +56,12 @@ impl<'a> OpenApi<'a, '_> {
         self.rules(s, at);
     }
 
-    fn standard(&mut self, s: Props<'_>, around: Around<'_>, at: &Trail<'_>) {
+    fn standard(&mut self, s: Props<'_>, context: Context<'_>, at: &LazyPath<'_>) {
         let errors = &mut *self.errors;
         if self.leniency.valid_types && !s.ty().is_empty() && !TYPES.contains(&s.ty()) {
             errors.push(FieldError::not_supported(&at.child("type").path(), s.ty(), &TYPES));
         }
-        if let Some(reason) = around.no_defaults.filter(|_| s.get("default").is_some()) {
+        if let Some(reason) = context.no_defaults.filter(|_| s.get("default").is_some()) {
             errors.forbidden(&at.child("default"), format!("must not be set {reason}"));
         }
         let unsupported = [
@@ -81,21 +81,21 @@ impl<'a> OpenApi<'a, '_> {
         if !s.list("items").is_empty() {
             errors.forbidden(&at.child("items"), "items must be a schema object and not an array");
         }
-        if around.in_metadata && s.flag("x-kubernetes-embedded-resource") {
+        if context.in_metadata && s.flag("x-kubernetes-embedded-resource") {
             let text = "must not be used inside of resource meta";
             errors.forbidden(&at.child("x-kubernetes-embedded-resource"), text);
         }
     }
 
-    fn children(&mut self, s: Props<'a>, around: Around<'_>, at: &Trail<'_>) {
-        let inner = Around { is_root: false, ..around };
+    fn children(&mut self, s: Props<'a>, context: Context<'_>, at: &LazyPath<'_>) {
+        let inner = Context { is_root: false, ..context };
         if let Some(additional) = s.get("additionalProperties") {
             let at = at.child("additionalProperties");
             if s.is_set("properties") && additional != &Value::Bool(true) {
                 self.errors.forbidden(&at, "additionalProperties and properties are mutual exclusive");
             }
             let reason = "inside additionalProperties applying to object metadata";
-            let inner = if around.in_metadata { Around { no_defaults: Some(reason), ..inner } } else { inner };
+            let inner = if context.in_metadata { Context { no_defaults: Some(reason), ..inner } } else { inner };
             if let Some(values) = s.schema("additionalProperties") {
                 self.schema(values, inner, &at);
             }
@@ -104,9 +104,9 @@ impl<'a> OpenApi<'a, '_> {
             let mut inner = inner;
             let reason = format!("in top-level {name}");
             let is_metadata = matches!(name, "metadata" | "kind" | "apiVersion");
-            if is_metadata && (around.is_root || s.flag("x-kubernetes-embedded-resource")) {
+            if is_metadata && (context.is_root || s.flag("x-kubernetes-embedded-resource")) {
                 inner.in_metadata = true;
-                if around.is_root {
+                if context.is_root {
                     inner.no_defaults = Some(&reason);
                 }
             }
@@ -128,7 +128,7 @@ impl<'a> OpenApi<'a, '_> {
         self.items(s, inner, at);
     }
 
-    fn items(&mut self, s: Props<'a>, inner: Around<'_>, at: &Trail<'_>) {
+    fn items(&mut self, s: Props<'a>, inner: Context<'_>, at: &LazyPath<'_>) {
         let at = at.child("items");
         if let Some(items) = s.schema("items") {
             self.schema(items, inner, &at);
@@ -138,7 +138,7 @@ impl<'a> OpenApi<'a, '_> {
         }
     }
 
-    fn map_type(&mut self, s: Props<'_>, at: &Trail<'_>) {
+    fn map_type(&mut self, s: Props<'_>, at: &LazyPath<'_>) {
         let Some(ty) = s.get("x-kubernetes-map-type").and_then(Value::as_str) else { return };
         self.needs_type(s, "object", "x-kubernetes-map-type", at);
         if !matches!(ty, "atomic" | "granular") {
@@ -147,7 +147,7 @@ impl<'a> OpenApi<'a, '_> {
         }
     }
 
-    fn needs_type(&mut self, s: Props<'_>, want: &str, because: &str, at: &Trail<'_>) {
+    fn needs_type(&mut self, s: Props<'_>, want: &str, because: &str, at: &LazyPath<'_>) {
         let (at, text) = (at.child("type"), format!("must be {want} if {because} is specified"));
         match s.ty() {
             "" => self.errors.required(&at, text),
@@ -156,7 +156,7 @@ impl<'a> OpenApi<'a, '_> {
         }
     }
 
-    fn list_type(&mut self, s: Props<'_>, at: &Trail<'_>) {
+    fn list_type(&mut self, s: Props<'_>, at: &LazyPath<'_>) {
         let Some(ty) = s.get("x-kubernetes-list-type").and_then(Value::as_str) else { return };
         if s.ty() != "array" {
             self.needs_type(s, "array", "x-kubernetes-list-type", at);
@@ -174,7 +174,7 @@ impl<'a> OpenApi<'a, '_> {
         }
     }
 
-    fn list_keys(&mut self, s: Props<'_>, at: &Trail<'_>) {
+    fn list_keys(&mut self, s: Props<'_>, at: &LazyPath<'_>) {
         let (type_at, keys_at) = (at.child("x-kubernetes-list-type"), at.child("x-kubernetes-list-map-keys"));
         let ty = s.get("x-kubernetes-list-type").and_then(Value::as_str);
         let keys = s.list("x-kubernetes-list-map-keys");
@@ -223,7 +223,7 @@ impl<'a> OpenApi<'a, '_> {
     }
 
     /// Checks the form of the rules. Their expressions are compiled later.
-    fn rules(&mut self, s: Props<'_>, at: &Trail<'_>) {
+    fn rules(&mut self, s: Props<'_>, at: &LazyPath<'_>) {
         let at = at.child("x-kubernetes-validations");
         for (index, rule) in s.list("x-kubernetes-validations").iter().enumerate() {
             rule_form::check_form(s, Props(rule), &at.index(index), self.errors);
@@ -247,7 +247,7 @@ pub(super) fn has_open_set(s: Props<'_>) -> bool {
 
 /// Items of sets and map lists may not be nullable. Map keys must be required or have a default, and may not be
 /// nullable.
-pub(super) fn map_and_set_items(s: Props<'_>, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn map_and_set_items(s: Props<'_>, at: &LazyPath<'_>, errors: &mut Errors) {
     let ty = s.text("x-kubernetes-list-type");
     let Some(items) = s.schema("items").filter(|_| matches!(ty, "set" | "map")) else { return };
     let at = at.child("items");

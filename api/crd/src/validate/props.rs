@@ -90,7 +90,7 @@ impl<'a> Props<'a> {
 }
 
 /// The schemas of a CRD's versions.
-pub(super) fn schemas(definition: &Value) -> impl Iterator<Item = Props<'_>> {
-    let versions = tree::list(definition, "/spec/versions").iter();
+pub(super) fn schemas(crd: &Value) -> impl Iterator<Item = Props<'_>> {
+    let versions = tree::list(crd, "/spec/versions").iter();
     versions.filter_map(|version| tree::at(version, "/schema/openAPIV3Schema")).map(Props)
 }

@@ -4,12 +4,12 @@ use pintle_api::status::FieldError;
 
 use super::props::Props;
 use crate::fieldpath;
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 
 const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
 /// Checks everything about a rule that needs no compiler.
-pub(super) fn check_form(schema: Props<'_>, rule: Props<'_>, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn check_form(schema: Props<'_>, rule: Props<'_>, at: &LazyPath<'_>, errors: &mut Errors) {
     let (text, message) = (rule.text("rule").trim(), rule.text("message"));
     let has_lines = |text: &str| text.contains(['\n', '\r']);
     if text.is_empty() {

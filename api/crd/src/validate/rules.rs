@@ -7,8 +7,8 @@ use pintle_cel::limits::{DEFINITION_ESTIMATE_MAX, REQUEST_BYTES_MAX, RULE_ESTIMA
 use serde_json::{Value, json};
 
 use super::props::Props;
+use crate::lazy_path::{Errors, LazyPath};
 use crate::schema::{ListType, Node, Rule, Rules, Type};
-use crate::lazy_path::{Errors, Trail};
 
 /// How many of the most expensive rules are named when the total cost is too high. Rules below 1% of the limit never
 /// are.
@@ -25,17 +25,17 @@ pub(super) struct Walk<'e> {
 
 /// The constraints that a schema inherits from the schemas around it.
 #[derive(Clone, Copy)]
-struct Around<'a> {
+struct Context<'a> {
     /// How often its values may occur in one object. `None`: without bound.
     times: Option<u64>,
     /// The first schema above whose values cannot be matched with their old ones.
-    unmatched: Option<&'a Trail<'a>>,
+    unmatched: Option<&'a LazyPath<'a>>,
 }
 
 impl<'e> Walk<'e> {
-    pub fn run(schema: Props<'_>, node: &Node, is_old: bool, at: &Trail<'_>, errors: &'e mut Errors) {
+    pub fn run(schema: Props<'_>, node: &Node, is_old: bool, at: &LazyPath<'_>, errors: &'e mut Errors) {
         let mut walk = Self { errors, is_old, total: 0, expensive: Vec::new() };
-        walk.node(schema, node, Around { times: Some(1), unmatched: None }, at);
+        walk.node(schema, node, Context { times: Some(1), unmatched: None }, at);
         if walk.total <= DEFINITION_ESTIMATE_MAX {
             return;
         }
@@ -47,7 +47,7 @@ impl<'e> Walk<'e> {
         walk.errors.forbidden(at, too_much(name, walk.total, DEFINITION_ESTIMATE_MAX));
     }
 
-    fn node(&mut self, s: Props<'_>, node: &Node, around: Around<'_>, at: &Trail<'_>) {
+    fn node(&mut self, s: Props<'_>, node: &Node, context: Context<'_>, at: &LazyPath<'_>) {
         if !node.below.rules {
             return;
         }
@@ -57,7 +57,7 @@ impl<'e> Walk<'e> {
             Type::Array => limit("maxItems"),
             _ => Some(1),
         };
-        let inner = Around { times: around.times.zip(elements).map(|(a, b)| a.saturating_mul(b)), ..around };
+        let inner = Context { times: context.times.zip(elements).map(|(a, b)| a.saturating_mul(b)), ..context };
         if let (Some(values), Some(node)) = (s.schema("additionalProperties"), node.additional()) {
             self.node(values, node, inner, &at.child("additionalProperties"));
         }
@@ -69,25 +69,25 @@ impl<'e> Walk<'e> {
         if let (Some(items), Some(below)) = (s.schema("items"), &node.items) {
             // Only map lists can correlate an item with its old value.
             let unmatched = inner.unmatched.or((node.list != ListType::Map).then_some(at));
-            self.node(items, below, Around { unmatched, ..inner }, &at.child("items"));
+            self.node(items, below, Context { unmatched, ..inner }, &at.child("items"));
         }
         if let Some(rules) = node.rules() {
-            self.rules(s, rules, around, &at.child("x-kubernetes-validations"));
+            self.rules(s, rules, context, &at.child("x-kubernetes-validations"));
         }
     }
 
-    fn rules(&mut self, s: Props<'_>, rules: &Rules, around: Around<'_>, at: &Trail<'_>) {
+    fn rules(&mut self, s: Props<'_>, rules: &Rules, context: Context<'_>, at: &LazyPath<'_>) {
         let Some(min_size) = rules.min_size else {
             let text = "internal error: failed to construct type information for x-kubernetes-validations rules: unable to convert structural schema to CEL declarations";
             return self.errors.push(FieldError::internal(&at.path(), text));
         };
-        let times = around.times.unwrap_or_else(|| u64::try_from(REQUEST_BYTES_MAX / (min_size + 1)).unwrap_or(1));
+        let times = context.times.unwrap_or_else(|| u64::try_from(REQUEST_BYTES_MAX / (min_size + 1)).unwrap_or(1));
         for ((index, rule), text) in rules.list.iter().enumerate().zip(s.list("x-kubernetes-validations")) {
-            self.rule(text, rule, times, around, &at.index(index));
+            self.rule(text, rule, times, context, &at.index(index));
         }
     }
 
-    fn rule(&mut self, text: &Value, rule: &Rule, times: u64, around: Around<'_>, at: &Trail<'_>) {
+    fn rule(&mut self, text: &Value, rule: &Rule, times: u64, context: Context<'_>, at: &LazyPath<'_>) {
         let (rule_at, message_at) = (at.child("rule"), at.child("messageExpression"));
         let program = match &rule.program {
             Ok(program) => program,
@@ -107,13 +107,13 @@ impl<'e> Walk<'e> {
                     "may not be set if oldSelf is not used in rule",
                 );
             }
-        } else if let Some(unmatched) = around.unmatched {
+        } else if let Some(unmatched) = context.unmatched {
             let why = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {unmatched}");
             self.errors.invalid(&rule_at, tree::text(text, "/rule"), why);
         }
     }
 
-    fn cost(&mut self, name: &str, cost: u64, at: &Trail<'_>) {
+    fn cost(&mut self, name: &str, cost: u64, at: &LazyPath<'_>) {
         if cost > RULE_ESTIMATE_MAX && !self.is_old {
             self.errors.forbidden(at, too_much(name, cost, RULE_ESTIMATE_MAX));
         }

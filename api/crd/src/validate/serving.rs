@@ -7,10 +7,10 @@ use pintle_api::tree;
 use serde_json::Value;
 
 use crate::fieldpath;
+use crate::lazy_path::{Errors, LazyPath};
 use crate::limits::SELECTABLE_FIELDS_MAX;
-use crate::lazy_path::{Errors, Trail};
 
-pub(super) fn deprecation(version: &Value, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn deprecation(version: &Value, at: &LazyPath<'_>, errors: &mut Errors) {
     let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) else { return };
     if !tree::flag(version, "/deprecated") {
         return errors.invalid(at, warning, "can only be set for deprecated versions");
@@ -32,7 +32,7 @@ pub(super) fn deprecation(version: &Value, at: &Trail<'_>, errors: &mut Errors) 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] = ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 
-pub(super) fn columns(columns: Option<&Value>, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn columns(columns: Option<&Value>, at: &LazyPath<'_>, errors: &mut Errors) {
     for (index, column) in columns.and_then(Value::as_array).into_iter().flatten().enumerate() {
         let at = at.index(index);
         let text = |key: &str| column.get(key).and_then(Value::as_str).unwrap_or_default();
@@ -54,7 +54,7 @@ pub(super) fn columns(columns: Option<&Value>, at: &Trail<'_>, errors: &mut Erro
 }
 
 /// A simple path, which must begin with one of `under` if there are any.
-fn path(path: &str, under: &[&str], where_to: &str, at: &Trail<'_>, errors: &mut Errors) {
+fn path(path: &str, under: &[&str], where_to: &str, at: &LazyPath<'_>, errors: &mut Errors) {
     if path.is_empty() {
         errors.required(at, "");
     } else if !path.starts_with('.') {
@@ -64,7 +64,7 @@ fn path(path: &str, under: &[&str], where_to: &str, at: &Trail<'_>, errors: &mut
     }
 }
 
-pub(super) fn subresources(subresources: Option<&Value>, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn subresources(subresources: Option<&Value>, at: &LazyPath<'_>, errors: &mut Errors) {
     let Some(scale) = subresources.and_then(|found| tree::at(found, "/scale")) else { return };
     let at = at.child("scale");
     let text = |key: &str| scale.get(key).and_then(Value::as_str).unwrap_or_default();
@@ -77,7 +77,7 @@ pub(super) fn subresources(subresources: Option<&Value>, at: &Trail<'_>, errors:
 }
 
 /// Validates the selectable fields of `schema`. `many` allows more than the limit.
-pub(super) fn fields(fields: &[Value], schema: &Value, many: bool, at: &Trail<'_>, errors: &mut Errors) {
+pub(super) fn fields(fields: &[Value], schema: &Value, many: bool, at: &LazyPath<'_>, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (index, field) in fields.iter().enumerate() {
         let (path, at) = (tree::text(field, "/jsonPath"), at.index(index));

@@ -11,8 +11,8 @@ use super::openapi::OpenApi;
 use super::props::{Props, schemas};
 use super::rules::Walk;
 use super::{Leniency, conversion, names, serving, structural};
+use crate::lazy_path::{Errors, LazyPath};
 use crate::schema::Schema;
-use crate::lazy_path::{Errors, Trail};
 
 /// The value of `key` that all versions have; `None` if they differ. Upstream moves it out of the versions.
 pub(super) fn shared<'a>(versions: &'a [Value], key: &str) -> Option<Option<&'a Value>> {
@@ -21,9 +21,9 @@ pub(super) fn shared<'a>(versions: &'a [Value], key: &str) -> Option<Option<&'a 
     versions.iter().all(|version| of(version) == first).then_some(first)
 }
 
-pub(super) fn check(definition: &Value, leniency: &Leniency, errors: &mut Errors) {
-    let spec = definition.get("spec").unwrap_or(&Value::Null);
-    let at = Trail::Root("spec");
+pub(super) fn check(crd: &Value, leniency: &Leniency, errors: &mut Errors) {
+    let spec = crd.get("spec").unwrap_or(&Value::Null);
+    let at = LazyPath::Root("spec");
     group(spec, &at, errors);
     match tree::text(spec, "/scope") {
         "" => errors.required(&at.child("scope"), ""),
@@ -44,7 +44,7 @@ pub(super) fn check(definition: &Value, leniency: &Leniency, errors: &mut Errors
             errors.required(&at.child("openAPIV3Schema"), "because otherwise all fields are pruned");
         }
     }
-    let has = |is: &dyn Fn(Props<'_>) -> bool| schemas(definition).any(|schema| schema.any(&|s| is(s)));
+    let has = |is: &dyn Fn(Props<'_>) -> bool| schemas(crd).any(|schema| schema.any(&|s| is(s)));
     let has_defaults = has(&|s| s.get("default").is_some());
     if has_defaults && preserves {
         let text = "must be false in order to use defaults in the schema";
@@ -82,7 +82,7 @@ pub(super) fn check(definition: &Value, leniency: &Leniency, errors: &mut Errors
     conversion::check(spec, leniency, &at.child("conversion"), errors);
 }
 
-fn group(spec: &Value, at: &Trail<'_>, errors: &mut Errors) {
+fn group(spec: &Value, at: &LazyPath<'_>, errors: &mut Errors) {
     let (group, at) = (tree::text(spec, "/group"), at.child("group"));
     let wrong = syntax::dns_subdomain(group);
     if group.is_empty() {
@@ -94,7 +94,7 @@ fn group(spec: &Value, at: &Trail<'_>, errors: &mut Errors) {
     }
 }
 
-fn label(name: &str, at: &Trail<'_>, errors: &mut Errors) {
+fn label(name: &str, at: &LazyPath<'_>, errors: &mut Errors) {
     let wrong = syntax::dns1035_label(name);
     if !wrong.is_empty() {
         errors.invalid(at, name, wrong.join(","));
@@ -102,7 +102,7 @@ fn label(name: &str, at: &Trail<'_>, errors: &mut Errors) {
 }
 
 /// Validates each version, including the fields that differ between versions.
-fn all_versions(versions: &[Value], rules: &Leniency, at: &Trail<'_>, errors: &mut Errors) {
+fn all_versions(versions: &[Value], rules: &Leniency, at: &LazyPath<'_>, errors: &mut Errors) {
     let differs = |key: &str| shared(versions, key).is_none();
     let (schemas, subresources) = (differs("schema"), differs("subresources"));
     let (columns, fields) = (differs("additionalPrinterColumns"), differs("selectableFields"));
@@ -136,7 +136,7 @@ fn all_versions(versions: &[Value], rules: &Leniency, at: &Trail<'_>, errors: &m
 }
 
 /// Validates the fields that are the same in all versions.
-fn common(versions: &[Value], rules: &Leniency, at: &Trail<'_>, errors: &mut Errors) {
+fn common(versions: &[Value], rules: &Leniency, at: &LazyPath<'_>, errors: &mut Errors) {
     let own = shared(versions, "schema").flatten();
     let name = versions.first().map(|version| tree::text(version, "/name")).unwrap_or_default();
     if let Some(own) = own {
@@ -157,7 +157,7 @@ fn common(versions: &[Value], rules: &Leniency, at: &Trail<'_>, errors: &mut Err
     }
 }
 
-fn flags(versions: &[Value], at: &Trail<'_>, errors: &mut Errors) {
+fn flags(versions: &[Value], at: &LazyPath<'_>, errors: &mut Errors) {
     let mut names = HashSet::new();
     let unique = versions.iter().all(|version| names.insert(tree::text(version, "/name")));
     let storage = versions.iter().filter(|version| tree::flag(version, "/storage")).count();
@@ -228,7 +228,7 @@ const ROOT: &[(&str, &str, bool)] = &[
     ("x-kubernetes-validations", "XValidations", true),
 ];
 
-fn root_with_status(s: Props<'_>, at: &Trail<'_>, errors: &mut Errors) {
+fn root_with_status(s: Props<'_>, at: &LazyPath<'_>, errors: &mut Errors) {
     for (key, _, allowed) in ROOT.iter().filter(|(key, ..)| s.is_set(key)) {
         if *key == "type" && s.ty() != "object" {
             let text =
@@ -247,7 +247,7 @@ fn root_with_status(s: Props<'_>, at: &Trail<'_>, errors: &mut Errors) {
 }
 
 /// Validates the `{openAPIV3Schema: ...}` at `at`.
-fn schema(own: &Value, has_status: bool, rules: &Leniency, is_old: bool, at: &Trail<'_>, errors: &mut Errors) {
+fn schema(own: &Value, has_status: bool, rules: &Leniency, is_old: bool, at: &LazyPath<'_>, errors: &mut Errors) {
     let Some(s) = tree::at(own, "/openAPIV3Schema").map(Props) else { return };
     let (before, at) = (errors.0.len(), at.child("openAPIV3Schema"));
     if has_status {

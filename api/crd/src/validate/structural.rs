@@ -8,7 +8,7 @@ use pintle_api::status::FieldError;
 use serde_json::Value;
 
 use super::props::Props;
-use crate::lazy_path::{Errors, Trail};
+use crate::lazy_path::{Errors, LazyPath};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
@@ -18,7 +18,7 @@ enum Level {
 }
 
 /// The violations, sorted by their text.
-pub(super) fn check(schema: Props<'_>, at: &Trail<'_>) -> Vec<FieldError> {
+pub(super) fn check(schema: Props<'_>, at: &LazyPath<'_>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     node(schema, Level::Root, at, &mut errors);
     complete(schema, Some(schema), at, at, &mut errors);
@@ -26,7 +26,7 @@ pub(super) fn check(schema: Props<'_>, at: &Trail<'_>) -> Vec<FieldError> {
     errors.0
 }
 
-fn node(s: Props<'_>, level: Level, at: &Trail<'_>, errors: &mut Errors) {
+fn node(s: Props<'_>, level: Level, at: &LazyPath<'_>, errors: &mut Errors) {
     if s.ty() == "array" && s.schema("items").is_none() {
         errors.required(&at.child("items"), "must be specified");
     }
@@ -71,7 +71,7 @@ fn node(s: Props<'_>, level: Level, at: &Trail<'_>, errors: &mut Errors) {
     }
 }
 
-fn ty(s: Props<'_>, level: Level, embedded: bool, at: &Trail<'_>, errors: &mut Errors) {
+fn ty(s: Props<'_>, level: Level, embedded: bool, at: &LazyPath<'_>, errors: &mut Errors) {
     let at = at.child("type");
     let free = s.flag("x-kubernetes-int-or-string") || s.flag("x-kubernetes-preserve-unknown-fields");
     match s.ty() {
@@ -92,17 +92,17 @@ fn ty(s: Props<'_>, level: Level, embedded: bool, at: &Trail<'_>, errors: &mut E
 }
 
 /// A schema may restrict the name in `metadata`; everything else there is the same for all objects.
-fn metadata(s: Props<'_>, level: Level, embedded: bool, at: &Trail<'_>, errors: &mut Errors) {
+fn metadata(s: Props<'_>, level: Level, embedded: bool, at: &LazyPath<'_>, errors: &mut Errors) {
     let properties = at.child("properties");
-    let whole = level == Level::Root || embedded;
+    let is_resource = level == Level::Root || embedded;
     for name in ["kind", "apiVersion"] {
-        if let Some(ty) = s.property(name).map(Props::ty).filter(|ty| whole && *ty != "string") {
+        if let Some(ty) = s.property(name).map(Props::ty).filter(|ty| is_resource && *ty != "string") {
             errors.invalid(&properties.key(name).child("type"), ty, "must be string");
         }
     }
     let Some(metadata) = s.property("metadata") else { return };
     let at = properties.key("metadata");
-    if whole && metadata.ty() != "object" {
+    if is_resource && metadata.ty() != "object" {
         errors.invalid(&at.child("type"), metadata.ty(), "must be object");
     }
     let names_only = metadata.map("properties").all(|(name, _)| matches!(name, "name" | "generateName"));
@@ -124,7 +124,7 @@ fn is_int_or_string(list: &[Value]) -> bool {
     matches!(list, [first, second] if only(first, "integer") && only(second, "string"))
 }
 
-fn junctors(s: Props<'_>, skip_any: bool, skip_first_all: bool, at: &Trail<'_>, errors: &mut Errors) {
+fn junctors(s: Props<'_>, skip_any: bool, skip_first_all: bool, at: &LazyPath<'_>, errors: &mut Errors) {
     for (key, list) in [("anyOf", s.list("anyOf")), ("allOf", s.list("allOf")), ("oneOf", s.list("oneOf"))] {
         for (index, part) in list.iter().enumerate().filter(|_| !(skip_any && key == "anyOf")) {
             let skip = key == "allOf" && index == 0 && skip_first_all;
@@ -157,7 +157,7 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("x-kubernetes-validations", "must be empty to be structural"),
 ];
 
-fn nested(s: Props<'_>, skip_any: bool, at: &Trail<'_>, errors: &mut Errors) {
+fn nested(s: Props<'_>, skip_any: bool, at: &LazyPath<'_>, errors: &mut Errors) {
     junctors(s, skip_any, false, at, errors);
     if let Some(items) = s.schema("items") {
         nested(items, false, &at.child("items"), errors);
@@ -176,7 +176,7 @@ fn nested(s: Props<'_>, skip_any: bool, at: &Trail<'_>, errors: &mut Errors) {
 }
 
 /// Every field that a nested schema restricts must be described by the schema around it (`s`, at `here`).
-fn complete(v: Props<'_>, s: Option<Props<'_>>, here: &Trail<'_>, there: &Trail<'_>, errors: &mut Errors) {
+fn complete(v: Props<'_>, s: Option<Props<'_>>, here: &LazyPath<'_>, there: &LazyPath<'_>, errors: &mut Errors) {
     if let Some(not) = v.schema("not") {
         complete_nested(not, s, here, &there.child("not"), errors);
     }
@@ -187,7 +187,7 @@ fn complete(v: Props<'_>, s: Option<Props<'_>>, here: &Trail<'_>, there: &Trail<
     }
 }
 
-fn complete_nested(v: Props<'_>, s: Option<Props<'_>>, here: &Trail<'_>, there: &Trail<'_>, errors: &mut Errors) {
+fn complete_nested(v: Props<'_>, s: Option<Props<'_>>, here: &LazyPath<'_>, there: &LazyPath<'_>, errors: &mut Errors) {
     let Some(s) = s else {
         errors.required(here, format!("because it is defined in {there}"));
         return;
