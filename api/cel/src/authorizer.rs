@@ -9,13 +9,13 @@ use crate::types;
 
 /// Decides whether a request would be allowed.
 pub trait Authorizer: Send + Sync {
-    fn authorize(&self, question: &Question) -> Decision;
+    fn authorize(&self, attributes: &AccessCheck) -> Decision;
 }
 
 /// The attributes of an authorization check. The subject is the request's user, unless the check names a service
 /// account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Question {
+pub struct AccessCheck {
     /// Namespace and name.
     pub service_account: Option<(String, String)>,
     pub verb: String,
@@ -43,7 +43,7 @@ pub struct Decision {
 pub struct Access<'a> {
     pub(crate) authorizer: &'a dyn Authorizer,
     pub(crate) stage: Stage,
-    pub(crate) question: Arc<Question>,
+    pub(crate) attributes: Arc<AccessCheck>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,12 +58,12 @@ pub(crate) enum Stage {
 impl<'a> Access<'a> {
     /// The variable `authorizer`.
     pub fn new(authorizer: &'a dyn Authorizer) -> Self {
-        Self { authorizer, stage: Stage::Authorizer, question: Arc::default() }
+        Self { authorizer, stage: Stage::Authorizer, attributes: Arc::default() }
     }
 
     /// The variable `authorizer.requestResource`: a check on the resource of the request.
-    pub fn resource(authorizer: &'a dyn Authorizer, question: Question) -> Self {
-        Self { authorizer, stage: Stage::Resource, question: Arc::new(question) }
+    pub fn resource(authorizer: &'a dyn Authorizer, attributes: AccessCheck) -> Self {
+        Self { authorizer, stage: Stage::Resource, attributes: Arc::new(attributes) }
     }
 
     pub(crate) fn type_name(&self) -> &'static str {
@@ -77,12 +77,15 @@ impl<'a> Access<'a> {
     }
 
     pub(crate) fn same(&self, other: &Self) -> bool {
-        self.stage == other.stage && self.question == other.question
+        self.stage == other.stage && self.attributes == other.attributes
     }
 }
 
 impl fmt::Debug for Access<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Access").field("stage", &self.stage).field("question", &self.question).finish_non_exhaustive()
+        f.debug_struct("Access")
+            .field("stage", &self.stage)
+            .field("attributes", &self.attributes)
+            .finish_non_exhaustive()
     }
 }

@@ -19,7 +19,7 @@ impl Effort {
     /// Adds the work of a nested evaluation.
     pub fn join(&mut self, other: &Self) -> Result<(), Fault> {
         self.build(other.bytes)?;
-        self.look(other.comparisons)
+        self.visit(other.comparisons)
     }
 
     /// Counts `bytes` that are about to be allocated.
@@ -30,7 +30,7 @@ impl Effort {
 
     /// Counts a scan of the value's text, because `size(text)` costs 1 however long the text is.
     pub fn read(&mut self, value: &Value<'_>) -> Result<(), Fault> {
-        self.look(value.text_bytes() / 16)
+        self.visit(value.text_bytes() / 16)
     }
 
     /// Counts the bytes decoded when a value was taken out of `whole`: JSON holds bytes as base64.
@@ -44,7 +44,7 @@ impl Effort {
     }
 
     /// Counts values that are about to be compared or visited.
-    pub fn look(&mut self, values: usize) -> Result<(), Fault> {
+    pub fn visit(&mut self, values: usize) -> Result<(), Fault> {
         self.comparisons = self.comparisons.saturating_add(values);
         if self.comparisons > COMPARISONS_MAX { Err(Fault::Effort) } else { Ok(()) }
     }

@@ -16,9 +16,9 @@ use crate::types::Type;
 use crate::value::{Entries, Key, List, Map, Object, Value};
 
 /// The state of one evaluation.
-pub(crate) struct Machine<'a> {
+pub(crate) struct Evaluator<'a> {
     /// Indexed like [`Plan::variables`](crate::plan::Plan::variables).
-    variables: Vec<Given<'a>>,
+    variables: Vec<Binding<'a>>,
     /// The variables of the enclosing loops, innermost last.
     locals: Vec<Local<'a>>,
     patterns: &'a HashMap<String, Arc<Regex>>,
@@ -33,20 +33,20 @@ pub(crate) struct Machine<'a> {
 }
 
 /// A variable of the environment.
-pub(crate) enum Given<'a> {
+pub(crate) enum Binding<'a> {
     Known(Outcome<'a>),
     /// Evaluated when first used.
-    Later(Arc<Defined<'a>>),
+    Lazy(Arc<Defined<'a>>),
 }
 
 enum Local<'a> {
     Known(Outcome<'a>),
     /// Evaluated when first used: `cel.bind(x, a.b, has(a.b) && x)`.
-    Later(&'a Node),
+    Lazy(&'a Node),
 }
 
-impl<'a> Machine<'a> {
-    pub fn new(variables: Vec<Given<'a>>, patterns: &'a HashMap<String, Arc<Regex>>, limit: u64) -> Self {
+impl<'a> Evaluator<'a> {
+    pub fn new(variables: Vec<Binding<'a>>, patterns: &'a HashMap<String, Arc<Regex>>, limit: u64) -> Self {
         Self {
             variables,
             locals: Vec::new(),
@@ -175,7 +175,7 @@ impl<'a> Machine<'a> {
         }
         self.result = Some(&call.result);
         let value = (call.run)(self, &args).map_err(|fault| match fault {
-            Fault::Failed(message) if &*message == NO_OVERLOAD => functions::unfit(call.name, &args),
+            Fault::Failed(message) if &*message == NO_OVERLOAD => functions::no_matching_overload(call.name, &args),
             fault => fault,
         })?;
         self.charge(call.charge.of_result(&value))?;
@@ -184,22 +184,22 @@ impl<'a> Machine<'a> {
 
     fn variable(&mut self, number: usize) -> Outcome<'a> {
         match &self.variables[number] {
-            Given::Known(value) => value.clone(),
-            Given::Later(defined) => defined.value(&mut self.left, &mut self.effort),
+            Binding::Known(value) => value.clone(),
+            Binding::Lazy(defined) => defined.value(&mut self.left, &mut self.effort),
         }
     }
 
-    fn local(&mut self, place: usize) -> Outcome<'a> {
-        match &self.locals[place] {
+    fn local(&mut self, slot: usize) -> Outcome<'a> {
+        match &self.locals[slot] {
             Local::Known(value) => value.clone(),
-            Local::Later(node) => {
+            Local::Lazy(node) => {
                 let node = *node;
                 // The node was checked outside the loop, so its own variables use the same slots as the loop's.
-                let inner = self.locals.split_off(place);
+                let inner = self.locals.split_off(slot);
                 let value = self.eval(node);
-                self.locals.truncate(place);
+                self.locals.truncate(slot);
                 self.locals.extend(inner);
-                self.locals[place] = Local::Known(value.clone());
+                self.locals[slot] = Local::Known(value.clone());
                 value
             }
         }
@@ -210,7 +210,7 @@ impl<'a> Machine<'a> {
         self.charge(attribute.cost)?;
         let mut value = match &attribute.base {
             Base::Variable(number) => self.variable(*number),
-            Base::Local(place) => self.local(*place),
+            Base::Local(slot) => self.local(*slot),
             Base::Node(node) => self.eval(node),
         }?;
         if attribute.path.is_empty() {
@@ -340,15 +340,15 @@ impl<'a> Machine<'a> {
     #[inline(never)]
     fn fold(&mut self, fold: &'a Fold) -> Outcome<'a> {
         let range = self.eval(&fold.range)?;
-        let place = self.locals.len();
-        self.locals.push(Local::Later(&fold.init));
+        let slot = self.locals.len();
+        self.locals.push(Local::Lazy(&fold.init));
         match &range {
             Value::List(list) => {
                 for at in 0..list.len() {
                     let Some(value) = list.get(at) else { break };
                     self.effort.decode(&range, &value)?;
                     let first = if fold.two { Ok(Value::Int(at as i64)) } else { value.clone() };
-                    if !self.turn(fold, place, first, value)? {
+                    if !self.iteration(fold, slot, first, value)? {
                         break;
                     }
                 }
@@ -356,24 +356,30 @@ impl<'a> Machine<'a> {
             Value::Map(map) => {
                 for (key, value) in map.iter() {
                     self.effort.decode(&range, &value)?;
-                    if !self.turn(fold, place, Ok(key), value)? {
+                    if !self.iteration(fold, slot, Ok(key), value)? {
                         break;
                     }
                 }
             }
             other => {
                 let name = other.type_of().runtime_name().to_owned();
-                self.locals.truncate(place);
+                self.locals.truncate(slot);
                 return Err(format!("got '{name}', expected iterable type").into());
             }
         }
         let result = self.eval(&fold.result);
-        self.locals.truncate(place);
+        self.locals.truncate(slot);
         result
     }
 
     /// Runs one iteration of a loop. Returns false to end the loop.
-    fn turn(&mut self, fold: &'a Fold, place: usize, first: Outcome<'a>, second: Outcome<'a>) -> Result<bool, Fault> {
+    fn iteration(
+        &mut self,
+        fold: &'a Fold,
+        slot: usize,
+        first: Outcome<'a>,
+        second: Outcome<'a>,
+    ) -> Result<bool, Fault> {
         self.locals.push(Local::Known(first));
         if fold.two {
             self.locals.push(Local::Known(second));
@@ -387,13 +393,13 @@ impl<'a> Machine<'a> {
             match self.eval(&fold.step) {
                 Err(Fault::Failed(message)) => {
                     self.effort.build(message.len())?;
-                    self.locals[place] = Local::Known(Err(Fault::Failed(message)));
+                    self.locals[slot] = Local::Known(Err(Fault::Failed(message)));
                 }
                 Err(limit) => return Err(limit),
-                value => self.locals[place] = Local::Known(value),
+                value => self.locals[slot] = Local::Known(value),
             }
         }
-        self.locals.truncate(place + 1);
+        self.locals.truncate(slot + 1);
         Ok(goes_on)
     }
 
@@ -419,12 +425,12 @@ impl<'a> Machine<'a> {
 
     /// Takes the accumulator out of its slot; the loop's step puts a new one there.
     fn take(&mut self, slot: usize) -> Outcome<'a> {
-        if matches!(self.locals[slot], Local::Later(_)) {
+        if matches!(self.locals[slot], Local::Lazy(_)) {
             return self.local(slot);
         }
         match std::mem::replace(&mut self.locals[slot], Local::Known(Ok(Value::Null))) {
             Local::Known(value) => value,
-            Local::Later(_) => Err(Fault::no_such_overload()),
+            Local::Lazy(_) => Err(Fault::no_such_overload()),
         }
     }
 }

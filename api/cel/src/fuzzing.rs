@@ -5,7 +5,7 @@
 
 use serde_json::Value as Json;
 
-use crate::{Access, Authorizer, Budget, Decision, Environment, Question, Schema, Special, Type, Variables};
+use crate::{Access, AccessCheck, Authorizer, Budget, Decision, Environment, Schema, Special, Type, Variables};
 
 /// The fuzz targets of this crate, with their seed inputs.
 pub const TARGETS: [(&str, fn(&[u8]), fn() -> Vec<Vec<u8>>); 1] = [("cel-expressions", expression, seeds)];
@@ -16,7 +16,7 @@ const COST_MAX: u64 = 20_000;
 struct Nobody;
 
 impl Authorizer for Nobody {
-    fn authorize(&self, _: &Question) -> Decision {
+    fn authorize(&self, _: &AccessCheck) -> Decision {
         Decision::default()
     }
 }

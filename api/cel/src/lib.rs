@@ -22,6 +22,7 @@
 mod admission;
 mod authorizer;
 mod check;
+mod compat;
 mod cost;
 mod effort;
 mod environment;
@@ -42,7 +43,9 @@ mod types;
 mod value;
 
 pub use admission::AdmissionVariables;
-pub use authorizer::{Access, Authorizer, Decision, Question};
+pub use authorizer::{Access, AccessCheck, Authorizer, Decision};
+#[doc(hidden)]
+pub use compat::*;
 pub use cost::Estimate;
 pub use environment::{CompileError, Environment};
 pub use escape::escape;

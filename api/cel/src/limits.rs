@@ -45,7 +45,7 @@ pub(crate) const MEMORY_MAX: usize = 64 * 1024 * 1024;
 
 /// A policy variable's value is cached for later expressions only if its evaluation allocated at most this many bytes,
 /// because a policy has many variables. Larger ones are evaluated again.
-pub(crate) const KEPT_MAX: usize = 64 * 1024;
+pub(crate) const CACHED_VARIABLE_BYTES_MAX: usize = 64 * 1024;
 
 /// Values that one evaluation may compare, about a second of work. The cost model sees the length of a list but not the
 /// depth of its elements.
@@ -55,10 +55,10 @@ pub(crate) const COMPARISONS_MAX: usize = 50_000_000;
 pub(crate) const REGEX_SMALL_BYTES: usize = 64 * 1024;
 
 /// The time to compile a small regular expression, in comparisons.
-pub(crate) const REGEX_LOOKS: usize = 25_000;
+pub(crate) const REGEX_COMPARISONS: usize = 25_000;
 
 /// The time to compile one unit of a pattern's [weight](pintle_api::pattern::weight), in comparisons.
-pub(crate) const REGEX_CLASS_LOOKS: usize = 25_000;
+pub(crate) const REGEX_CLASS_COMPARISONS: usize = 25_000;
 
 /// Non-literal regular expressions that are cached during one evaluation.
-pub(crate) const REGEXES_KEPT: usize = 16;
+pub(crate) const REGEX_CACHE_SIZE: usize = 16;

@@ -11,7 +11,7 @@ use regex::Regex;
 
 use crate::check::{Checked, Meaning};
 use crate::cost::Charge;
-use crate::evaluate::Machine;
+use crate::evaluate::Evaluator;
 use crate::fault::Fault;
 use crate::functions::Run;
 use crate::limits::PLAN_DEPTH_MAX;
@@ -162,14 +162,14 @@ impl<'e> Planner<'e> {
 
     fn node_at(&mut self, expr: &Expr) -> Planned {
         let base = match &self.checked.meanings[expr.id as usize] {
-            Meaning::Variable(place) => {
-                let known = self.variables.iter().position(|known| known == place);
+            Meaning::Variable(slot) => {
+                let known = self.variables.iter().position(|known| known == slot);
                 Base::Variable(known.unwrap_or_else(|| {
-                    self.variables.push(*place);
+                    self.variables.push(*slot);
                     self.variables.len() - 1
                 }))
             }
-            Meaning::Local(place) => Base::Local(*place),
+            Meaning::Local(slot) => Base::Local(*slot),
             Meaning::Type(named) => return Ok(Node::Constant(Value::Type(named.clone()))),
             Meaning::None | Meaning::Call { .. } => return self.compound(expr),
         };
@@ -361,8 +361,8 @@ fn members(node: &Node) -> Option<HashSet<Key<'static>>> {
 /// Evaluates a node that consists only of literals (constant folding).
 fn fold(node: Node) -> Planned {
     let patterns = HashMap::new();
-    let mut machine = Machine::new(Vec::new(), &patterns, u64::MAX);
-    let value = match machine.eval(&node) {
+    let mut evaluator = Evaluator::new(Vec::new(), &patterns, u64::MAX);
+    let value = match evaluator.eval(&node) {
         Ok(value) => owned(value)?,
         Err(Fault::Failed(message)) => return Err(message.to_string()),
         Err(_) => return Err("a literal is too large".to_owned()),

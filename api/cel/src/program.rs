@@ -7,9 +7,9 @@ use serde_json::Value as Json;
 use crate::cost::Estimate;
 use crate::effort::Effort;
 use crate::environment::{Environment, Variable};
-use crate::evaluate::{Given, Machine};
+use crate::evaluate::{Binding, Evaluator};
 use crate::fault::{Fault, Outcome};
-use crate::limits::{EXPRESSION_COST_MAX, KEPT_MAX, PLAN_DEPTH_MAX};
+use crate::limits::{CACHED_VARIABLE_BYTES_MAX, EXPRESSION_COST_MAX, PLAN_DEPTH_MAX};
 use crate::plan::Plan;
 use crate::types::Type;
 use crate::value::{Value, from_json};
@@ -115,15 +115,15 @@ impl<'a> Variables<'a> {
     }
 
     /// The binding of a variable for an expression of `depth` levels.
-    fn get(&self, variable: &'a Variable, depth: usize) -> Given<'a> {
-        Given::Known(match self.find(&variable.name) {
+    fn get(&self, variable: &'a Variable, depth: usize) -> Binding<'a> {
+        Binding::Known(match self.find(&variable.name) {
             Some(Input::Json(json)) => {
                 let value = from_json(json, &variable.schema);
                 if variable.optional { value.map(Value::some) } else { value }
             }
             Some(Input::Value(value)) => Ok(value.clone()),
             Some(Input::Failed(reason)) => Err(Fault::Failed(Arc::clone(reason))),
-            Some(Input::Defined(one)) if one.depth + depth <= PLAN_DEPTH_MAX => return Given::Later(Arc::clone(one)),
+            Some(Input::Defined(one)) if one.depth + depth <= PLAN_DEPTH_MAX => return Binding::Lazy(Arc::clone(one)),
             Some(Input::Defined(_)) => Err("variable references are nested too deeply".into()),
             None if variable.optional => Ok(Value::Optional(None)),
             None => Err(format!("no such attribute(s): {}", variable.name).into()),
@@ -149,7 +149,7 @@ impl<'a> Defined<'a> {
                 Fault::failed(format!("composited variable {name:?} fails to evaluate: {error}"))
             }),
         };
-        if own.built() > KEPT_MAX { found } else { self.found.get_or_init(|| found).clone() }
+        if own.built() > CACHED_VARIABLE_BYTES_MAX { found } else { self.found.get_or_init(|| found).clone() }
     }
 }
 
@@ -162,7 +162,7 @@ impl Budget {
 
 impl Program {
     pub(crate) fn new(environment: &Environment, plan: Plan, result: Type, estimate: Estimate) -> Self {
-        let variables = plan.variables.iter().map(|place| environment.variables[*place].clone()).collect();
+        let variables = plan.variables.iter().map(|slot| environment.variables[*slot].clone()).collect();
         Self { plan, variables, result, estimate }
     }
 
@@ -198,10 +198,10 @@ impl Program {
     ) -> (Result<Value<'a>, EvaluationError>, Effort) {
         let depth = self.plan.depth;
         let given = self.variables.iter().map(|variable| variables.get(variable, depth)).collect();
-        let mut machine = Machine::new(given, &self.plan.patterns, budget.each.min(budget.left));
-        machine.left = budget.left;
-        let outcome = machine.eval(&self.plan.root);
-        let (cost, left, effort) = (machine.cost, machine.left, machine.effort);
+        let mut evaluator = Evaluator::new(given, &self.plan.patterns, budget.each.min(budget.left));
+        evaluator.left = budget.left;
+        let outcome = evaluator.eval(&self.plan.root);
+        let (cost, left, effort) = (evaluator.cost, evaluator.left, evaluator.effort);
         budget.left = left.saturating_sub(cost);
         let outcome = outcome.map_err(|fault| match fault {
             Fault::Failed(message) => EvaluationError::Failed(message.to_string()),

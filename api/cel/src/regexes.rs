@@ -9,7 +9,7 @@ use regex::Regex;
 
 use crate::effort::Effort;
 use crate::fault::Fault;
-use crate::limits::{REGEX_CLASS_LOOKS, REGEX_LOOKS, REGEX_SMALL_BYTES, REGEXES_KEPT};
+use crate::limits::{REGEX_CACHE_SIZE, REGEX_CLASS_COMPARISONS, REGEX_COMPARISONS, REGEX_SMALL_BYTES};
 
 /// Checks the syntax of the literal patterns of one expression, each once.
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl Cache {
         }
         let weight = pattern::weight(pattern);
         pattern::check_weight(weight).map_err(|error| Fault::failed(error.to_string()))?;
-        effort.look(REGEX_LOOKS + weight * REGEX_CLASS_LOOKS)?;
+        effort.visit(REGEX_COMPARISONS + weight * REGEX_CLASS_COMPARISONS)?;
         let compiled = match pattern::compile(pattern, REGEX_SMALL_BYTES) {
             Err(PatternError::TooLarge(_)) => {
                 effort.build(PATTERN_BYTES_MAX)?;
@@ -59,7 +59,7 @@ impl Cache {
             compiled => compiled,
         };
         let regex = Arc::new(compiled.map_err(|error| Fault::failed(error.to_string()))?);
-        if self.0.len() >= REGEXES_KEPT {
+        if self.0.len() >= REGEX_CACHE_SIZE {
             self.0.remove(0);
         }
         self.0.push((pattern.to_owned(), regex.clone()));

@@ -178,10 +178,10 @@ impl Checker<'_> {
 
     /// Resolves `name`, records it as the meaning of `expr`, and returns its type.
     fn name(&mut self, expr: &Expr, name: &str) -> Option<Type> {
-        let (meaning, found) = if let Some(place) = self.locals.iter().rposition(|(local, _)| local == name) {
-            (Meaning::Local(place), self.locals[place].1.clone())
-        } else if let Some(place) = self.environment.find(name) {
-            (Meaning::Variable(place), self.environment.variables[place].expression_type())
+        let (meaning, found) = if let Some(slot) = self.locals.iter().rposition(|(local, _)| local == name) {
+            (Meaning::Local(slot), self.locals[slot].1.clone())
+        } else if let Some(slot) = self.environment.find(name) {
+            (Meaning::Variable(slot), self.environment.variables[slot].expression_type())
         } else {
             let named = self.environment.type_named(name)?;
             (Meaning::Type(named.clone()), Type::Type(named.into()))

@@ -15,23 +15,23 @@ pub(super) struct Argument<'e> {
     pub expr: &'e Expr,
     pub of: Type,
     pub size: Option<Estimate>,
-    pub place: Place<'e>,
+    pub schema_ref: SchemaRef<'e>,
 }
 
 /// The schema of the part of a variable that an expression names.
 #[derive(Clone, Copy)]
-pub(super) enum Place<'e> {
+pub(super) enum SchemaRef<'e> {
     /// The expression is not part of a variable.
     None,
     /// The schema is unknown.
-    Lost,
+    Unknown,
     At(&'e Schema),
 }
 
-impl<'e> Place<'e> {
+impl<'e> SchemaRef<'e> {
     pub fn part(self, name: &str) -> Self {
         match self {
-            Self::At(schema) => schema.part(name).map_or(Self::Lost, Self::At),
+            Self::At(schema) => schema.part(name).map_or(Self::Unknown, Self::At),
             _ => self,
         }
     }
@@ -54,7 +54,7 @@ struct Entries {
 
 struct Local<'e> {
     name: &'e str,
-    place: Place<'e>,
+    schema_ref: SchemaRef<'e>,
     size: Option<Estimate>,
     entries: Option<Entries>,
 }
@@ -63,7 +63,7 @@ struct Estimator<'e> {
     environment: &'e Environment,
     checked: &'e Checked,
     locals: Vec<Local<'e>>,
-    places: Vec<Place<'e>>,
+    schema_refs: Vec<SchemaRef<'e>>,
     sizes: Vec<Option<Estimate>>,
     entries: Vec<Option<Entries>>,
 }
@@ -74,7 +74,7 @@ pub(crate) fn estimate(environment: &Environment, expr: &Expr, checked: &Checked
         environment,
         checked,
         locals: Vec::new(),
-        places: vec![Place::None; count],
+        schema_refs: vec![SchemaRef::None; count],
         sizes: vec![None; count],
         entries: vec![None; count],
     };
@@ -89,21 +89,23 @@ impl<'e> Estimator<'e> {
         self.locals.iter().rev().find(|local| local.name == name)
     }
 
-    fn place(&self, expr: &Expr) -> Place<'e> {
+    fn schema_ref(&self, expr: &Expr) -> SchemaRef<'e> {
         match &expr.kind {
-            Kind::Ident(name) => self.local(name).map_or(self.places[expr.id as usize], |local| local.place),
-            _ => self.places[expr.id as usize],
+            Kind::Ident(name) => self.local(name).map_or(self.schema_refs[expr.id as usize], |local| local.schema_ref),
+            _ => self.schema_refs[expr.id as usize],
         }
     }
 
     /// The schema of a part of `expr`. If `expr` is not part of a variable, this is the first variable's schema:
     /// upstream's paths begin there, and it ignores their first name.
-    fn part(&self, expr: &Expr, name: &str) -> Place<'e> {
-        match self.place(expr) {
-            Place::None => {
-                self.environment.variables.first().map_or(Place::Lost, |variable| Place::At(&variable.schema))
-            }
-            place => place.part(name),
+    fn part(&self, expr: &Expr, name: &str) -> SchemaRef<'e> {
+        match self.schema_ref(expr) {
+            SchemaRef::None => self
+                .environment
+                .variables
+                .first()
+                .map_or(SchemaRef::Unknown, |variable| SchemaRef::At(&variable.schema)),
+            schema_ref => schema_ref.part(name),
         }
     }
 
@@ -111,8 +113,8 @@ impl<'e> Estimator<'e> {
         match &expr.kind {
             Kind::Literal(_) => NOTHING,
             Kind::Ident(name) => {
-                self.places[expr.id as usize] = match self.local(name) {
-                    Some(local) => local.place,
+                self.schema_refs[expr.id as usize] = match self.local(name) {
+                    Some(local) => local.schema_ref,
                     None => self.variable(expr),
                 };
                 ONE
@@ -120,14 +122,14 @@ impl<'e> Estimator<'e> {
             Kind::Select { operand, field, test } => {
                 // A qualified name is one variable.
                 if matches!(self.checked.meanings[expr.id as usize], Meaning::Variable(_) | Meaning::Type(_)) {
-                    self.places[expr.id as usize] = self.variable(expr);
+                    self.schema_refs[expr.id as usize] = self.variable(expr);
                     return ONE;
                 }
                 let cost = self.cost(operand);
                 if *test {
                     return cost;
                 }
-                self.places[expr.id as usize] = self.part(operand, field);
+                self.schema_refs[expr.id as usize] = self.part(operand, field);
                 let counts = matches!(
                     self.checked.of(operand),
                     Type::Map(_) | Type::Object(_) | Type::Named(_) | Type::Variable(_)
@@ -167,12 +169,15 @@ impl<'e> Estimator<'e> {
     }
 
     /// The schema of a variable. Type names get that of the first variable, because upstream looks them up there.
-    fn variable(&self, expr: &Expr) -> Place<'e> {
-        let place = match self.checked.meanings[expr.id as usize] {
-            Meaning::Variable(place) => place,
+    fn variable(&self, expr: &Expr) -> SchemaRef<'e> {
+        let schema_ref = match self.checked.meanings[expr.id as usize] {
+            Meaning::Variable(schema_ref) => schema_ref,
             _ => 0,
         };
-        self.environment.variables.get(place).map_or(Place::Lost, |variable| Place::At(&variable.schema))
+        self.environment
+            .variables
+            .get(schema_ref)
+            .map_or(SchemaRef::Unknown, |variable| SchemaRef::At(&variable.schema))
     }
 
     fn joined(&mut self, sizes: Option<Estimate>, expr: &'e Expr) -> Option<Estimate> {
@@ -195,7 +200,7 @@ impl<'e> Estimator<'e> {
         if let Some(count) = count {
             return Some(Estimate::exactly(count as u64));
         }
-        if let Some(size) = self.place(expr).size() {
+        if let Some(size) = self.schema_ref(expr).size() {
             self.sizes[expr.id as usize] = Some(size);
             return Some(size);
         }
@@ -223,7 +228,7 @@ impl<'e> Estimator<'e> {
     }
 
     fn argument(&mut self, expr: &'e Expr) -> Argument<'e> {
-        Argument { expr, of: self.checked.of(expr).clone(), size: self.size(expr), place: self.place(expr) }
+        Argument { expr, of: self.checked.of(expr).clone(), size: self.size(expr), schema_ref: self.schema_ref(expr) }
     }
 
     fn call(&mut self, expr: &'e Expr, call: &'e Call) -> Estimate {
@@ -278,7 +283,7 @@ impl<'e> Estimator<'e> {
             };
             if let Some(part) = part {
                 size = self.entries(&call.args[0]).map(|entries| entries.value);
-                self.places[expr.id as usize] = self.part(&call.args[0], part);
+                self.schema_refs[expr.id as usize] = self.part(&call.args[0], part);
             }
             if size.is_none() {
                 size = self.size(expr);
@@ -308,8 +313,9 @@ impl<'e> Estimator<'e> {
     }
 
     fn push_accumulator(&mut self, fold: &'e Fold) {
-        let (place, entries, size) = (self.place(&fold.init), self.entries(&fold.init), self.size(&fold.init));
-        self.locals.push(Local { name: &fold.accumulator, place, size, entries });
+        let (schema_ref, entries, size) =
+            (self.schema_ref(&fold.init), self.entries(&fold.init), self.size(&fold.init));
+        self.locals.push(Local { name: &fold.accumulator, schema_ref, size, entries });
     }
 
     fn fold(&mut self, expr: &'e Expr, fold: &'e Fold) -> Estimate {
@@ -320,7 +326,8 @@ impl<'e> Estimator<'e> {
         let (keys, values) = if is_list { ("@indices", "@items") } else { ("@keys", "@values") };
         let key = (self.part(&fold.range, keys), entries.map(|entries| entries.key));
         let value = (self.part(&fold.range, values), entries.map(|entries| entries.value));
-        let mut push = |name: &'e str, (place, size)| self.locals.push(Local { name, place, size, entries: None });
+        let mut push =
+            |name: &'e str, (schema_ref, size)| self.locals.push(Local { name, schema_ref, size, entries: None });
         match &fold.second {
             Some(second) => {
                 push(&fold.variable, key);
@@ -328,7 +335,7 @@ impl<'e> Estimator<'e> {
             }
             None => push(&fold.variable, if is_list { value } else { key }),
         }
-        let turn = self.cost(&fold.condition).plus(self.cost(&fold.step));
+        let iteration = self.cost(&fold.condition).plus(self.cost(&fold.step));
         self.locals.truncate(self.locals.len() - 1 - usize::from(fold.second.is_some()));
         cost = cost.plus(self.cost(&fold.result));
         self.locals.pop();
@@ -344,7 +351,7 @@ impl<'e> Estimator<'e> {
             }
             _ => (),
         }
-        cost.plus(count.times(turn))
+        cost.plus(count.times(iteration))
     }
 }
 

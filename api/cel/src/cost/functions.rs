@@ -13,7 +13,7 @@ const FORMAT_TEXT_MAX: u64 = 64;
 type Estimated = (Estimate, Option<Estimate>);
 
 fn size(of: &Argument<'_>) -> Estimate {
-    of.size.or_else(|| of.place.size()).unwrap_or(Estimate::UNKNOWN)
+    of.size.or_else(|| of.schema_ref.size()).unwrap_or(Estimate::UNKNOWN)
 }
 
 fn traversal(size: Estimate) -> Estimate {
@@ -172,7 +172,7 @@ fn member(function: &str, overload: &str, target: &Argument<'_>, args: &[Argumen
 /// The type and sizes of a list's elements.
 fn elements(list: &Argument<'_>) -> Option<(Type, Estimate)> {
     let (Type::List(of) | Type::Optional(of)) = &list.of else { return None };
-    Some(((**of).clone(), list.place.part("@items").size().unwrap_or(Estimate::UNKNOWN)))
+    Some(((**of).clone(), list.schema_ref.part("@items").size().unwrap_or(Estimate::UNKNOWN)))
 }
 
 /// A call that makes a list of `size`.

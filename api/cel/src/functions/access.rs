@@ -5,19 +5,19 @@ use std::sync::Arc;
 use pintle_api::names::Rule;
 
 use super::{Row, library_value, strings::string};
-use crate::authorizer::{Access, Decision, Question, Stage};
-use crate::evaluate::Machine;
+use crate::authorizer::{Access, AccessCheck, Decision, Stage};
+use crate::evaluate::Evaluator;
 use crate::fault::{Fault, Outcome};
 use crate::value::{Special, Value};
 
 pub(super) const TABLE: &[Row] = &[
     ("path", "Authorizer.authorizer_path(string) Path", |_, args| {
         let path = required(args, "path")?;
-        step(args, Stage::Path, |question| question.path = Some(path))
+        step(args, Stage::Path, |attributes| attributes.path = Some(path))
     }),
     ("group", "Authorizer.authorizer_group(string) Group", |_, args| {
         let group = string(args, 1)?.to_owned();
-        step(args, Stage::Group, |question| question.group = group)
+        step(args, Stage::Group, |attributes| attributes.group = group)
     }),
     ("serviceAccount", "Authorizer.authorizer_serviceaccount(string, string) Authorizer", |_, args| {
         let (namespace, name) = (string(args, 1)?.to_owned(), string(args, 2)?.to_owned());
@@ -27,24 +27,24 @@ pub(super) const TABLE: &[Row] = &[
         if !Rule::Label.check(&namespace, false).is_empty() {
             return Err("Invalid service account namespace".into());
         }
-        step(args, Stage::Authorizer, |question| question.service_account = Some((namespace, name)))
+        step(args, Stage::Authorizer, |attributes| attributes.service_account = Some((namespace, name)))
     }),
     ("resource", "Group.groupcheck_resource(string) Resource", |_, args| {
         let resource = required(args, "resource")?;
-        step(args, Stage::Resource, |question| question.resource = resource)
+        step(args, Stage::Resource, |attributes| attributes.resource = resource)
     }),
     ("subresource", "Resource.resourcecheck_subresource(string) Resource", |_, args| {
-        narrow(args, |question| &mut question.subresource)
+        narrow(args, |attributes| &mut attributes.subresource)
     }),
     ("namespace", "Resource.resourcecheck_namespace(string) Resource", |_, args| {
-        narrow(args, |question| &mut question.namespace)
+        narrow(args, |attributes| &mut attributes.namespace)
     }),
-    ("name", "Resource.resourcecheck_name(string) Resource", |_, args| narrow(args, |question| &mut question.name)),
+    ("name", "Resource.resourcecheck_name(string) Resource", |_, args| narrow(args, |attributes| &mut attributes.name)),
     ("fieldSelector", "Resource.authorizer_fieldselector(string) Resource", |_, args| {
-        narrow(args, |question| &mut question.field_selector)
+        narrow(args, |attributes| &mut attributes.field_selector)
     }),
     ("labelSelector", "Resource.authorizer_labelselector(string) Resource", |_, args| {
-        narrow(args, |question| &mut question.label_selector)
+        narrow(args, |attributes| &mut attributes.label_selector)
     }),
     ("check", "Path.pathcheck_check(string) Decision; Resource.resourcecheck_check(string) Decision", check),
     ("errored", "Decision.decision_errored() bool", |_, args| {
@@ -82,21 +82,21 @@ fn required(args: &[Value<'_>], what: &str) -> Result<String, Fault> {
     }
 }
 
-fn step<'a>(args: &[Value<'a>], stage: Stage, change: impl FnOnce(&mut Question)) -> Outcome<'a> {
+fn step<'a>(args: &[Value<'a>], stage: Stage, change: impl FnOnce(&mut AccessCheck)) -> Outcome<'a> {
     let mut access = access(args)?.clone();
-    change(Arc::make_mut(&mut access.question));
+    change(Arc::make_mut(&mut access.attributes));
     Ok(Special::Access(Access { stage, ..access }).into())
 }
 
-fn narrow<'a>(args: &[Value<'a>], part: impl Fn(&mut Question) -> &mut String) -> Outcome<'a> {
+fn narrow<'a>(args: &[Value<'a>], part: impl Fn(&mut AccessCheck) -> &mut String) -> Outcome<'a> {
     let text = string(args, 1)?.to_owned();
-    step(args, Stage::Resource, |question| *part(question) = text)
+    step(args, Stage::Resource, |attributes| *part(attributes) = text)
 }
 
-fn check<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn check<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let verb = string(args, 1)?.to_owned();
     let access = access(args)?;
-    let question = Question { verb, ..(*access.question).clone() };
-    let decision = access.authorizer.authorize(&question);
+    let attributes = AccessCheck { verb, ..(*access.attributes).clone() };
+    let decision = access.authorizer.authorize(&attributes);
     Ok(Special::Access(Access { stage: Stage::Decided(decision), ..access.clone() }).into())
 }

@@ -9,8 +9,8 @@ pub(super) const TABLE: &[Row] = &[
     ("type", "type(A) type<A>", |_, args| Ok(Value::Type(args[0].type_of()))),
     ("dyn", "to_dyn(A) dyn", |_, args| Ok(args[0].clone())),
     ("bool", "bool_to_bool(bool) bool; string_to_bool(string) bool", |_, args| convert(args, &Type::Bool)),
-    ("bytes", "bytes_to_bytes(bytes) bytes; string_to_bytes(string) bytes", |machine, args| {
-        machine.effort.build(args[0].as_str().map_or(0, str::len))?;
+    ("bytes", "bytes_to_bytes(bytes) bytes; string_to_bytes(string) bytes", |evaluator, args| {
+        evaluator.effort.build(args[0].as_str().map_or(0, str::len))?;
         convert(args, &Type::Bytes)
     }),
     (

@@ -2,7 +2,7 @@
 
 use super::convert;
 use crate::check::Checked;
-use crate::evaluate::Machine;
+use crate::evaluate::Evaluator;
 use crate::fault::{Fault, Outcome};
 use crate::issue::Issues;
 use crate::syntax::{Call, Expr, Kind, Literal};
@@ -24,18 +24,18 @@ const PRECISION: usize = 6;
 /// More digits than any double has; the standard library formats no more than this.
 const PRECISION_MAX: usize = 2000;
 
-pub(super) fn run<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+pub(super) fn run<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let (Some(text), Some(Value::List(list))) = (args[0].as_str(), args.get(1)) else {
         return Err(Fault::no_such_overload());
     };
     let mut each = |number, clause: Clause| {
         let value = list.get(number).unwrap_or_else(|| Err(Fault::no_such_overload()))?;
         let formatted = clause.format(&value)?;
-        machine.effort.build(formatted.len())?;
+        evaluator.effort.build(formatted.len())?;
         Ok(formatted)
     };
     let formatted = interpolate(text, list.len(), &mut each)?;
-    machine.effort.build(formatted.len())?;
+    evaluator.effort.build(formatted.len())?;
     Ok(formatted.into())
 }
 
@@ -259,20 +259,20 @@ fn members(map: &Map<'_>) -> Result<String, Fault> {
 pub(crate) fn check(at: u32, call: &Call, checked: &Checked, issues: &mut Issues) {
     let (Some(target), [args]) = (&call.target, &call.args[..]) else { return };
     let (Kind::Literal(Literal::String(text)), Kind::List(args)) = (&target.kind, &args.kind) else { return };
-    let mut place = at;
+    let mut position = at;
     let mut requested = 0;
     let mut each = |number: usize, clause: Clause| {
         requested = number + 1;
         match refused(clause, &args[number].value, checked) {
             Some(part) => {
-                place = part.at;
+                position = part.at;
                 Err(clause.refuse(checked.of(part).runtime_name()))
             }
             None => Ok(String::new()),
         }
     };
     match interpolate(text, args.len(), &mut each) {
-        Err(Fault::Failed(message)) => issues.push(place, &*message),
+        Err(Fault::Failed(message)) => issues.push(position, &*message),
         _ if args.len() > requested => {
             let count = args.len();
             let message = format!("too many arguments supplied to string.format (expected {requested}, got {count})");

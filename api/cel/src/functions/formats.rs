@@ -55,7 +55,7 @@ fn named<'a>(key: &str) -> Outcome<'a> {
     found.map(|(_, format)| Special::Format(format).into()).ok_or_else(Fault::no_such_overload)
 }
 
-fn validate<'a>(_: &mut crate::evaluate::Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn validate<'a>(_: &mut crate::evaluate::Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let Some(Special::Format(format)) = library_value(args, 0) else { return Err(Fault::no_such_overload()) };
     let errors = (format.errors)(string(args, 1)?);
     if errors.is_empty() {

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::{Row, strings::int};
-use crate::evaluate::Machine;
+use crate::evaluate::Evaluator;
 use crate::fault::{Fault, Outcome};
 use crate::types::Type;
 use crate::value::{List, Value, compare, equal};
@@ -18,63 +18,67 @@ pub(super) const TABLE: &[Row] = &[
         }
         Ok(Value::Bool(true))
     }),
-    ("sum", "list<#>.list_#_sum_#() #", |machine, args| {
+    ("sum", "list<#>.list_#_sum_#() #", |evaluator, args| {
         let mut values = values(args, 0)?.into_iter();
-        let nothing = match machine.result {
+        let nothing = match evaluator.result {
             Some(Type::Uint) => Value::Uint(0),
             Some(Type::Double) => Value::Double(0.0),
             Some(Type::Duration) => Value::Duration(0),
             _ => Value::Int(0),
         };
         let first = values.next().unwrap_or(nothing);
-        values.try_fold(first, |sum, value| super::operators::add(machine, &[sum, value]))
+        values.try_fold(first, |sum, value| super::operators::add(evaluator, &[sum, value]))
     }),
     ("max", "list<$>.list_$_max_$() $", |_, args| extreme(args, "max", Ordering::Less)),
     ("min", "list<$>.list_$_min_$() $", |_, args| extreme(args, "min", Ordering::Greater)),
     ("slice", "list<A>.list_slice(int, int) list<A>", slice),
-    ("flatten", "list<list<A>>.list_flatten() list<A>; list<dyn>.list_flatten_int(int) list<dyn>", |machine, args| {
-        let depth = if args.len() > 1 { int(args, 1)? } else { 1 };
-        if depth < 0 {
-            return Err("level must be non-negative".into());
-        }
-        let mut flat = Vec::new();
-        flatten(machine, list(args, 0)?, depth, &mut flat)?;
-        Ok(flat.into())
+    (
+        "flatten",
+        "list<list<A>>.list_flatten() list<A>; list<dyn>.list_flatten_int(int) list<dyn>",
+        |evaluator, args| {
+            let depth = if args.len() > 1 { int(args, 1)? } else { 1 };
+            if depth < 0 {
+                return Err("level must be non-negative".into());
+            }
+            let mut flat = Vec::new();
+            flatten(evaluator, list(args, 0)?, depth, &mut flat)?;
+            Ok(flat.into())
+        },
+    ),
+    ("sort", "list<$>.list_$_sort() list<$>", |evaluator, args| sort(evaluator, args, 0)),
+    ("@sortByAssociatedKeys", "list<A>.list_$_sortByAssociatedKeys(list<$>) list<A>", |evaluator, args| {
+        sort(evaluator, args, 1)
     }),
-    ("sort", "list<$>.list_$_sort() list<$>", |machine, args| sort(machine, args, 0)),
-    ("@sortByAssociatedKeys", "list<A>.list_$_sortByAssociatedKeys(list<$>) list<A>", |machine, args| {
-        sort(machine, args, 1)
-    }),
-    ("lists.range", "lists_range(int) list<int>", |machine, args| {
+    ("lists.range", "lists_range(int) list<int>", |evaluator, args| {
         let count = int(args, 0)?.max(0);
-        machine.effort.build((count as usize).saturating_mul(size_of::<Value<'_>>()))?;
+        evaluator.effort.build((count as usize).saturating_mul(size_of::<Value<'_>>()))?;
         Ok((0..count).map(Value::Int).collect::<Vec<_>>().into())
     }),
-    ("reverse", "list<A>.list_reverse() list<A>", |machine, args| {
-        let mut values = counted(machine, args, 0)?;
+    ("reverse", "list<A>.list_reverse() list<A>", |evaluator, args| {
+        let mut values = counted(evaluator, args, 0)?;
         values.reverse();
         Ok(values.into())
     }),
-    ("distinct", "list<A>.list_distinct() list<A>", |machine, args| {
+    ("distinct", "list<A>.list_distinct() list<A>", |evaluator, args| {
         let mut members = equal::Members::default();
         let mut kept = Vec::new();
-        for value in counted(machine, args, 0)? {
-            if members.insert(&value, &mut machine.effort)? {
+        for value in counted(evaluator, args, 0)? {
+            if members.insert(&value, &mut evaluator.effort)? {
                 kept.push(value);
             }
         }
         Ok(kept.into())
     }),
-    ("sets.contains", "list_sets_contains_list(list<A>, list<A>) bool", |machine, args| {
-        includes(machine, args, 0, 1).map(Value::Bool)
+    ("sets.contains", "list_sets_contains_list(list<A>, list<A>) bool", |evaluator, args| {
+        includes(evaluator, args, 0, 1).map(Value::Bool)
     }),
-    ("sets.equivalent", "list_sets_equivalent_list(list<A>, list<A>) bool", |machine, args| {
-        Ok(Value::Bool(includes(machine, args, 0, 1)? && includes(machine, args, 1, 0)?))
+    ("sets.equivalent", "list_sets_equivalent_list(list<A>, list<A>) bool", |evaluator, args| {
+        Ok(Value::Bool(includes(evaluator, args, 0, 1)? && includes(evaluator, args, 1, 0)?))
     }),
-    ("sets.intersects", "list_sets_intersects_list(list<A>, list<A>) bool", |machine, args| {
-        let members = members(machine, args, 1)?;
+    ("sets.intersects", "list_sets_intersects_list(list<A>, list<A>) bool", |evaluator, args| {
+        let members = members(evaluator, args, 1)?;
         for value in list(args, 0)?.iter() {
-            if members.has(&value?, &mut machine.effort)? {
+            if members.has(&value?, &mut evaluator.effort)? {
                 return Ok(Value::Bool(true));
             }
         }
@@ -94,8 +98,8 @@ fn values<'a>(args: &[Value<'a>], at: usize) -> Result<Vec<Value<'a>>, Fault> {
 }
 
 /// Copies the elements of a list argument and counts the allocation.
-fn counted<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], at: usize) -> Result<Vec<Value<'a>>, Fault> {
-    machine.effort.build(list(args, at)?.len() * size_of::<Value<'_>>())?;
+fn counted<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>], at: usize) -> Result<Vec<Value<'a>>, Fault> {
+    evaluator.effort.build(list(args, at)?.len() * size_of::<Value<'_>>())?;
     values(args, at)
 }
 
@@ -111,12 +115,12 @@ fn extreme<'a>(args: &[Value<'a>], name: &str, worse: Ordering) -> Outcome<'a> {
     best.ok_or_else(|| Fault::failed(format!("{name} called on empty list")))
 }
 
-fn slice<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn slice<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let (list, start, end) = (list(args, 0)?, int(args, 1)?, int(args, 2)?);
     let length = list.len();
     let reason = match (usize::try_from(start), usize::try_from(end)) {
         (Ok(first), Ok(last)) if first <= last && last <= length => {
-            machine.effort.build((last - first) * size_of::<Value<'_>>())?;
+            evaluator.effort.build((last - first) * size_of::<Value<'_>>())?;
             return (first..last).filter_map(|at| list.get(at)).collect::<Result<Vec<_>, _>>().map(Value::from);
         }
         (Ok(first), Ok(last)) if first > last => "start index must be less than or equal to end index".to_owned(),
@@ -126,11 +130,16 @@ fn slice<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     Err(format!("cannot slice({start}, {end}), {reason}").into())
 }
 
-fn flatten<'a>(machine: &mut Machine<'a>, list: &List<'a>, depth: i64, flat: &mut Vec<Value<'a>>) -> Result<(), Fault> {
-    machine.effort.build(list.len() * size_of::<Value<'_>>())?;
+fn flatten<'a>(
+    evaluator: &mut Evaluator<'a>,
+    list: &List<'a>,
+    depth: i64,
+    flat: &mut Vec<Value<'a>>,
+) -> Result<(), Fault> {
+    evaluator.effort.build(list.len() * size_of::<Value<'_>>())?;
     for value in list.iter() {
         match value? {
-            Value::List(inner) if depth > 0 => flatten(machine, &inner, depth - 1, flat)?,
+            Value::List(inner) if depth > 0 => flatten(evaluator, &inner, depth - 1, flat)?,
             value => flat.push(value),
         }
     }
@@ -138,9 +147,9 @@ fn flatten<'a>(machine: &mut Machine<'a>, list: &List<'a>, depth: i64, flat: &mu
 }
 
 /// Sorts the first argument by the elements of argument `by`.
-fn sort<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], by: usize) -> Outcome<'a> {
-    let values = counted(machine, args, 0)?;
-    let keys = counted(machine, args, by)?;
+fn sort<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>], by: usize) -> Outcome<'a> {
+    let values = counted(evaluator, args, 0)?;
+    let keys = counted(evaluator, args, by)?;
     if keys.len() != values.len() {
         return Err(Fault::no_such_overload());
     }
@@ -160,19 +169,19 @@ fn sort<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], by: usize) -> Outcome
     Ok(pairs.into_iter().map(|(_, value)| value).collect::<Vec<_>>().into())
 }
 
-fn members<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], at: usize) -> Result<equal::Members<'a>, Fault> {
+fn members<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>], at: usize) -> Result<equal::Members<'a>, Fault> {
     let mut members = equal::Members::default();
     for value in list(args, at)?.iter() {
-        members.insert(&value?, &mut machine.effort)?;
+        members.insert(&value?, &mut evaluator.effort)?;
     }
     Ok(members)
 }
 
 /// Whether list argument `whole` contains all elements of list argument `part`.
-fn includes<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], whole: usize, part: usize) -> Result<bool, Fault> {
-    let members = members(machine, args, whole)?;
+fn includes<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>], whole: usize, part: usize) -> Result<bool, Fault> {
+    let members = members(evaluator, args, whole)?;
     for value in list(args, part)?.iter() {
-        if !members.has(&value?, &mut machine.effort)? {
+        if !members.has(&value?, &mut evaluator.effort)? {
             return Ok(false);
         }
     }

@@ -20,12 +20,12 @@ pub(crate) mod urls;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use crate::evaluate::Machine;
+use crate::evaluate::Evaluator;
 use crate::fault::{Fault, NO_OVERLOAD, Outcome};
 use crate::types::{self, Type};
 use crate::value::{Special, Value};
 
-pub(crate) type Run = for<'a> fn(&mut Machine<'a>, &[Value<'a>]) -> Outcome<'a>;
+pub(crate) type Run = for<'a> fn(&mut Evaluator<'a>, &[Value<'a>]) -> Outcome<'a>;
 
 #[derive(Debug)]
 pub(crate) struct Function {
@@ -74,7 +74,7 @@ pub(crate) fn find(name: &str) -> Option<&'static Function> {
 
 /// Upstream's error for arguments that match no overload. It lists their types, except for operators and a few other
 /// functions.
-pub(crate) fn unfit(name: &str, args: &[Value<'_>]) -> Fault {
+pub(crate) fn no_matching_overload(name: &str, args: &[Value<'_>]) -> Fault {
     let Some(first) = args.first() else { return Fault::failed(NO_OVERLOAD) };
     let number = matches!(first, Value::Int(_) | Value::Uint(_) | Value::Double(_));
     let time = matches!(first, Value::Duration(_) | Value::Timestamp(_));

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::Row;
-use crate::evaluate::Machine;
+use crate::evaluate::Evaluator;
 use crate::fault::{Fault, Outcome};
 use crate::schema::{ListOrder, ListSchema};
 use crate::value::{List, Map, Value, compare, equal};
@@ -115,7 +115,7 @@ const GREATER: &str = order!("greater");
 const GREATER_EQUALS: &str = order!("greater_equals");
 
 /// A placeholder for functions that the evaluator implements itself.
-pub(super) fn special<'a>(_: &mut Machine<'a>, _: &[Value<'a>]) -> Outcome<'a> {
+pub(super) fn special<'a>(_: &mut Evaluator<'a>, _: &[Value<'a>]) -> Outcome<'a> {
     Err(Fault::no_such_overload())
 }
 
@@ -135,33 +135,33 @@ fn duration<'a>(value: Option<i64>) -> Outcome<'a> {
     value.map(Value::Duration).ok_or_else(|| DURATION.into())
 }
 
-fn not<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn not<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     args[0].as_bool().map(|value| Value::Bool(!value)).ok_or_else(Fault::no_such_overload)
 }
 
-pub(crate) fn add<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+pub(crate) fn add<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match (&args[0], &args[1]) {
         (Value::Int(a), Value::Int(b)) => int(a.checked_add(*b)),
         (Value::Uint(a), Value::Uint(b)) => uint(a.checked_add(*b)),
         (Value::Double(a), Value::Double(b)) => Ok(Value::Double(a + b)),
         (Value::String(a), Value::String(b)) => {
-            machine.effort.build(a.len() + b.len())?;
+            evaluator.effort.build(a.len() + b.len())?;
             Ok(format!("{}{}", &**a, &**b).into())
         }
         (Value::Bytes(a), Value::Bytes(b)) => {
-            machine.effort.build(a.len() + b.len())?;
+            evaluator.effort.build(a.len() + b.len())?;
             Ok(Value::Bytes([&a[..], &b[..]].concat().into()))
         }
         (Value::Duration(a), Value::Duration(b)) => duration(a.checked_add(*b)),
         (Value::Timestamp(time), Value::Duration(by)) | (Value::Duration(by), Value::Timestamp(time)) => {
             time.plus(*by).map(Value::Timestamp)
         }
-        (Value::List(a), Value::List(b)) => concatenate(machine, a, b),
+        (Value::List(a), Value::List(b)) => concatenate(evaluator, a, b),
         _ => Err(Fault::no_such_overload()),
     }
 }
 
-fn concatenate<'a>(machine: &mut Machine<'a>, a: &List<'a>, b: &List<'a>) -> Outcome<'a> {
+fn concatenate<'a>(evaluator: &mut Evaluator<'a>, a: &List<'a>, b: &List<'a>) -> Outcome<'a> {
     let declared = a.declared();
     if b.is_empty() {
         return Ok(Value::List(a.clone()));
@@ -169,7 +169,7 @@ fn concatenate<'a>(machine: &mut Machine<'a>, a: &List<'a>, b: &List<'a>) -> Out
     if a.is_empty() && declared.is_none() {
         return Ok(Value::List(b.clone()));
     }
-    machine.effort.build((a.len() + b.len()) * size_of::<Value<'_>>())?;
+    evaluator.effort.build((a.len() + b.len()) * size_of::<Value<'_>>())?;
     let mut values = a.iter().collect::<Result<Vec<_>, _>>()?;
     match declared {
         None => {
@@ -179,7 +179,7 @@ fn concatenate<'a>(machine: &mut Machine<'a>, a: &List<'a>, b: &List<'a>) -> Out
             Ok(values.into())
         }
         Some(schema) => {
-            merge(machine, &mut values, b, schema)?;
+            merge(evaluator, &mut values, b, schema)?;
             Ok(Value::List(List::Declared(Arc::new(values), schema)))
         }
     }
@@ -187,33 +187,33 @@ fn concatenate<'a>(machine: &mut Machine<'a>, a: &List<'a>, b: &List<'a>) -> Out
 
 /// Adds the missing elements to a set or a map list. In a map list, an element replaces the one with the same key.
 fn merge<'a>(
-    machine: &mut Machine<'a>,
+    evaluator: &mut Evaluator<'a>,
     values: &mut Vec<Value<'a>>,
     more: &List<'a>,
     schema: &ListSchema,
 ) -> Result<(), Fault> {
     let keys: &[String] = if let ListOrder::Map(keys) = &schema.order { keys } else { &[] };
-    let mut places = std::collections::HashMap::new();
+    let mut positions = std::collections::HashMap::new();
     let mut members = equal::Members::default();
-    for (place, value) in values.iter().enumerate() {
+    for (position, value) in values.iter().enumerate() {
         if keys.is_empty() {
-            members.insert(value, &mut machine.effort)?;
+            members.insert(value, &mut evaluator.effort)?;
         } else {
-            places.insert(equal::identity(value, keys)?, place);
+            positions.insert(equal::identity(value, keys)?, position);
         }
     }
     for value in more.iter() {
         let value = value?;
         if keys.is_empty() {
-            if members.insert(&value, &mut machine.effort)? {
+            if members.insert(&value, &mut evaluator.effort)? {
                 values.push(value);
             }
             continue;
         }
-        match places.entry(equal::identity(&value, keys)?) {
-            std::collections::hash_map::Entry::Occupied(place) => values[*place.get()] = value,
-            std::collections::hash_map::Entry::Vacant(place) => {
-                place.insert(values.len());
+        match positions.entry(equal::identity(&value, keys)?) {
+            std::collections::hash_map::Entry::Occupied(position) => values[*position.get()] = value,
+            std::collections::hash_map::Entry::Vacant(position) => {
+                position.insert(values.len());
                 values.push(value);
             }
         }
@@ -221,7 +221,7 @@ fn merge<'a>(
     Ok(())
 }
 
-fn subtract<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn subtract<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match (&args[0], &args[1]) {
         (Value::Int(a), Value::Int(b)) => int(a.checked_sub(*b)),
         (Value::Uint(a), Value::Uint(b)) => uint(a.checked_sub(*b)),
@@ -236,7 +236,7 @@ fn subtract<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn multiply<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn multiply<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match (&args[0], &args[1]) {
         (Value::Int(a), Value::Int(b)) => int(a.checked_mul(*b)),
         (Value::Uint(a), Value::Uint(b)) => uint(a.checked_mul(*b)),
@@ -245,7 +245,7 @@ fn multiply<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn divide<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn divide<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match (&args[0], &args[1]) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) => Err("division by zero".into()),
         (Value::Int(a), Value::Int(b)) => int(a.checked_div(*b)),
@@ -255,7 +255,7 @@ fn divide<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn modulo<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn modulo<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match (&args[0], &args[1]) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) => Err("modulus by zero".into()),
         (Value::Int(a), Value::Int(b)) => int(a.checked_rem(*b)),
@@ -264,7 +264,7 @@ fn modulo<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn negate<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn negate<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match &args[0] {
         Value::Int(value) => int(value.checked_neg()),
         Value::Double(value) => Ok(Value::Double(-value)),
@@ -277,9 +277,9 @@ fn order<'a>(args: &[Value<'a>], holds: impl Fn(Ordering) -> bool) -> Outcome<'a
     compare(&args[0], &args[1]).map(|order| Value::Bool(holds(order)))
 }
 
-fn contained<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn contained<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match &args[1] {
-        Value::List(list) => equal::contains(list, &args[0], &mut machine.effort).map(Value::Bool),
+        Value::List(list) => equal::contains(list, &args[0], &mut evaluator.effort).map(Value::Bool),
         Value::Map(map) => match map.find(&args[0]) {
             Some(Err(fault)) => Err(fault),
             found => Ok(Value::Bool(found.is_some())),
@@ -288,7 +288,7 @@ fn contained<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn size<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn size<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match &args[0] {
         value @ (Value::String(_) | Value::Bytes(_) | Value::List(_) | Value::Map(_)) => {
             Ok(Value::Int(value.size() as i64))
@@ -298,15 +298,15 @@ fn size<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
 }
 
 /// Adds an entry, or all entries of another map, to a map. The keys must be new.
-pub(crate) fn insert<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+pub(crate) fn insert<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let Value::Map(Map::Values(entries)) = &args[0] else { return Err(Fault::no_such_overload()) };
     let mut entries = entries.clone();
-    insert_into(machine, &mut entries, &args[1..])?;
+    insert_into(evaluator, &mut entries, &args[1..])?;
     Ok(Value::Map(Map::Values(entries)))
 }
 
 pub(crate) fn insert_into<'a>(
-    machine: &mut Machine<'a>,
+    evaluator: &mut Evaluator<'a>,
     entries: &mut Arc<crate::value::Entries<'a>>,
     more: &[Value<'a>],
 ) -> Result<(), Fault> {
@@ -315,7 +315,7 @@ pub(crate) fn insert_into<'a>(
         [Value::Map(map)] => map.iter().collect(),
         _ => return Err(Fault::no_such_overload()),
     };
-    machine.effort.build(pairs.len() * 3 * size_of::<Value<'_>>())?;
+    evaluator.effort.build(pairs.len() * 3 * size_of::<Value<'_>>())?;
     // Not shared while a loop builds it, so that this copies nothing.
     let entries = Arc::make_mut(entries);
     for (key, value) in pairs {

@@ -1,7 +1,7 @@
 //! Optional values. `or` and `orValue` evaluate their argument lazily, so the evaluator implements them.
 
 use super::{Row, operators::special};
-use crate::evaluate::Machine;
+use crate::evaluate::Evaluator;
 use crate::fault::{Fault, Outcome};
 use crate::value::Value;
 
@@ -36,9 +36,9 @@ fn end<'a>(args: &[Value<'a>], at: impl Fn(usize) -> usize) -> Outcome<'a> {
     })
 }
 
-fn unwrap<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn unwrap<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let Value::List(list) = &args[0] else { return Err(Fault::no_such_overload()) };
-    machine.effort.build(list.len() * size_of::<Value<'_>>())?;
+    evaluator.effort.build(list.len() * size_of::<Value<'_>>())?;
     let mut held = Vec::new();
     for value in list.iter() {
         match value? {

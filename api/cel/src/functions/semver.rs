@@ -26,7 +26,7 @@ pub(super) const TABLE: &[Row] = &[
 pub struct Semver {
     /// Major, minor, patch.
     numbers: [u64; 3],
-    before: Vec<Part>,
+    pre_release: Vec<Part>,
     build: String,
 }
 
@@ -80,7 +80,8 @@ impl Semver {
         let parts: Vec<&str> = text.splitn(3, '.').collect();
         let [major, minor, rest] = parts[..] else { return Err("No Major.Minor.Patch elements found".to_owned()) };
         let (rest, build) = rest.split_once('+').map_or((rest, None), |(rest, build)| (rest, Some(build)));
-        let (patch, before) = rest.split_once('-').map_or((rest, None), |(patch, before)| (patch, Some(before)));
+        let (patch, pre_release) =
+            rest.split_once('-').map_or((rest, None), |(patch, pre_release)| (patch, Some(pre_release)));
         let number = |name: &str, text: &str| {
             if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
                 return Err(format!("Invalid character(s) found in {} number {text:?}", name.to_lowercase()));
@@ -91,7 +92,11 @@ impl Semver {
             text.parse().map_err(|_| format!("strconv.ParseUint: parsing {text:?}: value out of range"))
         };
         let numbers = [number("Major", major)?, number("Minor", minor)?, number("Patch", patch)?];
-        let before = before.into_iter().flat_map(|before| before.split('.')).map(part).collect::<Result<_, _>>()?;
+        let pre_release = pre_release
+            .into_iter()
+            .flat_map(|pre_release| pre_release.split('.'))
+            .map(part)
+            .collect::<Result<_, _>>()?;
         for part in build.into_iter().flat_map(|build| build.split('.')) {
             if part.is_empty() {
                 return Err("Build meta data is empty".to_owned());
@@ -100,13 +105,13 @@ impl Semver {
                 return Err(format!("Invalid character(s) found in build meta data {part:?}"));
             }
         }
-        Ok(Self { numbers, before, build: build.unwrap_or_default().to_owned() })
+        Ok(Self { numbers, pre_release, build: build.unwrap_or_default().to_owned() })
     }
 
     /// The order of precedence, which ignores the build.
     pub fn compare(&self, other: &Self) -> Ordering {
-        let release = self.before.is_empty().cmp(&other.before.is_empty());
-        self.numbers.cmp(&other.numbers).then(release).then_with(|| self.before.cmp(&other.before))
+        let release = self.pre_release.is_empty().cmp(&other.pre_release.is_empty());
+        self.numbers.cmp(&other.numbers).then(release).then_with(|| self.pre_release.cmp(&other.pre_release))
     }
 }
 
@@ -134,7 +139,7 @@ impl fmt::Display for Semver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [major, minor, patch] = self.numbers;
         write!(f, "{major}.{minor}.{patch}")?;
-        for (part, at) in self.before.iter().zip(0..) {
+        for (part, at) in self.pre_release.iter().zip(0..) {
             f.write_str(if at == 0 { "-" } else { "." })?;
             match part {
                 Part::Number(number) => write!(f, "{number}")?,

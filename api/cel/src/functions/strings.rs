@@ -1,7 +1,7 @@
 //! Functions of strings. Positions count characters.
 
 use super::{Row, format};
-use crate::evaluate::Machine;
+use crate::evaluate::Evaluator;
 use crate::fault::{Fault, Outcome};
 use crate::value::{List, Text, Value};
 
@@ -15,13 +15,13 @@ pub(super) const TABLE: &[Row] = &[
     ("startsWith", "string.starts_with_string(string) bool", |_, args| {
         texts(args).map(|[text, part]| Value::Bool(text.starts_with(part)))
     }),
-    ("matches", "matches(string, string) bool; string.matches_string(string) bool", |machine, args| {
+    ("matches", "matches(string, string) bool; string.matches_string(string) bool", |evaluator, args| {
         let [text, pattern] = texts(args)?;
-        Ok(Value::Bool(machine.regex(pattern)?.is_match(text)))
+        Ok(Value::Bool(evaluator.regex(pattern)?.is_match(text)))
     }),
-    ("find", "string.string_find_string(string) string", |machine, args| {
+    ("find", "string.string_find_string(string) string", |evaluator, args| {
         let [text, pattern] = texts(args)?;
-        let regex = machine.regex(pattern).map_err(illegal)?;
+        let regex = evaluator.regex(pattern).map_err(illegal)?;
         Ok(Value::shared(regex.find(text).map_or("", |found| found.as_str())))
     }),
     (
@@ -41,19 +41,19 @@ pub(super) const TABLE: &[Row] = &[
         "indexOf",
         "string.string_index_of_string(string) int; string.string_index_of_string_int(string, int) int;
          list<A>.list_a_index_of_int(A) int",
-        |machine, args| index(machine, args, false),
+        |evaluator, args| index(evaluator, args, false),
     ),
     (
         "lastIndexOf",
         "string.string_last_index_of_string(string) int; string.string_last_index_of_string_int(string, int) int;
          list<A>.list_a_last_index_of_int(A) int",
-        |machine, args| index(machine, args, true),
+        |evaluator, args| index(evaluator, args, true),
     ),
-    ("lowerAscii", "string.string_lower_ascii() string", |machine, args| {
-        built(machine, string(args, 0)?.to_ascii_lowercase())
+    ("lowerAscii", "string.string_lower_ascii() string", |evaluator, args| {
+        built(evaluator, string(args, 0)?.to_ascii_lowercase())
     }),
-    ("upperAscii", "string.string_upper_ascii() string", |machine, args| {
-        built(machine, string(args, 0)?.to_ascii_uppercase())
+    ("upperAscii", "string.string_upper_ascii() string", |evaluator, args| {
+        built(evaluator, string(args, 0)?.to_ascii_uppercase())
     }),
     (
         "replace",
@@ -71,12 +71,12 @@ pub(super) const TABLE: &[Row] = &[
         "string.string_substring_int(int) string; string.string_substring_int_int(int, int) string",
         substring,
     ),
-    ("trim", "string.string_trim() string", |machine, args| built(machine, string(args, 0)?.trim().to_owned())),
+    ("trim", "string.string_trim() string", |evaluator, args| built(evaluator, string(args, 0)?.trim().to_owned())),
     ("join", "list<string>.list_join() string; list<string>.list_join_string(string) string", join),
     ("format", "string.string_format(list<dyn>) string", format::run),
-    ("strings.quote", "strings_quote(string) string", |machine, args| built(machine, quote(string(args, 0)?))),
-    ("jsonpatch.escapeKey", "string_jsonpatch_escapeKey_string(string) string", |machine, args| {
-        built(machine, string(args, 0)?.replace('~', "~0").replace('/', "~1"))
+    ("strings.quote", "strings_quote(string) string", |evaluator, args| built(evaluator, quote(string(args, 0)?))),
+    ("jsonpatch.escapeKey", "string_jsonpatch_escapeKey_string(string) string", |evaluator, args| {
+        built(evaluator, string(args, 0)?.replace('~', "~0").replace('/', "~1"))
     }),
 ];
 
@@ -96,8 +96,8 @@ fn texts<'v>(args: &'v [Value<'_>]) -> Result<[&'v str; 2], Fault> {
 }
 
 /// Returns a new string and counts its allocation.
-fn built<'a>(machine: &mut Machine<'a>, text: String) -> Outcome<'a> {
-    machine.effort.build(text.len())?;
+fn built<'a>(evaluator: &mut Evaluator<'a>, text: String) -> Outcome<'a> {
+    evaluator.effort.build(text.len())?;
     Ok(text.into())
 }
 
@@ -113,26 +113,26 @@ fn out_of_range(at: i64) -> Fault {
 }
 
 /// Builds a list of strings and counts its allocation.
-fn list<'a, 't>(machine: &mut Machine<'a>, parts: impl Iterator<Item = &'t str>) -> Outcome<'a> {
+fn list<'a, 't>(evaluator: &mut Evaluator<'a>, parts: impl Iterator<Item = &'t str>) -> Outcome<'a> {
     let mut values = Vec::new();
     for part in parts {
-        machine.effort.build(part.len() + size_of::<Value<'_>>())?;
+        evaluator.effort.build(part.len() + size_of::<Value<'_>>())?;
         values.push(Value::shared(part));
     }
     Ok(values.into())
 }
 
-fn find_all<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn find_all<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let [text, pattern] = texts(args)?;
     let most = if args.len() > 2 { int(args, 2)? } else { -1 };
-    let regex = machine.regex(pattern).map_err(illegal)?;
+    let regex = evaluator.regex(pattern).map_err(illegal)?;
     let most = usize::try_from(most).unwrap_or(usize::MAX);
-    list(machine, regex.find_iter(text).take(most).map(|found| found.as_str()))
+    list(evaluator, regex.find_iter(text).take(most).map(|found| found.as_str()))
 }
 
-fn index<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], last: bool) -> Outcome<'a> {
+fn index<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>], last: bool) -> Outcome<'a> {
     if let Value::List(items) = &args[0] {
-        return index_in_list(machine, items, &args[1], last);
+        return index_in_list(evaluator, items, &args[1], last);
     }
     let [text, part] = texts(args)?;
     let offset = if args.len() > 2 { Some(int(args, 2)?) } else { None };
@@ -159,10 +159,10 @@ fn index<'a>(machine: &mut Machine<'a>, args: &[Value<'a>], last: bool) -> Outco
     Ok(Value::Int(found.map_or(-1, |at| text[..at].chars().count() as i64)))
 }
 
-fn index_in_list<'a>(machine: &mut Machine<'a>, items: &List<'a>, wanted: &Value<'a>, last: bool) -> Outcome<'a> {
+fn index_in_list<'a>(evaluator: &mut Evaluator<'a>, items: &List<'a>, wanted: &Value<'a>, last: bool) -> Outcome<'a> {
     let mut found = -1;
     for (item, at) in items.iter().zip(0..) {
-        if item?.equals(wanted, &mut machine.effort)? {
+        if item?.equals(wanted, &mut evaluator.effort)? {
             found = at;
             if !last {
                 break;
@@ -177,16 +177,16 @@ fn byte_of(text: &str, character: usize) -> usize {
     text.char_indices().nth(character).map_or(text.len(), |(at, _)| at)
 }
 
-fn replace<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn replace<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let [text, old] = texts(args)?;
     let new = string(args, 2)?;
     let most = if args.len() > 3 { usize::try_from(int(args, 3)?).unwrap_or(usize::MAX) } else { usize::MAX };
-    let places = if old.is_empty() { text.chars().count() + 1 } else { text.matches(old).count() };
-    machine.effort.build(text.len().saturating_add(places.min(most).saturating_mul(new.len())))?;
+    let occurrences = if old.is_empty() { text.chars().count() + 1 } else { text.matches(old).count() };
+    evaluator.effort.build(text.len().saturating_add(occurrences.min(most).saturating_mul(new.len())))?;
     Ok(text.replacen(old, new, most).into())
 }
 
-fn split<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn split<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let [text, separator] = texts(args)?;
     let most = if args.len() > 2 { int(args, 2)? } else { -1 };
     let most = usize::try_from(most).unwrap_or(usize::MAX);
@@ -194,17 +194,17 @@ fn split<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
         return Ok(Vec::new().into());
     }
     if !separator.is_empty() {
-        return list(machine, text.splitn(most, separator));
+        return list(evaluator, text.splitn(most, separator));
     }
     // Without a separator, every character is a part; the last takes the rest.
     let characters = text.char_indices().map(|(at, character)| (at, at + character.len_utf8()));
     let part = |(number, (start, end)): (usize, (usize, usize))| {
         if number + 1 == most { &text[start..] } else { &text[start..end] }
     };
-    list(machine, characters.take(most).enumerate().map(part))
+    list(evaluator, characters.take(most).enumerate().map(part))
 }
 
-fn substring<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn substring<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let (text, start) = (string(args, 0)?, int(args, 1)?);
     let length = text.chars().count() as i64;
     let end = if args.len() > 2 { int(args, 2)? } else { length };
@@ -220,17 +220,17 @@ fn substring<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     if let Value::String(Text::Borrowed(whole)) = &args[0] {
         return Ok(Value::from(&whole[start..end]));
     }
-    built(machine, text[start..end].to_owned())
+    built(evaluator, text[start..end].to_owned())
 }
 
-fn join<'a>(machine: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn join<'a>(evaluator: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     let Value::List(items) = &args[0] else { return Err(Fault::no_such_overload()) };
     let separator = if args.len() > 1 { string(args, 1)? } else { "" };
     let mut joined = String::new();
     for (item, at) in items.iter().zip(0..) {
         let item = item?;
         let text = item.as_str().ok_or_else(|| Fault::failed(format!("join: invalid input: {item}")))?;
-        machine.effort.build(text.len() + separator.len())?;
+        evaluator.effort.build(text.len() + separator.len())?;
         if at > 0 {
             joined.push_str(separator);
         }

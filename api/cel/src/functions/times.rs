@@ -1,7 +1,7 @@
 //! Accessors of timestamps and durations.
 
 use super::Row;
-use crate::evaluate::Machine;
+use crate::evaluate::Evaluator;
 use crate::fault::{Fault, Outcome};
 use crate::value::time::{Civil, SECOND};
 use crate::value::{Timestamp, Value};
@@ -48,7 +48,7 @@ fn offset(time: Timestamp, args: &[Value<'_>]) -> Result<i32, Fault> {
     }
 }
 
-fn milliseconds<'a>(_: &mut Machine<'a>, args: &[Value<'a>]) -> Outcome<'a> {
+fn milliseconds<'a>(_: &mut Evaluator<'a>, args: &[Value<'a>]) -> Outcome<'a> {
     match &args[0] {
         Value::Timestamp(time) => offset(*time, args).map(|_| Value::Int(i64::from(time.nanos) / 1_000_000)),
         Value::Duration(nanos) => Ok(Value::Int(nanos / 1_000_000)),

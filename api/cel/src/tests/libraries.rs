@@ -1,5 +1,5 @@
 use super::check;
-use crate::{Access, Authorizer, Decision, Environment, Question, Schema, Special, Type, Value, Variables};
+use crate::{Access, AccessCheck, Authorizer, Decision, Environment, Schema, Special, Type, Value, Variables};
 
 #[track_caller]
 fn lines(lines: &str) {
@@ -176,9 +176,9 @@ fn patches() {
 struct OnlyPods;
 
 impl Authorizer for OnlyPods {
-    fn authorize(&self, question: &Question) -> Decision {
-        let allowed = question.resource == "pods" && question.verb == "list";
-        Decision { allowed, reason: format!("{:?}", question.service_account), error: None }
+    fn authorize(&self, attributes: &AccessCheck) -> Decision {
+        let allowed = attributes.resource == "pods" && attributes.verb == "list";
+        Decision { allowed, reason: format!("{:?}", attributes.service_account), error: None }
     }
 }
 
@@ -187,10 +187,10 @@ fn authorizers() {
     let environment = Environment::new()
         .variable("authorizer", Schema::of(Type::authorizer()))
         .variable("authorizer.requestResource", Schema::of(Type::resource_check()));
-    let question = Question { resource: "pods".to_owned(), ..Question::default() };
+    let attributes = AccessCheck { resource: "pods".to_owned(), ..AccessCheck::default() };
     let variables = Variables::new()
         .value("authorizer", Value::from(Special::Access(Access::new(&OnlyPods))))
-        .value("authorizer.requestResource", Value::from(Special::Access(Access::resource(&OnlyPods, question))));
+        .value("authorizer.requestResource", Value::from(Special::Access(Access::resource(&OnlyPods, attributes))));
     check(
         &environment,
         &variables,

@@ -12,7 +12,7 @@ use crate::schema::{ListOrder, Shape};
 
 impl<'a> Value<'a> {
     pub(crate) fn equals(&self, other: &Self, effort: &mut Effort) -> Result<bool, Fault> {
-        effort.look(1)?;
+        effort.visit(1)?;
         Ok(match (self, other) {
             (Self::Null, Self::Null) => true,
             (Self::Bool(a), Self::Bool(b)) => a == b,
@@ -20,11 +20,11 @@ impl<'a> Value<'a> {
                 numbers(self, other) == Some(Ordering::Equal)
             }
             (Self::String(a), Self::String(b)) => {
-                effort.look(a.len().min(b.len()) / 64)?;
+                effort.visit(a.len().min(b.len()) / 64)?;
                 **a == **b
             }
             (Self::Bytes(a), Self::Bytes(b)) => {
-                effort.look(a.len().min(b.len()) / 64)?;
+                effort.visit(a.len().min(b.len()) / 64)?;
                 a == b
             }
             (Self::Duration(a), Self::Duration(b)) => a == b,
@@ -174,7 +174,7 @@ fn maps<'a>(a: &Map<'a>, b: &Map<'a>, effort: &mut Effort) -> Result<bool, Fault
         // Members that the schema does not know count too, as plain JSON.
         let declared = |name: &String| object.fields.values().any(|field| field.name == *name);
         for (name, value) in members.iter().filter(|(name, _)| !declared(name)) {
-            effort.look(weight(value))?;
+            effort.visit(weight(value))?;
             if others.get(name).is_some_and(|other| other != value) {
                 return Ok(false);
             }

@@ -138,7 +138,9 @@ impl Value<'_> {
                 Special::Ip(ip) => ip.to_string().into(),
                 Special::Cidr(cidr) => cidr.to_string().into(),
                 Special::Semver(version) => version.to_string().into(),
-                Special::Format(_) | Special::Access(_) => return Err(format!("{} cannot be converted to JSON", self.type_of())),
+                Special::Format(_) | Special::Access(_) => {
+                    return Err(format!("{} cannot be converted to JSON", self.type_of()));
+                }
             },
             Self::Type(_) => return Err("a type cannot be converted to JSON".to_owned()),
         })

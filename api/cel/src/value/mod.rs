@@ -3,9 +3,9 @@
 pub(crate) mod equal;
 mod json;
 mod map;
-mod type_names;
 pub(crate) mod show;
 pub(crate) mod time;
+mod type_names;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ impl Value<'_> {
         let mut found = Vec::new();
         let mut begin = |value: &Self| {
             if let Self::Object(object) = value {
-                look(value, &object.name, &mut found);
+                check_names(value, &object.name, &mut found);
             }
         };
         match self {
@@ -27,19 +27,19 @@ impl Value<'_> {
 }
 
 /// Lists and maps have no type names, so their elements have the path of the list or map.
-fn look(value: &Value<'_>, place: &str, found: &mut Vec<String>) {
+fn check_names(value: &Value<'_>, path: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(object) => {
-            if *object.name != *place && found.len() < ERRORS_MAX {
-                let wanted = format!("expected {place:?}, which matches field name path from root Object type");
+            if *object.name != *path && found.len() < ERRORS_MAX {
+                let wanted = format!("expected {path:?}, which matches field name path from root Object type");
                 found.push(format!("unexpected type name {:?}, {wanted}", object.name));
             }
-            object.fields.iter().for_each(|(field, value)| look(value, &format!("{place}.{field}"), found));
+            object.fields.iter().for_each(|(field, value)| check_names(value, &format!("{path}.{field}"), found));
         }
         Value::List(List::Values(items) | List::Declared(items, _)) => {
-            items.iter().for_each(|item| look(item, place, found));
+            items.iter().for_each(|item| check_names(item, path, found));
         }
-        Value::Map(Map::Values(entries)) => entries.0.values().for_each(|(_, value)| look(value, place, found)),
+        Value::Map(Map::Values(entries)) => entries.0.values().for_each(|(_, value)| check_names(value, path, found)),
         _ => (),
     }
 }
