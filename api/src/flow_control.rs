@@ -25,7 +25,7 @@ const LEVELS: [(&str, i32, i32, i32, i32); 6] = [
 
 /// Which requests of its subjects a FlowSchema matches.
 #[derive(Clone, Copy)]
-enum What {
+enum Requests {
     All,
     Probes,
     /// Leases in `coordination.k8s.io`, with these verbs.
@@ -42,7 +42,7 @@ struct Schema {
     by: Option<&'static str>,
     /// As `Kind:name`.
     subjects: &'static [&'static str],
-    what: What,
+    what: Requests,
 }
 
 const BY_USER: Option<&str> = Some("ByUser");
@@ -57,28 +57,28 @@ const fn schema(
     (name, level, precedence): (&'static str, &'static str, i32),
     by: Option<&'static str>,
     subjects: &'static [&'static str],
-    what: What,
+    what: Requests,
 ) -> Schema {
     Schema { name, level, precedence, by, subjects, what }
 }
 
 static SCHEMAS: &[Schema] = &[
-    schema((EXEMPT, EXEMPT, 1), None, &["Group:system:masters"], What::All),
-    schema((CATCH_ALL, CATCH_ALL, 10_000), BY_USER, EVERYBODY, What::All),
-    schema(("probes", EXEMPT, 2), None, EVERYBODY, What::Probes),
+    schema((EXEMPT, EXEMPT, 1), None, &["Group:system:masters"], Requests::All),
+    schema((CATCH_ALL, CATCH_ALL, 10_000), BY_USER, EVERYBODY, Requests::All),
+    schema(("probes", EXEMPT, 2), None, EVERYBODY, Requests::Probes),
     schema(
         ("system-leader-election", "leader-election", 100),
         BY_USER,
         &[MANAGER, SCHEDULER, SYSTEM_ACCOUNTS],
-        What::Leases(&["get", "create", "update"]),
+        Requests::Leases(&["get", "create", "update"]),
     ),
-    schema(("system-node-high", "node-high", 400), BY_USER, NODES, What::NodeHealth),
-    schema(("system-nodes", "system", 500), BY_USER, NODES, What::All),
-    schema(("kube-controller-manager", "workload-high", 800), BY_NAMESPACE, &[MANAGER], What::All),
-    schema(("kube-scheduler", "workload-high", 800), BY_NAMESPACE, &[SCHEDULER], What::All),
-    schema(("kube-system-service-accounts", "workload-high", 900), BY_NAMESPACE, &[SYSTEM_ACCOUNTS], What::All),
-    schema(("service-accounts", "workload-low", 9000), BY_USER, &["Group:system:serviceaccounts"], What::All),
-    schema(("global-default", "global-default", 9900), BY_USER, EVERYBODY, What::All),
+    schema(("system-node-high", "node-high", 400), BY_USER, NODES, Requests::NodeHealth),
+    schema(("system-nodes", "system", 500), BY_USER, NODES, Requests::All),
+    schema(("kube-controller-manager", "workload-high", 800), BY_NAMESPACE, &[MANAGER], Requests::All),
+    schema(("kube-scheduler", "workload-high", 800), BY_NAMESPACE, &[SCHEDULER], Requests::All),
+    schema(("kube-system-service-accounts", "workload-high", 900), BY_NAMESPACE, &[SYSTEM_ACCOUNTS], Requests::All),
+    schema(("service-accounts", "workload-low", 9000), BY_USER, &["Group:system:serviceaccounts"], Requests::All),
+    schema(("global-default", "global-default", 9900), BY_USER, EVERYBODY, Requests::All),
 ];
 
 /// Whether the object of this name is mandatory, so that its spec is fixed.
@@ -138,7 +138,7 @@ fn subject(text: &str) -> Value {
     }
 }
 
-fn rules(what: What) -> Value {
+fn rules(what: Requests) -> Value {
     let resources = |verbs: &[&str], group: &str, resources: &[&str], cluster: bool| {
         let mut rule = json!({ "verbs": verbs, "apiGroups": [group], "resources": resources, "namespaces": ["*"] });
         if cluster {
@@ -148,14 +148,14 @@ fn rules(what: What) -> Value {
     };
     let paths = |verb: &str, paths: &[&str]| json!([{ "verbs": [verb], "nonResourceURLs": paths }]);
     match what {
-        What::All => {
+        Requests::All => {
             json!({ "resourceRules": [resources(&["*"], "*", &["*"], true)], "nonResourceRules": paths("*", &["*"]) })
         }
-        What::Probes => json!({ "nonResourceRules": paths("get", &["/healthz", "/readyz", "/livez"]) }),
-        What::Leases(verbs) => {
+        Requests::Probes => json!({ "nonResourceRules": paths("get", &["/healthz", "/readyz", "/livez"]) }),
+        Requests::Leases(verbs) => {
             json!({ "resourceRules": [resources(verbs, "coordination.k8s.io", &["leases"], false)] })
         }
-        What::NodeHealth => json!({ "resourceRules": [
+        Requests::NodeHealth => json!({ "resourceRules": [
             resources(&["*"], "", &["nodes", "nodes/status"], true),
             resources(&["*"], "coordination.k8s.io", &["leases"], false),
         ] }),

@@ -9,11 +9,11 @@ use super::update::Writer;
 use super::versions::{Reset, Versions};
 use crate::codec;
 use crate::kinds::{self, Kind};
-use crate::schema::{self, Cardinality, Field, Message, Omit, Shape as Form, Type as Kept};
+use crate::schema::{self, Cardinality, Field, Message, Omit, Shape as Form, Type as FieldType};
 
 /// A position in the schema table, as the [`Type`] of a value.
 #[derive(Clone, Copy)]
-pub enum Place {
+pub enum TableCursor {
     Object(&'static Message),
     /// The value of a field.
     Field(&'static Field),
@@ -27,7 +27,7 @@ pub enum Place {
     Unknown,
 }
 
-impl Place {
+impl TableCursor {
     /// The type of one value of a field, looking through wrapper types that only rename a list.
     fn single(field: &'static Field, one: Self) -> Self {
         match field.message() {
@@ -53,7 +53,7 @@ impl Place {
     }
 }
 
-impl Type for Place {
+impl Type for TableCursor {
     fn shape(self) -> Shape {
         let field = match self {
             Self::Object(_) | Self::Custom => return Shape::Map { whole: false },
@@ -68,10 +68,10 @@ impl Type for Place {
         };
         let of_field = matches!(self, Self::Field(_));
         match field.ty {
-            Kept::String | Kept::Bytes => Shape::Scalar(Scalar::Text),
-            Kept::Int32 | Kept::Int64 | Kept::Double => Shape::Scalar(Scalar::Number),
-            Kept::Bool => Shape::Scalar(Scalar::Flag),
-            Kept::Message(id) => {
+            FieldType::String | FieldType::Bytes => Shape::Scalar(Scalar::Text),
+            FieldType::Int32 | FieldType::Int64 | FieldType::Double => Shape::Scalar(Scalar::Number),
+            FieldType::Bool => Shape::Scalar(Scalar::Flag),
+            FieldType::Message(id) => {
                 let message = schema::get(id);
                 match message.shape {
                     Form::Struct => Shape::Map {
@@ -140,8 +140,8 @@ impl Type for Place {
             // A field that is never omitted defaults to the zero value of its type.
             let always = field.cardinality == Cardinality::One && field.omit == Omit::Never;
             match field.ty {
-                Kept::String if always => Some("".into()),
-                Kept::Int32 | Kept::Int64 if always => Some(0.into()),
+                FieldType::String if always => Some("".into()),
+                FieldType::Int32 | FieldType::Int64 if always => Some(0.into()),
                 _ => None,
             }
         })
@@ -162,7 +162,7 @@ fn list_type(field: &Field) -> ListType {
 fn is_nil(field: &Field) -> bool {
     match (field.cardinality, field.message().map(|message| message.shape)) {
         (Cardinality::List | Cardinality::Map | Cardinality::Optional, _) => field.omit == Omit::Never,
-        (Cardinality::One, None) => field.omit == Omit::Never && field.ty == Kept::Bytes,
+        (Cardinality::One, None) => field.omit == Omit::Never && field.ty == FieldType::Bytes,
         (Cardinality::One, Some(Form::Wrapper)) => field.omit == Omit::Never,
         (Cardinality::One, Some(Form::Struct | Form::Quantity | Form::IntOrString | Form::Duration)) => false,
         (Cardinality::One, Some(_)) => field.omit != Omit::Zero,
@@ -199,13 +199,13 @@ impl<'k> KindVersions<'k> {
 }
 
 impl Versions for KindVersions<'_> {
-    type Type = Place;
+    type Type = TableCursor;
 
-    fn root(&self, api_version: &str) -> Option<Place> {
+    fn root(&self, api_version: &str) -> Option<TableCursor> {
         if self.kind.rules().is_some() {
-            return Some(Place::Custom);
+            return Some(TableCursor::Custom);
         }
-        self.at(api_version)?.schema().map(Place::Object)
+        self.at(api_version)?.schema().map(TableCursor::Object)
     }
 
     fn convert(&self, object: &Value, from: &str, to: &str) -> Option<Value> {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::element::{Element, equal};
 use super::set::{Node, Set};
-use super::types::{Invalid, Type, Way, group, indexed, way};
+use super::types::{Granularity, Invalid, Type, granularity, group, indexed};
 use crate::tree::Object;
 
 /// The sets are disjoint, except for list elements that had or now have duplicate keys.
@@ -53,7 +53,7 @@ impl<'a> Part<'a> {
 static NULL: Value = Value::Null;
 
 fn any<'a, T: Type>(ty: T, old: Option<&'a Value>, new: Option<&'a Value>) -> Result<Found<'a>, Invalid> {
-    match (old.and_then(|old| way(ty, old)), new.and_then(|new| way(ty, new))) {
+    match (old.and_then(|old| granularity(ty, old)), new.and_then(|new| granularity(ty, new))) {
         // Without a schema a map can become a string: its members are removed, and the path is modified.
         (Some(before), Some(after)) if before != after => {
             let (gone, come) = (one(before, ty, old, new)?, one(after, ty, old, new)?);
@@ -63,22 +63,27 @@ fn any<'a, T: Type>(ty: T, old: Option<&'a Value>, new: Option<&'a Value>) -> Re
                 added: gone.added.join(come.added),
             })
         }
-        (Some(way), _) | (None, Some(way)) => one(way, ty, old, new),
+        (Some(granularity), _) | (None, Some(granularity)) => one(granularity, ty, old, new),
         (None, None) => Ok(leaf(old, new)),
     }
 }
 
-fn one<'a, T: Type>(way: Way, ty: T, old: Option<&'a Value>, new: Option<&'a Value>) -> Result<Found<'a>, Invalid> {
-    let changes = match way {
-        Way::Whole => return Ok(leaf(old, new)),
-        Way::Members => {
+fn one<'a, T: Type>(
+    granularity: Granularity,
+    ty: T,
+    old: Option<&'a Value>,
+    new: Option<&'a Value>,
+) -> Result<Found<'a>, Invalid> {
+    let changes = match granularity {
+        Granularity::Whole => return Ok(leaf(old, new)),
+        Granularity::Members => {
             let (before, after) = (old.and_then(Value::as_object), new.and_then(Value::as_object));
             if before.is_none_or(Object::is_empty) && after.is_none_or(Object::is_empty) {
                 return Ok(leaf(old, new));
             }
             members(ty, before, after)?
         }
-        Way::Elements => {
+        Granularity::Elements => {
             let items = |value: Option<&'a Value>| value.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
             let (before, after) = (items(old), items(new));
             if before.is_empty() && after.is_empty() {
@@ -130,21 +135,22 @@ impl<'a> Level<'a> {
 
 fn members<'a, T: Type>(ty: T, old: Option<&'a Object>, new: Option<&'a Object>) -> Result<Changes<'a>, Invalid> {
     let mut level = Level::default();
-    let mut look = |name: &'a str, before: Option<&'a Value>, after: Option<&'a Value>| -> Result<(), Invalid> {
-        if let (Some(before), Some(after)) = (before, after)
-            && !before.is_object()
-            && !before.is_array()
-            && before == after
-        {
-            return Ok(());
-        }
-        let Some(member) = ty.member(name) else { return Ok(()) };
-        // A list that is never omitted exists as null before it has elements.
-        let nil = |there: bool| if member.nil && there { Some(&NULL) } else { None };
-        let found = any(member.ty, before.or_else(|| nil(old.is_some())), after.or_else(|| nil(new.is_some())))?;
-        level.add(&Element::field(name), found);
-        Ok(())
-    };
+    let mut compare_member =
+        |name: &'a str, before: Option<&'a Value>, after: Option<&'a Value>| -> Result<(), Invalid> {
+            if let (Some(before), Some(after)) = (before, after)
+                && !before.is_object()
+                && !before.is_array()
+                && before == after
+            {
+                return Ok(());
+            }
+            let Some(member) = ty.member(name) else { return Ok(()) };
+            // A list that is never omitted exists as null before it has elements.
+            let nil = |there: bool| if member.nil && there { Some(&NULL) } else { None };
+            let found = any(member.ty, before.or_else(|| nil(old.is_some())), after.or_else(|| nil(new.is_some())))?;
+            level.add(&Element::field(name), found);
+            Ok(())
+        };
     let mut met = 0;
     // Members are usually in schema order, which avoids hash lookups.
     let mut beside = old.into_iter().flatten().peekable();
@@ -160,12 +166,12 @@ fn members<'a, T: Type>(ty: T, old: Option<&'a Object>, new: Option<&'a Object>)
             }
         };
         met += usize::from(before.is_some());
-        look(name, before, Some(after))?;
+        compare_member(name, before, Some(after))?;
     }
     if met < old.map_or(0, Object::len) {
         for (name, before) in old.into_iter().flatten() {
             if new.is_none_or(|new| !new.contains_key(name)) {
-                look(name, Some(before), None)?;
+                compare_member(name, Some(before), None)?;
             }
         }
     }

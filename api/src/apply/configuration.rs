@@ -63,29 +63,29 @@ pub fn apply<V: Versions>(
     let blank = versions.blank();
     let work = Work { versions, live: live.unwrap_or(&blank), blank: &blank, config, managed, writer };
     let mut result = work.attempt(force);
-    if let Err(Refusal::Conflicts(conflicts)) = result {
-        result = match last_applied::forgive(ty, work.live, writer, conflicts) {
-            Some(conflicts) => Err(Refusal::Conflicts(conflicts)),
+    if let Err(Failure::Conflicts(conflicts)) = result {
+        result = match last_applied::ignore_client_side(ty, work.live, writer, conflicts) {
+            Some(conflicts) => Err(Failure::Conflicts(conflicts)),
             // Client-side apply owned these fields under another manager name.
             None => work.attempt(true),
         };
     }
-    let mut applied = result.map_err(|refusal| match refusal {
-        Refusal::Conflicts(conflicts) => conflict::status(conflicts),
-        Refusal::Invalid(error) => failed(format!("failed to create typed live object ({}): {error}", about())),
-        Refusal::Managers(error) => failed(format!("failed to decode managed fields: {error}")),
+    let mut applied = result.map_err(|failure| match failure {
+        Failure::Conflicts(conflicts) => conflict::status(conflicts),
+        Failure::Invalid(error) => failed(format!("failed to create typed live object ({}): {error}", about())),
+        Failure::Managers(error) => failed(format!("failed to decode managed fields: {error}")),
     })?;
     last_applied::renew(&mut applied, work.live, config, writer);
     Ok(applied)
 }
 
-enum Refusal<'a> {
+enum Failure<'a> {
     Conflicts(Vec<Conflict<'a>>),
     Invalid(Invalid),
     Managers(String),
 }
 
-impl From<Invalid> for Refusal<'_> {
+impl From<Invalid> for Failure<'_> {
     fn from(error: Invalid) -> Self {
         Self::Invalid(error)
     }
@@ -101,7 +101,7 @@ struct Work<'a, V> {
 }
 
 impl<'a, V: Versions> Work<'a, V> {
-    fn attempt(&self, force: bool) -> Result<Applied, Refusal<'a>> {
+    fn attempt(&self, force: bool) -> Result<Applied, Failure<'a>> {
         let (versions, writer, live) = (self.versions, self.writer, self.live);
         let version = writer.api_version;
         let ty = versions.root(version).ok_or_else(|| Invalid(format!("no type in {version}")))?;
@@ -135,7 +135,7 @@ impl<'a, V: Versions> Work<'a, V> {
                 }
             })?;
             if !conflicts.is_empty() {
-                return Err(Refusal::Conflicts(conflicts));
+                return Err(Failure::Conflicts(conflicts));
             }
         }
         release(versions, (live, &merged), version, &taken, &mut managers, None)?;
@@ -154,9 +154,9 @@ impl<'a, V: Versions> Work<'a, V> {
     }
 
     /// The managers before this apply. If the object has none, its fields are assigned to [`BEFORE`].
-    fn managers(&self) -> Result<Managers<'a>, Refusal<'a>> {
+    fn managers(&self) -> Result<Managers<'a>, Failure<'a>> {
         let (versions, writer) = (self.versions, self.writer);
-        let mut managers = Managers::read(self.managed).map_err(Refusal::Managers)?;
+        let mut managers = Managers::read(self.managed).map_err(Failure::Managers)?;
         if let (true, Some(ty)) = (managers.list.is_empty(), versions.root(writer.api_version)) {
             let Changes { removed, modified, added } = compare(ty, self.blank, self.live)?;
             let set = Taken::of(versions, removed, modified.union(added)).set;

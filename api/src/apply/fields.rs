@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::element::Element;
 use super::set::{Node, Set};
-use super::types::{Invalid, Type, Way, element_of, group, indexed, way};
+use super::types::{Granularity, Invalid, Type, element_of, granularity, group, indexed};
 use crate::tree::Object;
 
 /// The paths that an applier of `value` owns.
@@ -18,8 +18,8 @@ pub fn fields<T: Type>(ty: T, value: &Value) -> Result<Set<'_>, Invalid> {
 /// Whether the value's own path is owned, and the owned paths below it.
 fn owned<T: Type>(ty: T, value: &Value) -> Result<(bool, Set<'_>), Invalid> {
     let mut nodes = Vec::new();
-    match (way(ty, value), value) {
-        (Some(Way::Members), Value::Object(members)) => {
+    match (granularity(ty, value), value) {
+        (Some(Granularity::Members), Value::Object(members)) => {
             for (name, value) in members {
                 let Some(member) = ty.member(name) else { continue };
                 let (owned, inner) = owned(member.ty, value)?;
@@ -28,7 +28,7 @@ fn owned<T: Type>(ty: T, value: &Value) -> Result<(bool, Set<'_>), Invalid> {
                 nodes.push(Node { element: Element::field(name), member, inner });
             }
         }
-        (Some(Way::Elements), Value::Array(items)) => {
+        (Some(Granularity::Elements), Value::Array(items)) => {
             let found = indexed(ty, items)?;
             let mut rest = found.as_slice();
             while let Some((element, item)) = rest.first() {
@@ -71,8 +71,8 @@ pub fn without<T: Type>(ty: T, value: &Value, set: &Set<'_>) -> Result<Value, In
         Some(node) => without(ty, value, &node.inner).map(Some),
         None => Ok(Some(value.clone())),
     };
-    match (way(ty, value), value) {
-        (Some(Way::Members), Value::Object(members)) => {
+    match (granularity(ty, value), value) {
+        (Some(Granularity::Members), Value::Object(members)) => {
             let mut out = Object::new();
             for (name, value) in members {
                 let Some(member) = ty.member(name) else { continue };
@@ -82,7 +82,7 @@ pub fn without<T: Type>(ty: T, value: &Value, set: &Set<'_>) -> Result<Value, In
             }
             Ok(if out.is_empty() { Value::Null } else { Value::Object(out) })
         }
-        (Some(Way::Elements), Value::Array(items)) => {
+        (Some(Granularity::Elements), Value::Array(items)) => {
             let mut out = Vec::with_capacity(items.len());
             for item in items {
                 out.extend(kept(ty.element(), item, set.find(&element_of(ty, item)?))?);

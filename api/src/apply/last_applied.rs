@@ -21,7 +21,7 @@ const KUBECTL: &str = "kubectl";
 
 /// The conflicts that remain for `writer`; `None` if all are about fields that its last client-side apply set and that
 /// have not changed since.
-pub fn forgive<'a, T: Type>(
+pub fn ignore_client_side<'a, T: Type>(
     ty: T,
     live: &Value,
     writer: &Writer<'_>,

@@ -35,7 +35,7 @@ pub fn merge<T: Type>(ty: T, live: Value, config: &Value) -> Result<Value, Inval
 
 /// The position of an element in the live list.
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum Position {
     Nowhere,
     At(usize),
     /// Several elements have this key, so none of them is merged.
@@ -45,14 +45,14 @@ enum Place {
 fn elements<T: Type>(list: T, live: Vec<Value>, config: &[Value]) -> Result<Vec<Value>, Invalid> {
     let numbered = number(list, &live, config)?;
     let (old, new) = numbered.split_at(live.len());
-    let mut places = vec![Place::Nowhere; numbered.len()];
+    let mut places = vec![Position::Nowhere; numbered.len()];
     for (at, number) in old.iter().enumerate() {
-        places[*number] = if places[*number] == Place::Nowhere { Place::At(at) } else { Place::Ambiguous };
+        places[*number] = if places[*number] == Position::Nowhere { Position::At(at) } else { Position::Ambiguous };
     }
     let mut named = vec![false; numbered.len()];
     new.iter().for_each(|number| named[*number] = true);
     let mut merged = vec![false; numbered.len()];
-    let mut shared = new.iter().copied().filter(|number| places[*number] != Place::Nowhere);
+    let mut shared = new.iter().copied().filter(|number| places[*number] != Position::Nowhere);
     let mut next = shared.next();
 
     let mut items: Vec<Option<Value>> = live.into_iter().map(Some).collect();
@@ -78,8 +78,8 @@ fn elements<T: Type>(list: T, live: Vec<Value>, config: &[Value]) -> Result<Vec<
         let Some(number) = new.get(right).copied() else { continue };
         merged[number] = true;
         let present = match places[number] {
-            Place::At(at) => items[at].take(),
-            Place::Nowhere | Place::Ambiguous => None,
+            Position::At(at) => items[at].take(),
+            Position::Nowhere | Position::Ambiguous => None,
         };
         out.push(match present {
             Some(present) => merge(list.element(), present, &config[right])?,

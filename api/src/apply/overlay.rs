@@ -6,7 +6,7 @@ use super::built_in::KindVersions;
 use super::check::check;
 use super::element::Element;
 use super::merge::merge;
-use super::types::{Type, Way, way};
+use super::types::{Granularity, Type, granularity};
 use super::versions::Versions;
 use crate::kinds::Kind;
 
@@ -29,19 +29,19 @@ pub fn overlay(kind: &Kind, live: Value, config: &Value) -> Result<Value, String
 pub fn overlay_on<V: Versions>(versions: &V, api_version: &str, live: Value, config: &Value) -> Result<Value, String> {
     let ty = versions.root(api_version).ok_or_else(|| format!("no corresponding type for {api_version}"))?;
     check(ty, config).map_err(|why| format!("failed to convert patch object to typed object: {why}"))?;
-    let (mut path, mut wholes) = (Vec::new(), Vec::new());
-    find_wholes(ty, config, &mut path, &mut wholes);
-    if !wholes.is_empty() {
-        let wholes = wholes.join(", ");
-        return Err(format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {wholes}"));
+    let (mut path, mut atomics) = (Vec::new(), Vec::new());
+    find_atomics(ty, config, &mut path, &mut atomics);
+    if !atomics.is_empty() {
+        let atomics = atomics.join(", ");
+        return Err(format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atomics}"));
     }
     merge(ty, live, config).map_err(|error| format!("failed to merge patch: {error}"))
 }
 
 /// Finds the atomic lists, maps and structs.
-fn find_wholes<'a, T: Type>(ty: T, value: &'a Value, path: &mut Vec<Element<'a>>, wholes: &mut Vec<String>) {
-    if (value.is_object() || value.is_array()) && way(ty, value) == Some(Way::Whole) {
-        wholes.push(path.iter().map(Element::to_string).collect());
+fn find_atomics<'a, T: Type>(ty: T, value: &'a Value, path: &mut Vec<Element<'a>>, atomics: &mut Vec<String>) {
+    if (value.is_object() || value.is_array()) && granularity(ty, value) == Some(Granularity::Whole) {
+        atomics.push(path.iter().map(Element::to_string).collect());
     }
     match value {
         Value::Object(members) => {
@@ -49,7 +49,7 @@ fn find_wholes<'a, T: Type>(ty: T, value: &'a Value, path: &mut Vec<Element<'a>>
                 // Only declared fields are checked, not the values of a map.
                 if let Some(member) = ty.member(name).filter(|member| member.declared) {
                     path.push(Element::field(name));
-                    find_wholes(member.ty, value, path, wholes);
+                    find_atomics(member.ty, value, path, atomics);
                     path.pop();
                 }
             }
@@ -57,7 +57,7 @@ fn find_wholes<'a, T: Type>(ty: T, value: &'a Value, path: &mut Vec<Element<'a>>
         Value::Array(items) => {
             for (at, item) in items.iter().enumerate() {
                 path.push(Element::Index(i64::try_from(at).unwrap_or(i64::MAX)));
-                find_wholes(ty.element(), item, path, wholes);
+                find_atomics(ty.element(), item, path, atomics);
                 path.pop();
             }
         }

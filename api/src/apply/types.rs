@@ -120,19 +120,19 @@ pub fn element_of<'a, T: Type>(list: T, item: &'a Value) -> Result<Element<'a>, 
 
 /// How a present value is owned: as a whole, per member, or per element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Granularity {
     Whole,
     Members,
     Elements,
 }
 
 /// How `value` of type `ty` is owned; `None` for null, which can be any of them.
-pub fn way<T: Type>(ty: T, value: &Value) -> Option<Way> {
+pub fn granularity<T: Type>(ty: T, value: &Value) -> Option<Granularity> {
     match value {
         Value::Null => None,
-        Value::Object(_) if ty.shape().has_members() => Some(Way::Members),
-        Value::Array(_) if ty.shape().has_elements() => Some(Way::Elements),
-        _ => Some(Way::Whole),
+        Value::Object(_) if ty.shape().has_members() => Some(Granularity::Members),
+        Value::Array(_) if ty.shape().has_elements() => Some(Granularity::Elements),
+        _ => Some(Granularity::Whole),
     }
 }
 

@@ -235,8 +235,8 @@ impl Walk<'_> {
             if dot && !path.is_empty() {
                 path.push('.');
             }
-            let room = limits::FIELD_PATH_MAX.saturating_sub(path.len());
-            path.extend(text.chars().take(room));
+            let remaining = limits::FIELD_PATH_MAX.saturating_sub(path.len());
+            path.extend(text.chars().take(remaining));
         };
         for step in &self.path {
             match step {

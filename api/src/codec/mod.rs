@@ -119,7 +119,7 @@ pub fn decode(
     let media_type = content_type.filter(|c| !c.trim().is_empty()).unwrap_or(JSON);
     let unrecognized = |why: String| {
         let excerpt = excerpt(body);
-        refusal(format!("the object provided is unrecognized (must be of type {}): {why} ({excerpt})", kind.kind()))
+        bad_request(format!("the object provided is unrecognized (must be of type {}): {why} ({excerpt})", kind.kind()))
     };
     let parsed = match Encoding::of_media_type(media_type) {
         None => return Err(Status::unsupported_media_type(ACCEPTED)),
@@ -153,7 +153,7 @@ pub fn conform_patched(
 ) -> Result<Decoded, Status> {
     // The parsers bound the depth of bodies; this bounds patch results, including their free-form parts.
     if is_deeper_than(&object, limits::DEPTH_MAX) {
-        return Err(refusal(format!("the object is nested more than {} levels deep", limits::DEPTH_MAX)));
+        return Err(bad_request(format!("the object is nested more than {} levels deep", limits::DEPTH_MAX)));
     }
     from_tree(kind, object, &[], notes, validation)
 }
@@ -211,7 +211,7 @@ pub fn parse_noting(encoding: Encoding, body: &[u8]) -> Result<(Value, Vec<Strin
         Encoding::Yaml => raw::yaml(body),
         Encoding::Json | Encoding::Protobuf => raw::json(body),
     };
-    let Raw { value, duplicates } = parsed.map_err(|error| refusal(error.to_string()))?;
+    let Raw { value, duplicates } = parsed.map_err(|error| bad_request(error.to_string()))?;
     let notes = match encoding {
         _ if duplicates.is_empty() => Vec::new(),
         Encoding::Yaml => raw::repeated_in_yaml(body),
@@ -231,7 +231,7 @@ fn from_tree(
 ) -> Result<Decoded, Status> {
     let Value::Object(mut map) = value else {
         let what = leaf::json_kind(&value);
-        return Err(refusal(format!(
+        return Err(bad_request(format!(
             "couldn't get version/kind; json parse error: json: cannot unmarshal {what} into Go value of type {}",
             kind.message()
         )));
@@ -295,7 +295,7 @@ fn word<'a>(map: &'a Map<String, Value>, key: &str) -> &'a str {
 }
 
 fn schema_of(kind: &Kind) -> Result<&'static Message, Status> {
-    kind.schema().ok_or_else(|| refusal(format!("no schema for {kind}")))
+    kind.schema().ok_or_else(|| bad_request(format!("no schema for {kind}")))
 }
 
 /// Checks the body's `apiVersion` and `kind` against those of the request path. A missing one is accepted.
@@ -309,7 +309,7 @@ fn check_kind(want: &Kind, api_version: &str, kind: &str) -> Result<(), Status> 
         return Ok(());
     }
     let found = kinds::split_api_version(got_version)
-        .ok_or_else(|| refusal(format!("unexpected GroupVersion string: {got_version}")))
+        .ok_or_else(|| bad_request(format!("unexpected GroupVersion string: {got_version}")))
         .map(|(group, version)| (version, kinds::by_gvk(group, version, got_kind)))?;
     match found {
         (_, Some(found)) if **found == *want => Ok(()),
@@ -321,7 +321,7 @@ fn check_kind(want: &Kind, api_version: &str, kind: &str) -> Result<(), Status> 
                 r#"no kind "{got_kind}" is registered for version "{got_version}" in scheme "pkg/api/legacyscheme/scheme.go:30""#
             ),
         )),
-        (_, Some(found)) if found.kind() == want.kind() => Err(refusal(format!(
+        (_, Some(found)) if found.kind() == want.kind() => Err(bad_request(format!(
             "the API version in the data ({got_version}) does not match the expected API version ({expected})"
         ))),
         (version, Some(found)) => {
@@ -333,11 +333,11 @@ fn check_kind(want: &Kind, api_version: &str, kind: &str) -> Result<(), Status> 
 }
 
 fn cannot_be_handled(want: &Kind, version: &str, kind: &str, why: &str) -> Status {
-    refusal(format!("{kind} in version {version:?} cannot be handled as a {}: {why}", want.kind()))
+    bad_request(format!("{kind} in version {version:?} cannot be handled as a {}: {why}", want.kind()))
 }
 
 /// 400 with a text of bounded length.
-fn refusal(mut text: String) -> Status {
+fn bad_request(mut text: String) -> Status {
     if text.len() > limits::MESSAGE_BYTES_MAX {
         let cut = (0..=limits::MESSAGE_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(cut);
@@ -391,14 +391,14 @@ fn decode_protobuf(
 /// 400 if the kind is unknown or the bytes do not fit it.
 pub fn decode_any_protobuf(body: &[u8]) -> Result<Value, Status> {
     if !body.starts_with(MAGIC) {
-        return Err(refusal(
+        return Err(bad_request(
             "provided data does not appear to be a protobuf message, expected prefix 6b387300".to_owned(),
         ));
     }
-    let bad = |error: wire::WireError| refusal(error.to_string());
+    let bad = |error: wire::WireError| bad_request(error.to_string());
     let envelope = envelope::open(body).map_err(bad)?;
     let message = message_of(envelope.api_version, envelope.kind).ok_or_else(|| {
-        refusal(format!("no kind {:?} is registered for version {:?}", envelope.kind, envelope.api_version))
+        bad_request(format!("no kind {:?} is registered for version {:?}", envelope.kind, envelope.api_version))
     })?;
     read::message(message, envelope.raw, envelope.head()).map(Value::Object).map_err(bad)
 }

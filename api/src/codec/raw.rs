@@ -60,7 +60,7 @@ pub(super) fn yaml(body: &[u8]) -> Result<Raw, ParseError> {
 /// The messages of Go's YAML parser about duplicate keys, for a document that [`yaml`] has read. A second pass, because
 /// tracking lines is only worth its cost when there are duplicates.
 pub(super) fn repeated_in_yaml(body: &[u8]) -> Vec<String> {
-    read_yaml(body, Notes { tells_lines: true, ..Notes::default() }).map(|raw| raw.duplicates).unwrap_or_default()
+    read_yaml(body, Notes { reports_lines: true, ..Notes::default() }).map(|raw| raw.duplicates).unwrap_or_default()
 }
 
 fn read_yaml(body: &[u8], notes: Notes) -> Result<Raw, ParseError> {
@@ -92,7 +92,7 @@ struct Notes {
     values: Cell<usize>,
     duplicates: Cell<Vec<String>>,
     /// Report duplicate keys by line rather than by field path. YAML only.
-    tells_lines: bool,
+    reports_lines: bool,
 }
 
 impl Notes {
@@ -121,7 +121,7 @@ impl Notes {
 
     /// The next key, and its location if lines are reported.
     fn key<'de, A: MapAccess<'de>>(&self, access: &mut A) -> Result<Option<(String, Location)>, A::Error> {
-        if self.tells_lines {
+        if self.reports_lines {
             return Ok(access.next_key::<Spanned<String>>()?.map(|key| (key.value, key.defined)));
         }
         Ok(access.next_key()?.map(|key| (key, Location::UNKNOWN)))
@@ -129,7 +129,7 @@ impl Notes {
 
     /// Prepends `step` to the paths found below it, so that they are relative to its parent.
     fn prefix(&self, from: usize, step: fmt::Arguments<'_>) {
-        if self.tells_lines {
+        if self.reports_lines {
             return;
         }
         let mut list = self.duplicates.take();
@@ -230,15 +230,15 @@ impl<'de> Visitor<'de> for Seed<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let (inner, mut map) = (self.deeper()?, Map::new());
-        while let Some((key, place)) = self.notes.key(&mut access)? {
+        while let Some((key, location)) = self.notes.key(&mut access)? {
             let before = self.notes.duplicates();
             let value = access.next_value_seed(inner)?;
             if self.notes.duplicates() > before {
                 self.notes.prefix(before, format_args!("{key}"));
             }
             match map.contains_key(&key) {
-                true if self.notes.tells_lines => {
-                    self.notes.add_duplicate(&format!("line {}: key {key:?} already set in map", place.line()));
+                true if self.notes.reports_lines => {
+                    self.notes.add_duplicate(&format!("line {}: key {key:?} already set in map", location.line()));
                 }
                 true => self.notes.add_duplicate(&key),
                 false => (),

@@ -63,7 +63,7 @@ const fn namespaced(
 }
 
 /// A review: it is created and gets a response, but is not stored.
-const fn question(
+const fn review(
     gvk: (&'static str, &'static str, &'static str),
     names: (&'static str, &'static str),
     message: &'static str,
@@ -229,12 +229,12 @@ pub(super) static ROWS: &[Row] = &[
     .with(&[SCALE, status("apps", "v1", "StatefulSet")]),
     namespaced(("events.k8s.io", "v1", "Event"), ("events", "event"), "events.v1.Event", "/registry/events")
         .short(&["ev"]),
-    question(
+    review(
         ("authentication.k8s.io", "v1", "SelfSubjectReview"),
         ("selfsubjectreviews", "selfsubjectreview"),
         "authentication.v1.SelfSubjectReview",
     ),
-    question(
+    review(
         ("authentication.k8s.io", "v1", "TokenReview"),
         ("tokenreviews", "tokenreview"),
         "authentication.v1.TokenReview",
@@ -246,17 +246,17 @@ pub(super) static ROWS: &[Row] = &[
         "",
     )
     .verbs(CREATE),
-    question(
+    review(
         ("authorization.k8s.io", "v1", "SelfSubjectAccessReview"),
         ("selfsubjectaccessreviews", "selfsubjectaccessreview"),
         "authorization.v1.SelfSubjectAccessReview",
     ),
-    question(
+    review(
         ("authorization.k8s.io", "v1", "SelfSubjectRulesReview"),
         ("selfsubjectrulesreviews", "selfsubjectrulesreview"),
         "authorization.v1.SelfSubjectRulesReview",
     ),
-    question(
+    review(
         ("authorization.k8s.io", "v1", "SubjectAccessReview"),
         ("subjectaccessreviews", "subjectaccessreview"),
         "authorization.v1.SubjectAccessReview",

@@ -113,8 +113,8 @@ fn operation(out: &mut Writer, operation: &Object) {
     nested(out, 9, operation.get("responses"), |out, responses| {
         named(out, 1, responses, |out, response| {
             message(out, 1, |out| {
-                if let Some(answer) = response.get("schema") {
-                    message(out, 2, |out| message(out, 1, |out| schema(out, answer)));
+                if let Some(response_schema) = response.get("schema") {
+                    message(out, 2, |out| message(out, 1, |out| schema(out, response_schema)));
                 }
                 text(out, 1, response.get("description"));
             });
@@ -140,8 +140,8 @@ fn parameter(out: &mut Writer, number: u32, parameter: &Value) {
                 text(out, 3, get("in"));
                 text(out, 2, get("name"));
             }),
-            place => {
-                let is_path = place == Some("path");
+            location => {
+                let is_path = location == Some("path");
                 let (kind, unique, ty) = if is_path { (4, 19, 5) } else { (3, 20, 6) };
                 message(out, 2, |out| {
                     message(out, kind, |out| {

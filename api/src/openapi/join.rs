@@ -94,11 +94,11 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
 
 /// Whether two schemas are equal apart from descriptions, which differ between releases.
 fn agree(left: &Value, right: &Value) -> bool {
-    let told = |members: &Object| members.iter().filter(|(key, value)| !is_prose(key, value)).count();
+    let count = |members: &Object| members.iter().filter(|(key, value)| !is_prose(key, value)).count();
     match (left, right) {
         (Value::Object(left), Value::Object(right)) => {
             let mut members = left.iter().filter(|(key, value)| !is_prose(key, value));
-            told(left) == told(right)
+            count(left) == count(right)
                 && members.all(|(key, value)| right.get(key).is_some_and(|other| agree(value, other)))
         }
         (Value::Array(left), Value::Array(right)) => {

@@ -70,7 +70,7 @@ struct Operation {
     /// Component of the request body.
     body: Option<String>,
     /// Component of the response; `None` for text or a stream.
-    answer: Option<String>,
+    response: Option<String>,
     created: bool,
     media_types: &'static [&'static str],
     patch_media_types: &'static [&'static str],
@@ -163,7 +163,7 @@ fn operation(kind: &Arc<Kind>, verb: &str) -> Operation {
         id,
         parameters: NONE,
         body: None,
-        answer: own.clone(),
+        response: own.clone(),
         created: false,
         media_types,
         patch_media_types,
@@ -174,7 +174,7 @@ fn operation(kind: &Arc<Kind>, verb: &str) -> Operation {
     match verb {
         "list" => Operation {
             parameters: LISTING,
-            answer: list_component(kind),
+            response: list_component(kind),
             media_types: if kind.rules().is_some() { media_types } else { &LIST_MEDIA_TYPES },
             ..base("get", "list", id("list", ""))
         },
@@ -184,7 +184,7 @@ fn operation(kind: &Arc<Kind>, verb: &str) -> Operation {
         "deletecollection" => Operation {
             parameters: LISTING,
             body: options,
-            answer: status,
+            response: status,
             ..base("delete", "deletecollection", id("delete", "Collection"))
         },
         "update" => Operation { parameters: WRITE, body: own.clone(), ..base("put", "put", id("replace", "")) },
@@ -194,7 +194,7 @@ fn operation(kind: &Arc<Kind>, verb: &str) -> Operation {
         "delete" => Operation {
             parameters: DELETING,
             body: options,
-            answer: status,
+            response: status,
             ..base("delete", "delete", id("delete", ""))
         },
         _ => base("get", "get", id("read", "")),
@@ -234,7 +234,7 @@ fn sub_operation(kind: &Arc<Kind>, sub: &Subresource, verb: &str) -> Option<Oper
             "post" | "put" => component.clone(),
             _ => None,
         },
-        answer: if is_text { None } else { component },
+        response: if is_text { None } else { component },
         created: method == "post" && !connects,
         media_types,
         patch_media_types,
@@ -269,12 +269,12 @@ fn camel_tag(kind: &Kind) -> String {
     format!("{group}_{}", kind.version())
 }
 
-fn parameter(name: &str, ty: &str, place: &str, grammar: Grammar) -> Value {
+fn parameter(name: &str, ty: &str, location: &str, grammar: Grammar) -> Value {
     let mut parameter = match grammar {
-        Grammar::V3 => json!({"name": name, "in": place, "schema": {"type": ty, "uniqueItems": true}}),
-        Grammar::V2 => json!({"name": name, "in": place, "type": ty, "uniqueItems": true}),
+        Grammar::V3 => json!({"name": name, "in": location, "schema": {"type": ty, "uniqueItems": true}}),
+        Grammar::V2 => json!({"name": name, "in": location, "type": ty, "uniqueItems": true}),
     };
-    if place == "path" {
+    if location == "path" {
         parameter["required"] = true.into();
     }
     parameter
@@ -311,7 +311,7 @@ fn render(operation: Operation, tag: &str, grammar: Grammar) -> Value {
     }
     if grammar == Grammar::V2 {
         rendered["consumes"] = json!(body_types);
-        rendered["produces"] = json!(if operation.answer.is_some() { operation.media_types } else { &["*/*"] });
+        rendered["produces"] = json!(if operation.response.is_some() { operation.media_types } else { &["*/*"] });
         rendered["schemes"] = json!(["https"]);
     }
     if !parameters.is_empty() {
@@ -326,7 +326,7 @@ fn content(media_types: &[&str], component: &str, grammar: Grammar) -> Value {
 }
 
 fn responses(operation: &Operation, grammar: Grammar) -> Value {
-    let answer = |text: &str| match (grammar, &operation.answer) {
+    let response = |text: &str| match (grammar, &operation.response) {
         (Grammar::V3, Some(component)) => {
             json!({"description": text, "content": content(operation.media_types, component, grammar)})
         }
@@ -334,12 +334,12 @@ fn responses(operation: &Operation, grammar: Grammar) -> Value {
         (Grammar::V3, None) => json!({"description": text, "content": {"*/*": {"schema": {"type": "string"}}}}),
         (Grammar::V2, None) => json!({"description": text, "schema": {"type": "string"}}),
     };
-    let mut responses = json!({"200": answer("OK"), "401": {"description": "Unauthorized"}});
+    let mut responses = json!({"200": response("OK"), "401": {"description": "Unauthorized"}});
     if operation.created || matches!(operation.method, "put" | "patch") && operation.action != "connect" {
-        responses["201"] = answer("Created");
+        responses["201"] = response("Created");
     }
     if operation.created || operation.action == "delete" {
-        responses["202"] = answer("Accepted");
+        responses["202"] = response("Accepted");
     }
     responses
 }

@@ -40,11 +40,11 @@ pub(super) fn components(kinds: &[&Arc<Kind>], grammar: Grammar, described: &Map
 
 /// `{"$ref": ...}`
 pub(super) fn reference(grammar: Grammar, component: &str) -> Value {
-    let place = match grammar {
+    let prefix = match grammar {
         Grammar::V2 => "#/definitions/",
         Grammar::V3 => "#/components/schemas/",
     };
-    json!({"$ref": format!("{place}{component}")})
+    json!({"$ref": format!("{prefix}{component}")})
 }
 
 struct Writer<'a> {

@@ -69,12 +69,12 @@ impl<'a> Operation<'a> {
     /// messages.
     fn find<'d>(&self, document: &'d mut Value, path: &str, role: &str) -> Result<(Container<'d>, String), PatchError> {
         container(document, path).ok_or_else(|| {
-            let place = match self.kind {
+            let position = match self.kind {
                 "add" | "remove" => format!("doc is missing path: \"{path}\""),
                 "test" => format!("is missing path: {path}"),
                 _ => format!("doc is missing {role}path: {path}"),
             };
-            refused(format!("{} operation does not apply: {place}: {MISSING}", self.kind))
+            refused(format!("{} operation does not apply: {position}: {MISSING}", self.kind))
         })
     }
 
@@ -128,8 +128,8 @@ impl<'a> Operation<'a> {
         match &mut holder {
             Container::Map(map) => drop(map.insert(key, self.value())),
             Container::List(list) => {
-                let place = index(&key, list.len(), list.len())?;
-                list[place] = self.value();
+                let position = index(&key, list.len(), list.len())?;
+                list[position] = self.value();
             }
         }
         Ok(())
@@ -163,9 +163,9 @@ fn at(kind: &str, path: &str, error: PatchError) -> PatchError {
     }
 }
 
-fn wrong_type(got: &Value, place: &str, wanted: &str) -> PatchError {
+fn wrong_type(got: &Value, position: &str, wanted: &str) -> PatchError {
     let got = json_kind(got);
-    malformed(format!("error decoding patch: json: cannot unmarshal {got} into Go {place} of type {wanted}"))
+    malformed(format!("error decoding patch: json: cannot unmarshal {got} into Go {position} of type {wanted}"))
 }
 
 /// The accumulated cost of one patch's operations.
@@ -215,8 +215,8 @@ fn container<'a>(document: &'a mut Value, path: &str) -> Option<(Container<'a>, 
         found = match found {
             Value::Object(map) => map.get_mut(&*unescape(name))?,
             Value::Array(list) => {
-                let place = index(&unescape(name), list.len(), list.len()).ok()?;
-                &mut list[place]
+                let position = index(&unescape(name), list.len(), list.len()).ok()?;
+                &mut list[position]
             }
             _ => return None,
         };
@@ -236,10 +236,10 @@ fn unescape(name: &str) -> Cow<'_, str> {
 /// The list index that `key` names, which must be below `end`. A negative one counts back from `length`.
 fn index(key: &str, length: usize, end: usize) -> Result<usize, PatchError> {
     let number: i64 = key.parse().map_err(|_| refused(format!("strconv.Atoi: parsing {key:?}: invalid syntax")))?;
-    let place =
+    let position =
         if number < 0 { length.checked_sub(number.unsigned_abs() as usize) } else { usize::try_from(number).ok() };
-    place
-        .filter(|place| *place < end)
+    position
+        .filter(|position| *position < end)
         .ok_or_else(|| refused(format!("Unable to access invalid index: {number}: invalid index referenced")))
 }
 
@@ -248,7 +248,7 @@ impl Container<'_> {
     fn get(&mut self, key: &str) -> Result<Option<&Value>, PatchError> {
         match self {
             Self::Map(map) => Ok(map.get(key)),
-            Self::List(list) => index(key, list.len(), list.len()).map(|place| list.get(place)),
+            Self::List(list) => index(key, list.len(), list.len()).map(|position| list.get(position)),
         }
     }
 
@@ -258,9 +258,9 @@ impl Container<'_> {
             Self::List(list) if key == "-" => list.push(value),
             Self::List(list) => {
                 // When adding, -1 is the position after the last element.
-                let place = index(key, list.len() + 1, list.len() + 1)?;
-                work.shift(list.len() - place)?;
-                list.insert(place, value);
+                let position = index(key, list.len() + 1, list.len() + 1)?;
+                work.shift(list.len() - position)?;
+                list.insert(position, value);
             }
         }
         Ok(())
@@ -272,9 +272,9 @@ impl Container<'_> {
                 map.remove(key).ok_or_else(|| refused(format!("Unable to remove nonexistent key: {key}: {MISSING}")))
             }
             Self::List(list) => {
-                let place = index(key, list.len(), list.len())?;
-                work.shift(list.len() - place)?;
-                Ok(list.remove(place))
+                let position = index(key, list.len(), list.len())?;
+                work.shift(list.len() - position)?;
+                Ok(list.remove(position))
             }
         }
     }

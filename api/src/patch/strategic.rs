@@ -120,9 +120,9 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchErr
 fn set_element_orders(original: &mut Object, patch: &mut Object, schema: Schema) -> Result<(), PatchError> {
     let orders: Vec<String> = patch.keys().filter(|key| key.starts_with(SET_ORDER)).cloned().collect();
     for directive in orders {
-        let Some(wish) = patch.shift_remove(&directive) else { continue };
-        let Value::Array(wish) = wish else {
-            return Err(malformed(format!("expected a list, but received a {}", kind_of(&wish))));
+        let Some(patch_order) = patch.shift_remove(&directive) else { continue };
+        let Value::Array(patch_order) = patch_order else {
+            return Err(malformed(format!("expected a list, but received a {}", kind_of(&patch_order))));
         };
         let name = &directive[SET_ORDER.len()..];
         let rule = Rule::of(schema, name);
@@ -130,7 +130,7 @@ fn set_element_orders(original: &mut Object, patch: &mut Object, schema: Schema)
         let new = take_list(patch, name)?;
         let server = old.clone().unwrap_or_default();
         if let Some(new) = &new {
-            check_order(new, &wish, rule.key)?;
+            check_order(new, &patch_order, rule.key)?;
         }
         let merged = match (old, new) {
             (None, None) => continue,
@@ -142,7 +142,7 @@ fn set_element_orders(original: &mut Object, patch: &mut Object, schema: Schema)
         if let Some(element) = merged.iter().find(|item| !rule.key.is_empty() && item.get(rule.key).is_none()) {
             return Err(no_merge_key(element, rule.key));
         }
-        original.insert(name.to_owned(), Value::Array(order::normalize(merged, &wish, &server, rule.key)));
+        original.insert(name.to_owned(), Value::Array(order::normalize(merged, &patch_order, &server, rule.key)));
     }
     Ok(())
 }
@@ -159,16 +159,16 @@ fn take_list(object: &mut Object, name: &str) -> Result<Option<Vec<Value>>, Patc
 }
 
 /// The patch's own elements must follow the order it sets.
-fn check_order(patch: &[Value], wish: &[Value], key: &str) -> Result<(), PatchError> {
+fn check_order(patch: &[Value], patch_order: &[Value], key: &str) -> Result<(), PatchError> {
     let elements: Vec<Value> = patch.iter().filter(|item| item.get(PATCH).is_none()).cloned().collect();
-    if elements.is_empty() || wish.is_empty() || order::agrees(&elements, wish, key) {
+    if elements.is_empty() || patch_order.is_empty() || order::agrees(&elements, patch_order, key) {
         return Ok(());
     }
     let show = |items: &[Value]| super::go_value(&Value::from(items.to_vec()));
     Err(malformed(format!(
         "The order in patch list:\n{}\n doesn't match $setElementOrder list:\n{}\n",
         show(patch),
-        show(wish)
+        show(patch_order)
     )))
 }
 

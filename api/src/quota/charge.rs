@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{CLAIMS, DEVICE_CLAIMS, PODS, Resource, SERVICES, name_of, pods, scopes};
+use super::{PODS, PVCS, RESOURCE_CLAIMS, Resource, SERVICES, name_of, pods, scopes};
 use crate::amounts::Amounts;
 
 /// A write of one object. `old` is set for updates.
@@ -26,7 +26,7 @@ impl Change<'_> {
             (_, "", None) => true,
             (PODS, "", Some(old)) => pods::is_terminating(old) != pods::is_terminating(self.new),
             (PODS, "resize", Some(_)) => true,
-            (SERVICES | CLAIMS | DEVICE_CLAIMS, "", Some(_)) | (CLAIMS, "status", Some(_)) => true,
+            (SERVICES | PVCS | RESOURCE_CLAIMS, "", Some(_)) | (PVCS, "status", Some(_)) => true,
             _ => false,
         }
     }

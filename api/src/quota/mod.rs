@@ -39,8 +39,8 @@ const ALIASES: &[(&str, &str)] = &[
 
 const PODS: Resource<'static> = Resource { group: "", name: "pods" };
 const SERVICES: Resource<'static> = Resource { group: "", name: "services" };
-const CLAIMS: Resource<'static> = Resource { group: "", name: "persistentvolumeclaims" };
-const DEVICE_CLAIMS: Resource<'static> = Resource { group: "resource.k8s.io", name: "resourceclaims" };
+const PVCS: Resource<'static> = Resource { group: "", name: "persistentvolumeclaims" };
+const RESOURCE_CLAIMS: Resource<'static> = Resource { group: "resource.k8s.io", name: "resourceclaims" };
 
 impl<'a> Resource<'a> {
     /// The resource's `count/…` entry.
@@ -60,8 +60,8 @@ impl<'a> Resource<'a> {
         match self {
             PODS => pods::limited_by(name),
             SERVICES => objects::service_limited_by(name),
-            CLAIMS => objects::claim_limited_by(name),
-            DEVICE_CLAIMS => objects::device_claim_limited_by(name),
+            PVCS => objects::claim_limited_by(name),
+            RESOURCE_CLAIMS => objects::device_claim_limited_by(name),
             Resource { group: "", name: resource } => ALIASES.contains(&(resource, name)),
             _ => false,
         }
@@ -77,8 +77,8 @@ impl<'a> Resource<'a> {
         let mut usage = match self {
             PODS => pods::usage(object, now),
             SERVICES => objects::service_usage(object),
-            CLAIMS => objects::claim_usage(object),
-            DEVICE_CLAIMS => objects::device_claim_usage(object),
+            PVCS => objects::claim_usage(object),
+            RESOURCE_CLAIMS => objects::device_claim_usage(object),
             _ => Amounts::default(),
         };
         usage.set(self.counted_as(), count(1));
@@ -90,7 +90,7 @@ impl<'a> Resource<'a> {
 
     /// Whether every object has the same usage, so that their number is enough.
     pub fn is_only_counted(self) -> bool {
-        ![PODS, SERVICES, CLAIMS, DEVICE_CLAIMS].contains(&self)
+        ![PODS, SERVICES, PVCS, RESOURCE_CLAIMS].contains(&self)
     }
 }
 
@@ -102,7 +102,7 @@ pub fn limited_resources(quota: &Value) -> BTreeSet<Resource<'_>> {
             let (name, group) = counted.split_once('.').unwrap_or((counted, ""));
             found.insert(Resource { group, name });
         }
-        let known = [PODS, SERVICES, CLAIMS, DEVICE_CLAIMS].into_iter();
+        let known = [PODS, SERVICES, PVCS, RESOURCE_CLAIMS].into_iter();
         found.extend(known.filter(|resource| resource.is_limited_by(name)));
         found.extend(ALIASES.iter().filter(|(_, alias)| *alias == name).map(|(name, _)| Resource { group: "", name }));
     }

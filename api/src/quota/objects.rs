@@ -9,7 +9,7 @@ use crate::meta::Meta;
 use crate::quantity::Quantity;
 use crate::tree;
 
-const CLAIMS: &str = "persistentvolumeclaims";
+const PVCS: &str = "persistentvolumeclaims";
 const STORAGE: &str = "requests.storage";
 /// Separates a storage class from the limited resource in an entry's name.
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
@@ -43,7 +43,7 @@ pub(super) fn service_usage(service: &Value) -> Amounts {
 
 pub(super) fn claim_limited_by(name: &str) -> bool {
     let of_all = name.split_once(OF_CLASS).map_or(name, |(_, entry)| entry);
-    matches!(of_all, CLAIMS | STORAGE)
+    matches!(of_all, PVCS | STORAGE)
 }
 
 /// The storage class of a PVC; empty if it names none.
@@ -58,7 +58,7 @@ pub(super) fn claim_usage(claim: &Value) -> Amounts {
     let allocated = storage("/status/allocatedResources");
     let size = storage("/spec/resources/requests").map(|asked| allocated.map_or(asked, |has| has.max(asked)));
     let mut usage = Amounts::default();
-    usage.set(CLAIMS, count(1));
+    usage.set(PVCS, count(1));
     if let Some(size) = size {
         usage.set(STORAGE, whole(size));
     }

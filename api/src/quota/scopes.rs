@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{CLAIMS, PODS, Resource, pods};
+use super::{PODS, PVCS, Resource, pods};
 use crate::strategy::qos_class;
 use crate::tree;
 
@@ -14,7 +14,7 @@ pub(super) fn all_match(quota: &Value, resource: Resource<'_>, object: &Value) -
     simple.map(|scope| (scope, "Exists", none)).chain(selected.iter().map(expression)).all(
         |(scope, operator, values)| match resource {
             PODS => has_pod(scope, operator, values, object),
-            CLAIMS if scope == "VolumeAttributesClass" => has_claim(operator, values, object),
+            PVCS if scope == "VolumeAttributesClass" => has_claim(operator, values, object),
             _ => false,
         },
     )

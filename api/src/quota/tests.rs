@@ -88,13 +88,13 @@ fn every_resource_can_be_counted() {
 #[test]
 fn storage_is_counted_by_class_too() {
     let claim = json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1.5Gi"}}}});
-    let usage = CLAIMS.usage(&claim, now()).to_string();
+    let usage = PVCS.usage(&claim, now()).to_string();
     let of_gold = "gold.storageclass.storage.k8s.io/persistentvolumeclaims=1,gold.storageclass.storage.k8s.io/requests.storage=1536Mi";
     assert_eq!(
         usage,
         format!("count/persistentvolumeclaims=1,{of_gold},persistentvolumeclaims=1,requests.storage=1536Mi")
     );
-    assert!(CLAIMS.is_limited_by("gold.storageclass.storage.k8s.io/requests.storage"));
+    assert!(PVCS.is_limited_by("gold.storageclass.storage.k8s.io/requests.storage"));
     assert!(!PODS.is_limited_by("gold.storageclass.storage.k8s.io/requests.storage"));
     let devices = json!({"spec": {"devices": {"requests": [
         {"exactly": {"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 2}},
@@ -102,7 +102,7 @@ fn storage_is_counted_by_class_too() {
         {"firstAvailable": [{"deviceClassName": "gpu", "allocationMode": "All"}, {"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1}]},
     ]}}});
     let want = "count/resourceclaims.resource.k8s.io=1,gpu.deviceclass.resource.k8s.io/devices=35";
-    assert_eq!(DEVICE_CLAIMS.usage(&devices, now()).to_string(), want);
+    assert_eq!(RESOURCE_CLAIMS.usage(&devices, now()).to_string(), want);
 }
 
 #[test]

@@ -214,9 +214,9 @@ impl Term {
             Read::Flag => found().as_deref().filter(|found| *found == "true").unwrap_or("false") == self.value,
             Read::Count => found().as_deref().filter(|found| found.parse::<i64>().is_ok()).unwrap_or("0") == self.value,
             Read::EventSource => {
-                let places =
+                let pointers =
                     [&*self.pointer, "/deprecatedSource/component", "/reportingComponent", "/reportingController"];
-                places.into_iter().find_map(some).as_deref().unwrap_or_default() == self.value
+                pointers.into_iter().find_map(some).as_deref().unwrap_or_default() == self.value
             }
             Read::PodIps => {
                 let mut ips = (0..).map_while(|at| find(&format!("{}/{at}/ip", self.pointer)));

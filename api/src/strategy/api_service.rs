@@ -17,9 +17,9 @@ pub fn local_condition(service: &mut Value, now: Timestamp) -> bool {
     }
     let Some(status) = tree::object(service, "status") else { return false };
     let mut conditions = tree::list(status, "/conditions").to_vec();
-    let is_said = |one: &Value| LOCAL.iter().all(|(key, value)| one[*key] == *value);
+    let is_current = |one: &Value| LOCAL.iter().all(|(key, value)| one[*key] == *value);
     let old = conditions.iter().position(|one| one["type"] == AVAILABLE);
-    if old.is_some_and(|at| is_said(&conditions[at])) {
+    if old.is_some_and(|at| is_current(&conditions[at])) {
         return false;
     }
     let mut condition = json!({ "type": AVAILABLE, "lastTransitionTime": format_time(now) });

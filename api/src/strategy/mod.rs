@@ -117,7 +117,7 @@ pub fn prepare_for_update(kind: &Kind, new: &mut Value, old: &Value) {
         ("apps", "DaemonSet") => daemon_set::count_template(new, Some(old)),
         _ => {}
     }
-    move_generation(kind, new, old);
+    bump_generation(kind, new, old);
 }
 
 /// Copies immutable metadata from `old` where the request omitted it.
@@ -143,7 +143,7 @@ fn keep(new: &mut Value, old: &Value, key: &str) {
 
 /// Increments the generation if the desired state changed. Controllers compare it with `observedGeneration`, so writes
 /// by controllers, schedulers and nodes must not change it.
-fn move_generation(kind: &Kind, new: &mut Value, old: &Value) {
+fn bump_generation(kind: &Kind, new: &mut Value, old: &Value) {
     let fields = rows::of(kind).counted;
     let changed = match kind.rules() {
         Some(_) => !same_but_for_metadata(new, old),
@@ -170,7 +170,7 @@ fn set_generation(object: &mut Value, generation: i64) {
 
 /// The subresources through which a user changes the desired state. The system writes the others (binding, finalize,
 /// status), and they do not change the generation.
-const WISHES: [&str; 2] = ["ephemeralcontainers", "resize"];
+const SPEC_SUBRESOURCES: [&str; 2] = ["ephemeralcontainers", "resize"];
 
 /// Prepares a body written to a subresource as an update of `old`, taking only the subresource's own fields from it.
 /// For `scale` see [`set_scale`].
@@ -196,8 +196,8 @@ pub fn prepare_for_subresource(kind: &Kind, subresource: &str, new: &mut Value, 
         }
         _ => {}
     }
-    if WISHES.contains(&subresource) {
-        move_generation(kind, new, old);
+    if SPEC_SUBRESOURCES.contains(&subresource) {
+        bump_generation(kind, new, old);
     } else {
         set_generation(new, Meta::of(old).generation());
     }
@@ -232,10 +232,10 @@ pub(crate) const VERDICTS: [&str; 2] = [APPROVED, DENIED];
 fn keep_conditions(new: &mut Value, old: &Value, condition: &str) {
     let is_it = |one: &Value| tree::text(one, "/type") == condition;
     let kept: Vec<&Value> = tree::list(old, "/status/conditions").iter().filter(|one| is_it(one)).collect();
-    let mut places: Vec<&mut Value> =
+    let mut targets: Vec<&mut Value> =
         tree::list_mut(new, "/status/conditions").iter_mut().filter(|one| is_it(one)).collect();
-    if places.len() == kept.len() {
-        places.iter_mut().zip(kept).for_each(|(place, one)| place.clone_from(one));
+    if targets.len() == kept.len() {
+        targets.iter_mut().zip(kept).for_each(|(target, one)| target.clone_from(one));
     }
 }
 

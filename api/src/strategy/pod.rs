@@ -15,7 +15,7 @@ use crate::tree;
 /// Guaranteed: every container limits cpu and memory and requests exactly that. BestEffort: there are no requests or
 /// limits.
 pub fn qos_class(pod: &Value) -> &'static str {
-    let whole = tree::at(pod, "/spec/resources").filter(|resources| asks(resources));
+    let whole = tree::at(pod, "/spec/resources").filter(|resources| has_cpu_or_memory(resources));
     let holders: Vec<&Value> = match whole {
         Some(_) => tree::at(pod, "/spec").into_iter().collect(),
         None => {
@@ -24,7 +24,7 @@ pub fn qos_class(pod: &Value) -> &'static str {
         }
     };
     let resources = |holder: &'_ Value| holder.get("resources").cloned().unwrap_or_default();
-    if !holders.iter().any(|holder| asks(&resources(holder))) {
+    if !holders.iter().any(|holder| has_cpu_or_memory(&resources(holder))) {
         return "BestEffort";
     }
     if holders.iter().all(|holder| is_guaranteed(&resources(holder))) { "Guaranteed" } else { "Burstable" }
@@ -35,7 +35,7 @@ fn amount(resources: &Value, list: &str, name: &str) -> Option<Quantity> {
     Quantity::from_value(value).ok().filter(|quantity| !quantity.is_zero())
 }
 
-fn asks(resources: &Value) -> bool {
+fn has_cpu_or_memory(resources: &Value) -> bool {
     ["/requests", "/limits"]
         .iter()
         .any(|list| ["cpu", "memory"].iter().any(|name| amount(resources, list, name).is_some()))

@@ -17,14 +17,14 @@ pub fn scale_of(kind: &Kind, object: &Value) -> Value {
     let meta = Meta::of(object);
     let custom = kind.rules().and_then(|rules| rules.scale());
     let selector = match (custom, kind.kind()) {
-        (Some(places), _) => tree::text(object, &places.selector).to_owned(),
+        (Some(pointers), _) => tree::text(object, &pointers.selector).to_owned(),
         (None, "ReplicationController") => Labels::from_map(tree::map(object, "/spec/selector")).to_string(),
         (None, _) => Labels::from_selector(tree::at(object, "/spec/selector"))
             .map(|labels| labels.to_string())
             .unwrap_or_default(),
     };
     let (wanted, current) = match custom {
-        Some(places) => (tree::int(object, &places.wanted), tree::int(object, &places.current)),
+        Some(pointers) => (tree::int(object, &pointers.wanted), tree::int(object, &pointers.current)),
         None => (Some(replicas(object)), tree::int(object, "/status/replicas")),
     };
     let mut metadata = json!({"name": meta.name(), "namespace": meta.namespace()});
@@ -48,8 +48,8 @@ pub fn scale_of(kind: &Kind, object: &Value) -> Value {
 
 /// Puts the replicas of `scale` into `object`, and the resourceVersion if the scale names one.
 pub fn set_scale(kind: &Kind, object: &mut Value, scale: &Value) {
-    let place = kind.rules().and_then(|rules| rules.scale()).map_or("/spec/replicas", |places| &places.wanted);
-    let (parents, field) = place.rsplit_once('/').unwrap_or_default();
+    let pointer = kind.rules().and_then(|rules| rules.scale()).map_or("/spec/replicas", |pointers| &pointers.wanted);
+    let (parents, field) = pointer.rsplit_once('/').unwrap_or_default();
     let parent = parents.split('/').skip(1).try_fold(&mut *object, |at, name| tree::object(at, name));
     if let Some(parent) = parent {
         tree::set(parent, field, replicas(scale));

@@ -14,13 +14,13 @@ use crate::tree;
 /// that the new type does not use.
 pub(super) fn normalize(new: &mut Value, old: Option<&Value>) {
     if let Some(old) = old {
-        keep_given(new, old);
+        keep_allocated(new, old);
     }
     cluster_ips(new, old);
     if let Some(old) = old {
         drop_unneeded(new, old);
     }
-    drop_what_a_name_has_not(new);
+    drop_external_name_ip_fields(new);
 }
 
 fn kind(service: &Value) -> &str {
@@ -43,7 +43,7 @@ fn is_externally_accessible(service: &Value) -> bool {
     needs_node_ports(service) || kind(service) == "ClusterIP" && !tree::list(service, "/spec/externalIPs").is_empty()
 }
 
-fn keep_given(new: &mut Value, old: &Value) {
+fn keep_allocated(new: &mut Value, old: &Value) {
     if needs_cluster_ip(new) && needs_cluster_ip(old) {
         take_if_unset(new, old, &["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]);
     }
@@ -155,7 +155,7 @@ fn drop_unneeded(new: &mut Value, old: &Value) {
 }
 
 /// An ExternalName Service has no cluster IP, so its IP settings are dropped.
-fn drop_what_a_name_has_not(service: &mut Value) {
+fn drop_external_name_ip_fields(service: &mut Value) {
     if kind(service) == "ExternalName"
         && let Some(spec) = service.get_mut("spec")
     {

@@ -62,8 +62,12 @@ static EVENT: &[Column] = &[
     Column { priority: 1, ..NAME },
 ];
 
-static QUOTA: &[Column] =
-    &[NAME, text("Request", "Usage and quota of counts and requests."), text("Limit", "Usage and quota of limits."), AGE];
+static QUOTA: &[Column] = &[
+    NAME,
+    text("Request", "Usage and quota of counts and requests."),
+    text("Limit", "Usage and quota of limits."),
+    AGE,
+];
 
 static COMPONENT: &[Column] = &[
     NAME,

@@ -125,8 +125,12 @@ static SLICE: &[Column] = &[
     AGE,
 ];
 
-static API_SERVICE: &[Column] =
-    &[NAME, text("Service", "Service that serves the version."), text("Available", "Whether the API is available."), AGE];
+static API_SERVICE: &[Column] = &[
+    NAME,
+    text("Service", "Service that serves the version."),
+    text("Available", "Whether the API is available."),
+    AGE,
+];
 
 fn plain(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![cells::name(object), cells::age(object, now)]

@@ -47,7 +47,7 @@ fn has_host_bits(cidr: &str) -> bool {
 }
 
 /// A second family may be added; nothing else changes.
-pub(super) fn service_cidr_step(object: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn service_cidr_update(object: &Value, old: &Value, errors: &mut Errors) {
     let path = spec().child("cidrs");
     let (new, old) = (tree::list(object, "/spec/cidrs"), tree::list(old, "/spec/cidrs"));
     match (old.len(), new.len()) {
@@ -78,7 +78,7 @@ pub(super) fn ip_address(object: &Value, errors: &mut Errors) {
     }
 }
 
-pub(super) fn ip_address_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn ip_address_update(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/spec/parentRef", &spec().child("parentRef"));
 }
 
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn a_range_only_gets_a_second_family() {
         let step = |old: Value, new: Value, want: &[&str]| {
-            check(|errors| service_cidr_step(&range(new.clone()), &range(old.clone()), errors), want);
+            check(|errors| service_cidr_update(&range(new.clone()), &range(old.clone()), errors), want);
         };
         step(json!(["a"]), json!(["a"]), &[]);
         step(json!(["10.1.0.0/24"]), json!(["10.1.0.0/24", "fd00::/64"]), &[]);

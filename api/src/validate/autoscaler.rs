@@ -50,7 +50,7 @@ pub(super) fn create(object: &Value, errors: &mut Errors) {
     behavior(errors, spec_value);
 }
 
-pub(super) fn step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     let (new, old) = (spec_of(new), spec_of(old));
     let changed = |pointer: &str| !tree::same(tree::at(new, pointer), tree::at(old, pointer));
     if changed("/scaleTargetRef/apiVersion") || changed("/scaleTargetRef/kind") {

@@ -54,7 +54,7 @@ fn decoded_length(value: &Value) -> usize {
     text.trim_end_matches('=').len() * 3 / 4
 }
 
-pub(super) fn config_map_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn config_map_update(new: &Value, old: &Value, errors: &mut Errors) {
     immutable_data(new, old, &["data", "binaryData"], errors);
 }
 
@@ -129,7 +129,7 @@ fn docker_config(errors: &mut Errors, object: &Value, key: &str, data: &Path) {
     }
 }
 
-pub(super) fn secret_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn secret_update(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/type", &Path::new("type"));
     immutable_data(new, old, &["data"], errors);
 }
@@ -236,7 +236,7 @@ pub(super) fn priority_class(object: &Value, errors: &mut Errors) {
     checks::choice(errors, object, "preemptionPolicy", &Path::default(), &["Never", "PreemptLowerPriority"], true);
 }
 
-pub(super) fn priority_class_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn priority_class_update(new: &Value, old: &Value, errors: &mut Errors) {
     if tree::int(new, "/value") != tree::int(old, "/value") {
         errors.push(FieldError::forbidden(&Path::new("value"), "may not be changed in an update."));
     }

@@ -133,7 +133,7 @@ fn finalizers(meta: Meta<'_>, path: &Path, errors: &mut Errors) {
 }
 
 /// Rules for a change.
-pub(super) fn step(_kind: &Kind, new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn update(_kind: &Kind, new: &Value, old: &Value, errors: &mut Errors) {
     let path = Path::new("metadata");
     let (now, before) = (Meta::of(new), Meta::of(old));
     if before.is_deleting() {

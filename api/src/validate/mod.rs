@@ -56,8 +56,8 @@ impl Errors {
     }
 
     fn extend(&mut self, errors: impl IntoIterator<Item = FieldError>) {
-        let room = limits::FIELD_ERRORS_MAX.saturating_sub(self.0.len());
-        self.0.extend(errors.into_iter().take(room));
+        let remaining = limits::FIELD_ERRORS_MAX.saturating_sub(self.0.len());
+        self.0.extend(errors.into_iter().take(remaining));
     }
 }
 
@@ -70,15 +70,15 @@ struct Rules {
     /// Rules for creation only, because existing objects may predate them.
     create: fn(&Value, &mut Errors),
     /// Rules for an update, given the new and the old object.
-    step: fn(&Value, &Value, &mut Errors),
+    update: fn(&Value, &Value, &mut Errors),
     /// Rules about writes to the status subresource, new and old.
     status: fn(&Value, &Value, &mut Errors),
 }
 
-fn no_step(_: &Value, _: &Value, _: &mut Errors) {}
+fn no_update(_: &Value, _: &Value, _: &mut Errors) {}
 
 const fn rules(group: &'static str, kind: &'static str, object: fn(&Value, &mut Errors)) -> Rules {
-    Rules { group, kind, object, create: generic::nothing, step: no_step, status: no_step }
+    Rules { group, kind, object, create: generic::nothing, update: no_update, status: no_update }
 }
 
 impl Rules {
@@ -87,8 +87,8 @@ impl Rules {
         self
     }
 
-    const fn step(mut self, step: fn(&Value, &Value, &mut Errors)) -> Self {
-        self.step = step;
+    const fn update(mut self, update: fn(&Value, &Value, &mut Errors)) -> Self {
+        self.update = update;
         self
     }
 
@@ -103,54 +103,60 @@ const ADMISSION: &str = "admissionregistration.k8s.io";
 const FLOW_CONTROL: &str = "flowcontrol.apiserver.k8s.io";
 
 static RULES: &[Rules] = &[
-    rules("", "Pod", pod::object).create(pod::create_only).step(pod_update::step).status(pod_update::status),
+    rules("", "Pod", pod::object).create(pod::create_only).update(pod_update::update).status(pod_update::status),
     rules("", "PodTemplate", pod::pod_template),
-    rules("", "Node", node::object).step(node::step),
+    rules("", "Node", node::object).update(node::update),
     rules("", "Namespace", core::namespace),
-    rules("", "Service", service::object).step(service::step).status(service::status),
+    rules("", "Service", service::object).update(service::update).status(service::status),
     rules("", "Endpoints", network::endpoints),
-    rules("discovery.k8s.io", "EndpointSlice", network::endpoint_slice).step(network::endpoint_slice_step),
-    rules("networking.k8s.io", "Ingress", network::ingress).create(network::new_ingress).step(network::ingress_step),
-    rules("networking.k8s.io", "IngressClass", network::ingress_class).step(network::ingress_class_step),
+    rules("discovery.k8s.io", "EndpointSlice", network::endpoint_slice).update(network::endpoint_slice_update),
+    rules("networking.k8s.io", "Ingress", network::ingress)
+        .create(network::new_ingress)
+        .update(network::ingress_update),
+    rules("networking.k8s.io", "IngressClass", network::ingress_class).update(network::ingress_class_update),
     rules("networking.k8s.io", "NetworkPolicy", network::policy),
     rules("networking.k8s.io", "ServiceCIDR", generic::nothing)
         .create(address::service_cidr)
-        .step(address::service_cidr_step),
+        .update(address::service_cidr_update),
     rules("networking.k8s.io", "IPAddress", generic::nothing)
         .create(address::ip_address)
-        .step(address::ip_address_step),
-    rules("", "ConfigMap", core::config_map).step(core::config_map_step),
-    rules("", "Secret", core::secret).step(core::secret_step),
+        .update(address::ip_address_update),
+    rules("", "ConfigMap", core::config_map).update(core::config_map_update),
+    rules("", "Secret", core::secret).update(core::secret_update),
     rules("", "ServiceAccount", generic::nothing),
     rules("", "Event", core::event),
     rules("events.k8s.io", "Event", core::event),
     rules("", "LimitRange", core::limit_range),
     rules("", "ResourceQuota", core::resource_quota),
     rules("coordination.k8s.io", "Lease", core::lease),
-    rules("scheduling.k8s.io", "PriorityClass", core::priority_class).step(core::priority_class_step),
-    rules("scheduling.k8s.io", "PodGroup", pod_group::group).step(pod_group::step).status(pod_group::status),
-    rules("scheduling.k8s.io", "Workload", pod_group::workload).step(pod_group::step),
+    rules("scheduling.k8s.io", "PriorityClass", core::priority_class).update(core::priority_class_update),
+    rules("scheduling.k8s.io", "PodGroup", pod_group::group).update(pod_group::update).status(pod_group::status),
+    rules("scheduling.k8s.io", "Workload", pod_group::workload).update(pod_group::update),
     rules("", "ReplicationController", workload::replication_controller).status(workload::replica_status),
-    rules("apps", "ReplicaSet", workload::replica_set).step(workload::selector_step).status(workload::replica_status),
-    rules("apps", "Deployment", workload::deployment).step(workload::selector_step).status(workload::deployment_status),
-    rules("apps", "DaemonSet", workload::daemon_set).step(workload::selector_step),
+    rules("apps", "ReplicaSet", workload::replica_set)
+        .update(workload::selector_update)
+        .status(workload::replica_status),
+    rules("apps", "Deployment", workload::deployment)
+        .update(workload::selector_update)
+        .status(workload::deployment_status),
+    rules("apps", "DaemonSet", workload::daemon_set).update(workload::selector_update),
     rules("apps", "StatefulSet", workload::stateful_set)
         .create(workload::new_stateful_set)
-        .step(workload::stateful_set_step),
-    rules("apps", "ControllerRevision", generic::nothing).step(workload::controller_revision_step),
-    rules("batch", "Job", batch::job).create(batch::own_pods).step(batch::job_step).status(batch::job_status),
-    rules("batch", "CronJob", batch::cron_job).create(batch::new_cron_job).step(batch::cron_job_step),
+        .update(workload::stateful_set_update),
+    rules("apps", "ControllerRevision", generic::nothing).update(workload::controller_revision_update),
+    rules("batch", "Job", batch::job).create(batch::own_pods).update(batch::job_update).status(batch::job_status),
+    rules("batch", "CronJob", batch::cron_job).create(batch::new_cron_job).update(batch::cron_job_update),
     rules("policy", "PodDisruptionBudget", workload::disruption_budget),
     rules("autoscaling", "HorizontalPodAutoscaler", autoscaler::object)
         .create(autoscaler::create)
-        .step(autoscaler::step),
+        .update(autoscaler::update),
     rules(RBAC, "Role", rbac::role),
     rules(RBAC, "ClusterRole", rbac::cluster_role),
-    rules(RBAC, "RoleBinding", rbac::role_binding).step(rbac::binding_step),
-    rules(RBAC, "ClusterRoleBinding", rbac::cluster_role_binding).step(rbac::binding_step),
-    rules("", "PersistentVolume", storage::volume).step(storage::volume_step),
-    rules("", "PersistentVolumeClaim", storage::claim).step(storage::claim_step),
-    rules("storage.k8s.io", "StorageClass", storage::class).step(storage::class_step),
+    rules(RBAC, "RoleBinding", rbac::role_binding).update(rbac::binding_update),
+    rules(RBAC, "ClusterRoleBinding", rbac::cluster_role_binding).update(rbac::binding_update),
+    rules("", "PersistentVolume", storage::volume).update(storage::volume_update),
+    rules("", "PersistentVolumeClaim", storage::claim).update(storage::claim_update),
+    rules("storage.k8s.io", "StorageClass", storage::class).update(storage::class_update),
     rules("autoscaling", "Scale", workload::scale),
     rules(ADMISSION, "MutatingAdmissionPolicy", policy::mutating),
     rules(ADMISSION, "MutatingAdmissionPolicyBinding", policy::mutating_binding),
@@ -186,13 +192,13 @@ pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
 /// Validates an update from `old` to `new`. `new` must carry the resourceVersion it was read at.
 pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    meta::step(kind, new, old, &mut errors);
+    meta::update(kind, new, old, &mut errors);
     if let Some(rules) = kind.rules() {
         errors.0.extend(rules.validate(new, Some(old)));
         return errors.0;
     }
     if let Some(rules) = of(kind) {
-        (rules.step)(new, old, &mut errors);
+        (rules.update)(new, old, &mut errors);
     }
     // An existing pod may keep values that newer rules reject. The update rules check only its mutable fields.
     if (kind.group(), kind.kind()) != ("", "Pod") {
@@ -204,7 +210,7 @@ pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 /// Validates a write to the status subresource.
 pub fn update_status(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    meta::step(kind, new, old, &mut errors);
+    meta::update(kind, new, old, &mut errors);
     if let Some(rules) = kind.rules() {
         errors.0.extend(rules.validate(new, Some(old)));
         return errors.0;
@@ -218,7 +224,7 @@ pub fn update_status(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 /// Validates a write to the approval subresource of a CertificateSigningRequest.
 pub fn certificate_approval(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    meta::step(kind, new, old, &mut errors);
+    meta::update(kind, new, old, &mut errors);
     certificate::approval(new, old, &mut errors);
     errors.0
 }

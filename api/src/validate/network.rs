@@ -130,7 +130,7 @@ fn slice_ports(errors: &mut Errors, object: &Value) {
     }
 }
 
-pub(super) fn endpoint_slice_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn endpoint_slice_update(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/addressType", &Path::new("addressType"));
 }
 
@@ -159,11 +159,11 @@ pub(super) fn ingress(object: &Value, errors: &mut Errors) {
 }
 
 pub(super) fn new_ingress(object: &Value, errors: &mut Errors) {
-    ingress_step(object, &Value::Null, errors);
+    ingress_update(object, &Value::Null, errors);
 }
 
 /// Checks the names of TLS Secrets. A stored Ingress may keep an invalid one, or its finalizers could not be removed.
-pub(super) fn ingress_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn ingress_update(new: &Value, old: &Value, errors: &mut Errors) {
     let stored: HashSet<&str> = tree::list(old, "/spec/tls").iter().map(|tls| tree::text(tls, "/secretName")).collect();
     for (index, tls) in tree::list(new, "/spec/tls").iter().enumerate() {
         if let Some(name) = tree::some_text(tls, "/secretName").filter(|name| !stored.contains(name)) {
@@ -258,7 +258,7 @@ pub(super) fn ingress_class(object: &Value, errors: &mut Errors) {
     checks::domain_path(errors, tree::text(object, "/spec/controller"), &spec().child("controller"));
 }
 
-pub(super) fn ingress_class_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn ingress_class_update(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/spec/controller", &spec().child("controller"));
 }
 

@@ -36,7 +36,7 @@ fn amounts(errors: &mut Errors, object: &Value) {
 }
 
 /// Only taints and schedulability of a node's spec change; pod CIDRs and provider ID can be set once.
-pub(super) fn step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
     let ranges = |object| tree::list(object, "/spec/podCIDRs").to_vec();
     let (now, before) = (ranges(new), ranges(old));

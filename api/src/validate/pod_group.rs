@@ -36,7 +36,7 @@ pub(super) fn group(object: &Value, errors: &mut Errors) {
             name(errors, workload, "podGroupTemplateName", &path, names::dns_label);
         }
     }
-    wishes(errors, of, &spec());
+    group_spec(errors, of, &spec());
 }
 
 pub(super) fn workload(object: &Value, errors: &mut Errors) {
@@ -52,12 +52,12 @@ pub(super) fn workload(object: &Value, errors: &mut Errors) {
     }
     for (index, template) in named_list(errors, templates, TEMPLATES_MAX, &path).iter().enumerate() {
         name(errors, template, "name", &path.index(index), names::dns_label);
-        wishes(errors, template, &path.index(index));
+        group_spec(errors, template, &path.index(index));
     }
 }
 
 /// Names each field of the spec that has changed.
-pub(super) fn step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     let added = tree::entries(new, "/spec").filter(|(key, _)| old["spec"].get(key).is_none());
     for (key, _) in tree::entries(old, "/spec").chain(added) {
         if !tree::same(new["spec"].get(key), old["spec"].get(key)) {
@@ -94,7 +94,7 @@ pub(super) fn membership(errors: &mut Errors, spec: &Value, path: &Path) {
 }
 
 /// The fields that the spec of a group and a template of groups share.
-fn wishes(errors: &mut Errors, of: &Value, path: &Path) {
+fn group_spec(errors: &mut Errors, of: &Value, path: &Path) {
     policy(errors, &of["schedulingPolicy"], &path.child("schedulingPolicy"));
     let at = path.child("schedulingConstraints").child("topology");
     let topologies = tree::list(of, "/schedulingConstraints/topology");

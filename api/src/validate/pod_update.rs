@@ -14,7 +14,7 @@ const MUTABLE: &str = "pod updates may not change fields other than `spec.contai
 /// Most changed fields that one message names.
 const CHANGES_NAMED: usize = 10;
 
-pub(super) fn step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
     if !same_containers(errors, new, old, &path) {
         return;

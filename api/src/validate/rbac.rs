@@ -114,7 +114,7 @@ fn subject(errors: &mut Errors, subject: &Value, namespaced: bool, path: &Path) 
 }
 
 /// `roleRef` is immutable; only the subjects may change.
-pub(super) fn binding_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn binding_update(new: &Value, old: &Value, errors: &mut Errors) {
     if !tree::same(tree::at(new, "/roleRef"), tree::at(old, "/roleRef")) {
         let bad = tree::at(new, "/roleRef").cloned().unwrap_or_default();
         errors.push(FieldError::invalid(&Path::new("roleRef"), bad, "cannot change roleRef"));

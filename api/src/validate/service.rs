@@ -257,7 +257,7 @@ fn health_port(spec: &Value) -> Option<i64> {
 }
 
 /// An allocated cluster IP is immutable as long as the Service needs one.
-pub(super) fn step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn update(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
     let external = |object| tree::text(object, "/spec/type") == "ExternalName";
     let first =
@@ -387,7 +387,7 @@ mod tests {
             (service("NodePort", 0), service("LoadBalancer", 32001), ""),
         ] {
             let mut errors = Errors::default();
-            step(&new, &old, &mut errors);
+            update(&new, &old, &mut errors);
             expect(errors, wanted);
         }
     }

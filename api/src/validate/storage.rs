@@ -80,7 +80,7 @@ pub(super) fn volume(object: &Value, errors: &mut Errors) {
     }
 }
 
-pub(super) fn volume_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn volume_update(new: &Value, old: &Value, errors: &mut Errors) {
     let source = |object: &Value| -> Vec<(String, Value)> {
         tree::entries(object, "/spec")
             .filter(|(key, value)| value.is_object() && !NOT_SOURCES.contains(key))
@@ -111,7 +111,7 @@ pub(super) fn claim_spec(errors: &mut Errors, spec: &Value, path: &Path) {
 }
 
 /// Once bound, a PVC may only grow and change its VolumeAttributesClass.
-pub(super) fn claim_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn claim_update(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
     let mut expected = old.clone();
     // The default StorageClass may be assigned after the PVC was created.
@@ -162,7 +162,7 @@ pub(super) fn class(object: &Value, errors: &mut Errors) {
     checks::choice(errors, object, "volumeBindingMode", &root, &["Immediate", "WaitForFirstConsumer"], false);
 }
 
-pub(super) fn class_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn class_update(new: &Value, old: &Value, errors: &mut Errors) {
     for key in ["provisioner", "reclaimPolicy", "volumeBindingMode"] {
         checks::immutable(errors, new, old, &format!("/{key}"), &Path::new(key));
     }

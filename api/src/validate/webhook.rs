@@ -47,7 +47,7 @@ fn webhook(errors: &mut Errors, hook: &Value, path: &Path) {
     for key in ["namespaceSelector", "objectSelector"] {
         checks::label_selector(errors, hook.get(key), &path.child(key));
     }
-    where_to_find(errors, &hook["clientConfig"], &path.child("clientConfig"));
+    endpoint(errors, &hook["clientConfig"], &path.child("clientConfig"));
     conditions(errors, tree::list(hook, "/matchConditions"), &path.child("matchConditions"));
     let versions = tree::list(hook, "/admissionReviewVersions");
     let missing = "must specify one of v1, v1beta1";
@@ -134,7 +134,7 @@ fn resources(errors: &mut Errors, resources: &[&str], path: &Path) {
     }
 }
 
-fn where_to_find(errors: &mut Errors, config: &Value, path: &Path) {
+fn endpoint(errors: &mut Errors, config: &Value, path: &Path) {
     match (config["url"].as_str(), config["service"].is_object()) {
         (Some(address), false) => errors.extend(client_config::url(address, &path.child("url"))),
         (None, true) => {

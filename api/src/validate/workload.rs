@@ -216,12 +216,12 @@ pub(super) fn stateful_set(object: &Value, errors: &mut Errors) {
     if let Some(ordinals) = tree::at(spec, "/ordinals") {
         checks::not_negative(errors, ordinals, "start", &path.child("ordinals"));
     }
-    selected_template(errors, &as_its_pods_see_it(spec), &path, "StatefulSet");
+    selected_template(errors, &with_completed_template(spec), &path, "StatefulSet");
 }
 
 /// The spec with the template as the controller completes it for each pod. PVCs from `volumeClaimTemplates` replace
 /// volumes of the same name, and hostname and subdomain come from the pod and the set's Service.
-fn as_its_pods_see_it(spec: &Value) -> Cow<'_, Value> {
+fn with_completed_template(spec: &Value) -> Cow<'_, Value> {
     let claims = tree::list(spec, "/volumeClaimTemplates");
     let named = ["hostname", "subdomain"].iter().any(|key| tree::at(spec, &format!("/template/spec/{key}")).is_some());
     if claims.is_empty() && !named {
@@ -254,11 +254,11 @@ pub(super) fn new_stateful_set(object: &Value, errors: &mut Errors) {
 }
 
 /// The selector identifies a controller's pods, and is immutable.
-pub(super) fn selector_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn selector_update(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/spec/selector", &spec().child("selector"));
 }
 
-pub(super) fn stateful_set_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn stateful_set_update(new: &Value, old: &Value, errors: &mut Errors) {
     let mut expected = old.clone();
     let mutable = [
         "replicas",
@@ -283,7 +283,7 @@ pub(super) fn stateful_set_step(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-pub(super) fn controller_revision_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn controller_revision_update(new: &Value, old: &Value, errors: &mut Errors) {
     checks::immutable(errors, new, old, "/data", &Path::new("data"));
 }
 

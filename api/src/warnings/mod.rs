@@ -27,7 +27,7 @@ use crate::{names, tree};
 struct Warnings(Vec<String>);
 
 impl Warnings {
-    fn say(&mut self, text: impl Into<String>) {
+    fn warn(&mut self, text: impl Into<String>) {
         if self.0.len() < limits::WARNINGS_MAX {
             let mut text = text.into();
             text.truncate(text.floor_char_boundary(limits::WARNING_BYTES_MAX));
@@ -37,7 +37,7 @@ impl Warnings {
 
     /// Adds a warning about one field.
     fn at(&mut self, path: &Path, text: impl Display) {
-        self.say(format!("{}: {text}", path.as_str()));
+        self.warn(format!("{}: {text}", path.as_str()));
     }
 }
 
@@ -59,11 +59,11 @@ impl Write<'_> {
 struct Row {
     group: &'static str,
     kind: &'static str,
-    say: fn(&Write<'_>, &mut Warnings),
+    warn: fn(&Write<'_>, &mut Warnings),
 }
 
-const fn row(group: &'static str, kind: &'static str, say: fn(&Write<'_>, &mut Warnings)) -> Row {
-    Row { group, kind, say }
+const fn row(group: &'static str, kind: &'static str, warn: fn(&Write<'_>, &mut Warnings)) -> Row {
+    Row { group, kind, warn }
 }
 
 const ADMISSION: &str = "admissionregistration.k8s.io";
@@ -106,9 +106,9 @@ static ROWS: &[Row] = &[
 /// The warnings for an object that is created, or updated from `old`.
 pub fn of_write(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Warnings::default();
-    unenforced::say(kind, new, &mut warnings);
+    unenforced::warn(kind, new, &mut warnings);
     if let Some(row) = ROWS.iter().find(|row| row.group == kind.group() && row.kind == kind.kind()) {
-        (row.say)(&Write { kind, new, old }, &mut warnings);
+        (row.warn)(&Write { kind, new, old }, &mut warnings);
     }
     warnings.0
 }
@@ -138,7 +138,7 @@ fn host_name(object: &Value, used: &str, warnings: &mut Warnings) {
     let errors = names::dns_label(Meta::of(object).name());
     if !errors.is_empty() {
         let errors = errors.join(" ");
-        warnings.say(format!(
+        warnings.warn(format!(
             "metadata.name: this is used in {used}, which can result in surprising behavior; a DNS label is recommended: [{errors}]"
         ));
     }

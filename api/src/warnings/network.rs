@@ -84,7 +84,7 @@ pub(super) fn service(write: &Write<'_>, warnings: &mut Warnings) {
     let spec = tree::at(service, "/spec").unwrap_or(&Value::Null);
     let path = Path::new("spec");
     if Meta::of(service).annotation("service.kubernetes.io/topology-aware-hints").is_some() {
-        warnings.say(
+        warnings.warn(
             "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead",
         );
     }
@@ -100,23 +100,23 @@ pub(super) fn service(write: &Write<'_>, warnings: &mut Warnings) {
             (tree::text(spec, "/sessionAffinity") != "None", "SessionAffinity"),
         ];
         for (_, field) in ignored.iter().filter(|(is_set, _)| *is_set) {
-            warnings.say(format!("spec.{field} is ignored for headless services"));
+            warnings.warn(format!("spec.{field} is ignored for headless services"));
         }
     }
     addresses(texts(spec, "/externalIPs"), &path.child("externalIPs"), warnings);
     if has_external && !is_headless && kind != "ExternalName" {
-        warnings.say("spec.externalIPs is deprecated and may no longer be implemented in some clusters");
+        warnings.warn("spec.externalIPs is deprecated and may no longer be implemented in some clusters");
     }
     address(balancer, &path.child("loadBalancerIP"), warnings);
     ranges(spec, "/loadBalancerSourceRanges", &path.child("loadBalancerSourceRanges"), warnings);
     if kind == "ExternalName" && has_external {
-        warnings.say(r#"spec.externalIPs is ignored when spec.type is "ExternalName""#);
+        warnings.warn(r#"spec.externalIPs is ignored when spec.type is "ExternalName""#);
     }
     if kind != "ExternalName" && tree::some_text(spec, "/externalName").is_some() {
-        warnings.say(r#"spec.externalName is ignored when spec.type is not "ExternalName""#);
+        warnings.warn(r#"spec.externalName is ignored when spec.type is not "ExternalName""#);
     }
     if tree::text(spec, "/trafficDistribution") == "PreferClose" {
-        warnings.say(r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#);
+        warnings.warn(r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#);
     }
 }
 
@@ -141,7 +141,7 @@ pub(super) fn endpoints(write: &Write<'_>, warnings: &mut Warnings) {
 
 pub(super) fn endpoint_slice(write: &Write<'_>, warnings: &mut Warnings) {
     if write.old.is_none() && tree::text(write.new, "/addressType") == "FQDN" {
-        warnings.say("spec.addressType: FQDN endpoints are deprecated");
+        warnings.warn("spec.addressType: FQDN endpoints are deprecated");
     }
     let controllers = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
     if is_managed(write.new, "endpointslice.kubernetes.io/managed-by", &controllers) {
@@ -156,7 +156,7 @@ pub(super) fn endpoint_slice(write: &Write<'_>, warnings: &mut Warnings) {
 pub(super) fn ingress(write: &Write<'_>, warnings: &mut Warnings) {
     let by_annotation = Meta::of(write.new).annotation("kubernetes.io/ingress.class").is_some();
     if write.old.is_none() && by_annotation && tree::at(write.new, "/spec/ingressClassName").is_none() {
-        warnings.say(
+        warnings.warn(
             r#"annotation "kubernetes.io/ingress.class" is deprecated, please use 'spec.ingressClassName' instead"#,
         );
     }

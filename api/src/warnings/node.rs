@@ -44,10 +44,10 @@ pub(super) fn term(term: &Value, check_values: bool, path: &Path, warnings: &mut
 
 pub(super) fn node(write: &Write<'_>, warnings: &mut Warnings) {
     if tree::at(write.new, "/spec/configSource").is_some() {
-        warnings.say("spec.configSource: the feature is removed");
+        warnings.warn("spec.configSource: the feature is removed");
     }
     if tree::some_text(write.new, "/spec/externalID").is_some() {
-        warnings.say("spec.externalID: this field is deprecated, and is unused by Kubernetes");
+        warnings.warn("spec.externalID: this field is deprecated, and is unused by Kubernetes");
     }
     network::ranges(write.new, "/spec/podCIDRs", &Path::new("spec.podCIDRs"), warnings);
 }
@@ -55,7 +55,7 @@ pub(super) fn node(write: &Write<'_>, warnings: &mut Warnings) {
 pub(super) fn runtime_class(write: &Write<'_>, warnings: &mut Warnings) {
     for (label, _) in tree::entries(write.new, "/scheduling/nodeSelector") {
         if let Some(text) = deprecated_label(label) {
-            warnings.say(format!("scheduling.nodeSelector: {text}"));
+            warnings.warn(format!("scheduling.nodeSelector: {text}"));
         }
     }
 }

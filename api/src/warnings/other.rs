@@ -21,7 +21,7 @@ pub(super) fn csi_driver(write: &Write<'_>, warnings: &mut Warnings) {
     };
     let is_new = write.old.is_none_or(|old| !tree::same(requests(old), requests(write.new)));
     if is_new && requests(write.new).is_some() && tree::at(write.new, "/spec/serviceAccountTokenInSecrets").is_none() {
-        warnings.say(
+        warnings.warn(
             "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes",
         );
     }
@@ -31,7 +31,7 @@ pub(super) fn service_account(write: &Write<'_>, warnings: &mut Warnings) {
     const KEY: &str = "kubernetes.io/enforce-mountable-secrets";
     let has = |object| Meta::of(object).annotation(KEY).is_some();
     if has(write.new) && !write.old.is_some_and(has) {
-        warnings.say(format!(
+        warnings.warn(format!(
             "metadata.annotations[{KEY}]: deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets"
         ));
     }
@@ -49,7 +49,7 @@ pub(super) fn quota(write: &Write<'_>, warnings: &mut Warnings) {
         if let (Some((request, name)), Some(limit)) = (request, amount(&limited))
             && request > limit
         {
-            warnings.say(format!("ResourceQuota {name} ({request}) should be less than {limited} ({limit})"));
+            warnings.warn(format!("ResourceQuota {name} ({request}) should be less than {limited} ({limit})"));
         }
     }
 }
@@ -58,14 +58,14 @@ pub(super) fn resource_slice(write: &Write<'_>, warnings: &mut Warnings) {
     let driver = tree::text(write.new, "/spec/driver");
     if driver != driver.to_lowercase() {
         warnings
-            .say(format!("spec.driver: driver names should be lowercase; {driver:?} contains uppercase characters"));
+            .warn(format!("spec.driver: driver names should be lowercase; {driver:?} contains uppercase characters"));
     }
 }
 
 pub(super) fn static_suffix(write: &Write<'_>, warnings: &mut Warnings) {
     const SUFFIX: &str = ".static.k8s.io";
     if Meta::of(write.new).name().ends_with(SUFFIX) {
-        warnings.say(format!(
+        warnings.warn(format!(
             "metadata.name: names ending with {SUFFIX:?} are reserved for static manifest-based configurations and cannot be managed via the API"
         ));
     }
@@ -81,13 +81,13 @@ pub(super) fn secret(write: &Write<'_>, warnings: &mut Warnings) {
         STANDARD.decode(text).unwrap_or_default()
     };
     let Some(Ok(certificate)) = CertificateDer::pem_slice_iter(&data("tls.crt")).next() else {
-        return warnings.say("tls: failed to find any PEM data in certificate input");
+        return warnings.warn("tls: failed to find any PEM data in certificate input");
     };
     let Ok(key) = PrivateKeyDer::from_pem_slice(&data("tls.key")) else {
-        return warnings.say("tls: failed to find any PEM data in key input");
+        return warnings.warn("tls: failed to find any PEM data in key input");
     };
     if certificate.len() <= CERTIFICATE_MAX && public_key(&key).is_some_and(|public| !contains(&certificate, &public)) {
-        warnings.say("tls: private key does not match public key");
+        warnings.warn("tls: private key does not match public key");
     }
 }
 

@@ -70,7 +70,7 @@ pub(super) fn job(write: &Write<'_>, warnings: &mut Warnings) {
 pub(super) fn cron_job(write: &Write<'_>, warnings: &mut Warnings) {
     job_spec(tree::at(write.new, "/spec/jobTemplate/spec"), &Path::new("spec.jobTemplate.spec"), write, warnings);
     if write.old.is_some() && tree::text(write.new, "/spec/schedule").contains("TZ") {
-        warnings.say(
+        warnings.warn(
             "cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
         );
     }
@@ -251,7 +251,7 @@ fn variables(container: &Value, path: &Path, warnings: &mut Warnings) {
 
 /// The uses of one container port and protocol, each with the path of its first occurrence.
 #[derive(Default)]
-struct Seen {
+struct PortUses {
     first: Option<Path>,
     /// The first use without a host port.
     inside: Option<Path>,
@@ -261,7 +261,7 @@ struct Seen {
     somewhere: HashMap<i64, Path>,
 }
 
-impl Seen {
+impl PortUses {
     /// Records host port `port` on `ip`, and returns upstream's warning if it conflicts with an earlier use.
     fn clash(&mut self, ip: &str, port: i64, path: &Path) -> Option<String> {
         let exact = self.exact.get(&(ip.to_owned(), port));
@@ -276,8 +276,8 @@ impl Seen {
         let text = text.map(|(how, other)| format!("{how} port definition with {}", other.as_str()));
         self.first.get_or_insert_with(|| path.clone());
         self.exact.entry((ip.to_owned(), port)).or_insert_with(|| path.clone());
-        let places = if ip.is_empty() { &mut self.everywhere } else { &mut self.somewhere };
-        places.entry(port).or_insert_with(|| path.clone());
+        let paths = if ip.is_empty() { &mut self.everywhere } else { &mut self.somewhere };
+        paths.entry(port).or_insert_with(|| path.clone());
         if port == 0 {
             self.inside.get_or_insert_with(|| path.clone());
         }
@@ -286,7 +286,7 @@ impl Seen {
 }
 
 fn ports(containers: &[(Path, &Value)], warnings: &mut Warnings) {
-    let mut seen: HashMap<(i64, &str), Seen> = HashMap::new();
+    let mut seen: HashMap<(i64, &str), PortUses> = HashMap::new();
     let mut names: HashMap<&str, Path> = HashMap::new();
     for (path, container) in containers {
         for (index, port) in tree::list(container, "/ports").iter().enumerate() {

@@ -11,7 +11,7 @@ fn check(group: &str, kind: &str, object: Value, want: &[&str]) {
     let of = kinds::by_gvk(group, "v1", kind).expect("known kind");
     let object = patch::merge(json!({"kind": kind, "metadata": {"name": "web"}}), &object).expect("merge patch");
     let mut unenforced = super::Warnings::default();
-    unenforced::say(of, &object, &mut unenforced);
+    unenforced::warn(of, &object, &mut unenforced);
     let got = of_write(of, &object, None);
     assert_eq!(got[unenforced.0.len()..], *want);
 }

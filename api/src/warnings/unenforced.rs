@@ -92,7 +92,7 @@ fn has_unmounted_volume(spec: &Value) -> bool {
 }
 
 /// Adds the warnings about unimplemented features that `object` uses.
-pub(super) fn say(kind: &Kind, object: &Value, warnings: &mut Warnings) {
+pub(super) fn warn(kind: &Kind, object: &Value, warnings: &mut Warnings) {
     let pod = template_of(kind.kind()).and_then(|at| tree::at(object, &format!("{at}/spec")));
     for row in ROWS {
         let concerned = match row.about {
@@ -102,7 +102,7 @@ pub(super) fn say(kind: &Kind, object: &Value, warnings: &mut Warnings) {
             About::Pods => pod.is_some_and(row.concerns),
         };
         if concerned {
-            warnings.say(row.text);
+            warnings.warn(row.text);
         }
     }
 }

@@ -126,18 +126,18 @@ fn overlaps(volume: &Value, warnings: &mut Warnings) {
         let mut files = Files::default();
         for item in tree::list(source, "/items") {
             if let Some(clash) = files.add(tree::text(item, "/path"), "") {
-                warnings.say(format!("volume {name:?} ({title}): overlapping paths: {clash}"));
+                warnings.warn(format!("volume {name:?} ({title}): overlapping paths: {clash}"));
             }
         }
     }
     let mut files = Files::default();
     for source in tree::list(volume, "/projected/sources") {
         if source.as_object().is_none_or(|source| source.values().all(Value::is_null)) {
-            warnings.say(format!("volume {name:?} (Projected) has no sources provided"));
+            warnings.warn(format!("volume {name:?} (Projected) has no sources provided"));
         }
         for (path, title) in projected(source) {
             if let Some(clash) = files.add(path, &title) {
-                warnings.say(format!("volume {name:?} (Projected): overlapping paths: {clash}"));
+                warnings.warn(format!("volume {name:?} (Projected): overlapping paths: {clash}"));
             }
         }
     }

@@ -183,23 +183,23 @@ fn restart_policy(errors: &mut Errors, spec: &Value, template: &Path) {
     }
 }
 
-pub(super) fn job_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn job_update(new: &Value, old: &Value, errors: &mut Errors) {
     let path = spec();
     for key in ["selector", "completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"]
     {
         checks::immutable(errors, new, old, &format!("/spec/{key}"), &path.child(key));
     }
-    if may_be_placed_anew(old) {
-        template_step(errors, new, old, &path.child("template").child("spec"));
+    if has_mutable_scheduling(old) {
+        template_update(errors, new, old, &path.child("template").child("spec"));
     } else {
         checks::immutable(errors, new, old, "/spec/template", &path.child("template"));
     }
-    completions_step(errors, new, old, &path);
+    completions_update(errors, new, old, &path);
 }
 
 /// A suspended Job without pods may still change its pods' scheduling directives and resources. Queueing systems admit
 /// Jobs that way.
-fn may_be_placed_anew(job: &Value) -> bool {
+fn has_mutable_scheduling(job: &Value) -> bool {
     let is_suspended =
         |condition: &Value| tree::text(condition, "/type") == "Suspended" && tree::text(condition, "/status") == "True";
     tree::flag(job, "/spec/suspend")
@@ -210,7 +210,7 @@ fn may_be_placed_anew(job: &Value) -> bool {
 
 /// Node selector, node affinity, tolerations, gates and resources of the template may change, and its labels and
 /// annotations; nothing else.
-fn template_step(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
+fn template_update(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let mut expected = tree::at(old, "/spec/template/spec").cloned().unwrap_or_default();
     let wanted = tree::at(new, "/spec/template/spec").unwrap_or(&EMPTY);
     for key in ["nodeSelector", "tolerations", "schedulingGates"] {
@@ -240,7 +240,7 @@ fn take(value: &mut Value, source: &Value, key: &str) {
 }
 
 /// Indexed jobs are elastic: their completions follow their parallelism.
-fn completions_step(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
+fn completions_update(errors: &mut Errors, new: &Value, old: &Value, path: &Path) {
     let (now, before) = (tree::int(new, "/spec/completions"), tree::int(old, "/spec/completions"));
     if now == before {
         return;
@@ -272,7 +272,7 @@ pub(super) fn new_cron_job(object: &Value, errors: &mut Errors) {
     }
 }
 
-pub(super) fn cron_job_step(new: &Value, old: &Value, errors: &mut Errors) {
+pub(super) fn cron_job_update(new: &Value, old: &Value, errors: &mut Errors) {
     let zone = |object| tree::at(object, "/spec/timeZone");
     if zone(new) != zone(old) {
         time_zone(new, errors);
