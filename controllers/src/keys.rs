@@ -25,7 +25,7 @@ impl KeyUpdates {
     }
 }
 
-/// A shared value that tells its listeners when it is replaced.
+/// A shared value that notifies its listeners when it is replaced.
 pub(crate) struct Replaceable<T>(Arc<Inner<T>>);
 
 struct Inner<T> {

@@ -1,8 +1,8 @@
-//! The reconcilers of the control plane: what people declared in, what agents run out.
+//! The built-in controllers, like kube-controller-manager: they turn what users declare into what agents run.
 //!
 //! # Shape of a controller
-//! A folder each, with a pure `plan` (objects in, actions out; tested by scripts) and a [`runtime::Controller`] whose
-//! `reconcile` reads the shared caches, calls `plan` and does what it says:
+//! Each has a folder with a pure `plan` (objects in, actions out; tested by scripts) and a [`runtime::Controller`]
+//! whose `reconcile` reads the shared caches, calls `plan` and executes the result:
 //! ```text
 //! impl Controller for RootCa {
 //!     const NAME: &'static str = "root-ca-publisher";
@@ -11,9 +11,9 @@
 //!         intake.every(&self.namespaces);                              // the key of each changed namespace
 //!         intake.mapped(&self.config_maps, |map| vec![Key::cluster(map.namespace()?)]); // or a key computed from it
 //!     }
-//!     /// Every key there is, looked at when a term begins.
+//!     /// Returns every key to reconcile when a term begins.
 //!     fn all(&self) -> Vec<Key> { self.namespaces.keys() }
-//!     /// Forgets what was remembered in an earlier term (expectations, timers).
+//!     /// Clears the state of an earlier term (expectations, timers).
 //!     fn begin(&self) {}
 //!     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
 //!         let actions = plan::plan(self.namespaces.get(key).as_deref(), ...);
@@ -22,10 +22,10 @@
 //!     }
 //! }
 //! ```
-//! It is built from a [`runtime::Context`] (`context.reflectors.of::<Pod>()`, `context.recorder("name")`) and added in [`run`]
-//! by one line. What has no keys, such as a periodic check, is added with [`runtime::Runtime::add_loop`].
+//! It is built from a [`runtime::Context`] (`context.reflectors.of::<Pod>()`, `context.recorder("name")`) and added in
+//! [`start`] by one line. Work without keys, such as a periodic check, is added with [`runtime::Runtime::add_loop`].
 //!
-//! # Always holds
+//! # Invariants
 //! - Caches are shared by all controllers and the scheduler, and filled on every server; only the leader acts.
 //! - A term begins with caches that know the predecessor's last write; every write of the term carries its fence (I9).
 //! - One key is reconciled by one worker at a time; a failure is retried with backoff; no error is lost silently.
@@ -82,23 +82,23 @@ use pintle_kinds as _;
 pub use keys::KeyUpdates;
 use runtime::{Context, Runtime};
 
-/// What can be set about controllers.
+/// Settings of the controllers.
 pub struct Options {
     /// Name of this server, as the published Lease shows it.
     pub server: String,
-    /// The cluster's authority: published to every namespace, and the signer of node certificates.
+    /// The cluster CA. It is published to every namespace and signs node certificates.
     pub authority: csr::Authority,
-    /// The keys of service accounts' tokens.
+    /// The keys that sign service account tokens.
     pub token_keys: jwt::Keys,
-    /// The cluster's pod network, cut into blocks for the nodes.
+    /// The cluster's pod CIDR, which is split into one block per node.
     pub pod_network: node_ipam::plan::Range,
-    /// A node without a sign of life for this long is lost.
+    /// A node without a heartbeat for this long counts as unreachable.
     pub node_grace: Duration,
-    /// Where agents answer cluster DNS.
+    /// The address at which agents serve cluster DNS.
     pub cluster_dns: std::net::IpAddr,
-    /// Where Services of type LoadBalancer get their addresses, if they are given some.
+    /// The source of addresses for Services of type LoadBalancer, if any.
     pub balancers: Option<load_balancer::Source>,
-    /// Where certificates of Ingresses and Gateways are ordered, if anywhere.
+    /// The ACME server that issues certificates for Ingresses and Gateways, if any.
     pub acme: Option<acme::Authority>,
 }
 

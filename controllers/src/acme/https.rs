@@ -1,6 +1,6 @@
-//! Requests to an authority for certificates: one connection each, since there are a dozen in two months.
+//! HTTPS client for the ACME server. Each request opens a connection, since there are only a dozen in two months.
 //!
-//! Always holds: only HTTPS is spoken, no redirect is followed, and an answer is bounded in time and size.
+//! Invariants: only HTTPS is used, no redirect is followed, and a response is bounded in time and size.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -51,7 +51,8 @@ async fn exchange(tls: TlsConnector, mut request: Request<BodyWrapper<Bytes>>) -
     }
 }
 
-/// Keeps from `instant_acme` what it would panic at: a time beyond all clocks, and a directory whose URL for nonces is none.
+/// Handles responses on which `instant_acme` would panic: a `Retry-After` that overflows the clock, and a directory
+/// whose `newNonce` is not a URL.
 fn vetted(mut parts: response::Parts, body: Bytes) -> Result<BytesResponse, Failure> {
     let seconds = parts.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse::<u64>().ok());
     if seconds.is_some_and(|seconds| seconds > u64::from(u32::MAX)) {

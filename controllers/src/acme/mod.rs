@@ -1,8 +1,10 @@
-//! Orders and renews certificates for Ingresses and Gateways that ask for it, at an authority such as Let's Encrypt (ACME, RFC 8555).
+//! Orders and renews certificates for Ingresses and Gateways from an ACME server such as Let's Encrypt (RFC 8555).
 //!
-//! Flow: Ingresses, Gateways and Secrets → [`plan`] (what is due) → [`order`] (challenges, which the agents answer) → a Secret, which the agents read as
-//! any other. Always holds: a Secret that somebody else has made is never changed; an order that fails leaves the old certificate in use, and is repeated
-//! seldom enough for the limits of authorities.
+//! Flow: Ingresses, Gateways and Secrets → [`plan`] (which certificates are due) → [`order`] (HTTP-01 challenges,
+//! served by the agents) → a Secret, which the agents read like any other.
+//!
+//! Invariants: a Secret that somebody else created is never changed. A failed order leaves the old certificate in use,
+//! and is retried slowly enough for the CA's rate limits.
 
 mod https;
 mod order;
@@ -28,12 +30,12 @@ use crate::runtime::{Context, Lead};
 use order::{OrderError, Orderer};
 use plan::{Site, Wish};
 
-/// Where certificates are ordered.
+/// The ACME server that issues certificates.
 #[derive(Clone)]
 pub struct Authority {
     /// The URL of its directory.
     pub directory: http::Uri,
-    /// Whom it may write to.
+    /// The contact address of the ACME account.
     pub email: Option<String>,
     pub tls: Arc<rustls::ClientConfig>,
 }
@@ -48,14 +50,14 @@ pub struct Orders {
     recorder: Recorder,
 }
 
-/// What has been tried for a Secret in this term.
+/// The order attempts for one Secret in this term.
 #[derive(Default)]
 struct Attempts {
     hosts: Vec<String>,
     is_under_way: bool,
     failures: usize,
     not_before: Option<Instant>,
-    /// The last hindrance that people were told of.
+    /// The last problem that was reported in an Event.
     told: Option<String>,
 }
 
@@ -103,9 +105,9 @@ impl Orders {
         }
     }
 
-    /// At most `room` wishes to order now, which count as under way from here on.
+    /// Returns at most `free_slots` certificates to order now, and marks them as in progress.
     fn due(&self, authority: &Authority, attempts: &mut BTreeMap<Key, Attempts>, room: usize) -> Vec<Wish> {
-        // Whose a host is cannot be said without the Gateways.
+        // The owner of a host cannot be determined without the Gateways.
         let Some(gateways) = self.gateways.borrow().clone() else { return Vec::new() };
         let mut served = self.ingresses.list();
         served.retain(|ingress| ingresses::is_ours(ingress, &self.classes));
@@ -148,7 +150,7 @@ impl Orders {
         due
     }
 
-    /// Tells how an order has ended, and sets the time for the next.
+    /// Reports the result of an order and schedules the next attempt.
     fn note(&self, wish: &Wish, ended: Result<(), OrderError>, tried: &mut Attempts) {
         let pause = match ended {
             Ok(()) => {

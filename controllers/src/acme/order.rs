@@ -1,6 +1,7 @@
-//! One order of a certificate, from the account to the Secret.
+//! One ACME order, from the account to the Secret.
 //!
-//! Always holds: the answers to challenges are taken back when the order ends, or replaced by the next one; keys go into Secrets and nowhere else.
+//! Invariants: challenge responses are withdrawn when the order ends, or replaced by the next order. Keys are written
+//! only to Secrets.
 
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
@@ -21,7 +22,7 @@ use super::plan::{self, ISSUER, Wish};
 use crate::limits;
 use crate::runtime::{ReconcileError, api};
 
-/// In the Secret of an account.
+/// The key of the credentials in the account's Secret.
 const ACCOUNT: &str = "account.json";
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(limits::ACME_ORDER);
@@ -39,7 +40,7 @@ pub enum OrderError {
 pub struct Orderer<'a> {
     authority: &'a Authority,
     client: kube::Client,
-    /// Held while the account is looked for, so that the first orders make only one.
+    /// Held during the account lookup, so that concurrent first orders create only one account.
     opening: tokio::sync::Mutex<()>,
 }
 
@@ -50,11 +51,12 @@ impl<'a> Orderer<'a> {
 
     /// Orders the certificate, and puts it into its Secret.
     pub async fn fulfil(&self, wish: &Wish) -> Result<(), OrderError> {
-        // Authorities issue the same certificate only a few times a week: none is ordered that a quota or a policy would not let in.
+        // CAs issue the same certificate only a few times a week, so a dry run first checks that no quota or policy
+        // would reject the Secret.
         self.store(wish, String::new(), String::new(), true).await?;
         let ordered = clock::timeout(limits::ACME_ORDER, self.order(wish)).await;
         if let Err(error) = self.publish(wish, None).await {
-            tracing::warn!(secret = %wish.secret, error = %Chain(&error), "answers to challenges stay published until the next order");
+            tracing::warn!(secret = %wish.secret, error = %Chain(&error), "challenge responses stay published until the next order");
         }
         let late = |_| OrderError::Other(format!("the authority took more than {} s", limits::ACME_ORDER.as_secs()));
         let (chain, key) = ordered.map_err(late)??;
@@ -94,7 +96,7 @@ impl<'a> Orderer<'a> {
         Ok((order.poll_certificate(&POLLING).await?, key))
     }
 
-    /// Each authority has a Secret of its own.
+    /// Returns the API and the name of the account's Secret. Each ACME server has its own.
     fn place_of_account(&self) -> (Api<Secret>, String) {
         (
             Api::namespaced(self.client.clone(), "kube-system"),
@@ -130,7 +132,7 @@ impl<'a> Orderer<'a> {
         Ok(account)
     }
 
-    /// Tells the agents what to answer, or that there is nothing any more.
+    /// Publishes the challenge responses for the agents to serve; `None` withdraws them.
     async fn publish(&self, wish: &Wish, answers: Option<String>) -> Result<(), ReconcileError> {
         let change =
             json!({ "metadata": { "annotations": { format!("{CHALLENGES}{}", digest(&wish.secret)): answers } } });
@@ -163,7 +165,8 @@ impl<'a> Orderer<'a> {
     }
 }
 
-/// The answers for all hosts that are not proven yet. If they `are_published`, the authority is asked to look.
+/// Returns the challenge responses for all hosts that are not validated yet. If they `are_published`, also asks the CA
+/// to validate them.
 async fn challenges(order: &mut Order, are_published: bool) -> Result<Vec<String>, OrderError> {
     let (mut all, mut answers) = (order.authorizations(), Vec::new());
     while let Some(mut host) = all.next().await.transpose()? {
@@ -180,7 +183,7 @@ async fn challenges(order: &mut Order, are_published: bool) -> Result<Vec<String
     Ok(answers)
 }
 
-/// What the authority says of the first host that it could not check.
+/// Returns the CA's error for the first host that failed validation.
 async fn unproven(order: &mut Order) -> Option<String> {
     let mut all = order.authorizations();
     loop {

@@ -1,6 +1,7 @@
-//! Which certificates are wished for, and which of them have to be ordered now. Pure.
+//! Decides which certificates are wanted and which must be ordered now. Pure.
 //!
-//! Always holds: a host belongs to the namespace of the oldest Ingress or Gateway that names it. No other namespace gets a key for it.
+//! Invariant: a host belongs to the namespace of the oldest Ingress or Gateway that names it. No other namespace gets a
+//! key for it.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,12 @@ use x509_parser::extensions::GeneralName;
 
 use crate::{gateways, limits};
 
-/// On an Ingress or a Gateway that wants its certificates ordered. Many charts have it already.
+/// Annotation by which an Ingress or Gateway requests its certificates. Many charts already set it.
 const WANTED: &str = "kubernetes.io/tls-acme";
-/// On a Secret that was made here: the directory of the authority.
+/// Annotation on the Secrets that this controller creates. It holds the ACME directory URL.
 pub const ISSUER: &str = "pintle.io/acme-directory";
 
-/// What matters of an Ingress or a Gateway.
+/// The parts of an Ingress or Gateway that certificates depend on.
 pub struct Site<'a> {
     meta: &'a ObjectMeta,
     owner: ObjectReference,
@@ -69,7 +70,7 @@ impl<'a> Site<'a> {
 #[derive(Debug)]
 pub struct Wish {
     pub secret: Key,
-    /// In order, each once.
+    /// Sorted, without duplicates.
     pub hosts: Vec<String>,
     /// The oldest object that asks for it, which gets the events.
     pub owner: ObjectReference,
@@ -79,7 +80,7 @@ pub struct Wish {
     foreign: Option<String>,
 }
 
-/// By Secret. Sites that name the same one share a certificate.
+/// Returns the wanted certificates by Secret. Sites that name the same Secret share a certificate.
 pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, Wish> {
     sites.sort_by_key(|site| {
         (site.meta.creation_timestamp.as_ref().map(|time| time.0), &site.meta.namespace, &site.meta.name)
@@ -117,10 +118,10 @@ pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, Wish> {
     wishes
 }
 
-/// Whether a certificate has to be ordered at the second `now`, given the Secret as it is.
+/// Whether a certificate must be ordered at Unix time `now`, given the current Secret.
 ///
 /// # Errors
-/// Why none can be, for the author of the wish.
+/// The reason why none can be ordered, worded for the user.
 pub fn is_due(wish: &Wish, secret: Option<&Secret>, directory: &str, now: i64) -> Result<bool, String> {
     let name = &wish.secret.name;
     if let Some(host) = wish.hosts.iter().find(|host| host.starts_with('*')) {
@@ -142,7 +143,7 @@ pub fn is_due(wish: &Wish, secret: Option<&Secret>, directory: &str, now: i64) -
     Ok(issuer != directory || !chain.is_some_and(|chain| is_fresh(&chain.0, &wish.hosts, now)))
 }
 
-/// `None` for Secrets of others.
+/// Returns the ACME directory that issued the Secret, or `None` if somebody else created it.
 pub fn issuer(secret: &Secret) -> Option<&String> {
     secret.metadata.annotations.as_ref()?.get(ISSUER)
 }
@@ -166,7 +167,7 @@ mod tests {
 
     const DAY: i64 = 86_400;
 
-    /// What becomes of Ingresses, each a namespace and its hosts, the oldest first.
+    /// Plans Ingresses, each given as a namespace and its hosts, oldest first.
     fn judged(all: &[(&str, &[&str])], secret: Option<&Secret>, now: i64) -> Vec<Result<bool, String>> {
         let ingress = |(age, (namespace, hosts)): (usize, &(&str, &[&str]))| {
             let meta = json!({ "namespace": namespace, "creationTimestamp": format!("2026-01-01T00:00:0{age}Z"), "annotations": { WANTED: "true" } });

@@ -1,6 +1,6 @@
-//! Sees that the Service `kube-dns` exists: the address at which every worker answers cluster DNS itself.
+//! Ensures that the Service `kube-dns` exists. Every node serves cluster DNS itself at its address.
 //!
-//! It has no selector and no endpoints: agents answer on its address, so that names resolve without any server (I10).
+//! It has no selector and no endpoints: agents listen on its address, so that names resolve without any server (I10).
 
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::Api;
@@ -22,7 +22,7 @@ pub struct ClusterDns {
 }
 
 impl ClusterDns {
-    /// `address` is the one agents answer at.
+    /// `address` is the one at which agents serve DNS.
     pub fn new(context: &Context, address: String) -> Self {
         Self { namespaces: context.reflectors.of(), services: context.reflectors.of(), address }
     }

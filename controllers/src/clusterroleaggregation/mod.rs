@@ -1,7 +1,8 @@
-//! Writes the rules of the parts of an aggregated ClusterRole into it, for people and tools that read them.
+//! ClusterRole aggregation: copies the rules of the selected roles into an aggregated ClusterRole, for users and tools
+//! that read it.
 //!
-//! Flow: events of cluster roles → [`rules`] of each that has an `aggregationRule` → patch. Authorization does not wait for
-//! it: there the parts count as soon as they are stored.
+//! Flow: ClusterRole events → [`rules`] of each role with an `aggregationRule` → patch. The authorizer does not wait
+//! for this controller: it counts the selected roles as soon as they are stored.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use serde_json::json;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found};
 
 const MANAGER: &str = "clusterrole-aggregation-controller";
-/// Under which the aggregated ones are found.
+/// The index value under which all aggregated roles are listed.
 const AGGREGATED: &str = "aggregated";
 
 pub struct AggregatedRoles {

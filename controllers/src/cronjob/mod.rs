@@ -1,8 +1,9 @@
-//! Starts jobs by the clock.
+//! The CronJob controller: starts Jobs on a schedule.
 //!
-//! Flow: events of cron jobs and their jobs, and the time of the next run → [`CronJobs::reconcile`] → [`plan`] → old jobs
-//! deleted, a new one made → status.
-//! Always holds: the name of a job says for which minute it was made, so a run is started once, whoever leads.
+//! Flow: events of CronJobs and their Jobs, and the time of the next run → [`CronJobs::reconcile`] → [`plan`] → delete
+//! old Jobs, create a new one → status.
+//!
+//! Invariant: a Job's name contains its scheduled minute, so a run starts only once, whichever server leads.
 
 mod plan;
 mod schedule;
@@ -72,7 +73,7 @@ impl CronJobs {
         Ok(missing)
     }
 
-    /// Deletes `job` with its pods, and takes it from the active ones.
+    /// Deletes `job` with its pods, and removes it from `status.active`.
     async fn delete(
         &self,
         cron_job: &CronJob,
@@ -94,7 +95,7 @@ impl CronJobs {
         }
     }
 
-    /// Deletes all active jobs, for another is to take their place.
+    /// Deletes all active Jobs, for the concurrency policy `Replace`.
     async fn make_room(
         &self,
         cron_job: &CronJob,
@@ -105,14 +106,15 @@ impl CronJobs {
             let name = active.name.as_deref().unwrap_or_default();
             let job = stored.get(name).await.map_err(|error| {
                 self.tell(cron_job, Note::warning("FailedGet", format!("Get job: {}", message(&error))));
-                api("look at an active job")(error)
+                api("read an active job")(error)
             })?;
             self.delete(cron_job, &job, status, stored).await?;
         }
         Ok(())
     }
 
-    /// The job of a run: made now, or earlier without its being noted. `None` if another object has its name.
+    /// Creates the Job of a run, or finds it if it was created earlier but not recorded. Returns `None` if another
+    /// owner's Job has the name.
     async fn start(
         &self,
         cron_job: &CronJob,
@@ -127,7 +129,7 @@ impl CronJobs {
             }
             Err(error) if is_already_exists(&error) => {
                 let name = job.metadata.name.as_deref().unwrap_or_default();
-                let job = stored.get(name).await.map_err(api("look at the job of a run"))?;
+                let job = stored.get(name).await.map_err(api("read the job of a run"))?;
                 let own = controller_of(&job.metadata)
                     .is_some_and(|owner| Some(&owner.uid) == cron_job.metadata.uid.as_ref());
                 Ok(own.then(|| reference(&job)))
@@ -144,7 +146,8 @@ impl CronJobs {
         }
     }
 
-    /// Everything but the status, which is changed on the way and has to be written whatever comes out.
+    /// Does all the work except writing the status. It updates `status`, which the caller must write even after an
+    /// error.
     async fn act(
         &self,
         cron_job: &CronJob,
@@ -156,7 +159,7 @@ impl CronJobs {
         let jobs = self.by_owner.get(cron_job.metadata.uid.as_deref().unwrap_or_default());
         for old in plan::surplus(&cron_job.spec, &jobs) {
             if old.metadata.deletion_timestamp.is_none() {
-                // One that cannot be deleted now is too many again next time.
+                // A Job that cannot be deleted now is found again by the next reconcile.
                 let _ = self.delete(cron_job, &old, status, &stored).await;
             }
         }
@@ -198,13 +201,13 @@ impl CronJobs {
     }
 }
 
-/// The form in which a status without active jobs is stored.
+/// Normalizes a status to the form in which it is stored: no list instead of an empty one.
 fn shown(mut status: CronJobStatus) -> CronJobStatus {
     status.active = status.active.filter(|active| !active.is_empty());
     status
 }
 
-/// True if `old` became `new` by another schedule. It starts with its next run: none is due that was no run before.
+/// True if the schedule or time zone changed. The new schedule starts with its next run; none of its past runs is due.
 fn has_new_schedule(old: &CronJob, new: &CronJob) -> bool {
     let schedule = |job: &CronJob| (job.spec.schedule.clone(), job.spec.time_zone.clone());
     schedule(old) != schedule(new)

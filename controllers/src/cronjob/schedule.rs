@@ -1,4 +1,4 @@
-//! Which runs of a cron job are due, and when the next one is. Pure.
+//! Computes which runs of a CronJob are due, and when the next one is. Pure.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use pintle_api::cron::Schedule;
 
 use crate::limits;
 
-/// A run is looked for a little after its time: clocks of machines differ.
+/// Delay added to a run's time, to tolerate clock skew between machines.
 const LATE: SignedDuration = SignedDuration::from_millis(100);
 
 /// How many runs were not started since the last one.
@@ -22,7 +22,7 @@ pub(super) enum Missed {
 /// The runs of a cron job up to now.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Due {
-    /// Since when runs are looked for: the last one, or the creation of the cron job.
+    /// Start of the period that is searched for runs: the last run, or the creation of the CronJob.
     since: Timestamp,
     /// The last run whose time has come.
     pub latest: Option<Timestamp>,
@@ -56,7 +56,7 @@ pub(super) fn due(job: &CronJob, schedule: &Schedule, now: Timestamp, deadline: 
     Ok(Due { since, latest, missed: if missed > limits::MISSED_RUNS { Missed::Many } else { Missed::Few } })
 }
 
-/// How long until the next run has to be looked for.
+/// The time until the CronJob must be reconciled for its next run.
 pub(super) fn until_next(job: &CronJob, schedule: &Schedule, now: Timestamp) -> Option<Duration> {
     let from = match due(job, schedule, now, false) {
         Err(_) => now,
@@ -77,7 +77,7 @@ mod tests {
         text.parse().expect("time")
     }
 
-    /// The run that is due, whether many were missed, and the seconds until the next look.
+    /// The run that is due, whether many were missed, and the seconds until the next reconcile.
     #[track_caller]
     fn check(schedule: &str, last: &str, deadline: Option<i64>, now: &str, want: (&str, Missed, u64)) {
         let spec = json!({"schedule": schedule, "jobTemplate": {}, "startingDeadlineSeconds": deadline});

@@ -1,7 +1,9 @@
-//! Whether a request to be a node is approved without a person: the cluster is asked for rights, the Node and the token.
+//! Decides whether a node's CSR is auto-approved, by checking permissions, the Node and the bootstrap token.
 //!
-//! Read from the API and not from a cache, for who asks decides when. Always holds: a token for one node is marked as used
-//! before its request is approved, so that two requests cannot both find it unused.
+//! These are read from the API, not from a cache, because the requester controls the timing.
+//!
+//! Invariant: a single-use token is marked as used before its CSR is approved, so that two CSRs cannot both find it
+//! unused.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
@@ -14,7 +16,7 @@ use pintle_api::tokens::bootstrap::{NAME_PREFIX, NAMESPACE, SINGLE_USE, USED_BY,
 use super::plan::Claim;
 use crate::runtime::{ReconcileError, api};
 
-/// The message of the approval, or `None` if a person is to decide.
+/// Returns the approval message, or `None` if the CSR needs manual approval.
 pub(super) async fn verdict(
     client: &Client,
     request: &CertificateSigningRequest,
@@ -35,7 +37,7 @@ pub(super) async fn verdict(
             node = claim.node,
             request = request.metadata.name,
             why,
-            "certificate request waits for a person"
+            "certificate request needs manual approval"
         );
         return Ok(None);
     }
@@ -73,11 +75,11 @@ async fn may_ask(
     };
     let reviews: Api<SubjectAccessReview> = Api::all(client.clone());
     let answer =
-        reviews.create(&PostParams::default(), &review).await.map_err(api("review who asks for a certificate"))?;
+        reviews.create(&PostParams::default(), &review).await.map_err(api("authorize a certificate request"))?;
     Ok(answer.status.is_some_and(|status| status.allowed && status.denied != Some(true)))
 }
 
-/// Whether this node may join with the token: one for a single use belongs to the first that does.
+/// Whether this node may join with the token. A single-use token belongs to the first node that uses it.
 async fn use_token(client: &Client, id: &str, node: &str) -> Result<bool, ReconcileError> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), NAMESPACE);
     let name = format!("{NAME_PREFIX}{id}");
@@ -92,7 +94,8 @@ async fn use_token(client: &Client, id: &str, node: &str) -> Result<bool, Reconc
         Some(user) => Ok(user.0 == node.as_bytes()),
         None => {
             data.insert(USED_BY.to_owned(), ByteString(node.as_bytes().to_vec()));
-            // With the version that was read: who comes second tries again and finds it used.
+            // The write carries the resourceVersion that was read: a second requester conflicts, retries and finds the
+            // token used.
             let marked = secrets.replace(&name, &PostParams::default(), &secret).await;
             marked.map(|_| true).map_err(api("mark a join token as used"))
         }
@@ -114,14 +117,14 @@ mod tests {
     use super::super::{Authority, CertificateRequests};
     use crate::runtime::{Controller, Lead};
 
-    /// A cluster with these nodes and this token, where nobody else than groups `allowed` may ask.
+    /// A cluster with these nodes and this token, in which only the groups `allowed` are authorized.
     struct Cluster {
         nodes: &'static [&'static str],
         token: Option<Value>,
         allowed: &'static str,
     }
 
-    /// What is written when `user` of `group` asks to be node `w1`.
+    /// Returns the writes made when `user` of `group` requests a certificate for node `w1`.
     async fn writes(cluster: Cluster, user: &str, group: &str) -> Vec<String> {
         let log: Arc<Mutex<Vec<String>>> = Arc::default();
         let (seen, cluster) = (Arc::clone(&log), Arc::new(cluster));

@@ -1,9 +1,11 @@
-//! Approves the certificate requests of agents, and signs what was approved: an agent's first, its renewals, and what an
-//! administrator approves for others.
+//! The CertificateSigningRequest (CSR) approver and signer. It approves agents' requests, and signs approved ones: an
+//! agent's first certificate, its renewals, and whatever an administrator approves for others.
 //!
-//! Flow: request → [`plan`] → who may ask ([`approve`]) → approval → [`sign`] → certificate. Always holds: without a person
-//! nobody becomes a node that there is already, and only a node that there is renews its certificate; both only if the
-//! asker has the right to, by SubjectAccessReview as upstream. Anything else waits for a person.
+//! Flow: CSR → [`plan`] → authorization ([`approve`]) → approval → [`sign`] → certificate.
+//!
+//! Invariants: a first certificate is auto-approved only if its Node does not exist, and a renewal only if it does.
+//! Both need the requester's permission, checked by SubjectAccessReview as upstream. Anything else waits for manual
+//! approval.
 
 mod approve;
 pub mod plan;
@@ -24,10 +26,10 @@ use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, delete_same, is_conflict, is_not_found,
 };
 
-/// Between two looks at a request that could be approved if the cluster were another: its Node may be deleted.
+/// Recheck period for a CSR that may become approvable, for example when its Node is deleted.
 const LOOK_AGAIN: Duration = Duration::from_secs(15);
 
-/// The authority that signs. Its key never leaves this value.
+/// The signing CA. Its key never leaves this value.
 pub struct Authority {
     pub certificate: String,
     pub key: String,
@@ -92,7 +94,7 @@ impl Controller for CertificateRequests {
         };
         match result {
             Err(error) if is_not_found(&error) || is_conflict(&error) => Ok(Outcome::Done),
-            Err(error) => Err(api("answer a certificate request")(error)),
+            Err(error) => Err(api("update a certificate request")(error)),
             Ok(()) => Ok(Outcome::Done),
         }
     }

@@ -1,6 +1,6 @@
-//! What happens next to a certificate request. Pure.
+//! Decides the next step for a CSR. Pure.
 //!
-//! The rules of the signers are upstream's: what each wants in a request, and what it says of one that it refuses.
+//! The signers' validation rules and error messages are upstream's.
 
 use std::time::Duration;
 
@@ -18,42 +18,42 @@ const KEEP_PENDING: Duration = Duration::from_secs(24 * 3600);
 /// Larger requests are refused; real ones have some hundred bytes, and some thousand with many names.
 const REQUEST_BYTES: usize = 64 << 10;
 
-/// Who certifies what. Other signers are not ours.
+/// The built-in signers. CSRs for other signers are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Signer {
-    /// A node towards the API.
+    /// A node's client certificate for the API.
     NodeClient,
-    /// A node's own port.
+    /// A node's serving certificate.
     NodeServing,
-    /// Anybody towards the API, if an administrator says so.
+    /// Any client certificate for the API, if an administrator approves it.
     Client,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Not ours, done, denied, failed, or for a person to decide.
+    /// The CSR is for another signer, is issued, denied or failed, or needs manual approval.
     Wait,
-    /// May be approved without a person, if cluster and rights allow it.
+    /// May be auto-approved, if the cluster's state and the requester's permissions allow it.
     Ask(Claim),
     Sign,
-    /// Approved, but not what the signer certifies: why.
+    /// Approved, but invalid for its signer, for this reason.
     Fail(String),
 }
 
-/// To be a node.
+/// The node identity that a CSR requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub node: String,
-    /// The node asks for itself, with the certificate it has.
+    /// The node requests it for itself, authenticated by its current certificate.
     pub renewal: bool,
 }
 
-/// How long a request is kept, counted from when it came to be what it is: as upstream, an hour once it was answered, a day
-/// while nobody answers it. Whoever may ask could otherwise fill the store.
+/// Returns how long a CSR is retained, and since when: as upstream, an hour once it is issued, denied or failed, and a
+/// day while it is pending. Requesters could otherwise fill the store.
 pub fn lifetime(request: &CertificateSigningRequest) -> (Duration, Option<Timestamp>) {
     let created = request.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let issued = request.status.as_ref().is_some_and(|status| status.certificate.is_some());
-    // Approval alone is no answer: whoever signs may still be at it.
+    // Approval alone is not final: the signer may still be working on it.
     let answers = request
         .status
         .iter()
@@ -62,7 +62,7 @@ pub fn lifetime(request: &CertificateSigningRequest) -> (Duration, Option<Timest
     let at = answers.clone().filter_map(|condition| Some(condition.last_update_time.as_ref()?.0)).max();
     match (issued || answers.count() > 0, at) {
         (true, Some(at)) => (KEEP_ANSWERED, Some(at)),
-        // Nobody wrote down when: a day from the beginning is late enough for whoever fetches the answer.
+        // No condition has a time. A day from creation is long enough for the requester to fetch the result.
         (true, None) | (false, _) => (KEEP_PENDING, created),
     }
 }
@@ -93,10 +93,10 @@ pub fn next(request: &CertificateSigningRequest) -> Next {
     }
 }
 
-/// Reads a request in PEM and gives it to `use_it`.
+/// Parses a PEM request and passes it to `use_it`.
 ///
 /// # Errors
-/// What is wrong with it, or what `use_it` says.
+/// The parse error, or the error of `use_it`.
 pub fn with<T>(
     pem: &[u8],
     use_it: impl FnOnce(&X509CertificationRequest<'_>) -> Result<T, String>,
@@ -110,7 +110,7 @@ pub fn with<T>(
     use_it(&asked)
 }
 
-/// The extension that names what else than the subject the certificate is for.
+/// Returns the request's subjectAltName extension.
 pub fn names_extension<'a>(asked: &'a X509CertificationRequest<'_>) -> Option<&'a X509Extension<'a>> {
     let requested = asked.certification_request_info.iter_attributes().find_map(|attribute| {
         let ParsedCriAttribute::ExtensionRequest(requested) = attribute.parsed_attribute() else { return None };
@@ -127,7 +127,7 @@ fn names<'a>(asked: &'a X509CertificationRequest<'_>) -> &'a [GeneralName<'a>] {
 }
 
 fn common_name<'a>(asked: &'a X509CertificationRequest<'_>) -> &'a str {
-    // Where there are several, the last one counts for Go's reader, the first for others: such a name is nobody's.
+    // Of several common names, Go uses the last and other parsers the first, so such a subject gets no name.
     let mut found = asked.certification_request_info.subject.iter_common_name();
     match (found.next(), found.next()) {
         (Some(name), None) => name.as_str().unwrap_or(""),
@@ -159,7 +159,7 @@ impl Signer {
         })
     }
 
-    /// Whether this is what the signer certifies.
+    /// Validates the request against this signer's rules.
     fn check(self, asked: &X509CertificationRequest<'_>, usages: &[&str]) -> Result<(), String> {
         let names = names(asked);
         let has = |wanted: fn(&GeneralName<'_>) -> bool| names.iter().any(wanted);
@@ -205,7 +205,7 @@ impl Signer {
                 refuse(&table)?;
                 exactly(usages, "server auth")?;
             }
-            // The authority vouches for the servers too, by these names: admission refuses them, and so does the signer.
+            // The same CA certifies the servers by these names, so both admission and the signer reject them.
             Self::Client if reserved(asked) => return Err("the subject is one of the cluster's servers".to_owned()),
             Self::Client => {
                 let known = ["digital signature", "key encipherment", "client auth"];
@@ -230,7 +230,8 @@ impl Signer {
     }
 }
 
-/// A node's certificate has this purpose, signs, and may encipher keys if it is RSA's.
+/// Checks the usages of a node's certificate: `purpose`, digital signature, and optionally key encipherment (for RSA
+/// keys).
 fn exactly(usages: &[&str], purpose: &str) -> Result<(), String> {
     let has = |usage: &str| usages.contains(&usage);
     let known = |usage: &&str| [purpose, "digital signature", "key encipherment"].contains(usage);
@@ -248,7 +249,7 @@ pub mod testing {
     use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
     use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
-    /// A joining worker's request if it names a node.
+    /// Builds a CSR; with a node's name it is that of a joining node.
     pub fn request(common_name: &str, organization: &str, names: &[&str]) -> CertificateSigningRequest {
         let mut params =
             CertificateParams::new(names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>()).expect("params");

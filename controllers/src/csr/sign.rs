@@ -1,6 +1,8 @@
-//! Certificates for approved requests: subject, key and names as asked, everything else as the signer says.
+//! Issues certificates for approved CSRs. Subject, key and subjectAltNames come from the request, everything else from
+//! the signer.
 //!
-//! Always holds: no certificate signs others, outlives the authority, or is for a key that its asker has not proven to hold.
+//! Invariants: no certificate is a CA, outlives the cluster CA, or is for a key that the requester has not proven to
+//! hold.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +20,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::Authority;
 use super::plan::{self, names_extension};
 
-/// A certificate without a wished lifetime lives a year.
+/// Lifetime of a certificate whose CSR has no `expirationSeconds`.
 const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 const LIFETIME_MIN: Duration = Duration::from_secs(600);
 /// Tolerates clocks that run behind ours.
@@ -27,10 +29,10 @@ const SUBJECT_ALT_NAME: [u64; 4] = [2, 5, 29, 17];
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
 
-/// Signs an approved request. The certificate is PEM.
+/// Signs an approved CSR and returns the certificate as PEM.
 ///
 /// # Errors
-/// Why it cannot be signed; asking again would not help.
+/// The reason why it cannot be signed. A retry would not help.
 pub(super) fn sign(authority: &Authority, request: &CertificateSigningRequest) -> Result<String, String> {
     plan::with(&request.spec.request.0, |asked| {
         asked.verify_signature().map_err(|_| "the request is not signed with the key it is for".to_owned())?;
@@ -160,7 +162,7 @@ mod tests {
         Authority { certificate: certificate.pem(), key: key.serialize_pem() }
     }
 
-    /// Signs and gives what is to be looked at: the subject, the names, and that the rest holds.
+    /// Signs a CSR, checks the certificate's other fields, and returns its subject and names.
     fn signed(authority: &Authority, request: &CertificateSigningRequest) -> (String, Vec<String>) {
         let pem = sign(authority, request).expect("signed");
         let (_, block) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("pem");

@@ -1,7 +1,7 @@
-//! How long failed daemon pods are left on their nodes before they are replaced.
+//! Backoff before a failed daemon pod is replaced.
 //!
-//! Always holds: a node that refuses every pod gets a new one at growing distances, and a change of the daemon set begins
-//! anew.
+//! Invariants: a node that rejects every pod gets new ones at growing intervals, and a change of the DaemonSet resets
+//! the backoff.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -42,7 +42,8 @@ impl Wait {
 }
 
 impl Failures {
-    /// How long the failed pod at `spot` has to stay; `None` if it may be replaced now, and then the next one waits longer.
+    /// Returns the remaining backoff of the failed pod at `spot`. `None` means that it may be replaced now, and doubles
+    /// the next backoff.
     pub fn wait(&self, spot: Spot) -> Option<Duration> {
         let (now, mut waits) = (clock::now(), self.waits.lock());
         if waits.swept.is_none_or(|swept| now.duration_since(swept) > limits::FAILED_DAEMON_SWEEP) {

@@ -1,7 +1,7 @@
-//! Which nodes a daemon set's pods belong on, and how a pod is tied to its node. Pure.
+//! Decides which nodes are eligible for a DaemonSet's pods, and pins a pod to its node. Pure.
 //!
-//! Always holds: the pods tolerate what only keeps ordinary pods away (cordons, pressure), so a node in trouble keeps its
-//! daemons.
+//! Invariant: daemon pods tolerate the taints meant for ordinary pods (cordons, pressure), so a node in trouble keeps
+//! its daemons.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use pintle_client::placement::{NodeQuery, tolerates};
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// What all daemon pods tolerate, for ever.
+/// Taints that all daemon pods tolerate indefinitely.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", NO_EXECUTE),
     ("node.kubernetes.io/unreachable", NO_EXECUTE),
@@ -22,20 +22,20 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", NO_SCHEDULE),
     ("node.kubernetes.io/unschedulable", NO_SCHEDULE),
 ];
-/// What those on the node's own network tolerate too.
+/// The taint that `hostNetwork` daemon pods also tolerate.
 const NO_NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", NO_SCHEDULE);
 
-/// Whether a daemon set has business on a node.
+/// Whether a DaemonSet should run on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
-    /// It runs there.
+    /// The node should run a pod.
     Runs,
-    /// A pod that is there stays, but none is made.
+    /// An existing pod stays, but none is created.
     Stays,
     Never,
 }
 
-/// What the pods of one daemon set ask of a node; read once, compared with every node.
+/// The node requirements of one DaemonSet's pods, compiled once and matched against every node.
 pub(super) struct Demand {
     node: Option<String>,
     labels: BTreeMap<String, String>,
@@ -87,7 +87,7 @@ fn tolerations(template: &PodSpec) -> Vec<Toleration> {
             effect: Some(effect.to_owned()),
             ..Toleration::default()
         };
-        // One without an end takes the place of one that lasts for a while.
+        // A toleration without a time limit replaces the same one with `tolerationSeconds`.
         let same = all.iter_mut().find(|one| Toleration { toleration_seconds: None, ..(*one).clone() } == toleration);
         match same {
             Some(same) => *same = toleration,
@@ -97,7 +97,7 @@ fn tolerations(template: &PodSpec) -> Vec<Toleration> {
     all
 }
 
-/// Makes `pod` one for the node called `node`: the scheduler binds it there, and nowhere else.
+/// Pins `pod` to `node` by node affinity, so that the scheduler binds it there and nowhere else.
 pub(super) fn tie(pod: &mut Pod, node: &str) {
     let spec = pod.spec.get_or_insert_default();
     spec.tolerations = Some(tolerations(spec));
@@ -109,7 +109,7 @@ pub(super) fn tie(pod: &mut Pod, node: &str) {
     let term = NodeSelectorTerm { match_fields: Some(vec![named]), match_expressions: None };
     let affinity: &mut Affinity = spec.affinity.get_or_insert_default();
     let nodes: &mut NodeAffinity = affinity.node_affinity.get_or_insert_default();
-    // The node fits what the template asks for, so its name is all that is left to say.
+    // The node already matches the template's affinity, so its name can replace those terms.
     nodes.required_during_scheduling_ignored_during_execution = Some(NodeSelector { node_selector_terms: vec![term] });
 }
 

@@ -1,9 +1,10 @@
-//! Keeps a pod on each node that fits, and rolls templates out over them.
+//! The DaemonSet controller: runs a pod on each eligible node and rolls out template changes.
 //!
-//! Flow: events of daemon sets, nodes, pods and revisions → claim of pods and revisions → [`plan`] → pods → status → old
-//! revisions.
-//! Always holds: pods are counted only when the cache shows everything done before ([`OwnedPods`]); the more nodes there
-//! are, the more changes one look takes together.
+//! Flow: events of DaemonSets, nodes, pods and ControllerRevisions → adopt and release pods and revisions → [`plan`] →
+//! pods → status → delete old revisions.
+//!
+//! Invariants: pods are counted only when the expectations are satisfied ([`OwnedPods`]). The more nodes there are, the
+//! more changes one reconcile batches.
 
 mod failures;
 mod fit;
@@ -118,7 +119,7 @@ fn spot(set: &DaemonSet, node: &str) -> Spot {
     }
 }
 
-/// What the pods of `revision` are labelled with.
+/// The hash label of the pods of `revision`.
 fn hash_of(revision: &ControllerRevision) -> String {
     let label = revision.metadata.labels.as_ref().and_then(|labels| labels.get(plan::HASH));
     label.or(revision.metadata.name.as_ref()).cloned().unwrap_or_default()
@@ -128,7 +129,8 @@ fn pod_hash(pod: &Pod) -> Option<&String> {
     pod.metadata.labels.as_ref()?.get(plan::HASH)
 }
 
-/// Adds the daemon sets that an event of a revision concerns. A new one with an owner is no news: its owner made it.
+/// Enqueues the DaemonSets that a ControllerRevision event concerns. The creation of an owned revision is ignored,
+/// because its owner created it.
 fn on_revision(sets: &SharedReflector<DaemonSet>, intake: &Intake, event: &ObjectEvent<ControllerRevision>) {
     let revision = event.object();
     match controller_of(&revision.metadata) {
@@ -143,7 +145,7 @@ fn on_revision(sets: &SharedReflector<DaemonSet>, intake: &Intake, event: &Objec
     }
 }
 
-/// Adds all daemon sets if a node came, went, or changed in what they choose by.
+/// Enqueues all DaemonSets if a node was added or deleted, or its labels or taints changed.
 fn on_node(
     sets: &SharedReflector<DaemonSet>,
     nodes: &SharedReflector<Node>,
@@ -192,7 +194,7 @@ impl Controller for DaemonSets {
             self.pods.recorder.warning(reference(&*set), "SelectingAll", message);
             return Ok(Outcome::Done);
         }
-        // Of one that is being deleted, the revisions may be gone already.
+        // The revisions of a DaemonSet that is being deleted may be gone already.
         let Some(spec) = set.spec.as_ref().filter(|_| set.metadata.deletion_timestamp.is_none()) else {
             return Ok(Outcome::Done);
         };

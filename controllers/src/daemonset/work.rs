@@ -1,4 +1,4 @@
-//! Does what the plan says: creates and deletes pods, writes the status, tidies revisions.
+//! Executes a DaemonSet's plan: creates and deletes pods, writes the status, and cleans up revisions.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl DaemonSets {
         created.and(deleted)
     }
 
-    /// Says why a pod is replaced, in upstream's words.
+    /// Records upstream's Event for a finished daemon pod that is replaced.
     fn tell_end(&self, set: &DaemonSet, pod: &Pod, node: &str) {
         let (name, namespace) = (pod.metadata.name.as_deref(), pod.metadata.namespace.as_deref());
         let about = format!("{}/{} on node {node}", namespace.unwrap_or_default(), name.unwrap_or_default());
@@ -46,7 +46,7 @@ impl DaemonSets {
         }
     }
 
-    /// Leaves one revision of those that hold the `present` template: its hash is what updated pods are known by.
+    /// Deduplicates the revisions that hold the `present` template, because updated pods are recognized by its hash.
     pub(super) async fn merge_doubles(
         &self,
         key: &Key,

@@ -1,4 +1,4 @@
-//! How far a rollout may stray from the wanted size. Pure.
+//! Resolves a Deployment's `maxSurge` and `maxUnavailable`. Pure.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -30,7 +30,7 @@ impl Fenceposts {
         let unavailable = rolling.and_then(|rolling| rolling.max_unavailable.as_ref()).unwrap_or(&quarter);
         let max_surge = share(surge, wanted, true);
         let max_unavailable = match share(unavailable, wanted, false) {
-            // With neither, nothing could ever move.
+            // If both were 0, the rollout could never progress.
             0 if max_surge == 0 => 1,
             some => some,
         };

@@ -1,8 +1,10 @@
-//! Rolls pod templates out through replica sets.
+//! The Deployment controller: rolls out pod templates through ReplicaSets.
 //!
-//! Flow: events of deployments, replica sets and pods → claim → [`plan`] → creation, sizes and clean-up of replica sets →
-//! status. Always holds: a replica set's name is made from its template, so a stale cache cannot make a second one; sizes
-//! are written with the version they were decided on.
+//! Flow: events of Deployments, ReplicaSets and pods → adopt and release → [`plan`] → create, scale and clean up
+//! ReplicaSets → status.
+//!
+//! Invariants: a ReplicaSet's name is derived from its template, so a stale cache cannot cause a duplicate. Scaling
+//! writes carry the resourceVersion that they were planned from.
 
 mod fenceposts;
 mod plan;
@@ -93,7 +95,7 @@ impl Controller for Deployments {
         intake.every(&self.deployments);
         let (deployments, sink) = (self.deployments.clone(), intake.clone());
         self.sets.on_event(move |event| on_set(&deployments, &sink, event));
-        // A recreation goes on when the last old pod has ended.
+        // A Recreate rollout continues when the last old pod has terminated.
         let (deployments, sets, sink) = (self.deployments.clone(), self.sets.clone(), intake.clone());
         self.pods.on_event(move |event| {
             let pod = event.object();
@@ -125,7 +127,7 @@ impl Controller for Deployments {
         let uid = deployment.metadata.uid.as_deref().unwrap_or_default();
         let candidates = self.sets_by_owner.owned_and_orphaned(uid, &key.namespace);
         let sets = settle(&*deployment, claim(&deployment.metadata, &selector, candidates), lead).await?;
-        // Only a recreation asks for it, and it is a look at all pods.
+        // Only the Recreate strategy needs this, and it scans all pods of the sets.
         let busy = if is_recreated(&deployment) { self.busy(&sets) } else { HashSet::new() };
         let plan = plan::plan(&plan::Input { deployment: &deployment, sets, busy, now: now_in_seconds() });
         let later = plan.later;

@@ -1,6 +1,6 @@
 //! Revisions of a deployment: which replica set runs the present template, how they are numbered and named.
 //!
-//! Always holds: a template is recognised by comparing it, not by its hash; the hash only makes names and labels.
+//! Invariant: a template is recognised by comparing it, not by its hash; the hash only makes names and labels.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(super) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-his
 pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";
 
-/// Annotations of a deployment that are not its replica sets' business.
+/// Annotations of a Deployment that are not copied to its ReplicaSets.
 const NOT_COPIED: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
@@ -41,7 +41,8 @@ fn metadata(template: &PodTemplateSpec) -> (BTreeMap<String, String>, BTreeMap<S
     (labels, meta.annotations.unwrap_or_default())
 }
 
-/// The hash of a template in the alphabet of generated names; `collisions` tells apart templates whose hashes met.
+/// Hashes a template into the alphabet of generated names. `collisions` is `status.collisionCount`, which resolves hash
+/// collisions.
 pub(super) fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
     const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
     // Maps are ordered and absent fields left out: equal templates have equal text.
@@ -92,12 +93,12 @@ pub(super) fn revision(meta: &ObjectMeta) -> i64 {
     annotation(meta, REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// A number kept in one of the replica annotations.
+/// Reads the number in one of the replica annotations.
 pub(super) fn noted(set: &ReplicaSet, key: &str) -> Option<i32> {
     annotation(&set.metadata, key).and_then(|text| text.parse().ok())
 }
 
-/// Notes on `set` how many replicas its deployment wants, and may have at most.
+/// Annotates `set` with its Deployment's desired and maximum replicas.
 pub(super) fn note_replicas(set: &mut ReplicaSet, desired: i32, max: i32) {
     let annotations = set.metadata.annotations.get_or_insert_default();
     annotations.insert(DESIRED.to_owned(), desired.to_string());

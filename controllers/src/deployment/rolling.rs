@@ -6,7 +6,7 @@ use super::plan::{Draft, Input};
 use super::revision::{self, DESIRED, MAX};
 
 impl Draft<'_> {
-    /// How large the newest set may be now.
+    /// The largest size that the newest set may have now.
     pub(super) fn room_for_newest(&self, at: usize) -> i32 {
         if self.fence.recreate {
             return self.wanted();
@@ -51,7 +51,7 @@ impl Draft<'_> {
         self.drop_available(min_available);
     }
 
-    /// Takes old pods that are not available first: that costs nothing.
+    /// Scales down unavailable old pods first, since that does not reduce availability.
     fn drop_unhealthy(&mut self, budget: i32) {
         let mut left = budget;
         for at in self.old() {
@@ -64,7 +64,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Takes as many available old pods as availability allows.
+    /// Scales down as many available old pods as `maxUnavailable` allows.
     fn drop_available(&mut self, min_available: i32) {
         let available: i32 = self.sets.iter().map(|set| set.available()).fold(0, i32::saturating_add);
         let mut left = available - min_available;
@@ -103,7 +103,7 @@ impl Draft<'_> {
         active.any(|set| revision::noted(&set.set, DESIRED).is_some_and(|desired| desired != wanted))
     }
 
-    /// Spreads a changed size over the sets that have pods, without moving the rollout on.
+    /// Proportional scaling: spreads a changed size over the sets that have pods, without advancing the rollout.
     pub(super) fn resize(&mut self) {
         if let Some(only) = self.active_or_latest() {
             self.scale(only, self.wanted());

@@ -66,7 +66,7 @@ pub(super) fn remove_condition(conditions: &mut Vec<DeploymentCondition>, kind: 
     conditions.retain(|condition| condition.type_ != kind);
 }
 
-/// What replica sets together report.
+/// Replica counts summed over a Deployment's ReplicaSets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
     pub replicas: i32,
@@ -105,7 +105,7 @@ pub(super) fn calculate(
     }
 }
 
-/// Everything is updated, available and nothing old is left.
+/// True if all replicas are updated and available, and no old ones are left.
 pub(super) fn is_complete(deployment: &Deployment, wanted: i32, totals: Totals) -> bool {
     let observed = deployment.status.as_ref().and_then(|status| status.observed_generation);
     totals.updated == wanted
@@ -114,7 +114,7 @@ pub(super) fn is_complete(deployment: &Deployment, wanted: i32, totals: Totals) 
         && observed >= deployment.metadata.generation
 }
 
-/// Something moved towards the new template since the status that was written last.
+/// True if the rollout has progressed since the last written status.
 pub(super) fn is_progressing(before: &DeploymentStatus, totals: Totals) -> bool {
     let old = |count: Option<i32>| count.unwrap_or(0);
     let old_sets = old(before.replicas) - old(before.updated_replicas);
@@ -124,7 +124,7 @@ pub(super) fn is_progressing(before: &DeploymentStatus, totals: Totals) -> bool 
         || totals.available > old(before.available_replicas)
 }
 
-/// No progress for the deadline, counted from the last one.
+/// True if the progress deadline has passed since the last progress.
 pub(super) fn is_timed_out(conditions: &[DeploymentCondition], deadline: Duration, now: Timestamp) -> bool {
     let Some(progress) = condition(conditions, PROGRESSING) else { return false };
     match progress.reason.as_deref() {
@@ -134,14 +134,14 @@ pub(super) fn is_timed_out(conditions: &[DeploymentCondition], deadline: Duratio
     }
 }
 
-/// When to look again at a rollout that may get stuck.
+/// The delay after which a rollout must be checked against its progress deadline.
 pub(super) fn next_look(conditions: &[DeploymentCondition], deadline: Duration, now: Timestamp) -> Option<Duration> {
     let progress = condition(conditions, PROGRESSING)?;
     if matches!(progress.reason.as_deref(), Some(TIMED_OUT | NEW_SET_AVAILABLE | PAUSED)) {
         return None;
     }
     let waited = since(now, progress.last_update_time.as_ref()?.0);
-    // A second more: times have whole seconds.
+    // Add a second, because stored times are truncated to seconds.
     Some(deadline.saturating_sub(waited) + Duration::from_secs(1))
 }
 

@@ -1,8 +1,11 @@
-//! Counts the pods that disruption budgets protect, and says in their status how many may go.
+//! The PodDisruptionBudget (PDB) controller: counts the pods that a PDB selects, and writes to its status how many may
+//! be disrupted.
 //!
-//! Flow: events of budgets and pods → [`plan`] → status of the budget → evictions take from it (`pods/eviction`) → the pod's
-//! end brings us back. Always holds: the status is written with the version of the budget it was made from, so an eviction
-//! that was granted meanwhile is never forgotten; what cannot be counted allows nothing.
+//! Flow: events of PDBs and pods → [`plan`] → PDB status → evictions decrement it (`pods/eviction`) → the pod's
+//! deletion triggers the next reconcile.
+//!
+//! Invariants: the status is written with the resourceVersion that it was computed from, so a concurrent eviction is
+//! never forgotten. A PDB whose pods cannot be counted allows no disruption.
 
 pub mod plan;
 mod scale;
@@ -52,7 +55,7 @@ impl Disruptions {
         let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         let query = LabelQuery::compile(selector).map_err(|error| ReconcileError::Invalid(error.to_string()))?;
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
-        // One label that all of them carry spares the look at the others.
+        // Look the pods up by one required label, to avoid scanning the namespace.
         let label = selector.and_then(|selector| selector.match_labels.as_ref()?.first_key_value());
         let mut pods = match label {
             Some((key, value)) => self.members.pods_with(namespace, key, value),
@@ -101,7 +104,7 @@ impl Disruptions {
         Ok(count)
     }
 
-    /// Tells people of pods that cannot be evicted, because several budgets protect them.
+    /// Records an Event for each pod that cannot be evicted because several PDBs select it.
     fn tell_of_overlaps(&self, budget: &PodDisruptionBudget) {
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
         if self.budgets.in_namespace(namespace).len() < 2 {
@@ -179,7 +182,7 @@ impl Controller for Disruptions {
         let (status, again) = match self.count(&budget, lead).await {
             Ok(count) => (count.status, count.again),
             Err(error) => {
-                tracing::debug!(budget = %key, error = %Chain(&error), "pods not counted, allows no disruption");
+                tracing::debug!(budget = %key, error = %Chain(&error), "cannot count the PDB's pods; no disruption is allowed");
                 (Some(plan::failed(&budget, &Chain(&error).to_string(), time_now())), Some(limits::DISRUPTION_RETRY))
             }
         };
@@ -191,12 +194,12 @@ impl Controller for Disruptions {
     }
 }
 
-/// How long changes of the pods of a budget that expects `size` are collected.
+/// The batching delay for pod changes of a PDB that expects `size` pods.
 fn pause(size: i32) -> Duration {
     limits::REPLICAS_PAUSE.saturating_mul(u32::try_from(size).unwrap_or(0)).min(limits::REPLICAS_PAUSE_MAX)
 }
 
-/// With the version of `budget`: an eviction that took from the budget since then makes this fail.
+/// Writes the status with the resourceVersion of `budget`, so that it conflicts with any eviction since then.
 async fn write(
     budget: &PodDisruptionBudget,
     status: PodDisruptionBudgetStatus,

@@ -1,7 +1,7 @@
-//! What the status of a disruption budget says. Pure.
+//! Computes the status of a PDB. Pure.
 //!
-//! Always holds: a pod whose eviction was granted does not count as healthy until it is seen to go, or has stayed for
-//! [`limits::DISRUPTION_TIMEOUT`].
+//! Invariant: a pod whose eviction was granted does not count as healthy until it is seen to terminate, or has stayed
+//! for [`limits::DISRUPTION_TIMEOUT`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const SUFFICIENT: &str = "SufficientPods";
 const INSUFFICIENT: &str = "InsufficientPods";
 const FAILED: &str = "SyncFailed";
 
-/// How a budget says what must stay.
+/// A PDB's `minAvailable` or `maxUnavailable`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Rule {
     MinAvailable(IntOrString),
@@ -41,13 +41,15 @@ impl Rule {
         unavailable.or_else(|| spec.min_available.clone().map(Self::MinAvailable))
     }
 
-    /// True if it depends on how many pods their controllers want; otherwise the pods there are count.
+    /// True if the rule needs the scale of the pods' controllers. Otherwise the existing pods are counted.
     pub fn needs_scale(&self) -> bool {
         !matches!(self, Self::MinAvailable(IntOrString::Int(_)))
     }
 
+    /// Resolves the rule for `expected` pods.
+    ///
     /// # Errors
-    /// What is wrong with the budget's number.
+    /// If the PDB's value is neither a number nor a percentage.
     pub fn demand(&self, expected: i32) -> Result<Demand, String> {
         let healthy = match self {
             Self::MinAvailable(least) => share(least, expected)?,
@@ -72,14 +74,14 @@ fn share(value: &IntOrString, whole: i32) -> Result<i32, String> {
     }
 }
 
-/// What a look at the pods of a budget leads to.
+/// The result of counting a PDB's pods.
 #[derive(Debug)]
 pub struct Count {
-    /// `None` if the budget says so already.
+    /// The new status, or `None` if it is unchanged.
     pub status: Option<PodDisruptionBudgetStatus>,
     /// Pods that were to be evicted and are still there.
     pub stayed: Vec<Arc<Pod>>,
-    /// When the next pod has stayed for too long.
+    /// The delay until the next granted eviction times out.
     pub again: Option<Duration>,
 }
 
@@ -91,7 +93,7 @@ pub fn count(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], demand: Demand, no
         pod.metadata.deletion_timestamp.is_none() && !going.disrupted.contains_key(name) && is_ready(pod)
     };
     let healthy = i32::try_from(pods.iter().filter(counts).count()).unwrap_or(i32::MAX);
-    // With no pods expected the first ones are safe until they are counted.
+    // While no pods are expected, allow no disruption: the first pods stay protected until they are counted.
     let allowed = if demand.expected > 0 { healthy.saturating_sub(demand.healthy).max(0) } else { 0 };
     let generation = budget.metadata.generation;
     let mut conditions = before.conditions.clone().unwrap_or_default();
@@ -165,7 +167,7 @@ fn is_told(conditions: &[Condition], status: &str, reason: &str) -> bool {
     conditions.iter().any(|old| old.type_ == ALLOWED && old.status == status && old.reason == reason)
 }
 
-/// Puts `new` in the place of its type; its time is that of the last change of its status.
+/// Sets a condition, keeping its transition time if its status is unchanged.
 fn set_condition(conditions: &mut Vec<Condition>, mut new: Condition) {
     match conditions.iter_mut().find(|old| old.type_ == new.type_) {
         Some(old) => {

@@ -1,6 +1,6 @@
-//! How many pods the controllers of some pods want.
+//! Finds the desired replicas of the controllers of a PDB's pods.
 //!
-//! The kinds of this cluster's own controllers are read from the shared caches; any other is asked for its `scale`.
+//! Built-in workload kinds are read from the shared caches, and any other kind through its `scale` subresource.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) struct Scales {
     stateful_sets: SharedReflector<StatefulSet>,
 }
 
-/// What the controllers of some pods want together.
+/// The desired replicas, summed over the controllers of some pods.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Found {
     pub wanted: i32,
@@ -85,7 +85,7 @@ impl Scales {
             }
             ("apps" | "extensions", "ReplicaSet") => {
                 let set = same(&self.replica_sets, namespace, owner)?;
-                // The sets of a rollout are parts of one application: what its deployment wants counts, once.
+                // The ReplicaSets of a rollout are one application: count the Deployment's replicas, once.
                 match controller_of(&set.metadata).filter(|above| above.kind == "Deployment") {
                     Some(above) => {
                         let found = same(&self.deployments, namespace, above)?;

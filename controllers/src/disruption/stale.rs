@@ -1,6 +1,6 @@
-//! Takes back `DisruptionTarget` from pods that were to go and did not.
+//! Resets a stale `DisruptionTarget` condition on pods that did not terminate.
 //!
-//! Whoever counts failures reads that condition, and it must not excuse a later end of the pod.
+//! Pod failure policies read that condition, and it must not excuse a later failure of the pod.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) fn stale_in(pod: &Pod) -> Option<Duration> {
         return None;
     }
     let told = pods::condition(pod, "DisruptionTarget").filter(|condition| condition.status == "True")?;
-    // The agent ends pods in its own time.
+    // The agent terminates such pods on its own schedule.
     if told.reason.as_deref() == Some("TerminationByKubelet") {
         return None;
     }
@@ -65,12 +65,12 @@ impl Controller for StaleTargets {
         }
         let condition = json!({"type": "DisruptionTarget", "status": "False", "reason": null, "message": null,
             "lastTransitionTime": time_now()});
-        // The version makes it fail if somebody marks the pod anew.
+        // The resourceVersion makes the patch fail if somebody sets the condition again.
         let patch = json!({"metadata": {"uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version},
             "status": {"conditions": [condition]}});
         let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
         match stored.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-            Err(error) if !is_not_found(&error) => Err(api("take back a stale disruption")(error)),
+            Err(error) if !is_not_found(&error) => Err(api("reset a stale DisruptionTarget condition")(error)),
             _ => Ok(Outcome::Done),
         }
     }

@@ -1,6 +1,7 @@
-//! Which pods belong to which Services, found by labels, so that neither a pod nor a Service costs a look at all others.
+//! Label indexes between pods and Services, so that neither lookup scans all objects.
 //!
-//! A pod is listed under each of its labels, a Service under one of its selector (the first): whoever matches must share it.
+//! A pod is indexed under each of its labels, and a Service under the first label of its selector, which every matching
+//! pod must have.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use super::select;
 use crate::limits;
 use crate::runtime::{Context, Intake};
 
-/// Cheap to clone; clones share the indexes.
+/// The indexes between pods and Services. Cheap to clone; clones share the indexes.
 #[derive(Clone)]
 pub struct Members {
     pods: SharedReflector<Pod>,
@@ -48,10 +49,10 @@ impl Members {
         self.by_label.get(&label(namespace, key, value))
     }
 
-    /// From now on, asks for a reconcile of the Services that a change of a pod concerns.
+    /// Registers a handler that enqueues the Services affected by a pod change.
     ///
-    /// The more pods a Service may have, the more of their changes are taken together: what is done for one change then stays
-    /// the same however large the Service is.
+    /// The batching delay grows with the number of pods that a Service may have, so the cost per change does not depend
+    /// on the Service's size.
     pub fn watch(&self, intake: &Intake, services: &SharedReflector<Service>) {
         let (members, services, intake) = (self.clone(), services.clone(), intake.clone());
         self.pods.on_event(move |event| {
@@ -72,7 +73,7 @@ impl Members {
     }
 }
 
-/// How long changes of a Service with `size` pods are collected.
+/// The batching delay for a Service with `size` pods.
 fn pause(size: usize) -> Duration {
     let size = u32::try_from(size).unwrap_or(u32::MAX);
     limits::ENDPOINTS_PAUSE.saturating_mul(size).min(limits::ENDPOINTS_PAUSE_MAX)
@@ -87,7 +88,8 @@ fn concerns(old: &Pod, new: &Pod) -> bool {
     (state(old), meta(old)) != (state(new), meta(new)) || spec(old) != spec(new) || status(old) != status(new)
 }
 
-/// A slash cannot be part of a namespace and an equals sign not of a label's key, so two labels never look the same.
+/// Builds the index key of a label. It is unambiguous, because a namespace cannot contain a slash and a label key
+/// cannot contain an equals sign.
 fn label(namespace: &str, key: &str, value: &str) -> String {
     format!("{namespace}/{key}={value}")
 }

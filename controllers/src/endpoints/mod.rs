@@ -1,4 +1,5 @@
-//! Fills Endpoints: which pods are behind each Service that has a selector. Services without one are left to people.
+//! The Endpoints controller: lists the pods behind each Service that has a selector. Users manage the Endpoints of
+//! other Services.
 
 mod members;
 pub mod plan;
@@ -46,7 +47,8 @@ impl Controller for EndpointsOf {
         let stored: Api<Endpoints> = Api::namespaced(lead.client.clone(), &key.namespace);
         let old = self.endpoints.get(key);
         let Some(service) = self.services.get(key) else {
-            // Hand-made Endpoints have no Service either; only those that we made carry our mark of origin.
+            // User-created Endpoints may have no Service either, so delete only those with this controller's
+            // `managed-by` label.
             if old.is_some_and(|old| is_ours(&old)) {
                 match stored.delete(&key.name, &DeleteParams::default()).await {
                     Err(error) if !is_not_found(&error) => return Err(api("delete endpoints")(error)),
@@ -68,7 +70,7 @@ impl Controller for EndpointsOf {
             None => stored.create(&PostParams::default(), &wanted).await,
         };
         match written {
-            // The cache will show it and bring us back.
+            // The cache is behind. Its next event triggers another reconcile.
             Err(error) if is_already_exists(&error) => Ok(Outcome::After(std::time::Duration::from_millis(100))),
             Err(error) if is_terminating(&error) => Ok(Outcome::Done), // everything in the namespace is being deleted
             Err(error) => Err(api("write endpoints")(error)),

@@ -15,9 +15,9 @@ use crate::limits;
 /// Marks Endpoints that name only some of the backends.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 
-/// What the Endpoints of `service` should be, made from the stored object `old` if there is one.
+/// Computes the Endpoints of `service`, starting from the stored object `old` if there is one.
 ///
-/// `None` if `old` is right already.
+/// Returns `None` if `old` is up to date.
 pub fn plan(service: &Service, backends: &[Backend], old: Option<&Endpoints>) -> Option<Endpoints> {
     // A pod that has none of the Service's ports serves nothing of it.
     let portless = service.spec.as_ref().is_none_or(|spec| spec.ports.iter().flatten().next().is_none());
@@ -28,7 +28,7 @@ pub fn plan(service: &Service, backends: &[Backend], old: Option<&Endpoints>) ->
     let cut = &serving[..serving.len().min(limits::ENDPOINTS_ADDRESSES)];
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
-    // Reserved: what a user says there about the Service is not about its Endpoints.
+    // This label is reserved: a value that a user set on the Service is not copied.
     labels.remove(HEADLESS);
     if is_headless(service) {
         labels.insert(HEADLESS.to_owned(), String::new());

@@ -1,6 +1,6 @@
-//! Which pods are behind a Service, at which addresses and ports. Pure; Endpoints and EndpointSlices both start here.
+//! Selects the pods behind a Service, with their addresses and ports, for both Endpoints and EndpointSlices. Pure.
 //!
-//! Always holds: the result is ordered by address and then pod name, so equal states give equal objects.
+//! Invariant: the result is sorted by address and then pod name, so equal states give equal objects.
 
 use std::net::IpAddr;
 

@@ -1,6 +1,7 @@
-//! Fills EndpointSlices: what service proxies and cluster DNS read. One plan per Service with a selector.
+//! The EndpointSlice controller: maintains the slices that service proxies and cluster DNS read, for each Service with
+//! a selector.
 //!
-//! Those of hand-made Endpoints are made by [`crate::endpointslicemirroring`] with the same [`plan`] and [`Slices`].
+//! [`crate::endpointslicemirroring`] makes the slices of user-created Endpoints, with the same [`plan`] and [`Slices`].
 
 pub mod plan;
 mod slices;
@@ -61,7 +62,7 @@ impl Controller for EndpointSlices {
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        // Slices of a Service that is gone are the garbage collector's: they name it as owner.
+        // The garbage collector deletes the slices of a deleted Service, which is their owner.
         let Some(service) = self.services.get(key) else { return Ok(Outcome::Done) };
         let spec = service.spec.as_ref();
         let selects = spec.and_then(|spec| spec.selector.as_ref()).is_some_and(|selector| !selector.is_empty());

@@ -1,7 +1,7 @@
 //! The EndpointSlices that a Service or hand-made Endpoints should have, changing as few of the existing ones as possible.
 //! Pure.
 //!
-//! Always holds: an endpoint is in one slice per list of ports and address family; a slice holds no more than its parent
+//! Invariant: an endpoint is in one slice per list of ports and address family; a slice holds no more than its parent
 //! allows; slices that are right are not touched; a slice that is not needed any more becomes one that is.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,16 +23,16 @@ pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 
-/// What must be done, in this order.
+/// The writes to make, in this order.
 #[derive(Debug, Default, PartialEq)]
 pub struct Plan {
     pub create: Vec<EndpointSlice>,
     pub update: Vec<EndpointSlice>,
-    /// Names of slices that nothing is left for.
+    /// Names of slices that are no longer needed.
     pub delete: Vec<String>,
 }
 
-/// What slices are made for, and what all of them have in common.
+/// The object that slices are made for, and the metadata that they share.
 #[derive(Debug)]
 pub struct Parent {
     pub name: String,
@@ -54,7 +54,7 @@ impl Parent {
     pub fn service(service: &Service) -> Self {
         let name = service.metadata.name.clone().unwrap_or_default();
         let mut labels = service.metadata.labels.clone().unwrap_or_default();
-        // Reserved: what a user says there about the Service is not about its slices.
+        // This label is reserved: a value that a user set on the Service is not copied.
         labels.remove(HEADLESS);
         if is_headless(service) {
             labels.insert(HEADLESS.to_owned(), String::new());
@@ -117,7 +117,8 @@ pub fn groups(backends: &[Backend]) -> Groups {
     groups
 }
 
-/// Says in which zones endpoints are, and for whom the Service's `trafficDistribution` keeps those that are ready.
+/// Sets the zone of each endpoint, and the topology hints of ready ones according to the Service's
+/// `trafficDistribution`.
 pub fn locate(groups: &mut Groups, service: &Service, zone_of: impl Fn(&str) -> Option<String>) {
     let wish = service.spec.as_ref().and_then(|spec| spec.traffic_distribution.as_deref());
     let (by_zone, by_node) = match wish {
@@ -137,10 +138,10 @@ pub fn locate(groups: &mut Groups, service: &Service, zone_of: impl Fn(&str) -> 
     }
 }
 
-/// What leads from the slices `old`, all of one controller and name, to the right ones.
+/// Plans the writes that turn `old`, the slices of one manager and name, into the desired slices.
 pub fn plan(parent: &Parent, groups: Groups, old: &[EndpointSlice]) -> Plan {
     let mut plan = Plan::default();
-    // What is going is not there, and slices of an earlier parent of the same name go with it.
+    // Ignore terminating slices, and delete those of an earlier parent with the same name.
     let there = old.iter().filter(|slice| slice.metadata.deletion_timestamp.is_none());
     let (mut unused, foreign): (Vec<_>, Vec<_>) = there.partition(|slice| parent.owns(slice));
     let mut kept: BTreeMap<&str, usize> = BTreeMap::new();
@@ -159,7 +160,7 @@ pub fn plan(parent: &Parent, groups: Groups, old: &[EndpointSlice]) -> Plan {
     plan
 }
 
-/// Makes slices that are needed out of ones that are not: a Service is never without slices in between.
+/// Turns creations into updates of unused slices, so that a Service is never left without slices.
 fn reuse(parent: &Parent, plan: &mut Plan, unused: &mut Vec<&EndpointSlice>) {
     for wanted in std::mem::take(&mut plan.create) {
         let Some(at) = unused.iter().position(|slice| slice.address_type == wanted.address_type) else {
@@ -267,7 +268,7 @@ fn endpoint(backend: &Backend) -> Endpoint {
     }
 }
 
-/// What makes an endpoint the same one over changes of its conditions.
+/// The identity of an endpoint, which does not change with its conditions.
 fn identity(endpoint: &Endpoint) -> String {
     let uid = endpoint.target_ref.as_ref().and_then(|target| target.uid.as_deref()).unwrap_or_default();
     format!("{}/{uid}", endpoint.addresses.join(","))
@@ -285,7 +286,7 @@ mod tests {
         plan(&Parent::service(service), groups(&backends(service, pods)), old)
     }
 
-    /// What the API would have after a first plan.
+    /// The slices that the API would hold after a first plan.
     fn named(mut plan: Plan) -> Vec<EndpointSlice> {
         for (index, slice) in plan.create.iter_mut().enumerate() {
             slice.metadata.name = Some(format!("web-{index}"));

@@ -1,7 +1,7 @@
-//! The slices that one controller makes: those there are, by the name they serve, and what is done to them.
+//! Reads and writes the EndpointSlices of one manager, indexed by the name that they serve.
 //!
-//! Always holds: while a slice that was created is not in the cache yet, there is no answer to what slices there are, so a
-//! slow cache never leads to a second slice with the same endpoints.
+//! Invariant: while a created slice is not in the cache yet (expectations), no slices are returned, so a slow cache
+//! never causes a duplicate slice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::runtime::{
     is_terminating,
 };
 
-/// How soon a name whose last creation has an unknown outcome is looked at again.
+/// Retry delay for a name whose last creation has an unknown outcome.
 pub const UNCERTAIN: Duration = Duration::from_secs(1);
 
 pub struct Slices {
@@ -45,7 +45,7 @@ impl Slices {
         }
     }
 
-    /// From now on, asks for a reconcile of the name whose slice changes.
+    /// Registers a handler that enqueues the name whose slice changes.
     pub fn watch(&self, intake: &Intake) {
         let (expectations, manager) = (Arc::clone(&self.expectations), self.manager);
         self.slices.on_event(move |event: &ObjectEvent<EndpointSlice>| {
@@ -72,7 +72,7 @@ impl Slices {
         known.then(|| self.by_name.get(&key.to_string()).iter().map(|slice| (**slice).clone()).collect())
     }
 
-    /// Does what `plan` says for `key`.
+    /// Executes `plan` for `key`.
     pub async fn execute(&self, key: &Key, plan: Plan, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let stored: Api<EndpointSlice> = Api::namespaced(lead.client.clone(), &key.namespace);
         for slice in plan.create {
@@ -91,7 +91,7 @@ impl Slices {
         for slice in plan.update {
             let name = slice.metadata.name.clone().unwrap_or_default();
             match stored.replace(&name, &PostParams::default(), &slice).await {
-                // The cache is behind: its next event brings us back.
+                // The cache is behind. Its next event triggers another reconcile.
                 Err(error) if is_conflict(&error) || is_not_found(&error) => (),
                 Err(error) => return Err(api("update endpoint slice")(error)),
                 Ok(_) => (),

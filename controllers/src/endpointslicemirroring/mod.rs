@@ -1,7 +1,10 @@
-//! Copies hand-made Endpoints into EndpointSlices: what serves them reads slices only.
+//! The EndpointSlice mirroring controller: copies user-created Endpoints into EndpointSlices, because proxies read only
+//! slices.
 //!
-//! Flow: events of Endpoints, Services and slices → [`plan`] → slices. Always holds: only Endpoints of a Service without
-//! selector are copied; once they are not to be, their slices go.
+//! Flow: events of Endpoints, Services and slices → [`plan`] → slices.
+//!
+//! Invariant: only the Endpoints of a Service without a selector are mirrored. When they no longer qualify, their
+//! slices are deleted.
 
 pub mod plan;
 

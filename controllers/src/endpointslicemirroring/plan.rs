@@ -1,4 +1,4 @@
-//! What of Endpoints goes into slices. Pure.
+//! Converts Endpoints into the contents of EndpointSlices. Pure.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,9 +12,9 @@ use crate::endpointslice::plan::{Groups, MANAGED_BY, Parent, SERVICE_NAME};
 use crate::limits;
 
 pub const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// On Endpoints whose owner makes the slices, too.
+/// Label on Endpoints whose owner creates the slices itself.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// On Endpoints that are the lock of an election and serve nothing.
+/// Annotation on Endpoints that are a leader election lock and serve no traffic.
 const ELECTION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are about the Endpoints object only.
 const NOT_COPIED: [&str; 2] =
@@ -50,9 +50,9 @@ pub fn parent(endpoints: &Endpoints) -> Parent {
 #[derive(Debug, Default)]
 pub struct Copied {
     pub groups: Groups,
-    /// Addresses that are none.
+    /// The number of addresses that do not parse.
     pub invalid: usize,
-    /// Those, and all beyond the first [`limits::ENDPOINTS_ADDRESSES`] of the same ports.
+    /// The invalid addresses plus all beyond the first [`limits::ENDPOINTS_ADDRESSES`] with the same ports.
     pub skipped: usize,
 }
 
@@ -64,12 +64,13 @@ pub fn copy(endpoints: &Endpoints) -> Copied {
     copy
 }
 
-/// What makes an address the same one: itself, and the uid of what is behind it.
+/// The identity of an address: its IP and the uid of its target.
 type Identity<'a> = (&'a str, &'a str);
-/// Addresses with their state; one that is ready and not ready at the same port is not.
+/// Addresses with their readiness. One that is listed as both ready and not ready for a port is not ready.
 type States<'a> = BTreeMap<Identity<'a>, bool>;
 
-/// The addresses that have the same ports, and these ports. People may write them in several subsets, port by port.
+/// Groups addresses by their ports, as upstream's `RepackSubsets`. Users may spread them over several subsets, one per
+/// port.
 fn repacked(subsets: &[EndpointSubset]) -> Vec<(Vec<(&EndpointAddress, bool)>, Vec<Port>)> {
     let mut known: BTreeMap<Identity<'_>, &EndpointAddress> = BTreeMap::new();
     let mut by_port: BTreeMap<Option<Port>, States<'_>> = BTreeMap::new();

@@ -13,7 +13,7 @@ struct World {
     mirrors: Mirrors,
     slices: SharedReflector<EndpointSlice>,
     lead: Lead,
-    /// What was written: method, and addresses.
+    /// The writes, as method and addresses.
     log: Arc<Mutex<Vec<String>>>,
 }
 
@@ -75,7 +75,7 @@ impl World {
         self.mirrors.endpoints.apply(serde_json::from_value(value).expect("endpoints"));
     }
 
-    /// What a look writes.
+    /// Reconciles once and returns the writes.
     async fn look(&self) -> String {
         let outcome = self.mirrors.reconcile(&Key::new("ns", "web"), &self.lead).await.expect("reconciled");
         assert_eq!(outcome, Outcome::Done);

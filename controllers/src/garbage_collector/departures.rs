@@ -1,4 +1,4 @@
-//! Tells others of objects that are gone.
+//! Notifies other controllers of deleted objects.
 
 use std::sync::Arc;
 
@@ -7,12 +7,14 @@ use parking_lot::RwLock;
 
 type Handler = Box<dyn Fn(&ApiResource, &str) + Send + Sync>;
 
-/// What hears of every object of any kind that is gone, while this server leads. Cheap to clone; clones tell the same.
+/// The handlers that are notified of every deleted object of any kind while this server leads. Cheap to clone; clones
+/// share the handlers.
 #[derive(Clone, Default)]
 pub struct Departures(Arc<RwLock<Vec<Handler>>>);
 
 impl Departures {
-    /// From now on calls `handler` with the resource and the namespace of each object that is gone. It may be called twice.
+    /// Registers `handler` to be called with the resource and namespace of each deleted object. It may be called twice
+    /// for one object.
     pub fn on_departure(&self, handler: impl Fn(&ApiResource, &str) + Send + Sync + 'static) {
         self.0.write().push(Box::new(handler));
     }

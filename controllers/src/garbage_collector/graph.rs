@@ -1,8 +1,8 @@
-//! Who owns whom, of all objects of all kinds, by uid; and what follows from it for one object. Pure.
+//! The ownership graph of all objects by uid, and the verdict that it gives for one object. Pure.
 //!
-//! Always holds: nothing is judged to be without owner on the graph alone: an owner the graph does not know is asked for
-//! by name first ([`Verdict::Ask`]), because its kind may not have been listed yet. A state older than the known one is
-//! ignored: events come from a watch, corrections from reads, and neither waits for the other.
+//! Invariants: the graph alone never proves that an owner is gone. An unknown owner is first looked up by name
+//! ([`Verdict::Ask`]), because its kind may not have been listed yet. A state older than the known one is ignored,
+//! because watch events and direct reads arrive in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,27 +57,28 @@ pub struct Graph {
     dependents: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// What is to be done with one object.
+/// The action to take for one object.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verdict {
     Nothing,
-    /// These owners must be looked up; those found absent are then told to [`Graph::judge`].
+    /// These owners must be looked up. The absent ones are then passed to [`Graph::evaluate`].
     Ask(Vec<OwnerReference>),
-    /// No owner is left that wants it.
+    /// No live owner is left.
     Delete {
         /// Its own dependents must go before it, because an owner waits for all of them.
         foreground: bool,
     },
-    /// As for `Delete`, but one of its dependents is itself an owner that waits: the circle is broken by not holding the
-    /// owners back any more.
+    /// Like `Delete`, but one of its dependents is itself waiting in a foreground deletion. Clearing
+    /// `blockOwnerDeletion` breaks the possible cycle.
     Unblock,
-    /// Some owners are gone or wait for its end, others want it: it stays, without the references to these uids.
+    /// Some owners are gone or wait for its deletion, but others are live. It stays, without the references to these
+    /// uids.
     Release(Vec<String>),
-    /// It is being deleted in the foreground: these dependents are to be judged, each by all of its owners.
+    /// It is being deleted in the foreground: evaluate these dependents, each against all of its owners.
     JudgeDependents(Vec<String>),
-    /// It is being deleted as orphan-maker: these dependents must forget it first.
+    /// It is being deleted with the orphan policy: first remove the references to it from these dependents.
     OrphanDependents(Vec<String>),
-    /// Its dependents are settled: this finalizer comes off.
+    /// Its dependents are handled: remove this finalizer.
     Finish(&'static str),
 }
 
@@ -150,7 +151,7 @@ impl Graph {
         dependents.cloned().collect()
     }
 
-    /// What is to be done with `uid`, if the owners with the uids `absent` are known to be gone.
+    /// Decides what to do with `uid`, given that the owners in `absent` are known to be gone.
     pub fn judge(&self, uid: &str, absent: &BTreeSet<String>) -> Verdict {
         let Some(node) = self.nodes.get(uid) else { return Verdict::Nothing };
         if node.awaits(FOREGROUND) {
@@ -174,7 +175,7 @@ impl Graph {
         }
         let alive = dependents.iter().filter(|(_, node)| !node.deleting).map(|(uid, _)| (*uid).to_owned());
         match alive.collect::<Vec<_>>() {
-            // They are ending; their end brings us back.
+            // They are terminating, and their deletion requeues this object.
             list if list.is_empty() => Verdict::Nothing,
             list => Verdict::JudgeDependents(list),
         }

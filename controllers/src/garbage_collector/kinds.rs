@@ -1,6 +1,7 @@
-//! The kinds whose objects can be owned, and a watch of each: they come and go with definitions and aggregated servers.
+//! Discovers the kinds whose objects can be owned, and watches each. Kinds come and go with CRDs and aggregated API
+//! servers.
 //!
-//! Always holds: a resource keeps its index for the whole term; a group that does not answer keeps the watches it has.
+//! Invariants: a resource keeps its index for the whole term. A group whose discovery fails keeps its watches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +31,8 @@ pub(super) struct Resource {
 }
 
 impl Resource {
-    /// True if `owner` is one of its objects. In whichever version: each resource is watched in one, and references name any.
+    /// True if `owner` refers to this resource, in any version: each resource is watched in one version, and references
+    /// may name any.
     pub fn is_of(&self, owner: &OwnerReference) -> bool {
         let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
         self.api.group == group && self.api.kind == owner.kind
@@ -76,7 +78,7 @@ impl Table {
     }
 }
 
-/// What a watch says of its kind.
+/// One item of a metadata watch.
 pub(super) type Told = Result<Event<Metadata>, watcher::Error>;
 type Stream = BoxStream<'static, (usize, Told)>;
 
@@ -84,7 +86,7 @@ type Stream = BoxStream<'static, (usize, Told)>;
 #[derive(Default)]
 pub(super) struct Watches(HashMap<usize, AbortHandle>);
 
-/// What has changed since the kinds were last asked for.
+/// The watches that a new discovery added and removed.
 pub(super) struct Change {
     pub added: Vec<Stream>,
     pub gone: Vec<usize>,
@@ -97,7 +99,7 @@ pub(super) async fn discover(lead: &Lead, redefined: &Notify, found: mpsc::Sende
     loop {
         tokio::select! {
             _ = ticker.tick() => (),
-            // A definition changes several times until it is served, and rarely comes alone.
+            // A CRD changes several times before it is served, and is rarely installed alone.
             () = redefined.notified() => {
                 clock::sleep(limits::KINDS_RETRY).await;
                 // This discovery covers the changes that came during the pause.
@@ -121,7 +123,7 @@ pub(super) async fn discover(lead: &Lead, redefined: &Notify, found: mpsc::Sende
 }
 
 impl Watches {
-    /// Begins to watch those of `kinds` that are new, and leaves those that are gone.
+    /// Starts watches for the new ones of `kinds`, and stops those of kinds that are gone.
     pub fn renew(&mut self, table: &Table, kinds: &Kinds, lead: &Lead) -> Change {
         let able = kinds.resources.iter().filter(|(resource, able)| {
             // Events own nothing that must be collected in order.
@@ -159,7 +161,7 @@ impl Watches {
     }
 }
 
-/// The changes of one resource; after a failure it pauses, longer each time.
+/// Watches one resource, with exponential backoff after failures.
 fn watch(index: usize, resource: &Resource, lead: &Lead) -> Stream {
     let objects: Api<Metadata> = Api::all_with(lead.client.clone(), &resource.api);
     let events = watcher::watcher(objects, watcher::Config::default());

@@ -1,12 +1,15 @@
-//! Deletes what nobody owns any more, of every kind the API serves, and carries out foreground and orphaning deletions.
+//! The garbage collector: deletes objects of any kind whose owners are gone, and carries out foreground and orphan
+//! deletion.
 //!
 //! Flow: metadata watches of all deletable kinds → [`graph::Graph`] → queue of uids → verdict → write with uid and
-//! version as preconditions. Runs only while leading: the graph is made anew for each term, from consistent lists.
-//! Always holds: an object is deleted for a missing owner only after the API itself said that the owner is not there, and
-//! only with the owners and finalizers it was judged by: whoever gets a new owner meanwhile stays. A kind that cannot be
-//! read keeps its own objects and delays the others once, by [`limits::KINDS_PATIENCE`].
+//! resourceVersion as preconditions. It runs only on the leader, and rebuilds the graph from consistent lists in each
+//! term.
 //!
-//! As nothing of any kind goes without being seen here, others can hear of it: [`Departures`].
+//! Invariants: an object is deleted for a missing owner only after the API has confirmed that the owner is absent, and
+//! only if its owners and finalizers are still those that were evaluated: an object that gets a new owner meanwhile
+//! stays. An unreadable kind keeps its own objects and delays the others once, by [`limits::GC_SYNC_TIMEOUT`].
+//!
+//! The collector sees every deletion of every kind, so other controllers can subscribe to them: [`Departures`].
 
 mod departures;
 pub mod graph;
@@ -48,7 +51,7 @@ struct Collector {
     departures: Departures,
 }
 
-/// Collects garbage for one term, and tells of what is gone; does not return.
+/// Collects garbage for one term and reports deletions to `departures`. Does not return.
 pub async fn run(lead: Lead, departures: Departures) {
     let (listed, mut progress) = watch::channel(false);
     let (resources, graph, queue) = (Table::default(), Mutex::default(), WorkQueue::new());
@@ -56,10 +59,10 @@ pub async fn run(lead: Lead, departures: Departures) {
     let collector = Arc::new(collector);
     let (work, worker) = (collector.queue.clone(), Arc::clone(&collector));
     let attend = async {
-        // Nothing is judged before every kind is known: dependents that are not listed yet would look like none, and an
-        // owner would be let go without them.
+        // Wait until every kind is listed. Otherwise an owner whose dependents are not listed yet would seem to have
+        // none, and would be deleted without them.
         if clock::timeout(limits::KINDS_PATIENCE, progress.wait_for(|all| *all)).await.is_err() {
-            tracing::warn!("garbage collector goes on without kinds that cannot be listed");
+            tracing::warn!("garbage collector continues without kinds that cannot be listed");
         }
         work.drain(limits::WORKERS, |uid: String| {
             let collector = Arc::clone(&worker);
@@ -72,7 +75,7 @@ pub async fn run(lead: Lead, departures: Departures) {
 }
 
 impl Collector {
-    /// Keeps the graph up to date from the watches of all kinds, and the watches from what kinds there are.
+    /// Updates the graph from the watches of all kinds, and the set of watches from discovery.
     async fn feed(&self, mut kinds: mpsc::Receiver<Kinds>) {
         let (mut streams, mut watches) = (SelectAll::new(), Watches::default());
         let mut state = Listing::default();
@@ -109,7 +112,7 @@ impl Collector {
                 let known = self.graph.lock().uids_of(index);
                 known.iter().filter(|uid| !seen.contains(*uid)).for_each(|uid| self.gone(uid));
                 state.complete.insert(index);
-                // Owners that came and went before their kind was watched have no event that would tell of their end.
+                // An owner that was created and deleted before its kind was watched produces no delete event.
                 if *self.listed.borrow()
                     && let Some(resource) = self.resources.get(index)
                 {
@@ -126,12 +129,12 @@ impl Collector {
             Ok(Event::Delete(object)) => self.gone(&object.uid().unwrap_or_default()),
             Err(error) => {
                 let kind = self.resources.get(index).map(|resource| resource.api.kind.clone());
-                tracing::debug!(error = %Chain(&error), kind, "watch failed, goes on");
+                tracing::debug!(error = %Chain(&error), kind, "watch failed, will retry");
             }
         }
     }
 
-    /// The kind is not served any more.
+    /// Removes the objects of a kind that is no longer served.
     fn forget(&self, index: usize) {
         let known = self.graph.lock().uids_of(index);
         known.iter().for_each(|uid| self.gone(uid));
@@ -155,7 +158,7 @@ impl Collector {
 
     async fn attend(&self, uid: String) {
         let settled = clock::timeout(limits::COLLECT_TIME, self.settle(&uid)).await;
-        match settled.unwrap_or_else(|_| Err(ReconcileError::Invalid("no answer in time".into()))) {
+        match settled.unwrap_or_else(|_| Err(ReconcileError::Invalid("request timed out".into()))) {
             Ok(()) => self.queue.forget(&uid),
             Err(error) => {
                 if !error.is_conflict() {
@@ -179,14 +182,14 @@ impl Collector {
                     let namespace = self.graph.lock().get(uid).map(|node| node.namespace.clone()).unwrap_or_default();
                     for owner in owners {
                         if !self.is_absent(&owner, &namespace).await? {
-                            // It lives, and its own event will put it into the graph.
+                            // The owner exists, and its own event will add it to the graph.
                             return Ok(());
                         }
                         absent.insert(owner.uid);
                     }
                 }
                 Verdict::Delete { foreground } => {
-                    // The state that was judged: a change since then must make the write fail, not be judged by it.
+                    // Use the state that was evaluated, so that any later change makes the write fail.
                     let Some(node) = judged else { return Ok(()) };
                     return self.delete(uid, node, foreground).await;
                 }
@@ -226,10 +229,10 @@ impl Collector {
         }
     }
 
-    /// Deletes the object as it was when it was judged.
+    /// Deletes the object in the state in which it was evaluated.
     ///
-    /// If it has changed meanwhile but not in what it was judged by, it is deleted in its new version; otherwise the graph
-    /// learns the new state and the object is judged again.
+    /// If only irrelevant fields have changed since, the new version is deleted. Otherwise the graph is updated and the
+    /// object is evaluated again.
     async fn delete(&self, uid: &str, mut node: Node, foreground: bool) -> Result<(), ReconcileError> {
         let Some(resource) = self.resources.get(node.resource) else { return Ok(()) };
         let objects = self.objects(&resource, &node.namespace);
@@ -251,7 +254,8 @@ impl Collector {
                 }
                 result => return settled(result.map(drop), "delete garbage"),
             }
-            // Told here too: the watch may have said so before this function last put the object into the graph.
+            // Report the deletion here too: the watch may have reported it before this function last put the object
+            // into the graph.
             let live = objects.get_metadata_opt(&node.name).await.map_err(api("read garbage"))?;
             let Some(live) = live.filter(|live| live.uid().as_deref() == Some(uid)) else {
                 self.gone(uid);
@@ -264,12 +268,12 @@ impl Collector {
             }
             node = fresh;
         }
-        // What the watch brings next may be older than what was read: a look at it is due in any case.
+        // The next watch event may be older than what was just read, so requeue in any case.
         self.queue.add(uid.to_owned());
         Ok(())
     }
 
-    /// Sees that the object does not hold back the deletion of its owners. Its event brings it back.
+    /// Clears `blockOwnerDeletion` on the object's owner references. The resulting event requeues it.
     async fn unblock(&self, uid: &str) -> Result<(), ReconcileError> {
         let change = |object: &Metadata| {
             let freed = |owner: &OwnerReference| OwnerReference { block_owner_deletion: Some(false), ..owner.clone() };
@@ -297,7 +301,7 @@ impl Collector {
         self.change(uid, "finish a deletion", change).await
     }
 
-    /// Writes what `change` makes of the object's metadata as they are now; what is gone is left alone.
+    /// Patches the object with the result of `change` on its live metadata. Does nothing if the object is gone.
     async fn change(
         &self,
         uid: &str,
@@ -316,7 +320,7 @@ impl Collector {
     }
 }
 
-/// Which kinds have been listed, and what of those that are being listed.
+/// Tracks which kinds have been listed, and the uids seen so far in lists that are in progress.
 #[derive(Default)]
 struct Listing {
     seen: BTreeMap<usize, BTreeSet<String>>,
@@ -325,7 +329,7 @@ struct Listing {
     awaited: Option<usize>,
 }
 
-/// How the dependents of a collected object are treated: as its finalizers say, if they do.
+/// The propagation policy for deleting an object. Its finalizers take precedence.
 fn policy(node: &Node, foreground: bool) -> PropagationPolicy {
     let has = |finalizer: &str| node.finalizers.iter().any(|name| name == finalizer);
     if has(graph::ORPHAN) {
@@ -337,7 +341,7 @@ fn policy(node: &Node, foreground: bool) -> PropagationPolicy {
     }
 }
 
-/// What is gone already is done.
+/// Treats NotFound as success.
 fn settled(result: Result<(), kube::Error>, what: &str) -> Result<(), ReconcileError> {
     match result {
         Err(error) if is_not_found(&error) => Ok(()),

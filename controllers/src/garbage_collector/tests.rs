@@ -1,4 +1,4 @@
-//! The collector against a server whose object changes between judgement and deletion.
+//! Tests of the collector against a server whose object changes between evaluation and deletion.
 
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ fn pod(version: u64, owners: &[&str]) -> Value {
         "resourceVersion": version.to_string(), "ownerReferences": owners}})
 }
 
-/// Lets the collector delete `judged` from a server that has `stored`; its requests, and whether the object is left.
+/// Lets the collector delete `evaluated` from a server that has `stored`. Returns its requests, and whether the object
+/// is left.
 async fn collect(judged: &Value, stored: impl Into<Option<Value>>) -> (Vec<String>, bool, Arc<Collector>) {
     let server = Arc::new(Mutex::new(Server { pod: stored.into(), log: Vec::new() }));
     let serving = Arc::clone(&server);

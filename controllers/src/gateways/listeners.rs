@@ -1,4 +1,4 @@
-//! What is right and wrong with the listeners of a Gateway. Pure.
+//! Validates the listeners of a Gateway. Pure.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::references::{Named, Wrong};
 /// The routes that can be attached.
 const ROUTES: &str = "HTTPRoute";
 
-/// A Gateway of ours, with what it will serve.
+/// A Gateway of this controller, with the state of its listeners.
 pub struct Place<'w> {
     pub key: Key,
     pub gateway: &'w Gateway,
@@ -19,18 +19,18 @@ pub struct Place<'w> {
     pub doors: Vec<Door<'w>>,
 }
 
-/// A listener.
+/// A listener with its validation results and attached routes.
 pub struct Door<'w> {
     pub listener: &'w Listener,
-    /// In small letters; empty for all.
+    /// The hostname in lower case; empty for all hosts.
     pub host: String,
     pub kinds: Vec<RouteKind>,
     /// Whether agents can serve it at all.
     pub accepted: Result<(), Wrong>,
-    /// Whether another one of this Gateway is in its way.
+    /// Its conflict with another listener of this Gateway, if any.
     pub conflict: Option<Wrong>,
     pub resolved: Result<(), Wrong>,
-    /// With TLS: those that can be used.
+    /// For a TLS listener, the usable certificates.
     pub certificates: Option<Vec<Key>>,
     pub attached: Vec<Attached>,
 }
@@ -83,13 +83,13 @@ impl<'w> Door<'w> {
         self.kinds.iter().any(|kind| kind.kind == ROUTES)
     }
 
-    /// Whether agents are told of it.
+    /// Whether it is passed to the agents.
     pub fn is_served(&self) -> bool {
         let has_certificate = self.certificates.as_ref().is_none_or(|found| !found.is_empty());
         self.accepted.is_ok() && self.conflict.is_none() && has_certificate && self.takes_http()
     }
 
-    /// As agents are told of it.
+    /// The listener in the form that agents read.
     pub fn told(&self) -> gateways::Listener {
         gateways::Listener {
             port: self.listener.port,

@@ -1,9 +1,10 @@
-//! Gateways and HTTPRoutes of the Gateway API, which agents serve: finds out what belongs together, tells agents by a Service for each Gateway,
-//! and people by statuses.
+//! The Gateway API controller for Gateways and HTTPRoutes, which agents serve. It attaches routes to listeners, passes
+//! the result to the agents in one Service per Gateway, and writes the statuses.
 //!
-//! People install the definitions of these kinds when they want them, so there is a look for them now and then. Everything is planned anew after
-//! each change, because a ReferenceGrant or a label of a namespace may matter to any route. Always holds: only Gateways whose class names us
-//! are touched; a status is written only if it says something new.
+//! Users install the CRDs when they want them, so the controller polls for them. Everything is planned again after each
+//! change, because a ReferenceGrant or a namespace label may affect any route.
+//!
+//! Invariants: only Gateways whose class names this controller are touched. A status is written only if it changed.
 
 mod listeners;
 mod plan;
@@ -37,7 +38,7 @@ pub(crate) use plan::service_of;
 use plan::{Plan, World};
 use references::Named;
 
-/// The class that is made if there is none of ours.
+/// The GatewayClass that is created if none names this controller.
 const CLASS: &str = "pintle";
 
 pub struct Gateways {
@@ -48,7 +49,7 @@ pub struct Gateways {
     served: watch::Sender<Option<Vec<Arc<Gateway>>>>,
 }
 
-/// The objects of the Gateway API, while there are such kinds.
+/// The reflectors of the Gateway API's kinds, while their CRDs exist.
 struct Views {
     classes: SharedReflector<GatewayClass>,
     gateways: SharedReflector<Gateway>,
@@ -56,7 +57,7 @@ struct Views {
     grants: SharedReflector<ReferenceGrant>,
 }
 
-/// Whether the API serves kinds of the group in a version; `None` if it does not say.
+/// Whether the API serves these resources in a version of the group; `None` if discovery fails.
 async fn serves(client: &kube::Client, version: &str, plurals: &[&str]) -> Option<bool> {
     match client.list_api_group_resources(&format!("{GROUP}/{version}")).await {
         Ok(found) => Some(plurals.iter().all(|plural| found.resources.iter().any(|one| one.name == *plural))),
@@ -76,7 +77,7 @@ impl Gateways {
         }
     }
 
-    /// The Gateways that agents serve; `None` until this server has led and looked.
+    /// The Gateways that agents serve; `None` until this server has led and planned once.
     pub fn served(&self) -> watch::Receiver<Option<Vec<Arc<Gateway>>>> {
         self.served.subscribe()
     }
@@ -94,7 +95,7 @@ impl Gateways {
                         () = self.until_undefined() => (),
                     }
                 }
-                // The Gateways have gone with their definition. An API that does not answer says nothing of them.
+                // The Gateways were deleted with their CRD. A failed discovery, in contrast, proves nothing.
                 Some(false) => {
                     self.served.send_if_modified(|served| served.replace(Vec::new()).is_none_or(|old| !old.is_empty()));
                     self.bring_services(BTreeMap::new(), &lead).await;
@@ -156,7 +157,7 @@ impl Gateways {
         }
     }
 
-    /// Brings Services and statuses to what they should be. False if something was refused.
+    /// Reconciles all Services and statuses. Returns false if a write failed.
     async fn bring(&self, views: &Views, lead: &Lead) -> bool {
         let classes = views.classes.list();
         if !classes.iter().any(|class| class.spec.controller_name == CONTROLLER) {
@@ -190,8 +191,8 @@ impl Gateways {
         is_done
     }
 
-    /// Makes, changes and removes the Services of Gateways; where there is none in `wanted`, the old one stays as it is. False if something was
-    /// refused.
+    /// Creates, updates and deletes the Services of Gateways. A `None` in `wanted` leaves the existing Service
+    /// unchanged. Returns false if a write failed.
     async fn bring_services(&self, mut wanted: BTreeMap<Key, Option<Service>>, lead: &Lead) -> bool {
         let stored: Api<Service> = Api::namespaced(lead.client.clone(), "kube-system");
         let mut is_done = true;
@@ -234,7 +235,7 @@ async fn make_class(lead: &Lead) -> bool {
     is_well(stored.create(&PostParams::default(), &class).await.map(drop), &Key::cluster(CLASS))
 }
 
-/// What has to change in a Service; the rest is people's.
+/// The patch for the fields of a Service that this controller manages. The rest belongs to users.
 fn change(old: &Service, new: &Service) -> Option<Value> {
     let wanted = new.metadata.annotations.as_ref()?;
     let has = |(name, value): (&String, &String)| {
@@ -257,7 +258,8 @@ fn change(old: &Service, new: &Service) -> Option<Value> {
     change.as_object().is_some_and(|parts| !parts.is_empty()).then_some(change)
 }
 
-/// Writes a status if it is new. Names the version that it was planned from: others write to the same list.
+/// Writes a status if it changed, with the resourceVersion that it was planned from: other controllers write to the
+/// same list.
 async fn tell<K: Reflected, S: Serialize + PartialEq>(stored: Api<K>, object: &K, old: &S, new: &S) -> bool {
     if old == new {
         return true;
@@ -269,12 +271,12 @@ async fn tell<K: Reflected, S: Serialize + PartialEq>(stored: Api<K>, object: &K
     is_well(done, &Key::of(meta))
 }
 
-/// False if a write has to be tried again soon. After a conflict the next event brings us back.
+/// Returns false if a write must be retried soon. After a conflict, the next event triggers the retry.
 fn is_well(done: Result<(), kube::Error>, key: &Key) -> bool {
     match done {
         Err(error) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => true,
         Err(error) => {
-            tracing::warn!(object = %key, error = %Chain(&error), "a Gateway's object was not written, will retry");
+            tracing::warn!(object = %key, error = %Chain(&error), "cannot write a Gateway API object or its Service, will retry");
             false
         }
         Ok(()) => true,

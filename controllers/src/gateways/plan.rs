@@ -1,7 +1,8 @@
-//! From the objects of the Gateway API to Services for their clients, gates for agents, and statuses for people. Pure.
+//! Plans, from the Gateway API's objects, a Service for each Gateway, the configuration for the agents, and the
+//! statuses. Pure.
 //!
-//! Always holds: statuses keep their times while nothing in them changes, so that writing one brings no next one; those of other controllers
-//! in a route's status are left alone.
+//! Invariants: an unchanged condition keeps its transition time, so that a status write does not cause another. Entries
+//! of other controllers in a route's status are left alone.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,7 +24,7 @@ use super::listeners::{Door, Place};
 use super::references::{Named, Wrong};
 use super::routes;
 
-/// What agents can do, by the names of the Gateway API, in order.
+/// The Gateway API features that agents support, sorted.
 const FEATURES: [&str; 26] = [
     "Gateway",
     "GatewayAddressEmpty",
@@ -65,13 +66,13 @@ pub struct World<'w> {
     pub now: Time,
 }
 
-/// What is to be.
+/// The desired statuses and Services.
 #[derive(Default)]
 pub struct Plan {
     pub classes: Vec<(Arc<GatewayClass>, GatewayClassStatus)>,
     pub gateways: Vec<(Arc<Gateway>, GatewayStatus)>,
     pub routes: Vec<(Arc<HttpRoute>, RouteStatus)>,
-    /// None where a Gateway asks for what cannot be: then clients are served as before.
+    /// `None` for an invalid Gateway: its Service stays unchanged, and clients are served as before.
     pub services: BTreeMap<Key, Option<Service>>,
 }
 
@@ -81,7 +82,7 @@ pub fn service_of(gateway: &Key) -> Key {
     Key::new("kube-system", format!("pintle-gateway-{name}"))
 }
 
-/// Conditions of an object, next to those that it has.
+/// Builds an object's conditions, reusing the transition times of its old ones.
 struct Conditions<'w> {
     old: &'w [Condition],
     generation: Option<i64>,
@@ -107,7 +108,7 @@ impl<'w> Conditions<'w> {
         });
     }
 
-    /// True with `reason` if nothing is wrong.
+    /// Adds a condition that is true with `reason` if the result is `Ok`, and otherwise false with the problem.
     fn judge(&mut self, type_: &str, reason: &'static str, judged: Result<(), Wrong>) {
         let is_true = judged.is_ok();
         self.add(type_, is_true, judged.err().unwrap_or((reason, String::new())));
@@ -158,7 +159,7 @@ pub fn plan(world: &World<'_>) -> Plan {
     plan
 }
 
-/// Attaches routes, the oldest first, and says how each of them stands with the Gateways of ours that it names.
+/// Attaches routes, oldest first, and returns each route's status for the Gateways of this controller that it names.
 fn attach_all(world: &World<'_>, places: &mut [Place<'_>], gates: &mut [Gate]) -> Vec<(Arc<HttpRoute>, RouteStatus)> {
     let by_key: HashMap<Key, usize> = places.iter().enumerate().map(|(at, place)| (place.key.clone(), at)).collect();
     let mut all: Vec<_> = world.routes.iter().collect();
@@ -182,7 +183,7 @@ fn attach_all(world: &World<'_>, places: &mut [Place<'_>], gates: &mut [Gate]) -
         let (resolved, found) = routes::resolve(route, &world.named);
         let can = routes::check(route);
         let mut status: Vec<ParentStatus> = others.into_iter().cloned().collect();
-        // The route's place in each gate.
+        // The route's index in each Gateway's configuration.
         let mut at = HashMap::new();
         for (parent, number) in parents {
             let attached = can.clone().and_then(|()| routes::attach(route, parent, &places[number], &world.named));
@@ -250,7 +251,7 @@ fn service(
     can_serve(place.gateway)?;
     let mut ports: BTreeSet<u16> = gate.listeners.iter().map(|listener| listener.port).collect();
     if ports.is_empty() {
-        // What was served before is not any more: a certificate may have been taken away.
+        // No listener can be served any more, perhaps because a certificate was removed. Keep the old ports.
         let old = given.and_then(|given| given.spec.as_ref()).into_iter().flat_map(|spec| spec.ports.iter().flatten());
         ports.extend(old.filter_map(|port| u16::try_from(port.port).ok()));
     }
@@ -262,7 +263,7 @@ fn service(
     let ports: Vec<Value> =
         ports.iter().map(|port| json!({ "name": format!("port-{port}"), "port": port, "protocol": "TCP" })).collect();
     let secrets: BTreeSet<&Key> = place.doors.iter().flat_map(|door| door.certificates.iter().flatten()).collect();
-    // Another text after each change of a certificate.
+    // The hash changes whenever a certificate does.
     let mut hasher = DefaultHasher::new();
     for secret in &secrets {
         (secret, (world.named.secret)(secret).and_then(|found| found.metadata.resource_version.clone()))

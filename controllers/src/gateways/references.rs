@@ -1,6 +1,6 @@
-//! What Gateways and routes name in other objects: whether it is there, and whether they may use it. Pure.
+//! Resolves the references of Gateways and routes: whether the target exists, and whether they may use it. Pure.
 //!
-//! Always holds: what lies in another namespace is used only with a ReferenceGrant there.
+//! Invariant: an object in another namespace is used only with a ReferenceGrant there.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use pintle_client::Key;
 use pintle_client::gateways::api::{GROUP, GrantFrom, GrantTo, ObjectRef, ReferenceGrant};
 use x509_parser::pem::parse_x509_pem;
 
-/// Why something is not as it should be: the reason of a condition, and a sentence for people.
+/// A problem, as the reason and message of a condition.
 pub type Wrong = (&'static str, String);
 
-/// The objects that may be named.
+/// Lookups for the objects that may be referenced.
 pub struct Named<'w> {
     pub grants: &'w [Arc<ReferenceGrant>],
     pub namespace: &'w dyn Fn(&str) -> Option<Arc<Namespace>>,

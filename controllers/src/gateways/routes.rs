@@ -1,4 +1,4 @@
-//! Which routes are attached to which listeners, and what is wrong with those that are not. Pure.
+//! Attaches routes to listeners, and explains why a route is not attached. Pure.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use super::references::{Named, Wrong};
 
 /// The filters that agents know.
 const FILTERS: [&str; 4] = ["RequestHeaderModifier", "ResponseHeaderModifier", "RequestRedirect", "URLRewrite"];
-/// How paths and values are compared. Patterns are no part of it.
+/// The supported match types for paths and values. Regular expressions are not supported.
 const COMPARED: [&str; 2] = ["Exact", "PathPrefix"];
 
-/// A route as agents are told of it, and whether all that it names can be used.
+/// Returns the route in the form that agents read, and whether all its references resolve.
 pub fn resolve(route: &HttpRoute, named: &Named<'_>) -> (Route, Result<(), Wrong>) {
     let (namespace, mut found) = (route.metadata.namespace.as_deref().unwrap_or_default(), Ok(()));
     let mut rules = route.spec.rules.clone();
@@ -31,10 +31,10 @@ pub fn resolve(route: &HttpRoute, named: &Named<'_>) -> (Route, Result<(), Wrong
     (Route { rules }, found)
 }
 
-/// Whether agents can do all that a route asks for.
+/// Checks that agents support everything that a route uses.
 ///
 /// # Errors
-/// What they cannot.
+/// The first unsupported feature.
 pub fn check(route: &HttpRoute) -> Result<(), Wrong> {
     let unsupported = |what: String| Err(("UnsupportedValue", what));
     for rule in &route.spec.rules {

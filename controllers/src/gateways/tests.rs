@@ -125,7 +125,7 @@ fn a_gateway_with_a_route_is_told_to_agents_and_people() {
     );
     assert_eq!((status.addresses[0].value.as_str(), status.listeners[0].attached_routes), ("192.0.2.1", 1));
     assert!(status.conditions.iter().all(|one| one.observed_generation == Some(3)));
-    // What cannot be changes nothing for clients; what may not be served any more is not.
+    // An invalid Gateway changes nothing for clients, but a listener that may no longer be served is removed.
     let given = objects.services.clone();
     let gateway = (*objects.gateways[0]).clone();
     let with = |change: &dyn Fn(&mut Gateway)| {
@@ -159,7 +159,7 @@ fn statuses_keep_their_times_and_those_of_others() {
     route.status = serde_json::from_value(status).expect("a status");
     objects.routes = vec![Arc::new(route.clone())];
     assert_eq!(objects.plan().routes[0].1, route.status, "nothing to write");
-    // The Gateway goes: only our part does, too.
+    // When the Gateway is deleted, only this controller's part of the status is removed.
     objects.gateways.clear();
     let left = objects.plan().routes[0].1.parents.clone();
     assert_eq!(left.iter().map(|one| one.controller_name.as_str()).collect::<Vec<_>>(), ["example.com/other"]);

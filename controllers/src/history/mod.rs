@@ -1,9 +1,11 @@
-//! Revisions of pod templates, kept as ControllerRevisions: what `kubectl rollout history` and `undo` read.
+//! The revision history of pod templates, stored as ControllerRevisions, which `kubectl rollout history` and `undo`
+//! read. StatefulSets and DaemonSets share it.
 //!
-//! Stateful sets and daemon sets share it. Flow: template → [`Snapshot`] → [`current`] finds, renumbers or creates its
-//! revision → [`truncate`] deletes the oldest that nobody uses.
-//! Always holds: a revision's data is the patch that upstream's controllers write, byte for byte, so histories of clusters
-//! that come from there go on; a template is recognised by its data, never by its hash.
+//! Flow: template → [`Snapshot`] → [`current`] finds, renumbers or creates its revision → [`truncate`] deletes the
+//! oldest unused ones.
+//!
+//! Invariants: a revision's data is byte for byte the patch that upstream's controllers write, so the histories of
+//! migrated clusters continue. A template is recognised by its data, never by its hash.
 
 mod snapshot;
 
@@ -24,7 +26,7 @@ use crate::runtime::{Lead, ReconcileError, api, delete_same, is_already_exists};
 
 pub(crate) use snapshot::{Snapshot, template_of};
 
-/// What a controller keeps revisions with.
+/// The owner, template and hash label from which revisions are made.
 pub(crate) struct Book<'a, O> {
     pub owner: &'a O,
     pub template: &'a PodTemplateSpec,
@@ -40,12 +42,12 @@ pub(crate) fn sort(revisions: &mut [Arc<ControllerRevision>]) {
     });
 }
 
-/// How the present template stands to the revisions there are.
+/// The relation of the current template to the existing revisions.
 #[derive(Debug, PartialEq)]
 enum Standing {
     /// It is the newest of them.
     Newest(usize),
-    /// It was rolled out before, and comes back.
+    /// It matches an older revision: a rollback.
     Back(usize),
     New,
 }
@@ -76,7 +78,8 @@ pub(crate) async fn current<O: Owner + Serialize>(
         Standing::Newest(at) => Ok(Arc::clone(&revisions[at])),
         Standing::Back(at) => renumber(&revisions[at], next, lead).await,
         Standing::New => match revisions.last() {
-            // A newer server fills in more than the one that wrote the revision: nothing was changed by that.
+            // A newer server adds more defaults than the one that wrote the revision, which is not a change of the
+            // template.
             Some(last) if snapshot.is_restored_by(book.owner, last) => Ok(Arc::clone(last)),
             _ => create(book, &snapshot, next, collisions, lead).await,
         },
@@ -162,8 +165,10 @@ pub(crate) async fn truncate(
     Ok(())
 }
 
+/// Deletes a revision.
+///
 /// # Errors
-/// [`ReconcileError`] if it fails for another reason than that the revision is gone.
+/// [`ReconcileError`] on any failure but NotFound.
 pub(crate) async fn delete(revision: &ControllerRevision, lead: &Lead) -> Result<(), ReconcileError> {
     let name = revision.metadata.name.as_deref().unwrap_or_default();
     let gone = delete_same(&stored(&revision.metadata, lead), &revision.metadata, DeleteParams::default()).await;

@@ -1,4 +1,4 @@
-//! A pod template as a revision keeps it: a strategic merge patch that puts it back.
+//! A pod template as a ControllerRevision stores it: a strategic merge patch that restores it.
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
@@ -31,8 +31,8 @@ impl Snapshot {
         revision.data.as_ref().is_some_and(|data| data.0 == self.data)
     }
 
-    /// The hash that upstream gives the same data, in the alphabet of generated names; `collisions` tells apart templates
-    /// whose hashes met.
+    /// The hash that upstream gives the same data, in the alphabet of generated names. `collisions` is
+    /// `status.collisionCount`.
     pub fn hash(&self, collisions: i32) -> String {
         const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
         let (data, probe) = (go_text(&self.data), collisions.to_string());
@@ -41,7 +41,8 @@ impl Snapshot {
         hash.to_string().bytes().map(|digit| char::from(ALPHABET[usize::from(digit) % ALPHABET.len()])).collect()
     }
 
-    /// True if `owner` with the template of `revision` would be what it is: its defaults make up the difference.
+    /// True if rolling `owner` back to `revision` would give the current template, because they differ only in
+    /// defaults.
     pub fn is_restored_by<O: Serialize>(&self, owner: &O, revision: &ControllerRevision) -> bool {
         restored(owner, revision).is_some_and(|template| Self::of_tree(template).data == self.data)
     }
@@ -79,7 +80,7 @@ fn sorted(value: Value) -> Value {
     }
 }
 
-/// JSON as Go writes it. What it escapes on top stands only inside strings.
+/// Encodes JSON as Go does. The additional characters that Go escapes occur only inside strings.
 fn go_text(value: &Value) -> String {
     let escapes =
         [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")];

@@ -1,7 +1,11 @@
-//! Leads clients from outside to the agents, which serve Ingresses: [`Entrance`] makes a Service for all of them, [`Addresses`] writes its address
-//! into the status of each, and [`Doors`] makes the workers the endpoints of this Service and of those of Gateways ([`crate::gateways`]).
+//! The Ingress controllers, which lead external clients to the agents that serve Ingresses. [`IngressService`] creates
+//! one Service for all Ingresses, [`Addresses`] writes its address into the status of each, and [`IngressEndpoints`]
+//! makes the nodes the endpoints of this Service and of those of Gateways ([`crate::gateways`]).
 //!
-//! Such a Service is served where it arrives: so the agent sees the client's address, and no packet goes to another worker first. Always holds: the Service is made once and then belongs to people, but for one annotation; Ingresses of other
+//! Such a Service is served on the node where traffic arrives, so the agent sees the client's address and no packet
+//! takes a second hop.
+//!
+//! Invariants: the Service is created once and then belongs to users, except for one annotation. Ingresses of other
 //! classes are left alone.
 
 mod plan;
@@ -70,7 +74,7 @@ impl Controller for Entrance {
             if served.is_empty() {
                 return Ok(Outcome::Done); // clusters without Ingresses need no address for them
             }
-            // Its first event brings us back.
+            // Its creation event triggers another reconcile.
             return match stored.create(&PostParams::default(), &plan::service(&certificates)).await {
                 Err(error) if !is_already_exists(&error) => Err(api("create the Service of Ingresses")(error)),
                 _ => Ok(Outcome::Done),
@@ -80,7 +84,7 @@ impl Controller for Entrance {
         if told != Some(&certificates) {
             let change = json!({ "metadata": { "annotations": { ingresses::CERTIFICATES: certificates } } });
             match stored.patch(&key.name, &PatchParams::default(), &Patch::Merge(change)).await {
-                Err(error) if !is_not_found(&error) => return Err(api("tell agents of certificates")(error)),
+                Err(error) if !is_not_found(&error) => return Err(api("publish the certificates' hash to the agents")(error)),
                 _ => (),
             }
         }
@@ -88,7 +92,7 @@ impl Controller for Entrance {
     }
 }
 
-/// Gives Services that agents serve themselves their workers as endpoints.
+/// Makes the nodes the endpoints of the Services that agents serve themselves.
 pub struct Doors {
     services: SharedReflector<Service>,
     nodes: SharedReflector<Node>,
@@ -131,7 +135,7 @@ impl Controller for Doors {
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        // Slices of a Service that is gone are the garbage collector's: they name it as owner.
+        // The garbage collector deletes the slices of a deleted Service, which is their owner.
         let service = self.services.get(key).filter(|service| plan::is_served(service));
         let Some(service) = service.filter(|service| service.metadata.deletion_timestamp.is_none()) else {
             return Ok(Outcome::Done);

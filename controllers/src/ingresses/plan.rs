@@ -1,4 +1,4 @@
-//! The Service of all Ingresses, its endpoints and what is told of it. Pure.
+//! Builds the Service of all Ingresses, its endpoints, and the addresses in Ingress statuses. Pure.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,10 +17,10 @@ use crate::endpoints::select::Port;
 use crate::endpointslice::plan::{Groups, MANAGED_BY, Parent};
 use crate::endpointslice::zone;
 
-/// Who makes the slices, as their label says.
+/// The `managed-by` label of the slices.
 pub const MANAGER: &str = "ingress-controller.pintle.io";
 
-/// Where a worker serves Ingresses.
+/// The addresses and port at which a node serves Ingresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Door {
     node: String,
@@ -38,7 +38,7 @@ impl Door {
     }
 }
 
-/// The Service as it is made; from then on people may change it.
+/// The Service as it is created. Users may change it afterwards.
 pub fn service(certificates: &str) -> Service {
     let key = ingresses::service();
     let port = |name: &str, port: i32| json!({ "name": name, "port": port, "protocol": "TCP" });
@@ -55,7 +55,7 @@ pub fn service(certificates: &str) -> Service {
     serde_json::from_value(service).unwrap_or_default()
 }
 
-/// Another text after each change of a certificate that one of `served` names, also when one comes or goes.
+/// A hash that changes whenever a certificate that one of `served` names is created, changed or deleted.
 pub fn certificates<'i>(
     served: impl Iterator<Item = &'i Ingress>,
     find: impl Fn(&Key) -> Option<Arc<Secret>>,
@@ -69,7 +69,7 @@ pub fn certificates<'i>(
     format!("{:016x}", hasher.finish())
 }
 
-/// Whether agents answer the clients of a Service themselves.
+/// Whether agents serve the clients of a Service themselves.
 pub fn is_served(service: &Service) -> bool {
     let meta = &service.metadata;
     let is_of_gateway = || meta.annotations.as_ref().is_some_and(|all| all.contains_key(gateways::GATE));
@@ -83,7 +83,7 @@ pub fn parent(service: &Service) -> Parent {
     parent
 }
 
-/// The doors as endpoints. Each serves all ports of the Service.
+/// The nodes as endpoints. Each serves all ports of the Service.
 pub fn groups(service: &Service, doors: impl Iterator<Item = Door>) -> Groups {
     let named = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let named: Vec<_> = named.map(|port| port.name.clone().unwrap_or_default()).collect();
@@ -108,7 +108,7 @@ pub fn groups(service: &Service, doors: impl Iterator<Item = Door>) -> Groups {
     groups
 }
 
-/// What clients reach the Service at, as an Ingress shows it.
+/// The Service's load balancer addresses, in the form of an Ingress status.
 pub fn addresses(service: &Service) -> Vec<IngressLoadBalancerIngress> {
     let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let given = status.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();

@@ -1,4 +1,4 @@
-//! How long to wait before a failed pod is replaced: 10 s, doubled with each failure since the last success.
+//! The backoff before a failed pod is replaced: 10 s, doubled with each failure since the last success.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use super::facts::ended_at;
 use crate::limits;
 use crate::runtime::pods;
 
-/// The failures of a job since its last success. Kept by the controller for one term: a new leader starts from what it sees.
+/// The failures of a Job since its last success. They are held in memory for one term; a new leader starts from the
+/// pods that it sees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Backoff {
     failures: u32,
@@ -17,7 +18,7 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// After these pods have ended and were not counted before.
+    /// Returns the backoff after these newly finished pods.
     pub fn after(self, succeeded: &[&Pod], failed: &[&Pod]) -> Self {
         let last_success = succeeded.iter().map(|pod| ended_at(pod)).max();
         let before = if last_success.is_some() { Self::default() } else { self };
@@ -30,7 +31,7 @@ impl Backoff {
     }
 }
 
-/// What is left at `now` of the wait after so many failures, the last one at `last`.
+/// The backoff that remains at `now` after `failures` failures, the last one at `last`.
 pub(super) fn remaining(failures: u32, last: Timestamp, now: Timestamp) -> Duration {
     let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
     let wait = limits::JOB_BACKOFF.saturating_mul(1u32.checked_shl(doublings).unwrap_or(u32::MAX));

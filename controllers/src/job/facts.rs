@@ -1,6 +1,6 @@
-//! What the controller asks of a job and of its pods.
+//! Accessors and predicates for Jobs and their pods.
 //!
-//! Always holds: annotations may have been written by anybody; what is no number counts as none.
+//! Anybody may have written the annotations, so a value that is not a number counts as absent.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 
 use crate::runtime::pods;
 
-/// Holds a pod until it is counted in the status of its job.
+/// The finalizer that holds a pod until it is counted in its Job's status.
 pub(crate) const TRACKED: &str = "batch.kubernetes.io/job-tracking";
 /// Annotation and label with the completion index.
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
@@ -21,7 +21,7 @@ pub(super) const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored
 /// The name by which `managedBy` means this controller.
 const MANAGER: &str = "kubernetes.io/job-controller";
 
-/// Why a job is over, as conditions and events say it.
+/// The reason in conditions and Events for a Job that has all its completions.
 pub(super) const COMPLETIONS_REACHED: &str = "CompletionsReached";
 
 /// True if another controller runs the job.
@@ -60,7 +60,7 @@ pub(super) fn is_suspended(spec: &JobSpec) -> bool {
     spec.suspend == Some(true)
 }
 
-/// True if a pod is replaced only once it has ended, not when its end begins.
+/// True if a pod is replaced only once it has finished, not as soon as it is terminating.
 pub(super) fn waits_for_end(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }
@@ -81,7 +81,7 @@ pub(super) fn has_succeeded(pod: &Pod) -> bool {
     pods::phase(pod) == "Succeeded"
 }
 
-/// True if the pod counts as failed: also one that is deleted, unless its end is awaited.
+/// True if the pod counts as failed. A terminating pod does too, unless the Job waits for pods to finish.
 pub(super) fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
     pods::phase(pod) == "Failed"
         || (!waits_for_end(spec) && pod.metadata.deletion_timestamp.is_some() && !has_succeeded(pod))
@@ -110,7 +110,8 @@ fn number(pod: &Pod, annotation: &str) -> Option<i32> {
     pod.metadata.annotations.as_ref()?.get(annotation)?.parse().ok().filter(|number| *number >= 0)
 }
 
-/// When the pod ended: its last container, or else when it stopped being ready, was to be gone, or was made.
+/// The time at which the pod ended: that of its last container, or else when it became unready, was deleted, or was
+/// created.
 pub(super) fn ended_at(pod: &Pod) -> Timestamp {
     let not_ready = || {
         let ready = pods::condition(pod, "Ready").filter(|ready| ready.status == "False")?;

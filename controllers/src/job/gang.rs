@@ -1,8 +1,9 @@
-//! Which gang a job asks for, and the Workload and the PodGroup that say so. Pure.
+//! Computes the gang that a Job requests, and the Workload and PodGroup that express it. Pure.
 //!
-//! Flow: [`wish`] → [`super::groups`] makes the stored group fit it → [`join`] puts new pods into the group.
-//! Always holds: a gang is never bigger than the number of its pods that the job will have at once, so that it can start.
-//! The names depend on the job's name and uid alone.
+//! Flow: [`desired`] → [`super::groups`] updates the stored group → [`join`] puts new pods into the group.
+//!
+//! Invariants: a gang is never larger than the number of pods that the Job will have at once, so that it can start. The
+//! names depend only on the Job's name and uid.
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{Pod, PodSchedulingGroup};
@@ -29,7 +30,7 @@ const TEMPLATE_NAME_MAX: usize = 63;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BadAnnotation;
 
-/// What a job needs of its group.
+/// The desired state of a Job's PodGroup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wish {
     /// A group that has started, or else one of this size.
@@ -49,7 +50,7 @@ pub(super) fn asked(job: &Job, spec: &JobSpec) -> Result<Option<i32>, BadAnnotat
     }
 }
 
-/// `None` if the job has nothing to do with a group now.
+/// Returns the desired group, or `None` if the Job needs no change of a group now.
 pub(super) fn wish(job: &Job, spec: &JobSpec, look: &Look, asked: Option<i32>) -> Option<Wish> {
     let is_plain = asked.is_none() && look.active.iter().all(|pod| group_of(pod).is_none());
     if is_plain || look.verdict.is_some() || job.metadata.deletion_timestamp.is_some() {
@@ -57,7 +58,7 @@ pub(super) fn wish(job: &Job, spec: &JobSpec, look: &Look, asked: Option<i32>) -
     }
     let name = group_name(job);
     let members = number(look.active.iter().filter(|pod| group_of(pod) == Some(&name)));
-    // Pods cannot leave a group. When the annotation is taken back, a gang of one lets them start.
+    // Pods cannot leave a group. When the annotation is removed, a gang of one lets them start.
     let asked = asked.or((members > 0).then_some(1))?;
     if is_suspended(spec) {
         return Some(Wish::Dissolved);
@@ -107,7 +108,7 @@ pub(super) fn workload(job: &Job, size: i32) -> Workload {
     }
 }
 
-/// The group after the template of `workload`, which is stored.
+/// Builds the PodGroup from the template of the stored `workload`.
 pub(super) fn group(job: &Job, workload: &Workload, size: i32) -> PodGroup {
     let template = WorkloadPodGroupTemplateReference {
         workload_name: workload_name(job),

@@ -1,8 +1,10 @@
-//! Makes the stored Workload and PodGroup of a job what [`super::gang`] wishes, before pods are made or deleted.
+//! Reconciles a Job's Workload and PodGroup with the desired state from [`super::gang`], before pods are created or
+//! deleted.
 //!
-//! Always holds: a pod is made only after the server has shown its group; the cache only tells that nothing is to do. The size
-//! of a group cannot change, so a group that still waits is replaced under its name, and its pods stay. Objects that the job
-//! does not control are neither used nor deleted.
+//! A group's size is immutable, so a group that is still waiting is replaced under the same name, and its pods stay.
+//!
+//! Invariants: a pod is created only after the API server has returned its group; the cache is only used to skip work.
+//! Objects that the Job does not control are neither used nor deleted.
 
 use std::fmt::Debug;
 
@@ -34,7 +36,7 @@ pub(super) fn job_of(group: &PodGroup) -> Option<Key> {
 }
 
 impl Jobs {
-    /// Returns the group that the pods join which `step` creates. After an error no pod may be created.
+    /// Returns the group for the pods that `step` creates. After an error no pod may be created.
     pub(super) async fn keep_group(
         &self,
         key: &Key,
@@ -71,7 +73,8 @@ impl Jobs {
         self.make(&groups, job, &gang::group(job, &workload, size)).await.map(Some)
     }
 
-    /// Reads the object of this name. One that `fits` not is deleted, unless it has changed meanwhile: it may have started.
+    /// Reads the object with this name. If `fits` rejects it, it is deleted, unless it has changed meanwhile: it may
+    /// have started.
     async fn find<K: Part>(
         &self,
         stored: &Api<K>,

@@ -1,6 +1,6 @@
 //! Sets of completion indexes, as a job's status shows them: `0-3,5,7,8`.
 //!
-//! Always holds: intervals are in order and neither overlap nor touch, whatever text they were read from.
+//! Invariant: intervals are in order and neither overlap nor touch, whatever text they were read from.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use std::fmt;
 pub(super) struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
-    /// The indexes below `completions` that `text` names; what is none is left out.
+    /// Parses the indexes below `completions` in `text`. Invalid parts are skipped.
     pub fn parse(text: &str, completions: i32) -> Self {
         let interval = |part: &str| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));

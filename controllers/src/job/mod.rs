@@ -1,10 +1,12 @@
-//! Runs pods until enough of them have succeeded, or until that is hopeless.
+//! The Job controller: runs pods until enough of them have succeeded, or the Job has failed.
 //!
-//! Flow: events of jobs and pods → [`Jobs::reconcile`] → [`plan::look`] → [`plan::step`] → pods made or deleted →
-//! [`status::settle`] → status written → ended pods let go → counters written. [`orphans`] lets go of pods without a job.
-//! A job that asks for a [`gang`] gets its group from [`groups`], between the plan and the pods.
-//! Always holds: a job is looked at only when the caches show everything done for it before, in this term and earlier ones;
-//! each pod counts once ([`status`]).
+//! Flow: events of Jobs and pods → [`Jobs::reconcile`] → [`plan::observe`] → [`plan::step`] → create or delete pods →
+//! [`status::settle`] → write the status → remove the finalizers of finished pods → write the counters. [`orphans`]
+//! removes the finalizers of pods without a Job. A Job that requests a [`gang`] gets its PodGroup from [`groups`],
+//! between the plan and the pods.
+//!
+//! Invariants: a Job is reconciled only when the caches show everything done for it before, in this term and earlier
+//! ones. Each pod is counted once ([`status`]).
 
 mod backoff;
 mod facts;
@@ -58,7 +60,7 @@ impl PodOwner for Job {
 pub struct Jobs {
     owned: OwnedPods<Job>,
     groups: SharedReflector<PodGroup>,
-    /// Finalizers removed that the cache still shows.
+    /// Expectations for removed finalizers that the cache still shows.
     releases: Arc<Expectations>,
     written: Written,
     backoffs: Mutex<HashMap<Key, Backoff>>,
@@ -86,7 +88,7 @@ impl Jobs {
         self.backoffs.lock().remove(key);
     }
 
-    /// Writes `status`, and makes `job` what is stored then. False if the job is gone.
+    /// Writes `status`, and replaces `job` with the stored result. Returns false if the Job is gone.
     async fn write(&self, key: &Key, job: &mut Job, status: &JobStatus, lead: &Lead) -> Result<bool, ReconcileError> {
         let changed = Job { status: Some(status::shown(status.clone())), ..job.clone() };
         let jobs: Api<Job> = Api::namespaced(lead.client.clone(), &key.namespace);
@@ -116,7 +118,7 @@ impl Jobs {
     }
 }
 
-/// A pod is let go for the job that controls it, and was for the one that did before.
+/// Observes a finalizer removal for both the Job that controls the pod and the one that controlled it before.
 fn on_release(jobs: &SharedReflector<Job>, releases: &Expectations, intake: &Intake, event: &ObjectEvent<Pod>) {
     let (pod, old) = match event {
         ObjectEvent::Updated { old, new } => (new, Some(old)),

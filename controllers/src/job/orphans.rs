@@ -1,6 +1,7 @@
-//! Removes the finalizer of pods that no job will count: those of jobs that are gone or over, and those that were let go.
+//! Removes the tracking finalizer from pods that no Job will count: those of deleted or finished Jobs, and released
+//! ones.
 //!
-//! Always holds: a pod that another controller runs, or a job that somebody else manages, is left alone.
+//! Invariant: the pods of other controllers, and of Jobs that are managed elsewhere, are left alone.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -28,7 +29,7 @@ impl Orphans {
     }
 }
 
-/// True if `pod` is held for a job that will not let it go.
+/// True if `pod` has the tracking finalizer and no Job will remove it.
 fn is_stuck(jobs: &SharedReflector<Job>, pod: &Pod) -> bool {
     if !is_tracked(pod) {
         return false;
@@ -65,7 +66,7 @@ impl Controller for Orphans {
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
         if let Some(pod) = self.pods.get(key).filter(|pod| is_stuck(&self.jobs, pod)) {
             let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
-            // A job may be adopting it, and holds it then.
+            // Only patch this version: a Job may be adopting the pod, and then needs the finalizer.
             work::release(&stored, &pod, true).await.map_err(api("remove the finalizer of a pod without job"))?;
         }
         Ok(Outcome::Done)

@@ -1,7 +1,8 @@
-//! What a job's pods mean for it, and which pods to make or delete. Pure.
+//! Evaluates a Job's pods, and decides which to create or delete. Pure.
 //!
-//! Flow: [`look`] → [`step`] → the step is done → [`super::status`].
-//! Always holds: a verdict, once in the status, is never changed; failure is judged before success, as upstream does it.
+//! Flow: [`observe`] → [`step`] → the step is executed → [`super::status`].
+//!
+//! Invariants: a verdict that is in the status never changes. Failure is checked before success, as upstream does.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::policy::{self, Judgement};
 use crate::limits;
 use crate::runtime::pods::{self, Ranked};
 
-/// A job as its pods show it.
+/// The state of a Job, derived from its pods.
 #[derive(Debug)]
 pub(super) struct Look {
     pub active: Vec<Arc<Pod>>,
@@ -30,28 +31,28 @@ pub(super) struct Look {
     /// Pods or, if indexed, indexes that succeeded, counted in the status or not.
     pub succeeded: i32,
     pub succeeded_indexes: Indexes,
-    /// Only with a limit of failures per index.
+    /// Present only with `backoffLimitPerIndex`.
     pub failed_indexes: Option<Indexes>,
     /// The last failed pod of each index that has no other: its successor inherits its count of failures.
     pub unreplaced: BTreeMap<i32, Arc<Pod>>,
     pub backoff: Backoff,
     /// How the job ends: `SuccessCriteriaMet` or `FailureTarget` when it is new, `Failed` if the target is in the status.
     pub verdict: Option<JobCondition>,
-    /// When the job will have been active for too long.
+    /// The time until `activeDeadlineSeconds` is exceeded.
     pub deadline: Option<Duration>,
 }
 
-/// What to do about the number of pods.
+/// The action on the number of pods.
 #[derive(Debug)]
 pub(super) enum Step {
     Nothing,
-    /// Not yet: failed pods are replaced only after a while.
+    /// Wait for the backoff before replacing failed pods.
     Wait(Duration),
     /// A pod for each entry, with its completion index if the job has such.
     Create(Vec<Option<i32>>),
     /// Deletes pods that are not to count as failed.
     Remove(Vec<Arc<Pod>>),
-    /// Deletes pods that count, for the job is over.
+    /// Deletes pods that still count, because the Job is finished.
     End(Vec<Arc<Pod>>),
 }
 
@@ -64,7 +65,7 @@ pub(super) fn look(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], before: Backoff
         uids(uncounted.and_then(|pods| pods.succeeded.as_ref())),
         uids(uncounted.and_then(|pods| pods.failed.as_ref())),
     );
-    // What is not held by the finalizer has been counted, or is not to be.
+    // A pod without the finalizer has been counted already, or must not be.
     let tracked = || pods.iter().filter(|pod| is_tracked(pod));
     let counts = |pod: &Pod| !is_indexed(spec) || wanted_index(spec, pod).is_some();
     let new = |known: &HashSet<String>, ended: &dyn Fn(&Pod) -> bool| -> Vec<&Pod> {
@@ -104,7 +105,7 @@ pub(super) fn number<T>(items: impl Iterator<Item = T>) -> i32 {
     i32::try_from(items.count()).unwrap_or(i32::MAX)
 }
 
-/// The verdict that an earlier look has put into the status.
+/// The verdict that an earlier reconcile wrote to the status.
 fn standing_verdict(status: &JobStatus, now: Timestamp) -> Option<JobCondition> {
     let find = |kind: &str| {
         let mut conditions = status.conditions.iter().flatten();
@@ -264,7 +265,7 @@ pub(super) fn step(job: &Job, spec: &JobSpec, look: &Look, pods: &[Arc<Pod>], no
     Step::Create(free_indexes(spec, look, pods, missing).into_iter().map(Some).collect())
 }
 
-/// Each index has its own wait.
+/// Applies the backoff of each index separately.
 fn after_failures_of_index(indexes: Vec<i32>, look: &Look, now: Timestamp) -> Step {
     let wait = |index: &i32| {
         look.unreplaced.get(index).map_or(Duration::ZERO, |pod| {
@@ -289,7 +290,8 @@ fn free_indexes(spec: &JobSpec, look: &Look, pods: &[Arc<Pod>], count: usize) ->
     taken.free(count, spec.completions.unwrap_or(0))
 }
 
-/// At least `count` of the active pods, those worth least; if indexed, first the ones without a valid index of their own.
+/// Chooses at least `count` active pods to delete, the least valuable first. In an indexed Job, pods without a valid
+/// and unique index come first.
 fn surplus(spec: &JobSpec, active: &[Arc<Pod>], count: usize, now: Timestamp) -> Vec<Arc<Pod>> {
     let mut ranked: Vec<&Arc<Pod>> = active.iter().collect();
     if count > 0 || is_indexed(spec) {

@@ -1,4 +1,4 @@
-//! What a job's policies say about failed pods, and about which successes are enough.
+//! Evaluates a Job's `podFailurePolicy` and `successPolicy`.
 
 use k8s_openapi::api::batch::v1::{
     JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
 use super::indexes::Indexes;
 
-/// What follows from the failure of a pod.
+/// The action that the pod failure policy takes for a failed pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Judgement {
     /// It counts towards the limits.
@@ -19,7 +19,7 @@ pub(super) enum Judgement {
     FailJob(String),
 }
 
-/// Judges `pod`, which failed, by the first rule that matches.
+/// Returns the action of the first rule that matches the failed `pod`.
 pub(super) fn judge(spec: &JobSpec, pod: &Pod) -> Judgement {
     let rules = spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules).enumerate();
     let judged = rules.into_iter().find_map(|(at, rule)| {

@@ -1,8 +1,10 @@
-//! The status of a job, and which pods are let go because it holds them now. Pure.
+//! Computes a Job's status, and which pods may lose their finalizer because the status accounts for them. Pure.
 //!
-//! Flow: [`settle`] → status written → finalizers of [`Settled::release`] removed → [`Settled::count`] → status written.
-//! Always holds: an ended pod keeps its finalizer until the written status names its uid or its index, and its uid stays there
-//! until it is in the counters. So each pod counts once, whoever leads and whatever is lost in between.
+//! Flow: [`settle`] → write the status → remove the finalizers of [`Settled::release`] → [`Settled::count`] → write the
+//! status.
+//!
+//! Invariant: a finished pod keeps its finalizer until the stored status names its uid or index, and its uid stays
+//! there until it is in the counters. So each pod is counted once, across leader changes and lost writes.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use super::plan::Look;
 use super::policy::{self, Judgement};
 use crate::limits;
 
-/// Pods after the step of a look was done.
+/// The pod counts after a step was executed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub active: i32,
@@ -27,7 +29,7 @@ pub(super) struct Counts {
     pub terminating: i32,
 }
 
-/// A status on its way: what has to be written before and after pods are let go.
+/// A status in progress, which is written both before and after finalizers are removed.
 #[derive(Debug)]
 pub(super) struct Settled {
     pub status: JobStatus,
@@ -41,7 +43,8 @@ pub(super) struct Settled {
     held: HashSet<String>,
 }
 
-/// `may_end` is false if pods could not be deleted that the verdict is about.
+/// Computes the status to write before finalizers are removed. `may_end` is false if deleting the pods of a finished
+/// Job failed.
 pub(super) fn settle(
     job: &Job,
     spec: &JobSpec,
@@ -77,7 +80,8 @@ pub(super) fn settle(
     settled
 }
 
-/// Whether the job is suspended shows from the first time it was.
+/// Updates the `Suspended` condition, which exists only once the Job has been suspended. Returns the Event's reason if
+/// it changed.
 fn suspend_or_resume(status: &mut JobStatus, suspended: bool, now: Timestamp) -> Option<&'static str> {
     let shown = status.conditions.iter().flatten().find(|condition| condition.type_ == "Suspended");
     let (value, reason, message) =
@@ -92,7 +96,7 @@ fn suspend_or_resume(status: &mut JobStatus, suspended: bool, now: Timestamp) ->
 }
 
 impl Settled {
-    /// Puts pods into the status that have ended and are not in it. True if none is left for the next time.
+    /// Adds finished pods to the status that are not in it yet. Returns true if none is left for the next reconcile.
     fn account(
         &mut self,
         job: &Job,
@@ -110,7 +114,7 @@ impl Settled {
         let (mut successes, mut failures) = self.uncounted();
         let mut new_indexes = 0;
         let mut all = true;
-        // Of a job that failed, all pods have, whatever they were doing.
+        // All pods of a failed Job count as failed, whatever their phase.
         let lost = verdict.is_some_and(|verdict| verdict.type_ != "SuccessCriteriaMet");
         for pod in in_order(spec, pods).into_iter().filter(|pod| is_tracked(pod)) {
             let (uid, failed) = (uid(&pod.metadata), has_failed(spec, pod));
@@ -180,7 +184,7 @@ impl Settled {
         self.status.uncounted_terminated_pods = Some(UncountedTerminatedPods { succeeded, failed });
     }
 
-    /// Counts what was let go. Returns the condition by which the job has ended, if it has.
+    /// Counts the pods whose finalizer was removed. Returns the Job's terminal condition, if it has finished.
     pub fn count(&mut self, released: &HashSet<String>, now: Timestamp) -> Option<JobCondition> {
         self.held.retain(|uid| !released.contains(uid));
         self.sum_up();
@@ -201,7 +205,7 @@ impl Settled {
     }
 }
 
-/// In place of the condition of the same type, or after the others.
+/// Replaces the condition of the same type, or appends it.
 fn put(status: &mut JobStatus, new: JobCondition) {
     let conditions = status.conditions.get_or_insert_default();
     match conditions.iter_mut().find(|shown| shown.type_ == new.type_) {
@@ -219,7 +223,7 @@ fn in_order<'a>(spec: &JobSpec, pods: &'a [Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
     pods
 }
 
-/// True if nobody needs to see `pod` any more. The last failed pod of an index stays until it has a successor.
+/// True if `pod` no longer needs its finalizer. The last failed pod of an index keeps it until it has a successor.
 fn is_over(job: &Job, look: &Look, verdict: Option<&JobCondition>, pod: &Pod, failed: bool) -> bool {
     if job.metadata.deletion_timestamp.is_some() || verdict.is_some() || has_succeeded(pod) {
         return true;
@@ -247,7 +251,7 @@ fn full(mut status: JobStatus) -> JobStatus {
     status
 }
 
-/// `status` in the form in which people see it: without empty lists, and zeros only where upstream shows them.
+/// Returns `status` in its stored form: without empty lists, and with zeros only where upstream shows them.
 pub(super) fn shown(mut status: JobStatus) -> JobStatus {
     for counter in [&mut status.active, &mut status.succeeded, &mut status.failed] {
         *counter = counter.filter(|count| *count != 0);

@@ -8,7 +8,7 @@ use super::facts::{FAILURES, IGNORED_FAILURES, INDEX, TRACKED, failures, ignored
 use super::policy::{self, Judgement};
 use crate::runtime::pods;
 
-/// How programs learn their index.
+/// The environment variable that holds a pod's completion index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// Longest prefix to which the server appends five characters.
 const PREFIX_MAX: usize = 58;
@@ -49,7 +49,7 @@ fn inherited(spec: &JobSpec, before: &Pod) -> (i32, i32) {
     }
 }
 
-/// Of a long name the end is cut, not the index.
+/// Builds `generateName`. A long Job name is truncated, never the index.
 fn prefix(name: &str, index: i32) -> String {
     let end = format!("-{index}-");
     let start: String = name.chars().take(PREFIX_MAX - end.len()).collect();

@@ -1,4 +1,4 @@
-//! Does what the plan says: creates and deletes pods, and lets them go.
+//! Executes a Job's plan: creates and deletes pods, and removes their finalizers.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::{Jobs, gang, template};
 use crate::limits;
 use crate::runtime::{Lead, ReconcileError, api, delete_same, is_not_found, is_terminating, message, pods};
 
-/// What a step has led to.
+/// The result of executing a step.
 pub(super) struct Done {
     pub counts: Counts,
     /// False if a pod is left that was to be deleted.
@@ -28,7 +28,8 @@ pub(super) struct Done {
     pub error: Option<ReconcileError>,
 }
 
-/// Removes the finalizer of `pod`; one that is gone has none. If `unchanged`, only of the pod as it is shown.
+/// Removes the tracking finalizer of `pod`; NotFound counts as success. With `unchanged`, the patch has a
+/// resourceVersion precondition.
 pub(super) async fn release(stored: &Api<Pod>, pod: &Pod, unchanged: bool) -> Result<(), kube::Error> {
     let mut patch = json!({"metadata": {"uid": pod.metadata.uid, "$deleteFromPrimitiveList/finalizers": [TRACKED]}});
     if unchanged {
@@ -73,7 +74,8 @@ impl Jobs {
         Done { error: done.error.or(trouble), ..done }
     }
 
-    /// Creates pods in batches that double as long as none fails: a quota that is used up costs one refusal, not hundreds.
+    /// Creates pods in slow-start batches, which double as long as none fails: an exhausted quota costs one rejection,
+    /// not hundreds.
     async fn create(
         &self,
         key: &Key,
@@ -185,7 +187,7 @@ impl Jobs {
         }
     }
 
-    /// Lets go of `pods`. Returns the uids of those that are free, and why not all are.
+    /// Removes the finalizers of `pods`. Returns the uids for which that succeeded, and an error if any failed.
     pub(super) async fn release(
         &self,
         key: &Key,
@@ -217,7 +219,7 @@ impl Jobs {
         released
     }
 
-    /// What the cache shows by now has no event any more that could be awaited.
+    /// Drops the expectations for changes that the cache already shows, since no further event will satisfy them.
     fn await_what_is_not_shown(&self, key: &Key, pod: &Pod) {
         let shown = self.owned.all.get(&Key::of(&pod.metadata)).filter(|shown| shown.metadata.uid == pod.metadata.uid);
         if shown.as_ref().is_none_or(|shown| shown.metadata.deletion_timestamp.is_some()) {

@@ -1,7 +1,9 @@
-//! Gives Services of type LoadBalancer their addresses: those of the workers, where the service proxies answer for them, or one each from a
-//! [`pool`], which the workers announce.
+//! Assigns addresses to Services of type LoadBalancer: either the nodes' addresses, where the service proxies serve
+//! them, or one each from a [`pool`], which the nodes announce.
 //!
-//! [`plan`] chooses. Always holds: addresses that another controller has given stay, and a port leads to one Service only, the oldest.
+//! [`plan`] makes the choice.
+//!
+//! Invariants: addresses that another controller assigned stay. A port leads to only one Service, the oldest.
 
 pub mod plan;
 pub mod pool;
@@ -32,7 +34,7 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Where addresses come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// Every Service has those of all workers.
+    /// Every Service gets the addresses of all nodes.
     Workers,
     /// Every Service has one of its own.
     Pool(Pool),
@@ -40,7 +42,7 @@ pub enum Source {
 
 pub struct LoadBalancers {
     source: Source,
-    /// What was given from the pool in this term: the cache may not show it yet.
+    /// Addresses assigned from the pool in this term, which the cache may not show yet.
     given: Mutex<BTreeMap<Key, Vec<IpAddr>>>,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
@@ -66,7 +68,7 @@ impl LoadBalancers {
         chosen
     }
 
-    /// Writes the addresses of a Service, and whether the workers announce them.
+    /// Writes the addresses of a Service, and whether the nodes announce them.
     async fn write(
         &self,
         key: &Key,
@@ -115,7 +117,7 @@ impl Controller for LoadBalancers {
             let services = services.list().into_iter().filter(|service| plan::is_ours(service));
             services.map(|service| Key::of(&service.metadata)).collect::<Vec<_>>()
         };
-        // Also the others: a port that one had may be free now.
+        // Enqueue the other Services too: a port that this one used may be free now.
         let services = self.services.clone();
         intake.mapped(&self.services, move |service| {
             let mut keys = if plan::is_ours(service) { ours(&services) } else { Vec::new() };

@@ -15,15 +15,15 @@ use super::pool::Pool;
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 
-/// On workers that are to stay out of it, as upstream.
+/// Upstream's label for nodes that are excluded from load balancers.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// What stands for all Services.
+/// The nodes' addresses, which are the same for all Services.
 #[derive(Debug, Default)]
 pub struct Field {
-    /// The workers that clients can be sent to, by name.
+    /// The addresses of the nodes that clients can be sent to, by node name.
     pub workers: BTreeMap<String, Vec<String>>,
-    /// Addresses of all workers, also of those that are lost.
+    /// The addresses of all nodes, including unready ones.
     pub known: BTreeSet<String>,
 }
 
@@ -42,7 +42,7 @@ impl Field {
         field
     }
 
-    /// The addresses of the workers that clients can be sent to. With `on`, only workers of these names count.
+    /// The addresses of the nodes that clients can be sent to. With `on`, only nodes with these names count.
     pub fn addresses(&self, on: Option<&BTreeSet<&str>>) -> Vec<String> {
         let workers = self.workers.iter().filter(|(name, _)| on.is_none_or(|on| on.contains(name.as_str())));
         workers.take(limits::BALANCER_ADDRESSES).flat_map(|(_, addresses)| addresses.clone()).collect()
@@ -55,7 +55,7 @@ fn addresses(node: &Node) -> Vec<String> {
     Family::ALL.into_iter().filter_map(of).map(|address| address.to_string()).collect()
 }
 
-/// True if the Service wants a load balancer, and no other maker of them by name.
+/// True if the Service is of type LoadBalancer and has no `loadBalancerClass`.
 pub fn is_ours(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     service.metadata.deletion_timestamp.is_none()
@@ -67,7 +67,7 @@ pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     status.and_then(|balancer| balancer.ingress.as_deref()).unwrap_or_default()
 }
 
-/// True if a Service that is no load balancer any more still has addresses from here, or is said to have.
+/// True if a Service that is no longer a LoadBalancer still has addresses or the condition from this controller.
 pub fn is_left_over(service: &Service, field: &Field) -> bool {
     let is_balancer = service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
     !is_balancer && (is_announced(service) || (!ingress(service).is_empty() && !is_anothers(service, field)))
@@ -112,7 +112,7 @@ pub fn is_anothers(service: &Service, field: &Field) -> bool {
     !is_announced(service) && !ingress(service).iter().all(is_known)
 }
 
-/// The conditions of the Service, with what is to be said about its address.
+/// The Service's conditions, with the one about its announced address added or removed.
 pub fn conditions(service: &Service, announced: bool, now: Time) -> Vec<Condition> {
     let old = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let mut conditions: Vec<Condition> = old.filter(|condition| condition.type_ != ANNOUNCED).cloned().collect();
@@ -140,8 +140,9 @@ pub fn taken<'s>(
     shown.chain(given.iter().filter(|(other, _)| *other != key).flat_map(|(_, addresses)| addresses.clone())).collect()
 }
 
-/// For each family of a Service its address, or a text for its author: the one it asks for, the one it was `given` or has, or the first that is free.
-/// A Service that only prefers two families does with the one that the pool has.
+/// Returns an address or an error message for each IP family of a Service. It takes the requested address, else the one
+/// it was `given` or has, else the first free one. A `PreferDualStack` Service gets only the families that the pool
+/// has.
 pub fn from_pool(
     service: &Service,
     given: &[IpAddr],

@@ -1,4 +1,4 @@
-//! The addresses that Services of type LoadBalancer are given where the cluster has some of its own. Pure.
+//! The address pool for Services of type LoadBalancer, in clusters that have one. Pure.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -54,7 +54,8 @@ impl Pool {
     }
 }
 
-/// Some devices take the first and the last address of 256 for those of a network. The first one of an IPv6 network is that of its routers.
+/// Excludes IPv4 addresses that end in 0 or 255, which some devices treat as network or broadcast addresses, and the
+/// first address of an IPv6 network, which is its routers' anycast address.
 fn is_usable(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => !matches!(address.octets()[3], 0 | 255),

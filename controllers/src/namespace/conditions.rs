@@ -1,4 +1,4 @@
-//! What a namespace that ends says about what holds it, in upstream's words. Pure.
+//! The conditions of a terminating namespace, with upstream's messages. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::runtime::Kinds;
 
-/// What a look at a namespace found.
+/// The result of one pass over a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// Why not all kinds are known.
+    /// The discovery failure, if any.
     pub undiscovered: Option<String>,
     pub malformed: Option<String>,
-    /// What could not be deleted.
+    /// The errors of failed deletions.
     pub failures: Vec<String>,
     /// How many objects are left, by resource and group.
     pub remaining: BTreeMap<(String, String), usize>,
@@ -35,12 +35,12 @@ impl Findings {
         Self { undiscovered, malformed, ..Self::default() }
     }
 
-    /// True if nothing is left, as far as everything could be looked at.
+    /// True if nothing remains and every kind could be checked.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Why the namespace cannot end although nothing in it is left to wait for.
+    /// The errors that block finalization, as opposed to objects that are merely still terminating.
     pub fn trouble(&self) -> Option<String> {
         let parts = self.undiscovered.iter().chain(&self.malformed).chain(&self.failures);
         let parts: Vec<&str> = parts.map(String::as_str).collect();
@@ -71,7 +71,7 @@ impl Findings {
         news.into_iter().filter(|new| !old.contains(new)).collect()
     }
 
-    /// Each condition: its type, reason and message if there is something to tell, and those if not.
+    /// For each condition: its type, its reason and message if it is true, and those for when it is false.
     fn all(&self) -> [(&'static str, Option<(&'static str, String)>, (&'static str, &'static str)); 5] {
         let list = |parts: Vec<String>| parts.join(", ");
         let failures = || {

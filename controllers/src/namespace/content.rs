@@ -1,4 +1,4 @@
-//! Deletes what is in a namespace, kind by kind.
+//! Deletes the content of a namespace, kind by kind.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use super::conditions::Findings;
 use crate::limits;
 use crate::runtime::{Deleted, Kinds, Lead, ReconcileError, api, delete_same, is_not_found};
 
-/// Deletes the objects of all `kinds` in `namespace`; what is left of them.
+/// Deletes the objects of all `kinds` in `namespace`, and returns what remains.
 ///
-/// Pods hold on to the other objects (volumes, accounts), so these wait for them. What fails is told and holds back nothing
-/// else; the groups are emptied side by side, as some may be answered by a server that takes its time. One that gives no answer
-/// is not asked for its other kinds.
+/// Pods use the other objects (volumes, service accounts), so those wait until the pods are gone. A failure is reported
+/// and blocks nothing else. API groups are emptied concurrently, because an aggregated server may be slow; a group that
+/// does not respond is not asked for its other kinds.
 pub(super) async fn empty(namespace: &str, kinds: &Kinds, lead: &Lead) -> Findings {
     let mut findings = Findings::new(kinds);
     let able = kinds.resources.iter().filter(|(_, able)| {
@@ -39,7 +39,7 @@ pub(super) async fn empty(namespace: &str, kinds: &Kinds, lead: &Lead) -> Findin
     findings
 }
 
-/// What a look at one kind found, and why it could not be emptied.
+/// A kind, its remaining objects, and the error if it could not be emptied.
 type Looked<'a> = (&'a ApiResource, Left, Option<ReconcileError>);
 
 async fn empty_group<'a>(namespace: &str, resources: &[&'a ApiResource], lead: &Lead) -> Vec<Looked<'a>> {
@@ -83,10 +83,10 @@ impl Left {
         }
     }
 
-    /// Deletes the objects of one kind, and notes those that are there afterwards.
+    /// Deletes the objects of one kind, and counts those that remain.
     ///
-    /// Page by page and one object at a time, not by deletecollection: that answers with every object it deleted, thousands
-    /// in one piece, and would mark again what is marked already.
+    /// It works page by page and object by object, not with deletecollection, which returns all deleted objects in one
+    /// response and would mark terminating objects again.
     async fn delete(&mut self, namespace: &str, resource: &ApiResource, lead: &Lead) -> Result<(), ReconcileError> {
         let objects: Api<DynamicObject> = Api::namespaced_with(lead.client.clone(), namespace, resource);
         let what = || format!("empty {} of the namespace", resource.plural);

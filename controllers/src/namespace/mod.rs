@@ -1,9 +1,11 @@
-//! Empties namespaces that are being deleted, pods first, and then lets them go.
+//! The namespace controller: empties terminating namespaces, pods first, and then finalizes them.
 //!
-//! Flow: kinds of the API → [`content`] deletes what there is of each → [`conditions`] tells people what holds it → the next
-//! look, or the end. Always holds: the namespace's own finalizer is taken off only after every listable kind was seen empty
-//! in it, by consistent lists made after the deletion began, of kinds discovered after it, too; a kind that cannot be read
-//! holds back the end, not the deletion of the others.
+//! Flow: API discovery → [`content`] deletes the objects of each kind → [`conditions`] reports what remains → requeue
+//! or finalize.
+//!
+//! Invariants: the namespace's finalizer is removed only after every listable kind was seen empty, with both the
+//! discovery and the consistent lists made after the deletion began. An unreadable kind blocks finalization, but not
+//! the deletion of the other kinds.
 
 pub mod conditions;
 mod content;
@@ -27,14 +29,14 @@ use crate::runtime::{
 use conditions::Findings;
 
 const FINALIZER: &str = "kubernetes";
-/// How soon to look again at what is still ending. Pods need their grace period.
+/// Shortest requeue delay while objects are still terminating. Pods need their grace period.
 const AGAIN: Duration = Duration::from_millis(500);
-/// How late that may become, however many there are.
+/// Longest requeue delay, however many objects remain.
 const AGAIN_LONGEST: Duration = Duration::from_secs(2);
 
 pub struct Namespaces {
     namespaces: SharedReflector<Namespace>,
-    /// The kinds of the API, and since when they are known.
+    /// The cached discovery result, and its time.
     kinds: Mutex<Option<(Instant, Arc<Kinds>)>>,
 }
 
@@ -43,7 +45,7 @@ impl Namespaces {
         Self { namespaces: context.reflectors.of(), kinds: Mutex::default() }
     }
 
-    /// The kinds as they were known at `since` or later.
+    /// Returns a discovery result from `since` or later.
     async fn kinds(&self, since: Instant, lead: &Lead) -> Result<Arc<Kinds>, ReconcileError> {
         let known = self.kinds.lock().clone();
         if let Some((_, kinds)) = known.filter(|(at, _)| *at >= since) {
@@ -55,7 +57,7 @@ impl Namespaces {
         Ok(kinds)
     }
 
-    /// Deletes what is in the namespace, and returns what is left of it.
+    /// Deletes the namespace's content, and returns what remains.
     async fn look(&self, namespace: &str, lead: &Lead) -> Result<Findings, ReconcileError> {
         let began = clock::now();
         let recent = began.checked_sub(limits::KINDS_AGE).unwrap_or(began);
@@ -63,7 +65,7 @@ impl Namespaces {
         if !findings.is_empty() {
             return Ok(findings);
         }
-        // Nothing is left of the kinds that were known: now it counts whether there are new ones.
+        // The known kinds are empty, so check with a fresh discovery for new ones.
         let known = self.kinds.lock().as_ref().is_some_and(|(at, _)| *at >= began);
         if known { Ok(findings) } else { Ok(content::empty(namespace, &*self.kinds(began, lead).await?, lead).await) }
     }
@@ -93,7 +95,7 @@ impl Controller for Namespaces {
         }
         let began = clock::now();
         let findings = self.look(&key.name, lead).await?;
-        // One that goes at once needs to tell nobody.
+        // A namespace that is removed at once needs no conditions.
         let others = finalizers.len() > 1 || namespace.metadata.finalizers.iter().flatten().next().is_some();
         if !findings.is_empty() || others {
             tell(&namespace, &findings, lead).await?;
@@ -102,7 +104,7 @@ impl Controller for Namespaces {
             return Err(ReconcileError::Invalid(format!("the namespace cannot be emptied: {trouble}")));
         }
         if !findings.is_empty() {
-            // Looking at thousands of objects that end is work, too: a look that took long is followed by a longer pause.
+            // Listing thousands of terminating objects is costly, so a slow pass is followed by a longer pause.
             return Ok(Outcome::After(began.elapsed().clamp(AGAIN, AGAIN_LONGEST)));
         }
         let mut freed = (*namespace).clone();
@@ -118,7 +120,7 @@ impl Controller for Namespaces {
     }
 }
 
-/// Says in the namespace's status what holds it.
+/// Writes the conditions that say what blocks the namespace's deletion.
 async fn tell(namespace: &Namespace, findings: &Findings, lead: &Lead) -> Result<(), ReconcileError> {
     let told = namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let news = findings.news(told, &time_now());
@@ -129,7 +131,7 @@ async fn tell(namespace: &Namespace, findings: &Findings, lead: &Lead) -> Result
     let stored: Api<Namespace> = Api::all(lead.client.clone());
     let patch = json!({"status": {"conditions": news}});
     match stored.patch_status(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-        Err(error) if !is_not_found(&error) => Err(api("tell what remains in the namespace")(error)),
+        Err(error) if !is_not_found(&error) => Err(api("write the namespace's conditions")(error)),
         _ => Ok(()),
     }
 }

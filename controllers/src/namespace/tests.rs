@@ -1,4 +1,4 @@
-//! The controller against a server with a pod, a claim that is held, and a group that is down.
+//! Tests against a server with a pod, a PVC with a finalizer, and an API group that is down.
 
 use kube::client::Body;
 use pintle_client::Clients;

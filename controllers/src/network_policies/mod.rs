@@ -1,7 +1,10 @@
-//! Tells agents the addresses of the pods that NetworkPolicies name, in EndpointSlices of the policy's namespace.
+//! Publishes the addresses of the pods that NetworkPolicies select to the agents, in EndpointSlices in the policy's
+//! namespace.
 //!
-//! Flow: events of policies, pods and namespaces → [`plan`] → slices; [`pintle_client::policies`] has the rules that agents read, too.
-//! Always holds: an address is told to no other policy than those that select its pod, and no agent sees more of the pod.
+//! Flow: events of policies, pods and namespaces → [`plan`] → slices. [`pintle_client::policies`] has the rules that
+//! agents share.
+//!
+//! Invariant: an address is published only for policies that select its pod, and agents see nothing more of the pod.
 
 pub mod plan;
 
@@ -23,7 +26,7 @@ pub struct NetworkPolicies {
     pods: SharedReflector<Pod>,
     namespaces: SharedReflector<Namespace>,
     slices: Slices,
-    /// Whom each policy names, for those that name pods.
+    /// The peers of each policy that selects pods.
     named: Arc<RwLock<BTreeMap<Key, Vec<Named>>>>,
 }
 
@@ -77,7 +80,7 @@ impl Controller for NetworkPolicies {
                 let names =
                     |pod: &Arc<Pod>| peers.iter().any(|peer| peer.selects(&key.namespace, pod, around.as_ref()));
                 if states.iter().any(|pod| names(pod)) {
-                    // A rollout is a few looks at all pods, not one for each of them.
+                    // Batch the changes, so that a rollout costs a few scans of all pods instead of one per pod.
                     to.add_after(key.clone(), limits::POLICY_PAUSE);
                 }
             }
@@ -102,7 +105,7 @@ impl Controller for NetworkPolicies {
     }
 
     async fn reconcile(&self, key: &Key, lead: &Lead) -> Result<Outcome, ReconcileError> {
-        // Slices of a policy that is gone are the garbage collector's: they name it as owner.
+        // The garbage collector deletes the slices of a deleted policy, which is their owner.
         let Some(policy) = self.policies.get(key).filter(|policy| policy.metadata.deletion_timestamp.is_none()) else {
             return Ok(Outcome::Done);
         };

@@ -16,12 +16,12 @@ use crate::endpointslice::plan::{self as slices, Groups, MANAGED_BY, Parent, Pla
 use crate::limits;
 use crate::runtime::pods::is_finished;
 
-/// Who makes these slices, as their label says.
+/// The `managed-by` label of these slices.
 pub const MANAGER: &str = "network-policy-controller.pintle.io";
 
 type Labels = BTreeMap<String, String>;
 
-/// Pods that a policy names, ready to be looked for.
+/// A peer of a policy, with its selectors compiled.
 #[derive(Debug)]
 pub struct Named {
     id: String,
@@ -36,7 +36,7 @@ impl Named {
         self.namespaces.is_some()
     }
 
-    /// True if a policy in `own` means `pod`, whose namespace has the labels `around`.
+    /// True if this peer of a policy in namespace `own` selects `pod`, whose namespace has the labels `around`.
     pub fn selects(&self, own: &str, pod: &Pod, around: Option<&Labels>) -> bool {
         let here = match &self.namespaces {
             Some(namespaces) => namespaces.matches(around),
@@ -66,7 +66,8 @@ pub fn concerns(old: &Pod, new: &Pod) -> bool {
     old.metadata.labels != new.metadata.labels || addresses(old) != addresses(new)
 }
 
-/// Where packets of the pod come from. A pod on the network of its node is not told from that.
+/// The source addresses of the pod's packets. A `hostNetwork` pod has none, because it cannot be told apart from its
+/// node.
 fn addresses(pod: &Pod) -> Vec<&str> {
     let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
     if on_host || is_finished(pod) {
@@ -75,7 +76,8 @@ fn addresses(pod: &Pod) -> Vec<&str> {
     pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten()).map(|ip| ip.ip.as_str()).collect()
 }
 
-/// What leads from the slices `old` to those that `policy` should have. `around` has the labels of all namespaces of `pods`.
+/// Plans the writes that turn the slices `old` into those that `policy` needs. `around` has the labels of all
+/// namespaces of `pods`.
 pub fn plan<'p>(
     policy: &NetworkPolicy,
     named: &[Named],
@@ -232,7 +234,7 @@ mod tests {
         assert_eq!(have.len(), 1);
         have[0].metadata.name = Some("p-1".to_owned());
         assert_eq!(planned(&one, &pods, &have), Plan::default());
-        // What the policy says now has slices of its own.
+        // The changed policy gets new slices.
         let other = policy(json!([{ "from": [{ "podSelector": { "matchLabels": { "app": "x" } } }] }]));
         let plan = planned(&other, &pods, &have);
         assert_eq!((plan.create.len(), plan.delete.as_slice()), (1, &["p-1".to_owned()][..]));

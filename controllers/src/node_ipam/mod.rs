@@ -1,7 +1,8 @@
-//! Gives each node its block of the cluster's pod network (`spec.podCIDR`). Never changes or takes back a block.
+//! Node IPAM: assigns each node a block of the cluster's pod network (`spec.podCIDR`). A block is never changed or
+//! revoked.
 //!
-//! Always holds: one worker and one key for all nodes, so two nodes are never planned from the same state; a block given
-//! is remembered until the cache shows it.
+//! Invariants: there is one worker and one key for all nodes, so two nodes are never planned from the same state. An
+//! assigned block is remembered until the cache shows it.
 
 pub mod plan;
 
@@ -43,7 +44,7 @@ impl Controller for NodeIpam {
     const WORKERS: usize = 1;
 
     fn watch(&self, intake: &Intake) {
-        // A node that has its block changes nothing, unless it leaves it to others.
+        // A node that has its block matters only when it is deleted, which frees the block.
         let sink = intake.clone();
         self.nodes.on_event(move |event| {
             if event.is_deleted() || block(event.object()).is_none() {

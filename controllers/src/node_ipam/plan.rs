@@ -1,6 +1,6 @@
 //! Which pod network each node gets: the lowest free block of the cluster's range. Pure.
 //!
-//! Always holds: two nodes never get overlapping blocks, as long as each plan sees the blocks given before.
+//! Invariant: two nodes never get overlapping blocks, as long as each plan sees the blocks given before.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,14 @@
-//! Watches over nodes: silent ones become Unknown, conditions become taints, pods leave where they are not tolerated.
+//! The node lifecycle controller and taint-based eviction: nodes without heartbeats become Unknown, conditions become
+//! taints, and pods are evicted by `NoExecute` taints that they do not tolerate.
 //!
-//! Always holds: silence is measured on this process's monotonic clock from when it saw the last change of a node's Lease or
-//! status, never by comparing clocks; a new leader gives every node its full grace and every pod its full toleration, and
-//! sends nobody away before it has heard from a node that works; lost nodes are emptied zone by zone at the rates of
-//! [`zones`]; while no node is ready nothing is evicted, because then the fault is more likely ours, and afterwards all time
-//! starts anew (upstream's full disruption mode).
+//! Invariants:
+//! - Silence is measured on this process's monotonic clock, from when it saw the last change of a node's Lease or
+//!   status. Clocks are never compared.
+//! - A new leader gives every node its full grace period and every pod its full toleration, and evicts nothing before
+//!   it has seen a heartbeat from a healthy node.
+//! - Unhealthy nodes are drained zone by zone, at the rates of [`zones`].
+//! - While no node is ready nothing is evicted, because the fault is then more likely the control plane's. Afterwards
+//!   all timers restart (upstream's full disruption mode).
 
 pub mod plan;
 pub mod zones;
@@ -42,13 +46,13 @@ pub struct NodeLifecycle {
     memory: Arc<Mutex<Memory>>,
     census: Arc<Mutex<Census>>,
     zones: Mutex<Zones>,
-    /// For those whose turn may have come because of another node.
+    /// Enqueues nodes whose eviction turn may have come because another node changed.
     intake: OnceLock<Intake>,
     recorder: Recorder,
 }
 
 impl NodeLifecycle {
-    /// Nodes count as lost after `grace` without a sign of life.
+    /// Creates the controller. A node counts as lost after `grace` without a heartbeat.
     pub fn new(context: &Context, grace: Duration) -> Self {
         let pods: SharedReflector<Pod> = context.reflectors.of();
         Self {
@@ -122,12 +126,12 @@ impl Controller for NodeLifecycle {
     }
 }
 
-/// What decides when a pod leaves a tainted node.
+/// The fields that decide when a pod is evicted from a tainted node.
 fn tolerance(pod: &Pod) -> Option<(Option<&String>, Option<&Vec<Toleration>>)> {
     pod.spec.as_ref().map(|spec| (spec.node_name.as_ref(), spec.tolerations.as_ref()))
 }
 
-/// What of a node this controller acts on.
+/// The fields of a node that this controller acts on.
 fn concerns(node: &Node) -> (Vec<(&str, &str)>, Option<&Vec<Taint>>, bool, String) {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let spec = node.spec.as_ref();
@@ -139,7 +143,7 @@ fn concerns(node: &Node) -> (Vec<(&str, &str)>, Option<&Vec<Taint>>, bool, Strin
     )
 }
 
-/// What changes with each sign of life of the node, and when its Lease is given up for it.
+/// A fingerprint that changes with each heartbeat of the node, and when its Lease is released.
 fn mark(node: &Node, lease: Option<&LeaseSpec>) -> String {
     let holder = lease.and_then(|spec| spec.holder_identity.as_deref()).unwrap_or_default();
     let renewed = lease.and_then(|spec| spec.renew_time.as_ref());
@@ -149,7 +153,8 @@ fn mark(node: &Node, lease: Option<&LeaseSpec>) -> String {
 }
 
 impl NodeLifecycle {
-    /// Hears nodes. A sign of life of one that works is noted and needs no look; it has one when its grace would be over.
+    /// Registers the heartbeat handlers. A healthy node's heartbeat is only recorded; the node is reconciled when its
+    /// grace period would end.
     fn listen(&self, intake: &Intake) {
         let (leases, memory, grace, sink) = (self.leases.clone(), Arc::clone(&self.memory), self.grace, intake.clone());
         self.nodes.on_event(move |event| {
@@ -186,7 +191,7 @@ impl NodeLifecycle {
         });
     }
 
-    /// Follows which nodes are ready. When the first comes back or the last is lost, all are looked at.
+    /// Tracks which nodes are ready. When the first recovers or the last is lost, all nodes are enqueued.
     fn count(&self, intake: &Intake) {
         let (nodes, census, memory) = (self.nodes.clone(), Arc::clone(&self.census), Arc::clone(&self.memory));
         let sink = intake.clone();
@@ -200,7 +205,7 @@ impl NodeLifecycle {
         });
     }
 
-    /// Tells the node's zone whether it works, as far as this process can tell by itself.
+    /// Records in the node's zone whether it is healthy, as far as this process has observed itself.
     fn judge(&self, node: &Node, heard: bool, now: Instant) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let healthy = plan::is_ready(node) && heard && self.memory.lock().has_heard(name);
@@ -216,7 +221,7 @@ impl NodeLifecycle {
     async fn lost(&self, node: &Node, lead: &Lead) -> Result<Outcome, ReconcileError> {
         let now = now();
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        // On every look: an earlier one may have failed half-way, or ended with its leader.
+        // Do this on every reconcile: an earlier one may have failed half-way, or ended with its leader.
         self.mark_pods(name, now, lead).await?;
         if let Some(conditions) = plan::silent_conditions(node, now) {
             tracing::info!(node = name, silent = ?self.grace, "node fell silent");
@@ -228,14 +233,14 @@ impl NodeLifecycle {
                 Ok(_) => (),
             }
             self.recorder.normal(reference(node), "NodeNotReady", format!("Node {name} status is now: NodeNotReady"));
-            // The event of our own write brings us back, with the conditions that taints follow.
+            // The event of this write triggers another reconcile, which derives the taints from the new conditions.
             return Ok(Outcome::Done);
         }
         let wait = self.taint_and_evict(node, lead).await?;
         Ok(wait.map_or(Outcome::Done, Outcome::After))
     }
 
-    /// Sees to the node's taints and to the pods that do not tolerate them; returns when to look again.
+    /// Updates the node's taints and evicts the pods that do not tolerate them. Returns the requeue delay.
     async fn taint_and_evict(&self, node: &Node, lead: &Lead) -> Result<Option<Duration>, ReconcileError> {
         let (eviction, turn) = self.turn(node);
         let taints = self.taint(node, eviction, lead).await?;
@@ -243,7 +248,7 @@ impl NodeLifecycle {
         Ok(turn.into_iter().chain(pods).min())
     }
 
-    /// What may be done about the pods of `node`, and when to ask again if it has to wait for its turn.
+    /// Returns whether eviction from `node` may start, and the retry delay if it must wait for its turn.
     fn turn(&self, node: &Node) -> (Eviction, Option<Duration>) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         if self.census.lock().is_disrupted() {
@@ -261,7 +266,7 @@ impl NodeLifecycle {
         }
     }
 
-    /// Pods of a lost node are not ready: services must not send anything to them.
+    /// Marks the pods of a lost node as not ready, so that Services stop sending to them.
     async fn mark_pods(&self, node: &str, now: Timestamp, lead: &Lead) -> Result<(), ReconcileError> {
         for pod in self.pods_by_node.get(node) {
             let ready = crate::endpoints::select::is_ready(&pod);
@@ -279,13 +284,13 @@ impl NodeLifecycle {
         Ok(())
     }
 
-    /// Sees that the node has the taints it should have, and returns these.
+    /// Updates the node's taints, and returns them.
     async fn taint(&self, node: &Node, eviction: Eviction, lead: &Lead) -> Result<Vec<Taint>, ReconcileError> {
         let Some(taints) = plan::taints(node, eviction, now()) else {
             return Ok(node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default());
         };
         let name = node.metadata.name.as_deref().unwrap_or_default();
-        // The version makes it a compare-and-swap: taints that people set meanwhile must not be lost.
+        // The version makes it a compare-and-swap: taints that users set meanwhile must not be lost.
         let patch =
             json!({"metadata": {"resourceVersion": node.metadata.resource_version}, "spec": {"taints": taints}});
         let nodes: Api<Node> = Api::all(lead.client.clone());
@@ -301,7 +306,7 @@ impl NodeLifecycle {
         }
     }
 
-    /// Deletes the pods whose time on this node is over; returns when the next one's is.
+    /// Deletes the pods whose toleration has expired. Returns the time until the next one expires.
     async fn evict(&self, node: &Node, taints: &[Taint], lead: &Lead) -> Result<Option<Duration>, ReconcileError> {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         if !taints.iter().any(|taint| taint.effect == plan::NO_EXECUTE) {
@@ -328,7 +333,7 @@ impl NodeLifecycle {
             format!("Marking for deletion Pod {namespace}/{name}"),
         );
         let pods: Api<Pod> = Api::namespaced(lead.client.clone(), namespace);
-        // Whoever counts failures reads there that this was none of the pod's.
+        // The condition tells pod failure policies that this was not the pod's fault.
         let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager",
             "message": "Taint manager: deleting due to NoExecute taint", "lastTransitionTime": Time(now())});
         let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
@@ -342,7 +347,7 @@ impl NodeLifecycle {
     }
 }
 
-/// Which of `pods`, whose time runs since `since`, must go now, and when the next one must.
+/// Returns the `pods` whose toleration, counted from `since`, has expired, and the time until the next one expires.
 fn due<'a>(
     pods: &'a [Arc<Pod>],
     since: &[Instant],

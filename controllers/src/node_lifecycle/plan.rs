@@ -1,10 +1,11 @@
-//! What the silence of a node means: its conditions, its taints, and which of its pods must go when. Pure.
+//! Computes a node's conditions and taints, and when its pods are evicted. Pure.
 //!
-//! A node is heard through its Lease and its status. Once it was silent for the grace period its conditions become
-//! Unknown and it is tainted unreachable; pods leave when they do not tolerate the taint any longer.
-//! Always holds: spans of time are measured on this process's monotonic clock, from when it saw their beginning itself; the
-//! wall clock is only written into objects for people to read.
-//! Rule: node-monitor-grace-period, taint-based eviction (KEP-166), full disruption mode.
+//! A node's heartbeats are its Lease and its status. After the grace period without one, its conditions become Unknown
+//! and it is tainted unreachable; pods are evicted when they no longer tolerate the taint. This follows upstream's
+//! node-monitor-grace-period, taint-based eviction (KEP-166) and full disruption mode.
+//!
+//! Invariant: durations are measured on this process's monotonic clock, from when it saw their start itself. The wall
+//! clock is only written into objects, for users to read.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -34,11 +35,11 @@ const PRESSURE_TAINTS: &[(&str, &str)] = &[
 ];
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
-/// How long a node may be silent, where `grace` is asked of one that renews its Lease every few seconds.
+/// Returns a node's grace period. `grace` is the one for a node that renews its Lease every few seconds.
 ///
-/// A Lease that says it lasts longer (no longer than [`limits::LEASE_LASTS`]) is renewed more seldom: the server that holds
-/// the node's session notices when it has gone, and takes the holder out of the Lease. Such a node has half of the time to
-/// come back.
+/// A Lease with a longer duration (at most [`limits::MAX_LEASE_DURATION`]) is renewed less often. For such a node, the
+/// server that holds its session notices a disconnect and clears the Lease's holder; the node then has half of `grace`
+/// to come back.
 pub fn grace(grace: Duration, lease: Option<&LeaseSpec>) -> Duration {
     match lease {
         None => grace,
@@ -92,18 +93,19 @@ pub fn is_ready(node: &Node) -> bool {
     status_of(node, "Ready") == Some("True")
 }
 
-/// What may be done about the pods of lost nodes now.
+/// Whether pods may be evicted from a lost node now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Eviction {
-    /// They are sent away.
+    /// Start evicting.
     Start,
-    /// Where they are being sent away this goes on; elsewhere it does not begin.
+    /// Continue if eviction has begun, but do not start it.
     Hold,
-    /// Nobody is sent away: no node is ready at all, so the fault is more likely on this side, and nothing could take them.
+    /// Evict nothing: no node is ready, so the fault is more likely the control plane's, and no node could take the
+    /// pods.
     Stop,
 }
 
-/// The taint that tells why the node does not work, if it says that it does not, or nobody hears from it.
+/// The key of the taint for a node that is not ready or unreachable.
 fn lost(node: &Node) -> Option<&'static str> {
     match status_of(node, "Ready") {
         Some("False") => Some(NOT_READY),
@@ -117,12 +119,12 @@ fn is_evicted(node: &Node) -> bool {
     taints.iter().any(|taint| taint.effect == NO_EXECUTE && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()))
 }
 
-/// True if the node is lost and its pods are not being sent away yet.
+/// True if the node is lost and has no `NoExecute` taint for that yet.
 pub fn awaits_eviction(node: &Node) -> bool {
     lost(node).is_some() && !is_evicted(node)
 }
 
-/// The taints the node should have; `None` if it has them. Taints of other makers stay, in their order.
+/// The taints that the node should have, or `None` if it has them. Taints set by others stay, in their order.
 pub fn taints(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Vec<Taint>> {
     let evicts = match eviction {
         Eviction::Start => true,
@@ -159,7 +161,7 @@ pub fn taints(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Vec<Tai
     (taints != old).then_some(taints)
 }
 
-/// How long a pod may stay on a node with these taints, from when they came together.
+/// How long a pod may stay on a node, counted from when it first met the node's taints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stay {
     Forever,
@@ -199,26 +201,26 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
-/// What a node last said.
+/// A node's last heartbeat.
 #[derive(Debug)]
 struct Heard {
-    /// Changes with each sign of life.
+    /// Changes with each heartbeat.
     mark: String,
     since: Instant,
-    /// The mark has changed while this process listened: there is somebody who says it.
+    /// The mark has changed while this process was watching, which proves that the node is alive.
     alive: bool,
 }
 
-/// When each node was last heard, and since when each pod's time on a tainted node runs, by this process's own clock.
+/// The time of each node's last heartbeat, and the start of each pod's toleration period, by this process's own clock.
 #[derive(Debug, Default)]
 pub struct Memory {
     heard: BTreeMap<String, Heard>,
-    /// Of each tainted node: its pods by uid, and since when this process has seen them under taints.
+    /// For each tainted node: its pods by uid, and when this process first saw them under the taints.
     leaving: BTreeMap<String, HashMap<String, Instant>>,
 }
 
 impl Memory {
-    /// Notes what `name` last said (`mark` changes with each sign of life) and returns since when it has been silent.
+    /// Records the heartbeat fingerprint `mark` of node `name`, and returns when it last changed.
     pub fn note(&mut self, name: &str, mark: String, now: Instant) -> Instant {
         let first = || Heard { mark: mark.clone(), since: now, alive: false };
         let heard = self.heard.entry(name.to_owned()).or_insert_with(first);
@@ -228,14 +230,14 @@ impl Memory {
         heard.since
     }
 
-    /// Notes a sign of life of `name`, seen as it came. True if that is nothing new: it gave one in this term already, less
-    /// than `grace` ago.
+    /// Records a heartbeat of `name` as it arrives. Returns true if no reconcile is needed: the node already had one in
+    /// this term, less than `grace` ago.
     pub fn hear(&mut self, name: &str, mark: String, now: Instant, grace: Duration) -> bool {
         let before = self.heard.insert(name.to_owned(), Heard { mark, since: now, alive: true });
         before.is_some_and(|before| before.alive && now.saturating_duration_since(before.since) < grace)
     }
 
-    /// True if `name` has given a sign of life in this term. What it said before is hearsay.
+    /// True if this process has seen a heartbeat of `name` in this term. Earlier ones prove nothing.
     pub fn has_heard(&self, name: &str) -> bool {
         self.heard.get(name).is_some_and(|heard| heard.alive)
     }
@@ -246,7 +248,8 @@ impl Memory {
         self.leaving.clear();
     }
 
-    /// Since when the time of each of `pods` on the tainted node `name` runs; those that are not named are forgotten.
+    /// Returns the start of the toleration period of each of `pods` on the tainted node `name`. Pods that are not
+    /// listed are forgotten.
     pub fn leaving(&mut self, name: &str, pods: &[&str], now: Instant) -> Vec<Instant> {
         let before = self.leaving.remove(name).unwrap_or_default();
         let since: Vec<Instant> = pods.iter().map(|uid| before.get(*uid).copied().unwrap_or(now)).collect();
@@ -255,7 +258,7 @@ impl Memory {
         since
     }
 
-    /// The node has no taint that makes pods leave: their time starts anew with the next one.
+    /// Resets the toleration periods of a node that has no `NoExecute` taint.
     pub fn staying(&mut self, name: &str) {
         self.leaving.remove(name);
     }
@@ -266,7 +269,7 @@ impl Memory {
     }
 }
 
-/// Which nodes are ready, counted as they change, so that no look at one node costs a look at all.
+/// Counts ready nodes incrementally, so that reconciling one node never scans all.
 #[derive(Debug, Default)]
 pub struct Census {
     nodes: HashMap<String, bool>,
@@ -274,7 +277,8 @@ pub struct Census {
 }
 
 impl Census {
-    /// Takes over whether `name` is ready, `None` if it is gone; true if the cluster fell into or got out of disruption.
+    /// Records whether `name` is ready, or `None` if it is gone. Returns true if the cluster entered or left full
+    /// disruption.
     pub fn set(&mut self, name: &str, ready: Option<bool>) -> bool {
         let before = self.is_disrupted();
         let old = match ready {

@@ -50,7 +50,7 @@ impl World {
         Self { controller, lead, log, version: std::cell::Cell::new(1) }
     }
 
-    /// The node as its agent last wrote it; heartbeats of the wall clock are whatever the agent says.
+    /// Stores the node as its agent last wrote it, with whatever heartbeat time the agent reports.
     fn node(&self, name: &str, ready: &str, beat: &str) {
         let conditions = json!([{"type": "Ready", "status": ready, "lastHeartbeatTime": beat}]);
         let value =
@@ -83,7 +83,7 @@ impl World {
         self.controller.pods.apply(serde_json::from_value(value).expect("pod"));
     }
 
-    /// Looks at `name` until nothing is written any more; the pods that were deleted.
+    /// Reconciles `name` until nothing more is written, and returns the deleted pods.
     async fn look(&self, name: &str) -> Vec<String> {
         let mut deleted = Vec::new();
         for _ in 0..5 {
@@ -199,7 +199,7 @@ async fn after_a_full_disruption_every_node_and_pod_gets_its_full_time_again() {
     assert_eq!(world.look("a").await, ["p"]);
 }
 
-/// The nodes that are to be looked at.
+/// The enqueued nodes.
 fn asked(queue: &WorkQueue<Key>) -> Vec<String> {
     let mut names = Vec::new();
     while let Some(Some(key)) = queue.next().now_or_never() {

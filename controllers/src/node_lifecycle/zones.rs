@@ -1,11 +1,12 @@
-//! How fast the pods of lost nodes may be sent away: zone by zone, slower the more of a zone is lost. Pure.
+//! Rate limits eviction from lost nodes per zone: the more of a zone is lost, the slower. Pure.
 //!
-//! A lost node asks for its turn before it gets the taint that evicts. Each zone hands out turns at a rate: a bucket holds
-//! one, and the state of the zone says how long the next takes. A zone is judged by its healthy nodes, those that are Ready
-//! and that this process has heard from in this term: a new leader, who has heard from nobody, hands out nothing.
-//! Always holds: turns come in the order they were asked for, as far as those who wait ask again when told; who waits in a
-//! zone whose rate changes is named, so that nobody waits for a time that no longer holds.
-//! Rule: node-eviction-rate, secondary-node-eviction-rate, large-cluster-size-threshold, unhealthy-zone-threshold.
+//! A lost node asks for its turn before it gets the `NoExecute` taint. Each zone has a token bucket of size one, whose
+//! rate depends on the zone's state. That state counts as healthy only nodes that are Ready and have sent a heartbeat
+//! in this term, so a new leader that has seen none evicts nothing. This follows upstream's node-eviction-rate,
+//! secondary-node-eviction-rate, large-cluster-size-threshold and unhealthy-zone-threshold.
+//!
+//! Invariants: turns are granted in request order, as long as waiting nodes retry when told. When a zone's rate
+//! changes, its waiting nodes are returned to the caller, so that none waits for an outdated time.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -18,10 +19,10 @@ use crate::limits;
 const REGION: &str = "topology.kubernetes.io/region";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// The name of the zone that `node` stands in. Nodes without labels stand together in one.
+/// The name of the zone of `node`. Nodes without labels share one zone.
 pub fn zone_of(node: &Node) -> String {
     let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key)).map_or("", String::as_str);
-    // No label holds a slash, so no two places have one name.
+    // A label value cannot contain a slash, so the name is unambiguous.
     format!("{}/{}", label(REGION), label(ZONE))
 }
 
@@ -47,17 +48,17 @@ impl State {
     }
 }
 
-/// Answer to a lost node that asks for its turn.
+/// The result of a lost node's request for its eviction turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
     Now,
-    /// To ask again after this long.
+    /// Ask again after this long.
     In(Duration),
-    /// Not while things are as they are.
+    /// Not until the state of the zones changes.
     Never,
 }
 
-/// One turn at most, filled at a rate that may change.
+/// A token bucket that holds at most one turn, and whose rate may change.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     turns: f64,
@@ -65,7 +66,7 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// Adds what has come since the last look, at one turn per `period`; nothing without one.
+    /// Refills the bucket at one turn per `period`, or not at all without a period.
     fn fill(&mut self, period: Option<Duration>, now: Instant) {
         let passed = now.saturating_duration_since(self.at);
         if let Some(period) = period {
@@ -83,7 +84,7 @@ impl Bucket {
         full
     }
 
-    /// How long until there is a turn for the one that `ahead` others stand before.
+    /// The time until the turn of a node that has `ahead` others before it.
     fn wait(&self, ahead: usize, period: Duration) -> Duration {
         let turns = u32::try_from(ahead).unwrap_or(u32::MAX);
         period.saturating_mul(turns).saturating_add(period.mul_f64(1.0 - self.turns.clamp(0.0, 1.0)))
@@ -113,7 +114,7 @@ impl Zone {
     }
 }
 
-/// Where a node stands, and whether it is healthy.
+/// A node's zone and health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Home {
     zone: String,
@@ -128,7 +129,7 @@ pub struct Zones {
 }
 
 impl Zones {
-    /// Takes over where `name` stands and whether it is healthy. Returns who should ask again.
+    /// Records the zone and health of `name`. Returns the nodes that should ask again.
     pub fn set(&mut self, name: &str, zone: &str, healthy: bool, now: Instant) -> Vec<String> {
         let home = Home { zone: zone.to_owned(), healthy };
         if self.homes.get(name) == Some(&home) {
@@ -140,7 +141,7 @@ impl Zones {
         })
     }
 
-    /// The node is gone. Returns who should ask again.
+    /// Removes a deleted node. Returns the nodes that should ask again.
     pub fn forget(&mut self, name: &str, now: Instant) -> Vec<String> {
         self.change(now, |zones| zones.leave(name))
     }
@@ -167,14 +168,15 @@ impl Zones {
         }
     }
 
-    /// The turn that `name` got was not used.
+    /// Returns a turn that `name` did not use.
     pub fn give_back(&mut self, name: &str) {
         if let Some(zone) = self.homes.get(name).and_then(|home| self.zones.get_mut(&home.zone)) {
             zone.bucket.turns = 1.0;
         }
     }
 
-    /// Changes nodes; what came into the buckets until `now` came at the old rates. Returns who waits at a new one.
+    /// Applies `change`, after filling the buckets up to `now` at the old rates. Returns the nodes that wait in zones
+    /// whose rate changed.
     fn change(&mut self, now: Instant, change: impl FnOnce(&mut Self)) -> Vec<String> {
         let before = self.periods();
         for (name, zone) in &mut self.zones {
@@ -187,10 +189,10 @@ impl Zones {
         changed.flat_map(|(_, zone)| zone.waiting.iter().cloned()).collect()
     }
 
-    /// The time that each zone takes for a turn now; `None` if it gives none.
+    /// The current time per turn of each zone; `None` if it grants none.
     ///
-    /// A zone that is lost as a whole has its full rate, for the others can take its pods. If there are no others the fault
-    /// is more likely on this side, and nobody could take them.
+    /// A fully disrupted zone has the normal rate, because other zones can take its pods. If all zones are, the fault
+    /// is more likely the control plane's, and no node could take them.
     fn periods(&self) -> BTreeMap<String, Option<Duration>> {
         let all_lost = self.zones.values().all(|zone| zone.state() == State::FullDisruption);
         let period = |zone: &Zone| match zone.state() {

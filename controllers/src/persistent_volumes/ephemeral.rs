@@ -1,4 +1,5 @@
-//! Makes the claims of pods that bring their own: volumes with a template instead of a claim's name. They go with their pod.
+//! Creates the PVCs of generic ephemeral volumes, which have a template instead of a claim name. They are deleted with
+//! their pod.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -50,7 +51,7 @@ impl EphemeralClaims {
     }
 }
 
-/// The claim for a volume of `pod`, if it has a template.
+/// The PVC for a volume of `pod`, if the volume has a template.
 fn claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
     let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
     let meta = template.metadata.clone().unwrap_or_default();
@@ -76,7 +77,7 @@ impl Controller for EphemeralClaims {
     fn watch(&self, intake: &Intake) {
         let keys = |pod: &Pod| templates(pod).next().map(|_| Key::of(&pod.metadata));
         intake.mapped(&self.pods, keys);
-        // A claim that is deleted by hand is made again.
+        // A PVC that is deleted by hand is created again.
         intake.mapped(&self.claims, |claim| {
             let pod = pintle_client::object::controller_of(&claim.metadata).filter(|owner| owner.kind == "Pod");
             pod.map(|pod| Key::new(claim.metadata.namespace.clone().unwrap_or_default(), &pod.name))

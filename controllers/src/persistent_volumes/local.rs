@@ -1,7 +1,10 @@
-//! Volumes of the class `local`: directories on the node where the claim's first pod runs, made and removed by that node's agent.
+//! The provisioner of the class `local`: directories on the node where the PVC's first pod runs, created and removed by
+//! that node's agent.
 //!
-//! The agent is asked through the API, under `nodes/NAME/proxy`, so it needs no rights on volumes.
-//! Always holds: a volume object exists only after its directory, and goes only after it; a directory is removed only if the volume's policy says so.
+//! The agent is called through the API, under `nodes/NAME/proxy`, so it needs no permissions on volumes.
+//!
+//! Invariants: a PV is created after its directory and deleted after it. A directory is removed only if the PV's
+//! reclaim policy says so.
 
 use std::time::Duration;
 
@@ -25,20 +28,20 @@ use crate::runtime::{
 };
 
 pub const PROVISIONER: &str = "pintle.io/local";
-/// On a volume: its directory is still there.
+/// The finalizer of a PV whose directory still exists.
 const FINALIZER: &str = "pintle.io/local-volume";
-/// On a volume: the node that has the directory.
+/// The annotation of a PV that names the node with its directory.
 const NODE: &str = "pintle.io/node";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// What an agent is asked to do with a directory.
+/// An operation on a volume's directory.
 #[derive(Clone, Copy, Debug)]
 enum Ask {
     Make,
     Remove,
 }
 
-/// Asks the agent of `node`; the answer to [`Ask::Make`] has the directory's path.
+/// Sends `operation` to the agent of `node`. The response to [`DirectoryOperation::Make`] has the directory's path.
 async fn ask(lead: &Lead, node: &str, volume: &str, ask: Ask) -> Result<Value, ReconcileError> {
     let (method, what) = match ask {
         Ask::Make => (http::Method::PUT, "make"),
@@ -54,7 +57,7 @@ async fn ask(lead: &Lead, node: &str, volume: &str, ask: Ask) -> Result<Value, R
     }
 }
 
-/// Makes volumes for claims.
+/// Provisions local PVs for PVCs.
 pub struct Provisioner {
     claims: SharedReflector<PersistentVolumeClaim>,
     classes: SharedReflector<StorageClass>,
@@ -94,7 +97,7 @@ impl Provisioner {
             let mut metadata = judged(&claim.metadata);
             metadata["annotations"] = json!({claims::SELECTED_NODE: null});
             let (stored, change) = (super::claims_in(lead, claim), json!({"metadata": metadata}));
-            return patch(&stored, &claim.metadata, "take the lost node off claim", change).await.map(drop);
+            return patch(&stored, &claim.metadata, "clear the selected node of claim", change).await.map(drop);
         };
         let node_name = node.metadata.name.as_deref().unwrap_or_default();
         let name = format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default());
@@ -112,7 +115,7 @@ impl Provisioner {
     }
 }
 
-/// The server's or the agent's own words.
+/// The message of the server or the agent, without added context.
 fn told(error: &ReconcileError) -> String {
     match error {
         ReconcileError::Api { source, .. } => message(source),
@@ -120,7 +123,7 @@ fn told(error: &ReconcileError) -> String {
     }
 }
 
-/// Why a directory of one node cannot be what the claim asks for.
+/// The reason why a directory on one node cannot satisfy the PVC, if any.
 fn impossible(claim: &PersistentVolumeClaim) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     let mut modes = spec.access_modes.iter().flatten();
@@ -182,7 +185,7 @@ impl Controller for Provisioner {
     }
 }
 
-/// A directory has no size of its own: a claim that asks for more has it at once.
+/// Expands a PVC. A directory has no size, so the larger capacity is granted at once.
 async fn grow(claim: &PersistentVolumeClaim, lead: &Lead) -> Result<(), ReconcileError> {
     let wanted = claims::request_of(claim);
     let has = claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage")?.0.parse().ok());
@@ -200,7 +203,7 @@ async fn grow(claim: &PersistentVolumeClaim, lead: &Lead) -> Result<(), Reconcil
     patch_status(&super::claims_in(lead, claim), &claim.metadata, json!({"capacity": capacity})).await
 }
 
-/// Removes volumes that nobody needs any more.
+/// Deletes released local PVs and their directories.
 pub struct Remover {
     volumes: SharedReflector<PersistentVolume>,
     nodes: SharedReflector<Node>,

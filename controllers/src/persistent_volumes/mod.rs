@@ -1,9 +1,10 @@
-//! Binds claims to volumes, has volumes made for claims, and says what becomes of volumes whose claim is gone.
+//! The PV controller: binds PVCs to PVs, triggers provisioning, and reclaims PVs whose PVC is gone.
 //!
-//! [`plan`] decides; [`local`] makes the volumes of the cluster's own class, others come from provisioners that people install; [`ephemeral`] makes
-//! the claims of pods that bring their own.
-//! Always holds: the volume names its claim before the claim names its volume, each write is on the version that was judged, and a volume is
-//! released only after the API has said that its claim is gone.
+//! [`plan`] makes the decisions. [`local`] provisions the built-in class; other classes need external provisioners.
+//! [`ephemeral`] creates the PVCs of generic ephemeral volumes.
+//!
+//! Invariants: the PV names its PVC before the PVC names its PV. Each write carries the resourceVersion that was
+//! evaluated. A PV is released only after the API has confirmed that its PVC is gone.
 
 pub mod ephemeral;
 pub mod local;
@@ -30,7 +31,7 @@ const COMPONENT: &str = "persistentvolume-controller";
 const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-/// Gives each claim its volume.
+/// Binds each PVC to a PV.
 pub struct Claims {
     claims: SharedReflector<PersistentVolumeClaim>,
     volumes: SharedReflector<PersistentVolume>,
@@ -85,12 +86,12 @@ fn default_class(classes: &SharedReflector<StorageClass>) -> Option<String> {
         DEFAULT_CLASS.iter().any(|name| claims::annotation(&class.metadata, name) == Some("true"))
     };
     let classes = classes.list().into_iter().filter(|class| is_default(class));
-    // Of two with one age the first by name, as in admission.
+    // Of two classes with the same age, take the first by name, as admission does.
     let newest = classes.rev().max_by_key(|class| class.metadata.creation_timestamp.as_ref().map(|time| time.0));
     newest.and_then(|class| class.metadata.name.clone())
 }
 
-/// What a patch names so that it is refused if the object has changed.
+/// The uid and resourceVersion that make a patch fail if the object has changed.
 fn judged(meta: &ObjectMeta) -> Value {
     json!({"uid": meta.uid, "resourceVersion": meta.resource_version})
 }
@@ -121,7 +122,7 @@ fn phase_of(claim: &PersistentVolumeClaim) -> &str {
     claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
-/// Writes down what is missing of a binding: first on the volume, then on the claim.
+/// Writes the missing parts of a binding: first on the PV, then on the PVC.
 async fn bind(lead: &Lead, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<(), ReconcileError> {
     let spec = volume.spec.clone().unwrap_or_default();
     let kept = spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_ref());
@@ -153,7 +154,7 @@ async fn bind(lead: &Lead, claim: &PersistentVolumeClaim, volume: &PersistentVol
 
 impl Controller for Claims {
     const NAME: &'static str = "persistentvolume-binder";
-    /// Two workers could want one volume for two claims; the second would find out by a conflict, and begin anew.
+    /// Two workers could choose the same PV for two PVCs; the second would hit a conflict and start over.
     const WORKERS: usize = 1;
 
     fn watch(&self, intake: &Intake) {
@@ -222,7 +223,7 @@ impl Controller for Claims {
     }
 }
 
-/// The keys of claims that have no volume yet and for which `concerned` holds.
+/// The keys of the unbound PVCs for which `concerned` holds.
 fn open(
     claims: &SharedReflector<PersistentVolumeClaim>,
     concerned: impl Fn(&PersistentVolumeClaim) -> bool,
@@ -231,7 +232,7 @@ fn open(
     open.map(|claim| Key::of(&claim.metadata)).collect()
 }
 
-/// Says of each volume whether it is free, bound or released.
+/// Maintains the phase of each PV: Available, Bound, Released or Failed.
 pub struct Volumes {
     claims: SharedReflector<PersistentVolumeClaim>,
     volumes: SharedReflector<PersistentVolume>,
@@ -247,7 +248,8 @@ impl Volumes {
         }
     }
 
-    /// The claim that the volume names, if it still is the same one. A cache may lag behind: what it misses is asked of the API.
+    /// The PVC that the PV names, if its uid still matches. A cache miss is checked against the API, since the cache
+    /// may lag.
     async fn claim_of(
         &self,
         volume: &PersistentVolume,
@@ -276,7 +278,7 @@ impl Controller for Volumes {
         let volumes = self.volumes.clone();
         intake.mapped(&self.claims, move |claim| {
             let named = claims::volume_name(claim).map(Key::cluster);
-            // A volume that is kept for the claim while it names another, or none.
+            // Also the PVs that are pre-bound to the PVC while it names another PV, or none.
             let kept = volumes.list().into_iter().filter(|volume| claims::is_promised(volume, claim));
             kept.map(|volume| Key::of(&volume.metadata)).chain(named).collect::<Vec<_>>()
         });
@@ -292,7 +294,7 @@ impl Controller for Volumes {
         let claim = self.claim_of(&volume, lead).await?;
         let before = volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
         match plan::volume(&volume, claim.as_ref()) {
-            // That it failed stays to be seen, while others try again.
+            // Keep the phase Failed visible while others retry.
             VolumeStep::Phase("Released", _) if before == "Failed" => (),
             VolumeStep::Phase(phase, told) if before != phase => {
                 let message = told.as_ref().map(|told| told.message.as_str());
@@ -304,7 +306,7 @@ impl Controller for Volumes {
             VolumeStep::Phase(..) | VolumeStep::Nothing => (),
             VolumeStep::Unbind => {
                 let mut metadata = judged(&volume.metadata);
-                // A person's wish for this claim stays.
+                // A `claimRef` that a user set stays; only its uid is cleared.
                 let spec = match claims::annotation(&volume.metadata, BOUND_BY_CONTROLLER) {
                     Some(_) => {
                         metadata["annotations"] = json!({BOUND_BY_CONTROLLER: null});

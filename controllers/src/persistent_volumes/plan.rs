@@ -1,6 +1,6 @@
-//! What is to be done about a claim, and about a volume. Pure: objects in, one step out.
+//! Decides the next step for a PVC and for a PV. Pure.
 //!
-//! The texts are upstream's: people search for them.
+//! The messages are upstream's, because users search for them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Told {
     }
 }
 
-/// A claim and what decides about it.
+/// A PVC and the objects that its next step depends on.
 pub struct Scene<'a> {
     pub claim: &'a PersistentVolumeClaim,
     pub volumes: &'a [Arc<PersistentVolume>],
@@ -41,15 +41,15 @@ pub struct Scene<'a> {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ClaimStep {
-    /// Writes down what is missing of the binding.
+    /// Write the missing parts of the binding to this PV.
     Bind(Arc<PersistentVolume>),
     /// It has no volume for now.
     Wait(Option<Told>),
     /// Its volume is gone for good.
     Lose(Told),
-    /// It belongs to this class from now on.
+    /// Assign this default StorageClass.
     Classify(String),
-    /// This provisioner is to make a volume.
+    /// Request a volume from this provisioner.
     Provision(String),
 }
 
@@ -149,14 +149,14 @@ pub(super) fn unfilled(claim: &PersistentVolumeClaim) -> Option<Told> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeStep {
-    /// Its phase, with a message for people.
+    /// Set this phase, and record the Event if there is one.
     Phase(&'static str, Option<Told>),
-    /// The controller kept it for a claim that has another volume.
+    /// Unbind it: it was reserved for a PVC that has another PV.
     Unbind,
     Nothing,
 }
 
-/// The step for a volume. `claim` is the one that it is bound to, if there still is that one.
+/// The step for a PV. `claim` is the PVC that it is bound to, if that still exists.
 pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> VolumeStep {
     let Some(spec) = &volume.spec else { return VolumeStep::Nothing };
     let kept = spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_deref()).filter(|uid| !uid.is_empty());
@@ -165,7 +165,7 @@ pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) 
     }
     let Some(claim) = claim else { return released(volume) };
     match claims::volume_name(claim) {
-        None => VolumeStep::Nothing, // the claim's turn
+        None => VolumeStep::Nothing, // the PVC's reconcile completes the binding
         Some(name) if volume.metadata.name.as_deref() == Some(name) => VolumeStep::Phase("Bound", None),
         Some(_) if is_provisioned(volume) && policy(volume) == "Delete" => released(volume),
         Some(_) => VolumeStep::Unbind,
@@ -181,7 +181,7 @@ fn policy(volume: &PersistentVolume) -> &str {
     policy.unwrap_or("Retain")
 }
 
-/// Whoever provisioned a released volume removes it, and a storage driver removes all of its own; of others, people have to.
+/// The step for a released PV. Its provisioner or CSI driver deletes it; any other PV must be deleted by hand.
 fn released(volume: &PersistentVolume) -> VolumeStep {
     let failed = |reason, text: &str| VolumeStep::Phase("Failed", Some(Told::warning(reason, text)));
     match policy(volume) {

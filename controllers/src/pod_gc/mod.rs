@@ -1,9 +1,10 @@
-//! Takes away pods that nobody else will: of nodes that are gone, ended ones beyond a number, and those that end without a
-//! node to confirm it.
+//! The pod garbage collector (PodGC): deletes pods of deleted nodes, terminated pods beyond a threshold, and
+//! terminating pods that no node will confirm.
 //!
-//! A look at everything now and then, as upstream, because there is no event for what does not happen.
-//! Always holds: a pod is taken from a node only after the node was missed for the quarantine and the API itself, not the
-//! cache, said that it is not there; every deletion names the uid it was decided on.
+//! It scans all pods periodically, as upstream does, because no event marks something that does not happen.
+//!
+//! Invariants: a pod is deleted for a missing node only after the quarantine, and after the API (not the cache) has
+//! confirmed that the node is gone. Every deletion has a uid precondition.
 
 pub mod plan;
 
@@ -24,7 +25,7 @@ use crate::limits;
 use crate::runtime::{Context, Lead, ReconcileError, api, delete_same, is_conflict, is_not_found, pods};
 use plan::Quarantine;
 
-/// Why a pod is taken away, as its condition tells people.
+/// The messages of the `DisruptionTarget` condition of a collected pod.
 const ORPHANED: &str = "PodGC: node no longer exists";
 const OUT_OF_SERVICE: &str = "PodGC: node is out of service";
 
@@ -38,13 +39,13 @@ impl PodGc {
         Self { nodes: context.reflectors.of(), pods: context.reflectors.of() }
     }
 
-    /// Looks again and again for one term; does not return.
+    /// Scans periodically for one term; does not return.
     pub async fn run(self: Arc<Self>, lead: Lead) {
         let mut quarantine = Quarantine::default();
         let mut ticker = clock::ticker(limits::POD_GC_PERIOD);
         loop {
-            // The planned time, not the clock's: the quarantine is whole periods, and a first look that woke a moment later than the
-            // last would add one to it.
+            // Use the scheduled time, not the clock's. The quarantine is a whole number of periods, and a first scan
+            // that woke slightly later than the last would extend it by one.
             let due = ticker.tick().await;
             self.look(&mut quarantine, due, &lead).await;
         }
@@ -107,7 +108,7 @@ async fn remove(pod: &Pod, why: Option<&str>, lead: &Lead) {
     }
 }
 
-/// Says why in the pod's status, so that whoever counts failures knows, and deletes it without grace.
+/// Sets the pod's `DisruptionTarget` condition, for pod failure policies, and deletes it without a grace period.
 async fn settle(pod: &Pod, key: &Key, why: Option<&str>, lead: &Lead) -> Result<(), ReconcileError> {
     let stored: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
     if let Some(why) = why.filter(|_| !pods::is_finished(pod)) {

@@ -1,7 +1,7 @@
-//! Which pods nobody else will ever take away. Pure.
+//! Selects the pods that nothing else will delete. Pure.
 //!
-//! Rule: upstream's pod garbage collector: pods of nodes that are gone, terminated pods beyond a number, pods that end
-//! without ever having had a node, and pods that end on a node that people declared out of service.
+//! As upstream's PodGC: pods of deleted nodes, terminated pods beyond a threshold, terminating pods that were never
+//! scheduled, and terminating pods on an out-of-service node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use pintle_base::clock::Instant;
 use crate::limits;
 use crate::runtime::pods;
 
-/// The taint by which people say that a node is off and will not come back as it was.
+/// The taint by which an administrator declares that a node is shut down and will not come back as it was.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Since when each missing node has been missed, by this process's own clock.
@@ -22,9 +22,9 @@ pub struct Quarantine {
 }
 
 impl Quarantine {
-    /// Takes over which nodes are missing now; returns those missed for so long that they may be taken for gone.
+    /// Records which nodes are missing now, and returns those whose quarantine is over.
     ///
-    /// The cache of pods may be ahead of that of nodes, and a node may register again: both settle in that time.
+    /// The pod cache may be ahead of the node cache, and a node may register again; both settle within the quarantine.
     pub fn step(&mut self, missing: &BTreeSet<String>, now: Instant) -> Vec<String> {
         self.since.retain(|name, _| missing.contains(name));
         for name in missing {
@@ -51,7 +51,7 @@ pub fn is_out_of_service(node: &Node) -> bool {
     !crate::node_lifecycle::plan::is_ready(node) && taints.into_iter().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// Of the pods that have ended, those beyond `keep`: evicted ones first, then the oldest.
+/// The terminated pods beyond the threshold `keep`: evicted ones first, then the oldest.
 pub fn surplus(mut ended: Vec<Arc<Pod>>, keep: usize) -> Vec<Arc<Pod>> {
     ended.retain(|pod| pods::is_finished(pod));
     let over = ended.len().saturating_sub(keep);

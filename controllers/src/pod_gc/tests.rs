@@ -86,7 +86,7 @@ async fn a_look_that_wakes_a_moment_late_does_not_lengthen_the_quarantine() {
     let mut run = std::pin::pin!(Arc::clone(&gc).run(world.lead));
     assert!(clock::timeout(Duration::from_secs(1), &mut run).await.is_err());
     gc.nodes.replace(Vec::new());
-    // The second look is 3 ms late, too little for the ticker to move the later ones.
+    // The second scan is 3 ms late, too little for the ticker to move the later ones.
     clock::sleep(limits::POD_GC_PERIOD - Duration::from_millis(997)).await;
     assert!(clock::timeout(limits::NODE_QUARANTINE + Duration::from_secs(1), &mut run).await.is_err());
     assert_eq!(*world.log.lock(), ["DELETE a"]);

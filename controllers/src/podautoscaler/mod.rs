@@ -1,8 +1,9 @@
-//! Scales workloads by metrics, as their HorizontalPodAutoscalers say.
+//! The HorizontalPodAutoscaler (HPA) controller: scales workloads by metrics.
 //!
-//! Flow: every 15 seconds the workload's scale and, if they decide, its metrics → [`plan`] → scale → status and events.
-//! Always holds: what was recommended is remembered for one term. A new leader begins with the replicas there are, so it
-//! takes none away before it has watched for as long as the autoscaler says.
+//! Flow, every 15 seconds: read the target's scale and, if needed, its metrics → [`plan`] → scale → status and Events.
+//!
+//! Invariant: recommendations are remembered for one term. A new leader starts with the current replicas as a
+//! recommendation, so it does not scale down before a whole stabilization window has passed.
 
 mod metric;
 mod pace;
@@ -41,11 +42,11 @@ pub struct Autoscalers {
     recorder: Recorder,
 }
 
-/// What is remembered of one autoscaler.
+/// The in-memory state of one HPA.
 struct Memory {
     uid: Option<String>,
     history: History,
-    /// The pods it counted last.
+    /// The selector of the pods that it counted last.
     selector: Labels,
 }
 
@@ -94,7 +95,7 @@ impl Autoscalers {
         Ok((labels, pods))
     }
 
-    /// What the metrics of `autoscaler` say about `target`.
+    /// Reads and evaluates the metrics of `autoscaler` for `target`.
     async fn judge(
         &self,
         key: &Key,
@@ -178,7 +179,7 @@ impl Autoscalers {
         if autoscaler.status.as_ref() == Some(&status) {
             return Ok(());
         }
-        // Nobody else writes it: a patch cannot lose anything, and needs no other try when the object changes.
+        // Only this controller writes the status, so a patch loses nothing and needs no retry when the object changes.
         let patch = json!({"metadata": {"uid": autoscaler.metadata.uid}, "status": {
             "conditions": status.conditions, "currentMetrics": status.current_metrics,
             "currentReplicas": status.current_replicas, "desiredReplicas": status.desired_replicas,
@@ -195,7 +196,7 @@ impl Autoscalers {
     }
 }
 
-/// What `asked` says, or that it says nothing: a server that stalls must not keep the other autoscalers waiting.
+/// Applies the request timeout, so that a stalled server does not block the other HPAs.
 async fn in_time<T>(asked: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let answer = clock::timeout(limits::AUTOSCALER_ANSWER, asked).await;
     answer.unwrap_or_else(|_| Err(format!("no answer within {} s", limits::AUTOSCALER_ANSWER.as_secs())))
@@ -212,7 +213,7 @@ impl Controller for Autoscalers {
     fn watch(&self, intake: &Intake) {
         let intake = intake.clone();
         self.autoscalers.on_event(move |event| match event {
-            // Its turn comes by itself: one that is changed again and again must not scale faster for that.
+            // The periodic sync picks it up. An HPA that is updated often must not scale faster because of that.
             ObjectEvent::Updated { .. } => (),
             ObjectEvent::Added(autoscaler) | ObjectEvent::Deleted(autoscaler) => {
                 intake.add(Key::of(&autoscaler.metadata));

@@ -1,6 +1,6 @@
-//! Asks the three APIs of metrics. Servers of their own answer them, behind this API.
+//! Clients for the resource, custom and external metrics APIs, which aggregated servers provide.
 //!
-//! Always holds: a name that somebody chose is one segment of a path, whatever is in it.
+//! Invariant: a user-chosen name is always escaped into one path segment.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +25,10 @@ const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "external.metrics.k8s.io";
 /// Versions of the custom metrics that are understood; they differ in names that are not read here.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
-/// The time that a custom metric is about if it does not say.
+/// The default window of a custom metric.
 const WINDOW: SignedDuration = SignedDuration::from_secs(60);
 
-/// Characters that mean themselves in a path and in a query.
+/// The characters to escape: all but those that are literal in both a path and a query.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 // Servers written in Go say `null` for a list or map without anything in it.
@@ -72,7 +72,7 @@ fn or_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(deserial
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// Reads metrics of the pods that `selector` matches, and of what is around them.
+/// Reads metrics of the pods that `selector` matches, and object and external metrics in their namespace.
 pub struct Reader<'a> {
     pub client: &'a kube::Client,
     pub namespace: &'a str,
@@ -80,8 +80,10 @@ pub struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Reads one metric.
+    ///
     /// # Errors
-    /// Why the metric says nothing, as conditions tell it.
+    /// The reason why it is unavailable, worded for conditions.
     pub async fn read(&self, spec: &MetricSpec) -> Result<Reading, String> {
         if let Some(source) = &spec.resource {
             return self.resource(&source.name, None).await;
@@ -162,7 +164,8 @@ impl Reader<'_> {
         }
     }
 
-    /// A custom metric of one object of `resource`, or of all (`*`) whose labels match; of the namespace itself without.
+    /// Reads a custom metric of one `object` of `resource`, of all (`*`) whose labels match, or of the namespace itself
+    /// if `object` is `None`.
     async fn custom(
         &self,
         metric: &MetricIdentifier,
@@ -203,7 +206,7 @@ impl Reader<'_> {
     }
 }
 
-/// What the containers of a pod use together, or one of them; `None` if that is not known of all.
+/// The summed usage of a pod's containers, or of the named one. `None` if it is missing for any of them.
 fn usage(containers: &[ContainerMetrics], resource: &str, container: Option<&str>) -> Option<i64> {
     let mut counted = containers.iter().filter(|one| container.is_none_or(|name| one.name == name)).peekable();
     counted.peek()?;
@@ -245,7 +248,7 @@ async fn get<T: DeserializeOwned>(
     client.request(request).await.map_err(|error| refused(&error, about))
 }
 
-/// What a client of Kubernetes says when nobody serves a path, or nobody answers there.
+/// Words an error as client-go does for a path that is not served, or whose server is unavailable.
 fn refused(error: &kube::Error, about: &str) -> String {
     let kube::Error::Api(status) = error else { return message(error) };
     let named = status.details.as_ref().is_some_and(|details| !details.name.is_empty());

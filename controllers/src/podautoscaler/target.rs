@@ -1,4 +1,4 @@
-//! What an autoscaler scales: any object with a `scale`.
+//! The scale target of an HPA: any object with a `scale` subresource.
 
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
@@ -17,8 +17,10 @@ pub struct Target {
 }
 
 impl Target {
+    /// Reads the target's scale.
+    ///
     /// # Errors
-    /// Why there is no scale to be read, as conditions tell it.
+    /// The reason why it cannot be read, worded for conditions.
     pub async fn find(
         client: &kube::Client,
         namespace: &str,
@@ -30,25 +32,25 @@ impl Target {
         Ok(Self { objects, name: reference.name.clone(), scale })
     }
 
-    /// Replicas that are wanted now.
+    /// The desired replicas (`spec.replicas`).
     pub fn wanted(&self) -> i32 {
         self.scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0)
     }
 
-    /// Replicas that there are.
+    /// The current replicas (`status.replicas`).
     pub fn current(&self) -> i32 {
         self.scale.status.as_ref().map_or(0, |status| status.replicas)
     }
 
-    /// Which pods are its own, as the text of a selector.
+    /// The selector of its pods, as text.
     pub fn selector(&self) -> &str {
         self.scale.status.as_ref().and_then(|status| status.selector.as_deref()).unwrap_or_default()
     }
 
-    /// Sets the wanted replicas, also if somebody else writes the object at the same time.
+    /// Sets the desired replicas, retrying after conflicts.
     ///
     /// # Errors
-    /// Why it is not set.
+    /// The message of the failed request.
     pub async fn resize(&mut self, replicas: i32) -> Result<(), String> {
         let mut tries = 1;
         loop {

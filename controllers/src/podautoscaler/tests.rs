@@ -12,14 +12,14 @@ struct World {
     server: Arc<Mutex<Server>>,
 }
 
-/// What the server knows, and what was asked of it.
+/// The state of the mock server, and the requests that it received.
 struct Server {
     replicas: i64,
     /// Writes of the scale that are refused because somebody else was quicker.
     conflicts: u32,
     /// Metrics are asked for, and never come.
     stalls: bool,
-    /// Answers by path.
+    /// Responses by path.
     answers: HashMap<String, Value>,
     asked: Vec<String>,
     status: Value,
@@ -109,7 +109,7 @@ impl World {
         self.controller.autoscalers.apply(serde_json::from_value(value).expect("autoscaler"));
     }
 
-    /// Pods that use so many thousandths of a processor each, of which they request one.
+    /// Pods that use this many millicores each, and request one CPU.
     fn pods(&self, used: &[i64]) {
         let long_ago = "2020-01-01T00:00:00Z";
         let names = (0..used.len()).map(|index| format!("p{index}"));

@@ -1,4 +1,4 @@
-//! What replica sets and replication controllers have in common, so that one implementation serves both.
+//! The abstraction over ReplicaSets and ReplicationControllers that lets one implementation serve both.
 
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{

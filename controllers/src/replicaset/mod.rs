@@ -1,7 +1,9 @@
-//! Keeps the wanted number of pods: one implementation for replica sets and replication controllers.
+//! The ReplicaSet controller: maintains the desired number of pods. ReplicationControllers share the implementation.
 //!
-//! Flow: events of owners and pods → [`Replicas::reconcile`] → claim → [`plan`] → creations or deletions → status.
-//! Always holds: pods are counted only when the cache shows everything done before ([`OwnedPods`]).
+//! Flow: events of owners and pods → [`Replicas::reconcile`] → adopt and release → [`plan`] → create or delete pods →
+//! status.
+//!
+//! Invariant: pods are counted only when the expectations are satisfied ([`OwnedPods`]).
 
 mod kind;
 mod plan;
@@ -44,7 +46,7 @@ impl<T: Kind> Replicas<T> {
         }
     }
 
-    /// The pods of `owner` and its siblings under one deployment: where many of them are, one goes first.
+    /// The pods of `owner` and of its siblings under one Deployment. Scale-down prefers nodes that have many of them.
     fn related(&self, owner: &T::Object, own: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
         let siblings = self.siblings.as_ref().zip(controller_of(owner.meta()));
         match siblings {

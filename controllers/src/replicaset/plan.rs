@@ -1,4 +1,4 @@
-//! How many pods to create, which to delete, and what the status says. Pure.
+//! Decides how many pods to create and which to delete, and computes the status. Pure.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::kind::{Counts, Replicated};
 use crate::limits;
 use crate::runtime::pods::{self, Ranked};
 
-/// What one reconcile does about the number of pods.
+/// The action of one reconcile on the number of pods.
 #[derive(Debug)]
 pub(super) enum Step {
     Nothing,
@@ -50,7 +50,7 @@ fn node(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
 }
 
-/// What the status of `owner` says about its pods.
+/// Counts the pods of `owner` for its status.
 pub(super) fn count<R: Replicated>(owner: &R, own: &[Arc<Pod>], now: Timestamp) -> Counts {
     let labels = owner.template().and_then(|template| template.metadata.as_ref()?.labels.clone()).unwrap_or_default();
     let of =

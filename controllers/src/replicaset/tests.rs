@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// What the server does with the next creations.
+/// The server's behaviour for the next creations.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mood {
     Create,

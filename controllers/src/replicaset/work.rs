@@ -1,4 +1,4 @@
-//! Does what the plan says: creates and deletes pods, writes the status.
+//! Executes a ReplicaSet's plan: creates and deletes pods, and writes the status.
 
 use std::sync::Arc;
 

@@ -1,8 +1,10 @@
-//! Resource claims from their making to their end; the scheduler allocates them in between.
+//! The ResourceClaim controllers (DRA): they create and clean up claims, which the scheduler allocates in between.
 //!
-//! [`Templates`] makes the claims of pods that name a template, [`Reservations`] keeps `reservedFor` true and frees what nobody uses.
-//! Always holds: an entry of a pod gets one claim, whoever leads and whatever answer is lost. A consumer leaves a claim only when
-//! its pod is known to be done, or the API says that the pod is gone.
+//! [`Templates`] creates the claims of pods that name a ResourceClaimTemplate. [`Reservations`] keeps `reservedFor`
+//! accurate and deallocates unused claims.
+//!
+//! Invariants: each entry of a pod gets one claim, across leader changes and lost responses. A consumer is removed from
+//! a claim only when its pod is known to be done, or the API confirms that it is gone.
 
 pub mod plan;
 
@@ -27,7 +29,7 @@ use crate::runtime::{
 /// Names that are tried for one claim. A second one is needed only if somebody else has taken the first.
 const NAMES: u8 = 4;
 
-/// Time until a consumer that the cache does not know is looked for again: the cache may never tell of its end.
+/// Recheck period for a consumer that is not in the cache, which may never deliver its deletion.
 const UNKNOWN_AGAIN: Duration = Duration::from_secs(30);
 
 /// Makes claims from templates, and records them in their pod's status.
@@ -59,7 +61,8 @@ impl Templates {
         Self { pods, waiting, claims, templates, recorder }
     }
 
-    /// The name of the claim for an entry of `pod`, which is made if it is not there; `None` if the namespace takes no more.
+    /// Returns the name of the claim for an entry of `pod`, creating the claim if needed. Returns `None` if no claim is
+    /// needed or the namespace is terminating.
     async fn provide(
         &self,
         pod: &Pod,
@@ -102,7 +105,7 @@ impl Templates {
 
 impl Controller for Templates {
     const NAME: &'static str = "resourceclaim-template-controller";
-    /// A quota that refused a claim tells nobody when it has room again.
+    /// No event signals that a quota which rejected a claim has capacity again.
     const RETRY_LONGEST: Duration = crate::limits::RETRY_AWAITED;
 
     fn watch(&self, intake: &Intake) {
@@ -149,7 +152,7 @@ impl Controller for Templates {
     }
 }
 
-/// Keeps the consumers of claims, and deallocates and deletes the claims that have none left.
+/// Maintains the consumers of ResourceClaims, and deallocates and deletes the claims that have none left.
 pub struct Reservations {
     pods: SharedReflector<Pod>,
     /// The pods by the keys of their claims.

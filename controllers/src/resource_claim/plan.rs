@@ -1,4 +1,4 @@
-//! What a pod's resource claims are called, how one is made from a template, and who keeps one. Pure.
+//! Names a pod's ResourceClaims, builds one from a template, and decides which consumers keep one. Pure.
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim, PodResourceClaimStatus};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::runtime::pods::{is_active, is_finished};
 
-/// The scheduler puts it on a claim before it allocates the claim.
+/// The finalizer that the scheduler adds before it allocates a claim.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
 /// Says for which entry of its pod's `resourceClaims` a claim was made.
@@ -22,7 +22,7 @@ const CONSUMERS_MAX: usize = 256;
 /// Bytes of a made name before its ending, so that the whole has 63 at most.
 const STEM_MAX: usize = 57;
 
-/// What is to be written to a claim, in this order.
+/// The writes to a claim, in this order.
 #[derive(Debug, Default, PartialEq)]
 pub struct Plan {
     /// A merge patch of its status.
@@ -103,7 +103,8 @@ pub fn is_done(pod: &Pod) -> bool {
     is_finished(pod) || (pod.metadata.deletion_timestamp.is_some() && !is_placed(pod))
 }
 
-/// What becomes of `claim`, given the consumers that are `staying`, the pods that name it, and the pod of its owner's name.
+/// Plans the writes to `claim`, given the consumers that are `staying`, the pods that use it, and the pod with its
+/// owner's name.
 pub fn plan<'a>(
     claim: &ResourceClaim,
     mut staying: Vec<ResourceClaimConsumerReference>,
@@ -113,7 +114,7 @@ pub fn plan<'a>(
     let is_allocated = claim.status.as_ref().is_some_and(|status| status.allocation.is_some());
     let is_deleted = claim.metadata.deletion_timestamp.is_some();
     let is_ours = claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER);
-    // A pod that came with its node has never met the scheduler.
+    // A pod created with `nodeName` bypassed the scheduler, so it is reserved here.
     for pod in users.into_iter().filter(|pod| is_allocated && !is_deleted && is_active(pod) && is_placed(pod)) {
         let is_named = entries(pod).iter().any(|entry| entry.resource_claim_name == claim.metadata.name);
         let (name, uid) = (pod.metadata.name.clone().unwrap_or_default(), pod.metadata.uid.clone().unwrap_or_default());
@@ -132,7 +133,7 @@ pub fn plan<'a>(
     } else {
         has_changed.then(|| json!({"reservedFor": staying}))
     };
-    // The claim of a pod that is gone is the garbage collector's.
+    // The garbage collector deletes the claim of a deleted pod.
     let deletes = staying.is_empty() && !is_deleted && owner.is_some_and(|pod| is_made_for(claim, pod) && is_done(pod));
     Plan { status, releases, deletes }
 }

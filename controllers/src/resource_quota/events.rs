@@ -1,4 +1,4 @@
-//! Which changes make a quota be counted anew: those that the API server does not charge.
+//! The event handlers that trigger a recount of a quota: for changes that the API server does not charge.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub(super) fn watch(controller: &ResourceQuotas, intake: &Intake) {
     });
 }
 
-/// Asks for another count of quotas.
+/// Enqueues quotas for a recount.
 #[derive(Clone)]
 struct Again {
     quotas: SharedReflector<ResourceQuota>,
@@ -60,7 +60,7 @@ impl Again {
     }
 }
 
-/// How long changes are collected: a count reads all pods of the namespace.
+/// The batching delay of a quota. It grows with the pods, because a recount lists all pods of the namespace.
 fn pause(quota: &ResourceQuota) -> Duration {
     let used = quota.status.as_ref().and_then(|status| status.used.as_ref()?.get("pods"));
     let pods = used.and_then(|pods| pods.0.parse().ok()).unwrap_or(0);

@@ -1,9 +1,11 @@
-//! Counts what the quotas of a namespace limit, and says in their status how much of it is used.
+//! The ResourceQuota controller: recounts the usage of a namespace and writes it to each quota's status.
 //!
-//! Flow: a quota is new, or something that it counts is gone or has ended → lists of what it limits → [`Recount`] → status.
-//! What is created is charged by the API server with the write itself, so this is about beginnings, ends and repair.
-//! Always holds: the lists are read after the quota, and the status replaces only the version that was read. Whatever was
-//! charged meanwhile makes the write fail, so nothing that was charged is ever forgotten.
+//! Flow: a quota is created, or an object that it counts is deleted or finishes → list the limited resources →
+//! [`Recount`] → status. The API server charges creations in the write itself, so this controller handles only initial
+//! counts, releases and repair.
+//!
+//! Invariant: the lists are read after the quota, and the status replaces only the version that was read. A concurrent
+//! charge makes the write fail, so no charge is ever lost.
 
 mod events;
 
@@ -32,7 +34,7 @@ pub struct ResourceQuotas {
     pods: SharedReflector<Pod>,
     services: SharedReflector<Service>,
     departures: Departures,
-    /// The kinds of the API, and since when they are known.
+    /// The cached discovery result, and its time.
     kinds: Mutex<Option<(Instant, Arc<Kinds>)>>,
 }
 
@@ -66,7 +68,8 @@ impl ResourceQuotas {
         Ok(among(&kinds))
     }
 
-    /// Adds to `recount` what the namespace has of `resource`; when some of it stops to count by itself.
+    /// Adds the namespace's objects of `resource` to `recount`. Returns the earliest time at which one of them stops
+    /// counting without an event.
     async fn count(
         &self,
         namespace: &str,
@@ -131,13 +134,13 @@ impl Controller for ResourceQuotas {
     }
 }
 
-/// Until something stops to count by itself, or until everything is counted anew in any case.
+/// The delay until an object stops counting at `end`, or until the periodic resync.
 fn pause_until(end: Option<Timestamp>) -> Duration {
     let left = end.map(|end| end.duration_since(time_now().0).as_secs()).and_then(|left| u64::try_from(left).ok());
     left.map_or(limits::QUOTA_PERIOD, |left| Duration::from_secs(left + 1).min(limits::QUOTA_PERIOD))
 }
 
-/// With the version of `quota`: a charge since then makes this fail.
+/// Writes the status with the resourceVersion of `quota`, so that it conflicts with any charge since then.
 async fn write(quota: &ResourceQuota, status: Value, lead: &Lead) -> Result<(), ReconcileError> {
     let status = serde_json::from_value(status).map_err(|error| ReconcileError::Invalid(error.to_string()))?;
     let key = Key::of(&quota.metadata);

@@ -1,4 +1,4 @@
-//! Publishes the cluster's authority as ConfigMap `kube-root-ca.crt` in every namespace: pods check the API server by it.
+//! Publishes the cluster CA as the ConfigMap `kube-root-ca.crt` in every namespace. Pods verify the API server with it.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub struct RootCa {
 }
 
 impl RootCa {
-    /// `certificate` is the authority's, PEM.
+    /// `certificate` is the CA's certificate in PEM.
     pub fn new(context: &Context, certificate: String) -> Self {
         Self { namespaces: context.reflectors.of(), maps: context.reflectors.of(), certificate: certificate.into() }
     }

@@ -1,6 +1,4 @@
-//! Deletes an object only if it still is the one that was judged.
-//!
-//! Always holds: the precondition names the uid, so an object that was made anew under the same name is never hit.
+//! Deletes an object with a uid precondition, so that an object recreated under the same name is never hit.
 
 use std::fmt::Debug;
 
@@ -11,21 +9,21 @@ use serde::de::DeserializeOwned;
 
 use super::error::{is_conflict, is_not_found};
 
-/// What became of an object that was to be deleted.
+/// The outcome of a deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deleted {
     /// It is gone, or was before.
     Gone,
     /// It is marked; a grace period or a finalizer holds it.
     Marked,
-    /// Another object has its name by now, and was left alone. Its own event brings it to whoever cares.
+    /// Another object has its name by now, and was left alone. That object's own events trigger any reconcile.
     Replaced,
 }
 
-/// Deletes the object that `meta` is of, in the manner of `how`, whose preconditions are set here.
+/// Deletes the object that `meta` describes, with the options `how` and a uid precondition.
 ///
 /// # Errors
-/// What the API answered, but for "not found" and a conflict, which are outcomes.
+/// The API's error, except for NotFound and Conflict, which are outcomes.
 pub async fn delete_same<K>(stored: &Api<K>, meta: &ObjectMeta, how: DeleteParams) -> Result<Deleted, kube::Error>
 where
     K: kube::Resource + Clone + DeserializeOwned + Debug,

@@ -1,6 +1,6 @@
 //! Why a reconcile did not finish.
 
-/// Any of these is retried with backoff; the variants tell how loudly it is logged and what may be assumed.
+/// A reconcile error. All are retried with backoff; the variant decides the log level and what may be assumed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReconcileError {
     /// The API refused or could not be reached.
@@ -21,13 +21,13 @@ impl ReconcileError {
         matches!(self, Self::Api { source, .. } if is_conflict(source))
     }
 
-    /// True if whoever should answer did not, or not to the end.
+    /// True if the server, or an aggregated server behind it, gave no complete response.
     pub fn is_unanswered(&self) -> bool {
         matches!(self, Self::Api { source, .. } if code(source).is_none_or(|code| matches!(code, 502..=504)))
     }
 }
 
-/// For `map_err`: says what was tried.
+/// For `map_err`: wraps an API error with the action that was tried.
 pub fn api(what: impl Into<String>) -> impl FnOnce(kube::Error) -> ReconcileError {
     let what = what.into();
     move |source| ReconcileError::Api { what, source: Box::new(source) }
@@ -45,7 +45,7 @@ pub fn is_conflict(error: &kube::Error) -> bool {
     code(error) == Some(409) && !is_already_exists(error)
 }
 
-/// True if the server said that it did not do it; otherwise it may have been done.
+/// True if the server definitely rejected the request. After any other error it may have taken effect.
 pub(crate) fn is_refused(error: &kube::Error) -> bool {
     code(error).is_some_and(|code| (400..500).contains(&code) && code != 408)
 }
@@ -57,7 +57,7 @@ pub(crate) fn is_terminating(error: &kube::Error) -> bool {
     causes.into_iter().any(|cause| cause.reason == "NamespaceTerminating")
 }
 
-/// What the server said, for events.
+/// The server's error message, for Events.
 pub(crate) fn message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),

@@ -1,8 +1,9 @@
-//! What a controller did and its cache has not shown yet, per key.
+//! Expectations: per key, the creations and deletions that a controller made and its cache has not shown yet.
 //!
-//! Always holds: while something is outstanding for a key, its owner does not count pods, so a slow cache never leads to a
-//! pod too many or too few. Creations and deletions are followed by uid, not by number: nothing else that happens in the
-//! namespace can be mistaken for them.
+//! They are tracked by uid, not by count as upstream does, so nothing else in the namespace can be mistaken for them.
+//!
+//! Invariant: while an expectation is outstanding, its owner does not count pods, so a slow cache never causes too many
+//! or too few.
 
 use std::collections::{HashMap, HashSet};
 
@@ -19,7 +20,7 @@ pub struct Expectations {
 
 struct Outstanding {
     since: Instant,
-    /// Creations sent and not answered; while there are some, uids that appear are noted in `seen`.
+    /// Creations in flight. While there are any, uids that appear are recorded in `seen`.
     creating: usize,
     seen: HashSet<String>,
     created: HashSet<String>,
@@ -46,7 +47,7 @@ impl Outstanding {
 }
 
 impl Expectations {
-    /// True if the cache shows everything that was done for `key`, or if it had time enough.
+    /// True if the cache shows everything that was done for `key`, or the expectations have timed out.
     pub fn satisfied(&self, key: &Key) -> bool {
         let mut keys = self.keys.lock();
         let Some(outstanding) = keys.get(key) else { return true };
@@ -55,7 +56,7 @@ impl Expectations {
             return true;
         }
         if !outstanding.uncertain && outstanding.since.elapsed() > limits::EXPECTATION {
-            tracing::warn!(%key, "expected changes were never seen, going on");
+            tracing::warn!(%key, "expectations timed out, continuing");
             keys.remove(key);
             return true;
         }
@@ -77,7 +78,7 @@ impl Expectations {
         self.with(key, |outstanding| outstanding.creating += 1);
     }
 
-    /// A creation was answered with the new object's uid.
+    /// Records that a creation succeeded, with the new object's uid.
     pub fn created(&self, key: &Key, uid: &str) {
         self.with(key, |outstanding| {
             outstanding.creating = outstanding.creating.saturating_sub(1);
@@ -148,7 +149,7 @@ impl Expectations {
 }
 
 impl Outstanding {
-    /// With no creation in flight, uids that were noted cannot be answers any more.
+    /// With no creation in flight, the recorded uids cannot match a response any more.
     fn settle(&mut self) {
         if self.creating == 0 {
             self.seen.clear();

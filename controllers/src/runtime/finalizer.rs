@@ -1,6 +1,6 @@
-//! Finalizers: what keeps an object that is deleted until its controller lets it go.
+//! Adds and removes finalizers.
 //!
-//! Always holds: a finalizer is changed only on the version of the object that was judged.
+//! Invariant: a finalizer is changed only on the version of the object that was evaluated.
 
 use kube::Api;
 use kube::api::{Patch, PatchParams};

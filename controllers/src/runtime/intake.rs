@@ -9,7 +9,7 @@ use pintle_client::{Key, ObjectEvent, SharedReflector, WorkQueue};
 
 use crate::keys::Replaceable;
 
-/// Cheap to clone; clones are the same intake.
+/// A handle to the current term's work queue. Cheap to clone; clones share the queue.
 #[derive(Clone, Default)]
 pub struct Intake {
     queue: Arc<RwLock<Option<WorkQueue<Key>>>>,
@@ -32,7 +32,7 @@ impl Intake {
         Open(self)
     }
 
-    /// Asks for a reconcile of `key`.
+    /// Enqueues `key`.
     pub fn add(&self, key: Key) {
         if let Some(queue) = &*self.queue.read() {
             queue.add(key);
@@ -45,18 +45,19 @@ impl Intake {
         }
     }
 
-    /// From now on, asks for a reconcile of each object of `reflector` that changes.
+    /// Registers a handler that enqueues each object of `reflector` that changes.
     pub fn every<K: Reflected>(&self, reflector: &SharedReflector<K>) {
         self.mapped(reflector, |object| [Key::of(object.meta())]);
     }
 
-    /// From now on, asks for a reconcile of all objects of `reflector` when `value` is replaced.
+    /// Registers a handler that enqueues all objects of `reflector` when `value` is replaced.
     pub(crate) fn all_when_replaced<K: Reflected, T>(&self, reflector: &SharedReflector<K>, value: &Replaceable<T>) {
         let (intake, reflector) = (self.clone(), reflector.clone());
         value.on_change(move || reflector.keys().into_iter().for_each(|key| intake.add(key)));
     }
 
-    /// From now on, asks for a reconcile of `keys_of` each object of `reflector` that changes, before and after the change.
+    /// Registers a handler that enqueues `keys_of` each changed object of `reflector`, for both its old and its new
+    /// version.
     pub fn mapped<K, I>(&self, reflector: &SharedReflector<K>, keys_of: impl Fn(&K) -> I + Send + Sync + 'static)
     where
         K: Reflected,

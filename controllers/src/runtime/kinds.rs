@@ -1,5 +1,5 @@
-//! Which kinds the API serves, as the API server knows them: it waits for nobody who answers for a group, and says which of them
-//! it could not ask.
+//! API discovery through the aggregated discovery endpoint, which does not wait for aggregated servers and reports the
+//! groups that it could not reach.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -11,13 +11,15 @@ use kube::discovery::{ApiCapabilities, ApiResource, Scope};
 #[derive(Clone, Debug, Default)]
 pub struct Kinds {
     pub resources: Vec<(ApiResource, ApiCapabilities)>,
-    /// Groups and versions that could not be asked, and why.
+    /// Group versions whose discovery failed, with the reason.
     pub failed: BTreeMap<String, String>,
-    /// Names that are none of a group and version.
+    /// Names that are not a valid group version.
     pub malformed: Vec<String>,
 }
 
 impl Kinds {
+    /// Discovers the resources of all groups.
+    ///
     /// # Errors
     /// If the groups themselves cannot be listed.
     pub async fn discover(client: &kube::Client) -> Result<Self, kube::Error> {

@@ -1,8 +1,10 @@
-//! Runs controllers: warm on every server, acting on the leader.
+//! The controller runtime: caches are warm on every server, and controllers act only on the leader.
 //!
-//! Flow: reflector event → [`Intake`] → work queue of the term → worker → [`Controller::reconcile`] → fenced write.
-//! Always holds: handlers are registered once and for ever; queues, workers and clients live for one term. A term begins
-//! when the caches have caught up with a consistent read, so a new leader never repeats its predecessor's writes.
+//! Flow: reflector (informer) event → [`Intake`] → the term's work queue → worker → [`Controller::reconcile`] → fenced
+//! write.
+//!
+//! Invariants: handlers are registered once; queues, workers and clients live for one term. A term begins when the
+//! caches have caught up with a consistent read, so a new leader never repeats its predecessor's writes.
 
 mod delete;
 mod error;
@@ -39,7 +41,7 @@ pub use written::Written;
 
 use crate::limits;
 
-/// What controllers are built from. Cheap to clone.
+/// The shared dependencies of all controllers. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
     pub clients: Clients,
@@ -66,12 +68,12 @@ pub struct Lead {
     pub client: kube::Client,
 }
 
-/// What is left to do for a key after a reconcile that went well.
+/// The result of a successful reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Nothing until the next event.
     Done,
-    /// To be looked at again after this long, if no event comes earlier.
+    /// Requeue after this long, unless an event comes earlier.
     After(Duration),
 }
 
@@ -79,19 +81,19 @@ pub enum Outcome {
 pub trait Controller: Send + Sync + 'static {
     const NAME: &'static str;
     const WORKERS: usize = limits::WORKERS;
-    /// The longest time until a key that failed is looked at again.
+    /// The longest backoff of a key that failed.
     const RETRY_LONGEST: Duration = limits::RETRY_LONGEST;
 
     /// Registers event handlers that put keys into `intake`. Called once, before any term.
     fn watch(&self, intake: &Intake);
 
-    /// Every key to look at when a term begins.
+    /// Returns every key to reconcile when a term begins.
     fn all(&self) -> Vec<Key>;
 
-    /// Forgets what was remembered in an earlier term.
+    /// Clears the state of an earlier term.
     fn begin(&self) {}
 
-    /// Brings the world closer to what the object at `key` declares. May be dropped at any await.
+    /// Moves the cluster towards the desired state of the object at `key`. May be dropped at any await.
     fn reconcile(&self, key: &Key, lead: &Lead) -> impl Future<Output = Result<Outcome, ReconcileError>> + Send;
 }
 
@@ -109,7 +111,7 @@ pub struct Runtime {
 }
 
 impl Runtime {
-    /// Controllers that show in `lease` who leads.
+    /// Creates a runtime that publishes the leader in `lease`.
     pub fn new(context: Context, lease: LeaderLease) -> Self {
         Self { context, lease, led: Vec::new() }
     }
@@ -202,7 +204,7 @@ impl Led for Keyed {
         Box::pin(async move {
             self.controller.begin();
             let queue = WorkQueue::named(self.name);
-            // First the queue, then all keys: an event in between is at worst a second look.
+            // Open the queue before adding all keys: an event in between causes at worst a second reconcile.
             let _open = self.intake.open(queue.clone());
             self.controller.all().into_iter().for_each(|key| queue.add(key));
             queue.drain(self.workers, |key| self.work(key, &queue, &lead)).await;
@@ -223,7 +225,7 @@ impl Keyed {
             Err(error) => {
                 let failures = queue.failures(&key);
                 if error.is_conflict() {
-                    tracing::debug!(error = %Chain(&error), "reconcile met a newer object, will retry");
+                    tracing::debug!(error = %Chain(&error), "reconcile conflicted with a newer object, will retry");
                 } else {
                     tracing::warn!(error = %Chain(&error), failures, "reconcile failed, will retry");
                 }

@@ -1,9 +1,10 @@
-//! The pods of one kind of owner: whose events they are, who controls them, how they are created and deleted.
+//! The pods of one kind of owner: routes their events, adopts and releases them, and creates and deletes them.
 //!
-//! Flow: events of owners and pods → [`OwnedPods::watch`] → reconcile → [`claim`](OwnedPods::claim) → the owner's plan →
-//! [`create`](OwnedPods::create) and [`delete`](OwnedPods::delete).
-//! Always holds: what was created and deleted is expected in the cache, and [`trust_cache`](OwnedPods::trust_cache) is false
-//! until it is there. So a slow cache never leads to a pod too many or too few.
+//! Flow: events of owners and pods → [`OwnedPods::watch`] → reconcile → [`claim`](OwnedPods::claim) → the owner's plan
+//! → [`create`](OwnedPods::create) and [`delete`](OwnedPods::delete).
+//!
+//! Invariant: every creation and deletion is recorded as an expectation, and [`trust_cache`](OwnedPods::trust_cache) is
+//! false until the cache shows it. So a slow cache never causes too many or too few pods.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::limits;
 
 /// An object that controls pods.
 pub trait PodOwner: Reflected + Resource<Scope = NamespaceResourceScope> {
-    /// By which owners of this kind hold their pods until they have dealt with their end.
+    /// The finalizers by which owners of this kind hold their pods until they have processed their termination.
     const FINALIZERS: &'static [&'static str] = &[];
 
     fn min_ready_seconds(&self) -> i32;
@@ -36,10 +37,10 @@ pub trait PodOwner: Reflected + Resource<Scope = NamespaceResourceScope> {
     fn selector(&self) -> Result<LabelQuery, InvalidOperator>;
 }
 
-/// Creating or deleting pods did not go well.
+/// A failure to create or delete pods.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// As events and conditions name it.
+    /// The reason, for Events and conditions.
     pub reason: &'static str,
     pub message: String,
     error: ReconcileError,
@@ -80,7 +81,7 @@ impl<O: PodOwner> OwnedPods<O> {
         Self { owners, by_owner: Index::by_controller(&all), all, recorder, expectations: Arc::default() }
     }
 
-    /// Asks for a reconcile of each owner that changes, or whose pods do.
+    /// Registers handlers that enqueue each owner that changes, or whose pods do.
     pub fn watch(&self, intake: &Intake) {
         intake.every(&self.owners);
         let expectations = Arc::clone(&self.expectations);
@@ -94,7 +95,7 @@ impl<O: PodOwner> OwnedPods<O> {
         self.all.on_event(move |event| on_pod(&owners, &index, &expectations, &intake, event));
     }
 
-    /// Forgets what an earlier term expected.
+    /// Clears the expectations of an earlier term.
     pub fn begin(&self) {
         self.expectations.clear();
     }
@@ -104,7 +105,7 @@ impl<O: PodOwner> OwnedPods<O> {
         self.expectations.forget(key);
     }
 
-    /// True if the cache shows all that was done for `key`. What it waits for wakes the owner.
+    /// True if the expectations for `key` are satisfied. Otherwise the awaited events requeue the owner.
     pub async fn trust_cache(&self, key: &Key, lead: &Lead) -> bool {
         if self.expectations.is_uncertain(key) {
             self.all.catch_up(lead.client.clone()).await;
@@ -138,7 +139,8 @@ impl<O: PodOwner> OwnedPods<O> {
         settle_held(owner, claim, O::FINALIZERS, lead).await
     }
 
-    /// Creates pods in batches that double as long as none fails: a quota that is used up costs one refusal, not hundreds.
+    /// Creates pods in slow-start batches, which double as long as none fails: an exhausted quota costs one rejection,
+    /// not hundreds.
     pub async fn create(
         &self,
         key: &Key,
@@ -209,7 +211,7 @@ impl<O: PodOwner> OwnedPods<O> {
         created
     }
 
-    /// From now on, the deletion of `pod` is expected in the cache. To be called before it is sent.
+    /// Records the expectation that `pod` is deleted. Call it before sending the request.
     pub fn expect_deletion(&self, key: &Key, pod: &Pod) {
         self.expectations.deleting(key, pod.metadata.uid.as_deref().unwrap_or_default());
     }
@@ -246,9 +248,9 @@ pub(crate) fn owner_of<O: PodOwner>(owners: &SharedReflector<O>, pod: &Pod) -> O
     owners.get(&key).filter(|owner| owner.meta().uid.as_deref() == Some(&reference.uid))
 }
 
-/// Adds the owners a pod event concerns.
+/// Enqueues the owners that a pod event concerns.
 ///
-/// The more pods an owner has, the more of their changes are taken together, but what it waits for wakes it at once.
+/// The batching delay grows with an owner's pods, but the event that satisfies its expectations enqueues it at once.
 fn on_pod<O: PodOwner>(
     owners: &SharedReflector<O>,
     pods: &Index<Pod>,
@@ -297,13 +299,13 @@ pub(crate) fn offer<O: PodOwner>(owners: &SharedReflector<O>, intake: &Intake, m
     }
 }
 
-/// How long changes of pods of an owner that has `size` are collected.
+/// The batching delay for pod changes of an owner with `size` pods.
 pub(crate) fn pause(size: usize) -> Duration {
     let size = u32::try_from(size).unwrap_or(u32::MAX);
     limits::REPLICAS_PAUSE.saturating_mul(size).min(limits::REPLICAS_PAUSE_MAX)
 }
 
-/// When to look again at a pod that just became ready; a second more than needed, because times have whole seconds.
+/// The requeue delay for a pod that just became ready. It adds a second, because stored times are truncated to seconds.
 pub(crate) fn availability_delay(min_ready_seconds: i32) -> Option<Duration> {
     u64::try_from(min_ready_seconds).ok().filter(|seconds| *seconds > 0).map(|seconds| Duration::from_secs(seconds + 1))
 }

@@ -1,6 +1,7 @@
-//! Who controls what: which objects an owner has, should adopt, and should let go.
+//! Controller references: which objects an owner controls, should adopt, and should release (upstream's
+//! ControllerRefManager).
 //!
-//! Always holds: an object with another controller is never touched; an owner that is being deleted adopts nothing.
+//! Invariants: an object with another controller is never touched. An owner that is being deleted adopts nothing.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use serde_json::json;
 use super::error::{ReconcileError, api, is_not_found};
 use crate::runtime::Lead;
 
-/// What an owner has to do with the objects of its namespace.
+/// The objects of an owner's namespace, sorted by their relation to it.
 #[derive(Debug)]
 pub struct Claim<K> {
     /// Controlled by the owner and matching.
@@ -58,7 +59,7 @@ where
     settle_held(owner, claim, &[], lead).await
 }
 
-/// The same, for an owner that holds what it controls by `finalizers`.
+/// Like [`settle`], and also adds `finalizers` on adoption and removes them on release.
 ///
 /// # Errors
 /// As [`settle`].

@@ -1,4 +1,4 @@
-//! What controllers ask of pods, and how they make new ones.
+//! Pod predicates and helpers that the controllers share.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pintle_base::clock;
 
-/// Annotation by which people say which pod is cheapest to delete.
+/// The annotation by which users rank pods for deletion.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The wall-clock time now.
@@ -69,7 +69,7 @@ pub fn next_available<'a>(
 ) -> Option<Duration> {
     let wanted = Duration::from_secs(u64::try_from(min_ready_seconds).unwrap_or(0));
     let ready = pods.into_iter().filter_map(|pod| ready_since(pod)).map(|at| since(now, at));
-    // A second more: times have whole seconds.
+    // Add a second, because stored times are truncated to seconds.
     ready.filter(|ready| *ready < wanted).map(|ready| wanted - ready + Duration::from_secs(1)).min()
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn share(value: &IntOrString, whole: i32, up: bool) -> i32 {
     i32::try_from(share.max(0)).unwrap_or(i32::MAX)
 }
 
-/// A pod after `template`, controlled by `owner`; the server makes its name from the owner's.
+/// Builds a pod from `template`, controlled by `owner`. The server generates its name from the owner's.
 pub fn from_template(template: &PodTemplateSpec, owner: OwnerReference) -> Pod {
     let meta = template.metadata.clone().unwrap_or_default();
     Pod {

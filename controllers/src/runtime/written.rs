@@ -12,7 +12,7 @@ use pintle_client::object::resource_version;
 pub struct Written(Mutex<HashMap<Key, (Option<String>, u64)>>);
 
 impl Written {
-    /// The server answered a write with `meta`.
+    /// Records the metadata that a write returned.
     pub fn note(&self, meta: &ObjectMeta) {
         self.0.lock().insert(Key::of(meta), (meta.uid.clone(), resource_version(meta)));
     }

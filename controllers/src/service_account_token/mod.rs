@@ -1,9 +1,11 @@
-//! Fills the Secrets that ask for a service account's token, and deletes them with their account.
+//! The legacy token controller: fills Secrets of the service account token type, and deletes them with their account.
 //!
-//! Flow: Secrets of that type, and service accounts → [`plan`] → a signed token into the Secret, or its deletion. The API
+//! Flow: those Secrets and ServiceAccounts → [`plan`] → write a signed token into the Secret, or delete it. The API
 //! server checks such a token against the Secret and the account (its `legacy_token`).
-//! Always holds: a token is signed only for an account that is there, and kept only by a write that replaces the Secret as
-//! it was read; nothing is deleted for an account that the API, asked directly, still has. The key never leaves this value.
+//!
+//! Invariants: a token is signed only for an existing account, and stored only by a write that replaces the Secret as
+//! it was read. A Secret is not deleted while a direct read from the API still finds its account. The signing key never
+//! leaves this value.
 
 pub mod plan;
 
@@ -33,7 +35,7 @@ pub struct ServiceAccountTokens {
 }
 
 impl ServiceAccountTokens {
-    /// Signs with `keys`; `certificate` is the authority's, PEM.
+    /// Signs with `keys`. `certificate` is the CA's certificate in PEM.
     pub fn new(context: &Context, keys: Keys, certificate: String) -> Self {
         let secrets = context.reflectors.selected(Selection::fields(format!("type={SECRET_TYPE}")));
         Self::over(secrets, context.reflectors.of(), keys, certificate)
@@ -79,7 +81,7 @@ impl Controller for ServiceAccountTokens {
         let written = match plan::next(&secret, account.as_deref(), &self.certificate.get()) {
             plan::Next::Done => return Ok(Outcome::Done),
             plan::Next::Delete => {
-                tracing::info!(secret = %key, "the token's service account is gone, it goes too");
+                tracing::info!(secret = %key, "deleting a token whose service account is gone");
                 delete_same(&stored, &secret.metadata, DeleteParams::default()).await.map(drop)
             }
             plan::Next::Write { mut secret, token } => {
@@ -90,9 +92,9 @@ impl Controller for ServiceAccountTokens {
             }
         };
         match written {
-            // The Secret is another one by now, and its event brings us back.
+            // The Secret has changed, and its event triggers another reconcile.
             Err(error) if is_not_found(&error) || is_conflict(&error) => Ok(Outcome::Done),
-            Err(error) => Err(api("keep a service account's token")(error)),
+            Err(error) => Err(api("write a service account's token")(error)),
             Ok(()) => Ok(Outcome::Done),
         }
     }

@@ -1,6 +1,6 @@
-//! What a Secret that asks for a service account's token still lacks. Pure.
+//! Decides what a service account token Secret still lacks, as upstream's tokens controller does. Pure.
 //!
-//! Rule: upstream's tokens controller. A token that is there is never replaced: somebody may be using it.
+//! An existing token is never replaced, because somebody may be using it.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub enum Next {
     Done,
     /// Its service account is gone, or another one has its name by now.
     Delete,
-    /// To be stored like this, with a token that claims `token`, if it has none yet.
+    /// Store this Secret. If `token` is set, first add a token with those JWT claims.
     Write { secret: Box<Secret>, token: Option<Claims> },
 }
 
@@ -36,7 +36,7 @@ pub fn next(secret: &Secret, account: Option<&ServiceAccount>, certificate: &str
         return Next::Done;
     };
     let Some(account) = account.filter(|account| is_of(secret, account)) else { return Next::Delete };
-    // Whoever made it immutable wanted it as it is; an account on its way out gets no new tokens.
+    // An immutable Secret must stay as it is, and a terminating account gets no new tokens.
     if secret.immutable == Some(true) || account.metadata.deletion_timestamp.is_some() {
         return Next::Done;
     }

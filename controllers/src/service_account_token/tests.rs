@@ -44,7 +44,7 @@ impl World {
         Self { controller, lead, log, stored }
     }
 
-    /// Looks at the Secret once; what was written.
+    /// Reconciles the Secret once and returns the writes.
     async fn look(&self, secret: Secret) -> Vec<(String, Value)> {
         self.controller.secrets.apply(secret);
         self.controller.reconcile(&Key::new("a", "t"), &self.lead).await.expect("reconciled");

@@ -1,4 +1,4 @@
-//! Sees that every namespace has its `default` ServiceAccount.
+//! Ensures that every namespace has its `default` ServiceAccount.
 
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use kube::Api;

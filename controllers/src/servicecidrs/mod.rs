@@ -1,8 +1,11 @@
-//! Says that ServiceCIDRs are ready, and keeps those that are deleted while Services have addresses from them.
+//! The ServiceCIDR controller: marks ServiceCIDRs as ready, and holds deleted ones while Services have addresses from
+//! them.
 //!
-//! Flow: events of ServiceCIDRs, and of the IPAddresses in those that are to go → finalizer and condition. What hands out the
-//! addresses is the API server, in the write of the Service. Always holds: a range goes only when each of its addresses is
-//! in another one, and when every server has known for a while that it goes.
+//! Flow: events of ServiceCIDRs, and of IPAddresses while one is terminating → finalizer and condition. The API server
+//! allocates the addresses, in the write of the Service.
+//!
+//! Invariant: a range is removed only when each of its addresses is also in another range, and every server has known
+//! for a while that it is terminating.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,7 +26,7 @@ use crate::runtime::{
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
-/// Who keeps the IPAddresses of Services.
+/// The `managed-by` label of the IPAddresses of Services.
 const ALLOCATOR: &str = "ipallocator.k8s.io";
 const NEEDED: &str =
     "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
@@ -117,7 +120,7 @@ impl Controller for ServiceRanges {
         let held = range.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER);
         let Some(deleted) = &range.metadata.deletion_timestamp else {
             if !held {
-                // Its event brings us back.
+                // The event of this write triggers another reconcile.
                 return hold(Api::all(lead.client.clone()), &*range, FINALIZER).await.map(|()| Outcome::Done);
             }
             return tell(&range, false, lead).await.map(|()| Outcome::Done);

@@ -1,7 +1,7 @@
-//! The volume claims of a stateful set's pods: what they are called, when they are made, who owns them. Pure.
+//! The PVCs of a StatefulSet's pods: their names, their creation and their owners. Pure.
 //!
-//! Always holds: a claim outlives its pod unless the set's retention policy says otherwise, and then it is the garbage
-//! collector that deletes it, with the owner the policy names.
+//! Invariant: a PVC outlives its pod unless `persistentVolumeClaimRetentionPolicy` says otherwise. Then the garbage
+//! collector deletes it together with the owner that the policy names.
 
 use std::sync::Arc;
 
@@ -10,40 +10,40 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use pintle_client::object::controller_reference;
 
-/// Finds a claim of the set's namespace by its name.
+/// Finds a PVC in the set's namespace by name.
 pub(super) type Lookup<'a> = &'a (dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>> + Sync);
 
-/// What is to be done about a claim before its pod is seen to.
+/// An action on a PVC that precedes the action on its pod.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Write {
     Create(Box<PersistentVolumeClaim>),
     /// Its owners changed.
     Update(Box<PersistentVolumeClaim>),
-    /// The claim of this name is being deleted: the pod has to wait for a new one.
+    /// The PVC with this name is being deleted, so the pod must wait for a new one.
     Wait(String),
-    /// Somebody else controls the claim of this name, so the retention policy has no effect.
+    /// Another controller owns the PVC with this name, so the retention policy has no effect.
     Warn(String),
 }
 
-/// The name of the claim that the pod with `ordinal` has from `template`.
+/// The name of the PVC that `template` gives the pod with `ordinal`.
 pub(super) fn name(template: &PersistentVolumeClaim, set: &StatefulSet, ordinal: i64) -> String {
     let part = |name: &Option<String>| name.clone().unwrap_or_default();
     format!("{}-{}-{ordinal}", part(&template.metadata.name), part(&set.metadata.name))
 }
 
-/// A pod and its place in the set.
+/// A pod with its set and ordinal.
 #[derive(Clone, Copy)]
 pub(super) struct Holder<'a> {
     pub set: &'a StatefulSet,
     pub spec: &'a StatefulSetSpec,
     pub pod: &'a Pod,
     pub ordinal: i64,
-    /// The set has become too small for it.
+    /// The pod's ordinal is outside the set's range, after a scale-down.
     pub condemned: bool,
 }
 
 impl Holder<'_> {
-    /// What is to be done about the claims of this pod; missing ones are made if `create`.
+    /// Plans the writes for this pod's PVCs. Missing PVCs are created only if `create` is set.
     pub fn writes(self, create: bool, claims: Lookup<'_>) -> Vec<Write> {
         let mut writes = Vec::new();
         for template in self.spec.volume_claim_templates.iter().flatten() {
@@ -72,7 +72,8 @@ impl Holder<'_> {
         writes
     }
 
-    /// True if a claim still belongs to an earlier pod of this name and goes with it. Only then may the pod be made.
+    /// True if a PVC is still owned by an earlier pod of this name and will be deleted with it. The pod may be created
+    /// only after that.
     pub fn is_stale(self, claims: Lookup<'_>) -> bool {
         self.deletes_when_scaled()
             && self.spec.volume_claim_templates.iter().flatten().any(|template| {
@@ -104,7 +105,7 @@ impl Holder<'_> {
         self.policy(|scaled, _| scaled == "Delete")
     }
 
-    /// Whether the set, and whether the pod, shall own the claims.
+    /// Whether the set, and whether the pod, should own the PVCs.
     fn wanted(self) -> (bool, bool) {
         let with_set = self.policy(|_, deleted| deleted == "Delete");
         let with_pod = self.deletes_when_scaled() && self.condemned;
@@ -128,7 +129,7 @@ impl Holder<'_> {
             })
     }
 
-    /// True if `refs` are what the policy wants, or nothing to be touched.
+    /// True if `refs` match the policy or must be left alone.
     fn is_settled(self, refs: &[OwnerReference], others: bool) -> bool {
         let (set, pod) = (self.of_set(), self.of_pod());
         // Left behind by an earlier set or pod: the garbage collector deals with it.
@@ -144,7 +145,7 @@ impl Holder<'_> {
         controls(by_set) && controls(by_pod) && (by_set.is_some(), by_pod.is_some()) == self.wanted()
     }
 
-    /// The owners the claim shall have instead of `refs`.
+    /// The owner references that should replace `refs`.
     fn owners(self, refs: &[OwnerReference], others: bool) -> Vec<OwnerReference> {
         let (set, pod) = (self.of_set(), self.of_pod());
         let strangers = refs.iter().filter(|owner| !is_named(owner, &set) && !is_named(owner, &pod));
@@ -180,7 +181,7 @@ mod tests {
         serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("set")
     }
 
-    /// What is written about a claim with `owners`, as words: `s`et, `p`od or `o`ther, with `!` if it is another one of that
+    /// The writes to a PVC with `owners`, as words: `s`et, `p`od or `o`ther, with `!` if it is another one of that
     /// name and `-` if it does not control.
     fn run(policy: (&str, &str), condemned: bool, owners: Option<&str>) -> String {
         let set = set(policy.0, policy.1);

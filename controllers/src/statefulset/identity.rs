@@ -1,4 +1,4 @@
-//! Who a pod of a stateful set is: its name and ordinal, its host name, its volumes. Pure.
+//! The identity of a StatefulSet's pod: name, ordinal, hostname and volumes. Pure.
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume};
@@ -45,7 +45,7 @@ pub(super) fn new_pod(
     pod
 }
 
-/// Writes name and ordinal on the pod's labels, by which Services and people choose a single one.
+/// Labels the pod with its name and ordinal, so that Services and users can select a single pod.
 fn mark(pod: &mut Pod, ordinal: i64) {
     let name = pod.metadata.name.clone().unwrap_or_default();
     let labels = pod.metadata.labels.get_or_insert_default();
@@ -53,7 +53,7 @@ fn mark(pod: &mut Pod, ordinal: i64) {
     labels.insert(POD_INDEX.to_owned(), ordinal.to_string());
 }
 
-/// Gives the pod a volume for each of its claims; they take precedence over the template's volumes of the same name.
+/// Adds a volume for each of the pod's PVCs. They take precedence over the template's volumes of the same name.
 fn mount(pod: &mut Pod, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64) {
     let templates = spec.volume_claim_templates.iter().flatten();
     let mut volumes: Vec<Volume> = templates
@@ -74,7 +74,8 @@ fn mount(pod: &mut Pod, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64)
     inner.volumes = Some(volumes).filter(|volumes| !volumes.is_empty());
 }
 
-/// The pod as its set wants it, if it is not: an adopted pod may lack its label or its volumes.
+/// Returns the pod with its identity restored, or `None` if it is intact. An adopted pod may lack its label or its
+/// volumes.
 pub(super) fn repaired(pod: &Pod, set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i64) -> Option<Pod> {
     let label = pod.metadata.labels.as_ref().and_then(|labels| labels.get(POD_NAME));
     let named = label == pod.metadata.name.as_ref();

@@ -1,9 +1,10 @@
-//! Keeps pods that have a name each, with claims of their own, and rolls templates out in order.
+//! The StatefulSet controller: maintains pods with stable names and their own PVCs, and rolls out templates in order.
 //!
-//! Flow: events of stateful sets, pods and claims → claim of pods and revisions → [`plan`] → claims, then pods → status →
-//! old revisions.
-//! Always holds: nothing is decided while the cache does not show what was done before ([`OwnedPods`]); a pod's name is made
-//! from its ordinal, so there are never two of one identity.
+//! Flow: events of StatefulSets, pods and PVCs → adopt pods and revisions → [`plan`] → PVCs, then pods → status →
+//! delete old revisions.
+//!
+//! Invariants: nothing is decided until the expectations are satisfied ([`OwnedPods`]). A pod's name is derived from
+//! its ordinal, so there are never two pods with one identity.
 
 mod claims;
 mod identity;
@@ -108,7 +109,7 @@ impl Controller for StatefulSets {
 
     fn watch(&self, intake: &Intake) {
         self.pods.watch(intake);
-        // A pod may wait for a claim of its name to go.
+        // A pod may be waiting for the deletion of its old PVC.
         let (sets, intake) = (self.pods.owners.clone(), intake.clone());
         self.claims.on_event(move |event| {
             if event.is_deleted() {

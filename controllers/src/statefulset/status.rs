@@ -1,4 +1,4 @@
-//! What the status of a stateful set says. Pure.
+//! Computes the status of a StatefulSet. Pure.
 
 use std::sync::Arc;
 

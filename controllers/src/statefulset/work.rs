@@ -1,4 +1,4 @@
-//! Does what the plan says: writes claims and pods, then the status, and tells of it in events.
+//! Executes a StatefulSet's plan: writes PVCs and pods, then the status, and records Events.
 
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
@@ -76,7 +76,7 @@ impl StatefulSets {
         Ok(())
     }
 
-    /// Writes one claim of the pod named `pod`.
+    /// Writes one PVC of the pod named `pod`.
     async fn see_to_claim(
         &self,
         key: &Key,
@@ -128,7 +128,7 @@ impl StatefulSets {
         }
     }
 
-    /// Records what became of a pod, in upstream's words.
+    /// Records upstream's Event for the result of an action on a pod.
     fn tell(&self, set: &StatefulSet, verb: &str, pod: &str, error: Option<&ReconcileError>) {
         let name = set.metadata.name.as_deref().unwrap_or_default();
         let done = format!("{verb} Pod {pod} in StatefulSet {name}");
@@ -163,7 +163,7 @@ impl StatefulSets {
     }
 }
 
-/// Repairs the pod as it is stored: the cache has not all of it.
+/// Repairs the pod from a fresh read, because the cache holds only part of it.
 async fn repair(key: &Key, set: &StatefulSet, name: &str, lead: &Lead) -> Result<(), kube::Error> {
     let pods: Api<Pod> = Api::namespaced(lead.client.clone(), &key.namespace);
     let pod = pods.get(name).await?;

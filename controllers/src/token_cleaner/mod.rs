@@ -1,7 +1,9 @@
-//! Deletes bootstrap tokens that have expired, at the second they do.
+//! Deletes bootstrap tokens as soon as they expire.
 //!
-//! Flow: Secrets of that type in kube-system → [`plan`] → deletion, or a later look. Always holds: what is deleted is the
-//! very Secret that was judged (by uid); the API server refuses an expired token whether it is deleted yet or not.
+//! Flow: bootstrap token Secrets in kube-system → [`plan`] → delete, or requeue for later.
+//!
+//! Invariants: only the Secret that was evaluated is deleted (uid precondition). The API server rejects an expired
+//! token whether or not it is deleted yet.
 
 pub mod plan;
 

@@ -1,4 +1,4 @@
-//! When a bootstrap token is to be deleted. Pure.
+//! Decides when a bootstrap token is deleted. Pure.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use crate::limits;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// No bootstrap token, without an end, or being deleted already.
+    /// Not a bootstrap token, without an expiration, or already being deleted.
     Keep,
-    /// To be looked at again after this long.
+    /// Check again after this long.
     After(Duration),
-    /// It is over, for this reason.
+    /// Delete it, for this reason.
     Delete(&'static str),
 }
 

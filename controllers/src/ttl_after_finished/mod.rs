@@ -1,6 +1,6 @@
-//! Deletes jobs `ttlSecondsAfterFinished` after they have ended.
+//! Deletes Jobs `ttlSecondsAfterFinished` after they finish.
 //!
-//! Always holds: the API itself, not the cache, has said that the time is over, for it may have been made longer.
+//! Invariant: the expiry is confirmed by a read from the API, not the cache, because the TTL may have been extended.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl EndedJobs {
     }
 }
 
-/// How long `job` may stay; `None` if that has no end.
+/// The remaining TTL of `job`, or `None` if it has no running TTL.
 fn left(job: &Job, now: Timestamp) -> Option<Duration> {
     let seconds =
         job.spec.as_ref()?.ttl_seconds_after_finished.filter(|_| job.metadata.deletion_timestamp.is_none())?;
@@ -56,13 +56,13 @@ impl Controller for EndedJobs {
             return Ok(Outcome::After(left));
         }
         let stored: Api<Job> = Api::namespaced(lead.client.clone(), &key.namespace);
-        let fresh = stored.get_opt(&key.name).await.map_err(api("look at a job that has ended"))?;
+        let fresh = stored.get_opt(&key.name).await.map_err(api("read a finished job"))?;
         let Some(fresh) = fresh.filter(|job| left(job, pods::now()).is_some()) else { return Ok(Outcome::Done) };
         if let Some(left) = wait(&fresh) {
             return Ok(Outcome::After(left));
         }
         let deleted = delete_same(&stored, &fresh.metadata, DeleteParams::foreground()).await;
-        deleted.map(|_| Outcome::Done).map_err(api("delete a job whose time is over"))
+        deleted.map(|_| Outcome::Done).map_err(api("delete an expired job"))
     }
 }
 

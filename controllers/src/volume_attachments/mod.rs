@@ -1,8 +1,10 @@
-//! Has volumes of storage drivers attached to the nodes where their pods are, and detached when these are gone. Drivers' own attachers do it; they are
-//! told by VolumeAttachments.
+//! The attach/detach controller: attaches CSI volumes to the nodes of their pods, and detaches them when the pods are
+//! gone. It writes VolumeAttachments, on which each driver's external attacher acts.
 //!
-//! [`plan`] decides. Always holds: a volume that a node has mounted is not detached, unless the node is lost; one that is for a single node is attached
-//! to no second one.
+//! [`plan`] makes the decisions.
+//!
+//! Invariants: a volume that a node has mounted is not detached unless the node is lost. A single-node volume is never
+//! attached to a second node.
 
 pub mod plan;
 
@@ -27,7 +29,7 @@ use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_not_found,
 };
 
-/// One key for each volume.
+/// Manages VolumeAttachments, with one key per PV.
 pub struct Attachments {
     volumes: SharedReflector<PersistentVolume>,
     claims: SharedReflector<PersistentVolumeClaim>,
@@ -124,7 +126,7 @@ impl Controller for Attachments {
         let volume = self.volumes.get(key);
         let source = volume.as_ref().and_then(|volume| volume.spec.as_ref()?.csi.as_ref());
         if volume.is_some() && source.is_none() {
-            return Ok(Outcome::Done); // of another kind
+            return Ok(Outcome::Done); // not a CSI volume
         }
         let pods = match (&volume, source) {
             (Some(volume), Some(source)) if self.is_attached(&source.driver) => self.pods(volume),
@@ -178,7 +180,7 @@ impl Controller for Attachments {
                 }
             }
         }
-        // A node is lost by the passing of time.
+        // Requeue, because a node becomes lost by timeout and without an event.
         Ok(if waits { Outcome::After(limits::ATTACHMENT_LOOK) } else { Outcome::Done })
     }
 }
@@ -198,7 +200,7 @@ fn attachment(name: String, node: String, driver: &str, volume: &str) -> VolumeA
     }
 }
 
-/// Names on each node the volumes that are attached to it. Kubelets wait for that.
+/// Maintains each Node's `status.volumesAttached`, which kubelets wait for.
 pub struct AttachedVolumes {
     volumes: SharedReflector<PersistentVolume>,
     nodes: SharedReflector<Node>,
@@ -247,6 +249,6 @@ impl Controller for AttachedVolumes {
         let change = json!({"metadata": {"uid": node.metadata.uid}, "status": {"volumesAttached": volumes}});
         let stored: Api<Node> = Api::all(lead.client.clone());
         let patched = stored.patch_status(&key.name, &PatchParams::default(), &Patch::Merge(change)).await;
-        patched.map(|_| Outcome::Done).map_err(api(format!("name the volumes that are attached to node {key}")))
+        patched.map(|_| Outcome::Done).map_err(api(format!("update the attached volumes of node {key}")))
     }
 }

@@ -1,4 +1,4 @@
-//! Where a volume is to be attached, and where it is to be detached. Pure.
+//! Decides where a volume is attached and where it is detached. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use pintle_client::attachments::{attachment_name, parse_unique_name};
 
-/// After so long without a word from a node its volumes are taken from it, mounted or not. Upstream's time.
+/// After a node has not been Ready for this long, its volumes are detached even if mounted. Upstream's value.
 const PATIENCE: Duration = Duration::from_secs(360);
-/// A person's word that a node is off, and will not write to its volumes any more.
+/// The taint by which an administrator declares that a node is shut down and no longer writes to its volumes.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// Pods, by the node that they are on.
@@ -24,7 +24,7 @@ pub enum Step {
     Detach {
         name: String,
     },
-    /// The pods on `node` wait until it is free.
+    /// The pods on `node` must wait until the volume is free (Multi-Attach error).
     Refuse {
         node: String,
         message: String,
@@ -41,7 +41,8 @@ fn is_exclusive(volume: &PersistentVolume) -> bool {
     modes.peek().is_some() && modes.all(|mode| mode.starts_with("ReadWriteOnce"))
 }
 
-/// Why a node keeps a volume that no pod needs there: it still has it mounted. The attachment's name tells the volume, also when that is gone.
+/// True if the node still has the volume mounted and is not lost. The volume is identified by the attachment's name,
+/// which works even if the PV is gone.
 fn keeps(node: Option<&Node>, attachment: &VolumeAttachment, now: i64) -> bool {
     let Some(node) = node else { return false };
     let status = node.status.as_ref();
@@ -59,7 +60,7 @@ fn keeps(node: Option<&Node>, attachment: &VolumeAttachment, now: i64) -> bool {
     uses && !is_lost
 }
 
-/// Takes from their nodes what no pod needs there any more.
+/// Detaches volumes from nodes where no pod needs them any more.
 fn detach<'n>(
     unneeded: impl Iterator<Item = &'n VolumeAttachment>,
     node: impl Fn(&str) -> Option<&'n Node>,
@@ -70,7 +71,7 @@ fn detach<'n>(
     unneeded.filter_map(|one| Some(Step::Detach { name: one.metadata.name.clone()? })).collect()
 }
 
-/// What is to be done with the attachments of a volume that is gone.
+/// Plans the steps for the attachments of a PV that is gone.
 pub fn plan_gone<'n>(
     attachments: &[&'n VolumeAttachment],
     node: impl Fn(&str) -> Option<&'n Node>,
@@ -84,7 +85,7 @@ pub fn plan_gone<'n>(
     detach(attachments.iter().filter(is_own).copied(), node, now)
 }
 
-/// What is to be done for a volume, with its present attachments. `node` finds nodes by name; `now` is in seconds.
+/// Plans the steps for a volume and its current attachments. `node` finds nodes by name; `now` is in seconds.
 pub fn plan<'n>(
     volume: &PersistentVolume,
     users: &Users,
@@ -142,7 +143,7 @@ mod tests {
         serde_json::from_value(pintle_api::patch::merge(node, &more).expect("merged")).expect("a node")
     }
 
-    /// What is done with a volume that is attached to `has`, and used on `users`.
+    /// The steps for a volume that is attached to `has` and used on `users`.
     fn steps(mode: &str, users: &[&str], has: &[&str], node: Option<&Node>) -> Vec<String> {
         let attachment = |node: &&str| -> VolumeAttachment {
             let spec = json!({"attacher": "d", "nodeName": node, "source": {"persistentVolumeName": "pv"}});

@@ -1,8 +1,9 @@
-//! Lets go of claims, volumes and their classes that are being deleted, once nobody uses them.
+//! PVC, PV and VolumeAttributesClass protection: removes the finalizer of a deleted object once it is unused.
 //!
-//! Admission puts a finalizer on each; those that were stored without one get it here. [`plan`] says what is still in use.
-//! Always holds: the finalizer is taken off only the version of the object that was judged, and a claim's pods are asked of
-//! the API once more before: a cache may not know the pod that was just made.
+//! Admission adds the finalizer; objects that were stored without one get it here. [`plan`] decides what is in use.
+//!
+//! Invariants: the finalizer is removed only from the version that was evaluated. Before that, a PVC's pods are listed
+//! from the API, because the cache may not have a pod that was just created.
 
 pub mod plan;
 
@@ -17,7 +18,7 @@ use pintle_client::{Key, SharedReflector};
 use self::plan::Need;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, hold, release};
 
-/// Claims that pods use stay.
+/// Protects PVCs that pods use.
 pub struct Claims {
     claims: SharedReflector<PersistentVolumeClaim>,
     pods: SharedReflector<Pod>,
@@ -66,7 +67,7 @@ fn namespaced<K: Reflected + kube::Resource<Scope = NamespaceResourceScope>>(lea
     Api::namespaced(lead.client.clone(), &key.namespace)
 }
 
-/// Volumes that are bound to a claim stay.
+/// Protects PVs that are bound to a PVC.
 pub struct Volumes {
     volumes: SharedReflector<PersistentVolume>,
 }
@@ -100,7 +101,7 @@ impl Controller for Volumes {
     }
 }
 
-/// Classes of attributes that a claim or a volume has, or is to get, stay.
+/// Protects VolumeAttributesClasses that a PVC or PV has or is changing to.
 pub struct Classes {
     classes: SharedReflector<VolumeAttributesClass>,
     claims: SharedReflector<PersistentVolumeClaim>,

@@ -1,4 +1,4 @@
-//! Who uses a claim, a volume or a class of attributes. Pure.
+//! Decides whether a PVC, PV or VolumeAttributesClass is in use. Pure.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ pub use pintle_client::claims::claims_of;
 pub const CLAIM: &str = "kubernetes.io/pvc-protection";
 pub const VOLUME: &str = "kubernetes.io/pv-protection";
 pub const CLASS: &str = "kubernetes.io/vac-protection";
-/// When a claim is looked at again whose pod the cache does not know yet.
+/// Retry delay for a PVC that is used by a pod which is not in the cache yet.
 pub const AGAIN: Duration = Duration::from_secs(1);
 
-/// What an object with a protecting finalizer, or without it, needs now.
+/// The next action on an object's protection finalizer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Need {
     Nothing,
     Finalizer,
-    /// It goes as soon as nobody uses it.
+    /// Remove the finalizer as soon as the object is unused.
     Release,
 }
 
@@ -31,11 +31,12 @@ pub fn need(meta: &ObjectMeta, finalizer: &str) -> Need {
     }
 }
 
-/// True if the pod keeps the claim. One that has no node yet does not: it will wait for another claim of that name.
+/// True if the pod blocks the deletion of the PVC. An unscheduled pod does not: it will wait for another PVC of that
+/// name.
 pub fn uses(pod: &Pod, claim: &Key) -> bool {
     let placed = pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref().is_some_and(|name| !name.is_empty()));
-    // Its node is done with a pod whose grace is over. The claim made for it must not wait for the pod then, which may wait
-    // for the claim.
+    // The node has finished with a pod whose grace period is 0. Its ephemeral PVC must not wait for the pod then,
+    // because the pod may be waiting for the PVC.
     let is_shut_down =
         pod.metadata.deletion_timestamp.is_some() && pod.metadata.deletion_grace_period_seconds == Some(0);
     placed && claims_of(pod).get(claim).is_some_and(|own| !own || !is_shut_down)
@@ -45,7 +46,7 @@ pub fn is_bound(volume: &PersistentVolume) -> bool {
     volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
 }
 
-/// The classes that a claim wants, has, or is on its way to.
+/// The VolumeAttributesClasses that a PVC requests, has, or is being modified to.
 pub fn classes_of_claim(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &str> {
     let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_deref());
     let status = claim.status.as_ref();

@@ -1,4 +1,4 @@
-//! What a cron job's status says of its jobs, which old ones go, and whether a new one starts. Pure.
+//! Computes a CronJob's status, which old Jobs to delete, and whether to start a new one. Pure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,13 +35,13 @@ impl Note {
     }
 }
 
-/// What comes next for a cron job.
+/// The next action for a CronJob.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Next {
-    /// Nothing until it is changed.
+    /// Do nothing until the CronJob changes.
     Rest,
     Wait(Duration),
-    /// A job for this time, in place of the active ones or beside them.
+    /// Start a Job for this time, replacing the active Jobs or alongside them.
     Start {
         at: Timestamp,
         replace: bool,
@@ -90,7 +90,7 @@ pub(super) fn follow(
     });
 }
 
-/// Ended jobs beyond the numbers that are kept, the oldest ones.
+/// Returns the oldest finished Jobs that exceed the history limits.
 pub(super) fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let limits = [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)];
     let surplus = limits.into_iter().filter_map(|(kind, limit)| Some((kind, usize::try_from(limit?).unwrap_or(0))));
@@ -106,10 +106,10 @@ pub(super) fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     surplus.collect()
 }
 
-/// The schedule with its time zone.
+/// Parses the schedule with its time zone.
 ///
 /// # Errors
-/// What is wrong with it, as an event.
+/// An Event that describes the problem.
 pub(super) fn schedule(spec: &CronJobSpec) -> Result<Schedule, Note> {
     let text = match spec.time_zone.as_deref().filter(|_| !spec.schedule.contains("TZ")) {
         Some(zone) => format!("TZ={zone} {}", spec.schedule),
@@ -119,7 +119,7 @@ pub(super) fn schedule(spec: &CronJobSpec) -> Result<Schedule, Note> {
     Schedule::parse(&text).map_err(|error| Note::warning("UnparseableSchedule", unparseable(error)))
 }
 
-/// Decides by `cron_job`, whose status is up to date.
+/// Decides the next action for `cron_job`, whose status must be up to date.
 pub(super) fn next(cron_job: &CronJob, now: Timestamp, notes: &mut Vec<Note>) -> Next {
     let spec = &cron_job.spec;
     if cron_job.metadata.deletion_timestamp.is_some() {
@@ -182,7 +182,7 @@ pub(super) fn next(cron_job: &CronJob, now: Timestamp, notes: &mut Vec<Note>) ->
     }
 }
 
-/// The same for the same time, so that no run is started twice.
+/// The name depends only on the scheduled time, so that no run starts twice.
 fn job_name(cron_job: &CronJob, at: Timestamp) -> String {
     format!("{}-{}", cron_job.metadata.name.as_deref().unwrap_or_default(), at.as_second().div_euclid(60))
 }
@@ -207,7 +207,7 @@ pub(super) fn job(cron_job: &CronJob, at: Timestamp) -> Job {
     Job { metadata, spec: spec.job_template.spec.clone(), status: None }
 }
 
-/// `job` was started for `at`.
+/// Records in `status` that `job` was started for `at`.
 pub(super) fn started(status: &mut CronJobStatus, job: ObjectReference, at: Timestamp) {
     status.active.get_or_insert_default().push(job);
     status.last_schedule_time = Some(Time(at));

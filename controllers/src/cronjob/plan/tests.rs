@@ -1,4 +1,4 @@
-//! Cron jobs and their jobs as JSON; what follows, as text.
+//! Tests that take CronJobs and Jobs as JSON and compare the plan as text.
 
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
-//! One step of a daemon set towards a pod on each of its nodes. Pure: objects in, steps out.
+//! Plans one step of a DaemonSet towards a pod on each eligible node. Pure.
 //!
-//! Always holds: nodes and pods are looked at once each, whatever their number. A node gets a second pod only during an
-//! update that surges, and none that a taint repels. Missing and superfluous pods come before updates.
+//! Invariants: each node and pod is visited once. A node gets a second pod only during a surge update, and no pod that
+//! does not tolerate its taints. Missing and superfluous pods are handled before updates.
 
 mod rolling;
 
@@ -20,23 +20,24 @@ use crate::runtime::pods;
 
 /// The label that carries the hash of the revision a pod was made from.
 pub(super) const HASH: &str = "controller-revision-hash";
-/// What told revisions apart before there were hashes; still written, and a pod that has it right counts as updated.
+/// The label that identified revisions before hashes. It is still written, and a pod with the current value counts as
+/// updated.
 pub(super) const GENERATION: &str = "pod-template-generation";
 const GENERATION_OF_SET: &str = "deprecated.daemonset.template.generation";
 
-/// What a step is decided from.
+/// The input of one step.
 pub(super) struct Input<'a> {
     pub set: &'a DaemonSet,
     pub spec: &'a DaemonSetSpec,
     pub nodes: &'a [Arc<Node>],
     /// The pods it controls.
     pub pods: &'a [Arc<Pod>],
-    /// Of the present revision.
+    /// The hash of the current revision.
     pub hash: &'a str,
     pub now: Timestamp,
 }
 
-/// What to do.
+/// The actions of one step.
 #[derive(Debug, Default)]
 pub(super) struct Step {
     /// Nodes to make a pod for.
@@ -75,7 +76,7 @@ impl<'a> View<'a> {
         let at: HashMap<&str, usize> = places.iter().enumerate().map(|(at, place)| (place.name, at)).collect();
         let mut lost = Vec::new();
         for pod in input.pods {
-            // One that has ended and is deleted is only waited for by others.
+            // A pod that is finished and being deleted waits only for other controllers.
             if is_going(pod) && pods::is_finished(pod) {
                 continue;
             }
@@ -94,7 +95,7 @@ impl<'a> View<'a> {
         Self { input, generation: generation(input.set), places, lost }
     }
 
-    /// The next step. `wait` tells how long the failed pod on a node has to stay, and is asked once for each.
+    /// Plans the next step. `wait` returns the backoff of the failed pod on a node, and is called once for each.
     pub fn step(&self, wait: impl FnMut(&str) -> Option<Duration>) -> Step {
         let mut step = self.place(wait);
         if step.create.is_empty() && step.delete.is_empty() && is_rolling(self.input.spec) {
@@ -105,7 +106,7 @@ impl<'a> View<'a> {
         step
     }
 
-    /// Puts a pod where one is missing, and takes away what is too much.
+    /// Creates missing pods and deletes superfluous ones.
     fn place(&self, mut wait: impl FnMut(&str) -> Option<Duration>) -> Step {
         let surges = share(self.input.spec, 1).0 > 0;
         let mut step = Step { delete: self.lost.iter().map(|pod| Arc::clone(pod)).collect(), ..Step::default() };
@@ -129,7 +130,7 @@ impl<'a> View<'a> {
                     _ => running.push(pod),
                 }
             }
-            // A pod that goes keeps its place, unless two may be there.
+            // A terminating pod still occupies its node, unless surge allows two pods.
             if place.fit == Fit::Runs && (place.pods.is_empty() || surges && running.is_empty() && !waits) {
                 step.create.push(place.name.to_owned());
             }
@@ -140,8 +141,8 @@ impl<'a> View<'a> {
         step
     }
 
-    /// Of the pods on one node, oldest first, those that an update with surge does not need: it leaves the oldest new one and,
-    /// as long as that is not available and it is ready, the oldest old one.
+    /// Returns the pods of one node (given oldest first) that a surge update does not need. It keeps the oldest new
+    /// pod, and also the oldest old pod while that is ready and the new one is not available.
     fn beyond_surge(&self, running: &[&'a Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
         if running.len() < 2 {
             return Vec::new();
@@ -154,7 +155,7 @@ impl<'a> View<'a> {
         new.into_iter().skip(1).chain(old.into_iter().skip(kept)).collect()
     }
 
-    /// What the status says. The generation counts as observed only if the cache could be acted on.
+    /// Computes the status. `observedGeneration` advances only if the expectations were satisfied (`acted`).
     pub fn status(&self, acted: bool) -> DaemonSetStatus {
         let before = self.input.set.status.clone().unwrap_or_default();
         let mut status = DaemonSetStatus {
@@ -240,14 +241,14 @@ fn is_rolling(spec: &DaemonSetSpec) -> bool {
     strategy.is_none_or(|strategy| strategy == "RollingUpdate")
 }
 
-/// Of `nodes`, how many may have a second pod during an update, and how many may be without one.
+/// Resolves `maxSurge` and `maxUnavailable` for this number of nodes.
 fn share(spec: &DaemonSetSpec, nodes: i32) -> (i32, i32) {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
     let rolling = rolling.filter(|_| is_rolling(spec));
     let of = |value: Option<&IntOrString>| value.map_or(0, |value| pods::share(value, nodes, true));
     let surge = of(rolling.and_then(|rolling| rolling.max_surge.as_ref()));
     match of(rolling.and_then(|rolling| rolling.max_unavailable.as_ref())) {
-        // With neither, nothing could ever move.
+        // If both were 0, the rollout could never progress.
         0 if surge == 0 => (0, 1),
         unavailable => (surge, unavailable),
     }

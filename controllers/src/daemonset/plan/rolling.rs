@@ -39,7 +39,8 @@ impl<'a> View<'a> {
         Some(pair)
     }
 
-    /// Old pods to delete: all that serve nobody, and of the others as many as leave no more than `most` nodes without one.
+    /// Returns the old pods to delete: all unavailable ones, and as many available ones as leave at most `most` nodes
+    /// unavailable.
     fn replace(&self, most: usize) -> Vec<Arc<Pod>> {
         let (mut down, mut useless, mut serving) = (0, Vec::new(), Vec::new());
         for (_, pair) in self.pairs() {
@@ -58,8 +59,8 @@ impl<'a> View<'a> {
         useless
     }
 
-    /// New pods for nodes whose old one serves nobody, and for at most `most` of the others at a time; old pods whose
-    /// successor is available go.
+    /// Plans a surge: new pods on nodes whose old pod is unavailable, and on at most `most` other nodes at a time. Old
+    /// pods whose successor is available are deleted.
     fn surge(&self, most: usize, wanted: usize) -> (Vec<String>, Vec<Arc<Pod>>) {
         let (mut surging, mut available) = (0, 0);
         let (mut create, mut candidates) = (Vec::new(), Vec::new());

@@ -52,7 +52,7 @@ fn view<T>(rolling: Value, text: &str, look: impl FnOnce(&View<'_>) -> T) -> T {
     look(&View::new(&Input { set: &set, spec, nodes: &nodes, pods: &pods, hash: "new", now }))
 }
 
-/// What one step does: `+node` and `-node/pod`.
+/// The actions of one step: `+node` and `-node/pod`.
 #[track_caller]
 fn check(rolling: Value, text: &str, want: &str) {
     let step = view(rolling, text, |view| view.step(|node| (node == "patience").then_some(Duration::from_secs(9))));

@@ -1,6 +1,6 @@
 //! One step of a deployment towards its template and size. Pure: objects in, writes out.
 //!
-//! Sits between the cache and the API. Always holds: a rolling update never plans more than `replicas + maxSurge` pods, and
+//! Sits between the cache and the API. Invariant: a rolling update never plans more than `replicas + maxSurge` pods, and
 //! never takes away a pod that would leave fewer than `replicas - maxUnavailable` available.
 
 use std::collections::HashSet;
@@ -15,7 +15,7 @@ use super::fenceposts::Fenceposts;
 use super::revision;
 use super::status::{self, PROGRESSING, Totals};
 
-/// What a step is decided from.
+/// The input of one step.
 pub(super) struct Input<'a> {
     pub deployment: &'a Deployment,
     /// The replica sets it controls.
@@ -34,7 +34,7 @@ pub(super) enum Write {
     Revision(i64),
 }
 
-/// What to do, in order: the writes, then the status.
+/// The actions of one step, in order: the writes, then the status.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub writes: Vec<Write>,
@@ -70,7 +70,7 @@ pub(super) fn plan(input: &Input<'_>) -> Plan {
     draft.finish_with_progress()
 }
 
-/// A replica set as it is and as it shall be; `stored` is `None` for the one to be created.
+/// A ReplicaSet's stored and desired state. `stored` is `None` for the one to be created.
 pub(super) struct Set {
     pub stored: Option<Arc<ReplicaSet>>,
     pub set: ReplicaSet,
@@ -95,7 +95,7 @@ impl Set {
     }
 }
 
-/// The work on one plan.
+/// A plan under construction.
 pub(super) struct Draft<'a> {
     deployment: &'a Deployment,
     now: Timestamp,
@@ -145,14 +145,14 @@ impl<'a> Draft<'a> {
         (0..self.sets.len()).filter(move |at| Some(*at) != newest)
     }
 
-    /// Says in `Progressing` that the rollout is paused, or goes on again.
+    /// Sets the `Progressing` condition when the rollout is paused or resumed.
     fn note_pause(&mut self) {
         if status::progress_deadline(self.deployment).is_none() {
             return;
         }
         let reason = status::condition(&self.conditions, PROGRESSING).and_then(|condition| condition.reason.as_deref());
         let (reason, message) = match (self.is_paused(), reason) {
-            (_, Some(status::TIMED_OUT)) => return, // the verdict on the old rollout stays
+            (_, Some(status::TIMED_OUT)) => return, // the timeout of the old rollout stays
             (true, Some(status::PAUSED)) => return,
             (true, _) => (status::PAUSED, "Deployment is paused"),
             (false, Some(status::PAUSED)) => (status::RESUMED, "Deployment is resumed"),
@@ -231,7 +231,7 @@ impl<'a> Draft<'a> {
         true
     }
 
-    /// Deletes the oldest sets without pods beyond the history that is kept.
+    /// Deletes the oldest empty sets beyond `revisionHistoryLimit`.
     fn clean_up(&mut self) {
         let limit = self.deployment.spec.as_ref().and_then(|spec| spec.revision_history_limit).unwrap_or(10);
         if limit == i32::MAX {

@@ -95,7 +95,7 @@ impl World {
         self.check_bounds();
     }
 
-    /// The promise of a rolling update.
+    /// Checks `maxSurge` and `maxUnavailable`.
     fn check_bounds(&self) {
         let fence = Fenceposts::of(&self.deployment);
         let sum = |count: fn(&ReplicaSet) -> i32| self.sets.iter().map(count).sum::<i32>();

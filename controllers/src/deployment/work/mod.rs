@@ -1,4 +1,4 @@
-//! Does what the plan says.
+//! Executes a Deployment's plan against the API.
 
 use std::sync::Arc;
 
@@ -107,7 +107,7 @@ impl Deployments {
 
 async fn delete(sets: &Api<ReplicaSet>, set: &ReplicaSet) -> Result<(), ReconcileError> {
     let name = set.metadata.name.as_deref().unwrap_or_default();
-    // Only in the state that was decided on: it may have been scaled up since.
+    // Delete only the version that was planned from: the set may have been scaled up since.
     let same = Preconditions { uid: set.metadata.uid.clone(), resource_version: set.metadata.resource_version.clone() };
     match sets.delete(name, &DeleteParams { preconditions: Some(same), ..DeleteParams::background() }).await {
         Ok(_) => Ok(()),
@@ -116,8 +116,8 @@ async fn delete(sets: &Api<ReplicaSet>, set: &ReplicaSet) -> Result<(), Reconcil
     }
 }
 
-/// Writes the status, and with it the revision in the annotations: an annotation that is written with the object itself
-/// would count as a change of what the user wants.
+/// Writes the status together with the revision annotation. Writing the annotation through the main resource would
+/// increment the generation.
 async fn write_status(current: &mut Deployment, status: DeploymentStatus, lead: &Lead) -> Result<(), ReconcileError> {
     let name = current.metadata.name.clone().unwrap_or_default();
     let changed = Deployment { status: Some(status), ..current.clone() };

@@ -1,4 +1,4 @@
-//! What reaches the API when a plan is carried out.
+//! Tests of the API requests that executing a plan sends.
 
 use kube::client::Body;
 use parking_lot::Mutex;

@@ -1,4 +1,4 @@
-//! The controller against a server that keeps one job and its pods, by scripts: what happens to pods, and what the status says.
+//! Scripted tests against a mock server with one Job: each step changes pods and checks the status.
 
 mod gangs;
 

@@ -1,6 +1,6 @@
-//! What one metric of an autoscaler leads to: replicas and a status, or why there are none. Pure.
+//! Evaluates one metric of an HPA into a replica count and a status, or an error. Pure.
 //!
-//! Texts are upstream's, with its oddities: people and tools search for them.
+//! The messages are upstream's, including their oddities, because users and tools search for them.
 
 use std::fmt::Write;
 
@@ -15,12 +15,12 @@ use pintle_api::quantity::{Format, Quantity as Amount};
 
 use super::replicas::{Found, Goal, Samples, Workload, by_average, by_pods, by_value, thousandths};
 
-/// What the API answered about a metric, in thousandths.
+/// The values that a metrics API returned, in milli-units.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reading {
-    /// Of each pod.
+    /// One sample per pod.
     Pods(Samples),
-    /// Of one object, or of each series of an external metric.
+    /// The value of one object, or of each series of an external metric.
     Values(Vec<i64>),
 }
 
@@ -40,7 +40,7 @@ impl Reading {
     }
 }
 
-/// How many replicas a metric asks for.
+/// The replica count that a metric proposes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Offer {
     pub replicas: i32,
@@ -49,13 +49,13 @@ pub struct Offer {
     pub status: MetricStatus,
 }
 
-/// A metric that asks for nothing.
+/// A metric that could not be evaluated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub reason: &'static str,
-    /// What its event says.
+    /// The message of its Event.
     pub message: String,
-    /// What is said of all metrics together, if it is the first one.
+    /// The message for all metrics together, if this is the first that failed.
     pub summary: String,
 }
 
@@ -65,7 +65,7 @@ impl Refusal {
     }
 }
 
-/// What `spec` leads to, when the API says `reading` of it.
+/// Evaluates the metric `spec` with the values in `reading`.
 pub fn judge(
     spec: &MetricSpec,
     reading: Result<Reading, String>,

@@ -1,5 +1,5 @@
-//! How fast a workload follows its metrics: by what was recommended and done lately, and by the policies of its
-//! autoscaler. Pure.
+//! HPA scaling behavior: stabilization windows over recent recommendations, and rate policies over recent scale events.
+//! Pure.
 
 use std::time::Duration;
 
@@ -28,11 +28,11 @@ const TOO_FAST_UP: Told =
 const TOO_FAST_DOWN: Told =
     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
 
-/// Without a behavior, replicas may double at once, and there may always be as many as the second figure.
+/// Without a `behavior`, replicas may double at once, and may always grow to `GROWTH_LEAST`.
 const GROWTH: i32 = 2;
 const GROWTH_LEAST: i32 = 4;
 
-/// What was recommended for one workload, and how it was scaled, lately.
+/// The recent recommendations and scale events of one workload.
 #[derive(Debug)]
 pub struct History {
     recommended: Vec<(Instant, i32)>,
@@ -41,7 +41,7 @@ pub struct History {
     lowered: Vec<(Instant, i32)>,
 }
 
-/// The replicas there are, and how many there may be.
+/// The current replicas, and the HPA's minimum and maximum.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub current: i32,
@@ -49,11 +49,11 @@ pub struct Bounds {
     pub max: i32,
 }
 
-/// What becomes of a recommendation.
+/// A recommendation after stabilization and limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Paced {
     pub replicas: i32,
-    /// Of the condition `AbleToScale`.
+    /// The reason and message of the condition `AbleToScale`.
     pub able: Told,
     /// Whether the bounds or the policies changed it, and how.
     pub limited: bool,
@@ -67,18 +67,18 @@ enum Way {
 }
 
 impl History {
-    /// Of a workload that is seen for the first time: as many replicas as it has count as recommended.
+    /// Starts the history of a workload, with its current replicas as the first recommendation.
     pub fn new(replicas: i32, now: Instant) -> Self {
         Self { recommended: vec![(now, replicas)], raised: Vec::new(), lowered: Vec::new() }
     }
 
-    /// The workload was scaled.
+    /// Records a scale event.
     pub fn note(&mut self, from: i32, to: i32, now: Instant) {
         let list = if to > from { &mut self.raised } else { &mut self.lowered };
         list.push((now, from.abs_diff(to).try_into().unwrap_or(i32::MAX)));
     }
 
-    /// How many of the `wanted` replicas there may be now.
+    /// Applies stabilization, policies and bounds to the `wanted` replicas.
     pub fn pace(
         &mut self,
         wanted: i32,
@@ -143,7 +143,7 @@ impl History {
         (wanted, WITHIN)
     }
 
-    /// How many replicas the policies of `rules` let there be, at the end of that way.
+    /// The replica count that the policies of `rules` allow in the direction `way`.
     fn reach(&self, way: Way, rules: Option<&HPAScalingRules>, current: i32, now: Instant) -> i32 {
         let Some(rules) = rules else { return current };
         let select = rules.select_policy.as_deref().unwrap_or("Max");
@@ -174,7 +174,7 @@ fn duration(seconds: i32) -> Duration {
     Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 
-/// What was noted less than `window` ago.
+/// The values recorded less than `window` ago.
 fn recent(list: &[(Instant, i32)], window: Duration, now: Instant) -> impl Iterator<Item = i32> {
     list.iter().filter(move |(at, _)| now - *at < window).map(|(_, number)| *number)
 }

@@ -1,6 +1,6 @@
-//! What an autoscaler does with its workload, and what it says about that. Pure.
+//! Decides how an HPA scales its target, and builds its status and Events. Pure.
 //!
-//! Flow: the workload's scale → [`course`] → metrics, only if they decide → [`plan`] → another number of replicas, or none.
+//! Flow: the target's scale → [`course`] → metrics, only if needed → [`plan`] → a new replica count, or none.
 
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
@@ -17,7 +17,8 @@ const ABLE: &str = "AbleToScale";
 pub const ACTIVE: &str = "ScalingActive";
 const LIMITED: &str = "ScalingLimited";
 
-/// What the API takes for an autoscaler without metrics: one that was stored before it did.
+/// The API's default CPU target for an HPA without metrics. It is needed for HPAs that were stored before the API
+/// applied it.
 const DEFAULT_UTILIZATION: i32 = 80;
 
 /// An event to be recorded.
@@ -28,7 +29,7 @@ pub struct Note {
     pub message: String,
 }
 
-/// What is said about an autoscaler: its next status, and events.
+/// An HPA's next status and Events.
 #[derive(Clone, Debug)]
 pub struct Report {
     pub status: HorizontalPodAutoscalerStatus,
@@ -109,12 +110,12 @@ pub struct Resize {
     pub reason: String,
 }
 
-/// What the number of replicas depends on.
+/// The input that determines the replica count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Course {
-    /// On nothing: somebody has scaled the workload to zero.
+    /// None: the workload was scaled to zero, which disables scaling.
     Rest,
-    /// On the bounds of the autoscaler.
+    /// The HPA's minimum or maximum.
     Bound(i32, &'static str),
     Metrics,
 }
@@ -149,10 +150,10 @@ pub fn metrics(spec: &HorizontalPodAutoscalerSpec) -> Vec<MetricSpec> {
     vec![MetricSpec { type_: "Resource".to_owned(), resource: Some(cpu), ..MetricSpec::default() }]
 }
 
-/// What the metrics say, or why they cannot say anything. Asked for only on [`Course::Metrics`].
+/// The result of each metric, or the reason why none can be read. Computed only for [`Course::Metrics`].
 pub type Judged = Result<Vec<Result<Offer, Refusal>>, String>;
 
-/// What to do with a workload of so many `replicas`.
+/// Decides whether to resize a workload that has this many `replicas`.
 pub fn plan(
     spec: &HorizontalPodAutoscalerSpec,
     replicas: i32,
@@ -202,8 +203,8 @@ pub fn plan(
     }
 }
 
-/// The most replicas that a metric asks for, and its name. Metrics that say nothing only keep replicas from going: the others
-/// may still add some.
+/// Returns the highest replica count that a metric proposes, and the metric's name. A failed metric only prevents
+/// scaling down; the others may still scale up.
 fn choose(
     judged: Vec<Result<Offer, Refusal>>,
     replicas: i32,
@@ -221,7 +222,7 @@ fn choose(
                 }
             }
             Err(refusal) => {
-                // Statuses are found by the place of their metric.
+                // Statuses correspond to metrics by index, so keep a placeholder.
                 statuses.push(MetricStatus::default());
                 report.warn(refusal.reason, refusal.message.clone());
                 silent += 1;

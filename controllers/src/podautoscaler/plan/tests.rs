@@ -1,11 +1,11 @@
-//! What comes of offers and refusals of metrics: another number of replicas, conditions and events.
+//! Tests from metric results to the new replica count, conditions and Events.
 
 use pintle_base::clock;
 use serde_json::{Value, json};
 
 use super::*;
 
-/// What is set, the status of each condition with its reason, and the reasons of events; for an autoscaler from 2 to 10.
+/// The resize, each condition with its reason, and the reasons of Events, for an HPA from 2 to 10 replicas.
 fn settle(replicas: i32, judged: Judged) -> (Option<Resize>, String, Vec<&'static str>, Value) {
     let target = json!({"kind": "Deployment", "name": "web"});
     let autoscaler = json!({"metadata": {}, "spec": {"minReplicas": 2, "maxReplicas": 10, "scaleTargetRef": target},

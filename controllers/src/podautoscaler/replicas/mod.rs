@@ -1,7 +1,7 @@
-//! How many replicas one metric asks for. Pure.
+//! The HPA's replica calculator for one metric. Pure.
 //!
-//! Always holds: a pod that says nothing yet does not speed anything up. It counts as idle when pods are to be added, and
-//! as fully used when some are to go.
+//! Invariant: a pod without a metric never amplifies a change. It counts as idle when scaling up, and as fully used
+//! when scaling down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use crate::runtime::pods;
 const TOLERANCE: f64 = 0.1;
 const NO_PODS: &str = "no pods returned by selector while calculating replica count";
 
-/// What a metric says of one pod.
+/// One pod's value of a metric.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
-    /// In thousandths.
+    /// The value in milli-units.
     pub value: i64,
     pub at: Timestamp,
-    /// The time before `at` that it is about.
+    /// The period before `at` that the value covers.
     pub window: SignedDuration,
 }
 
@@ -55,10 +55,10 @@ impl Tolerance {
     }
 }
 
-/// What is scaled.
+/// The scale target and its pods.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload<'a> {
-    /// Replicas that are wanted now, and that there are.
+    /// The desired and the current replicas.
     pub wanted: i32,
     pub current: i32,
     pub pods: &'a [Arc<Pod>],
@@ -66,20 +66,20 @@ pub struct Workload<'a> {
     pub now: Timestamp,
 }
 
-/// What the pods should use on average.
+/// The target for the pods' average usage.
 #[derive(Clone, Copy, Debug)]
 pub enum Goal<'a> {
-    /// In thousandths.
+    /// An absolute value in milli-units.
     Usage(i64),
     /// A percentage of what they request of a resource.
     Utilization { percent: i32, resource: &'a str, container: Option<&'a str> },
 }
 
-/// What comes out of a metric.
+/// The result of one metric.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Found {
     pub replicas: i32,
-    /// What is used, in thousandths, and as a percentage of the requests.
+    /// The usage in milli-units, and as a percentage of the requests.
     pub usage: i64,
     pub percent: Option<i32>,
 }
@@ -92,12 +92,13 @@ pub(super) fn thousandths(quantity: &Quantity) -> i64 {
     amount(quantity).map_or(0, |amount| amount.milli())
 }
 
-/// As many whole pods as there are parts of one.
+/// Rounds up to whole pods.
 fn whole(pods: f64) -> i32 {
     pods.ceil() as i32 // saturates
 }
 
-/// From a metric that each pod has. With `cpu`, pods that start do not count: that costs more than their work will.
+/// Computes replicas from a per-pod metric. With `cpu`, starting pods do not count, because startup uses more CPU than
+/// their work will.
 pub fn by_pods(workload: &Workload<'_>, samples: &Samples, goal: Goal<'_>, cpu: bool) -> Result<Found, String> {
     if workload.pods.is_empty() {
         return Err(NO_PODS.to_owned());
@@ -135,7 +136,7 @@ pub fn by_pods(workload: &Workload<'_>, samples: &Samples, goal: Goal<'_>, cpu: 
     Ok(if stays { keep } else { Found { replicas, ..keep } })
 }
 
-/// From one value for all pods together, which should be `target`.
+/// Computes replicas from one total value, which should equal `target`.
 pub fn by_value(workload: &Workload<'_>, usage: i64, target: i64) -> Result<Found, String> {
     let ratio = usage as f64 / target as f64;
     let found = |replicas| Found { replicas, usage, percent: None };
@@ -149,7 +150,7 @@ pub fn by_value(workload: &Workload<'_>, usage: i64, target: i64) -> Result<Foun
     Ok(found(whole(ratio * ready as f64)))
 }
 
-/// From one value for all pods together, of which each should have `target`.
+/// Computes replicas from one total value, of which each pod should have `target`.
 pub fn by_average(workload: &Workload<'_>, usage: i64, target: i64) -> Found {
     let (usage, target, current) = (usage as f64, target as f64, f64::from(workload.current));
     let keeps = workload.tolerance.covers(usage / (target * current));
@@ -157,15 +158,15 @@ pub fn by_average(workload: &Workload<'_>, usage: i64, target: i64) -> Found {
     Found { replicas, usage: (usage / current.max(1.0)).ceil() as i64, percent: None }
 }
 
-/// How the pods count.
+/// The pods, grouped by how they count.
 #[derive(Debug, Default)]
 struct Groups<'a> {
     ready: u32,
-    /// They start, or cannot work.
+    /// Pods that are starting or not ready.
     unready: BTreeSet<&'a str>,
-    /// There is no metric of them.
+    /// Pods without a metric.
     missing: BTreeSet<&'a str>,
-    /// They go.
+    /// Pods that are terminating or have failed.
     ignored: BTreeSet<&'a str>,
 }
 
@@ -193,7 +194,7 @@ impl<'a> Groups<'a> {
     }
 }
 
-/// True if what `sample` says is the pod's work, not its start.
+/// True if `sample` reflects the pod's work and not its startup.
 fn is_settled(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
     let (Some(ready), Some(started)) = (pods::condition(pod, "Ready"), started) else { return false };
@@ -207,16 +208,16 @@ fn is_settled(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     }
 }
 
-/// Usage by name of the pod, in thousandths.
+/// Usage by pod name, in milli-units.
 type Values<'a> = BTreeMap<&'a str, i64>;
 
-/// What usage is compared with.
+/// The target that usage is compared with.
 enum Measure<'a> {
     Usage(i64),
     Utilization { percent: i32, requests: Values<'a> },
 }
 
-/// Usage beside its goal.
+/// The measured usage and its ratio to the target.
 struct Seen {
     ratio: f64,
     usage: i64,
@@ -260,7 +261,8 @@ impl<'a> Measure<'a> {
         }
     }
 
-    /// What a pod uses that is used as it should be, or fully where it should be more.
+    /// The usage assumed for a pod without a metric when scaling down: the target value, or at least 100% of its
+    /// request.
     fn full(&self, pod: &str) -> i64 {
         match self {
             Self::Usage(target) => *target,
@@ -271,7 +273,7 @@ impl<'a> Measure<'a> {
     }
 }
 
-/// What `pod`, or one container of it, requests of `resource`, in thousandths.
+/// The request for `resource` of `pod`, or of one of its containers, in milli-units.
 fn request(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let Some(spec) = pod.spec.as_ref() else { return Ok(0) };

@@ -15,7 +15,7 @@ fn ago(seconds: i64) -> Timestamp {
     now() - SignedDuration::from_secs(seconds)
 }
 
-/// Pods from words `name:request`, whose request is in thousandths, with marks behind: `!` not ready and never was, `h` just
+/// Builds pods from words `name:request`, with the request in milli-units and these suffixes: `!` never ready, `h` just
 /// started, `p` pending, `f` failed, `d` deleted.
 fn pods(words: &str) -> Vec<Arc<Pod>> {
     let pod = |word: &str| {
@@ -75,10 +75,10 @@ fn utilization_of_processor_time() {
         (3, "a:1000 b:1000! c:1000!", &[400, 500, 700], 30, (3, 40)),
         (5, "a:1000 b:1000 c:1000 d:1000! e:1000!", &[100, 300, 500, 250, 250], 50, (2, 30)),
         (5, "a:1000 b:1000!p c:1000!p d:1000!p e:1000!p", &[100], 50, (1, 10)),
-        // Those that failed or go do not count at all.
+        // Failed and terminating pods do not count at all.
         (2, "a:1000 b:1000 c:1000!f d:1000!f", &[500, 700], 30, (4, 60)),
         (2, "a:1000 b:1000 c:1000!d d:1000!d", &[500, 700], 30, (4, 60)),
-        // Without a metric they count as what keeps the number.
+        // Pods without a metric count as the value that opposes the change.
         (4, "a:1000 b:1000 c:1000 d:1000", &[400, 95], 100, (3, 24)),
         (2, "a:1000 b:1000", &[1000], 100, (2, 100)),
         (2, "a:1000 b:1000", &[1900], 100, (2, 190)),
@@ -89,7 +89,7 @@ fn utilization_of_processor_time() {
         (4, "a:1000! b:1000 c:2000 d:2000", &[200, 100, 100], 300, (2, 6)),
         // A rollout has more pods than are wanted.
         (2, "a:1000 b:1000 c:1000", &[100, 100], 50, (2, 10)),
-        // Metrics of pods that are no more.
+        // Metrics of pods that no longer exist.
         (4, "a:1000 b:1000 c:1000 d:1000", &[4000, 9500, 3000, 7000, 3200, 2000], 100, (24, 587)),
     ] {
         assert_eq!(share(wanted, words, values, target, USUAL), Ok(want), "{words} {values:?}");
@@ -123,7 +123,7 @@ fn what_cannot_be_compared_is_told() {
 fn plain_values_of_pods() {
     for (wanted, words, values, target, want) in [
         (3, "a:1 b:1 c:1", &[20000, 10000, 30000][..], 15000, (4, 20000)),
-        // Only processor time needs pods to be ready.
+        // Only CPU metrics require pods to be ready.
         (3, "a:1 b:1 c:1!h", &[50000, 10000, 30000], 15000, (6, 30000)),
         (3, "a:1 b:1 c:1", &[20000, 21000, 21000], 20000, (3, 20666)),
         (5, "a:1 b:1 c:1 d:1 e:1", &[20000, 19000, 21000], 20000, (5, 20000)),

@@ -1,7 +1,8 @@
-//! One step of a stateful set towards its size and template. Pure: objects in, steps out.
+//! Plans one step of a StatefulSet towards its size and template. Pure.
 //!
-//! Always holds: unless the set is `Parallel`, a pod is made, replaced or taken away only while every other pod is available,
-//! one at a time: made upwards, taken away and replaced downwards. The size comes before the template.
+//! Invariants: unless the set is `Parallel`, pods are created, replaced or deleted one at a time, and only while every
+//! other pod is available. Creation goes by ascending ordinal, deletion and replacement by descending ordinal. Scaling
+//! comes before updating.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,20 +24,20 @@ pub(super) struct Version<'a> {
     pub template: &'a PodTemplateSpec,
 }
 
-/// What a step is decided from.
+/// The input of one step.
 pub(super) struct Input<'a> {
     pub set: &'a StatefulSet,
     pub spec: &'a StatefulSetSpec,
     /// The pods it controls.
     pub pods: &'a [Arc<Pod>],
-    /// What the last finished rollout left, and what runs when this one is finished.
+    /// The revision of the last finished rollout, and the revision that is being rolled out.
     pub current: Version<'a>,
     pub update: Version<'a>,
     pub claims: claims::Lookup<'a>,
     pub now: Timestamp,
 }
 
-/// What happens to a pod once its claims are seen to.
+/// The action on a pod, taken after the writes to its PVCs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Act {
     Keep,
@@ -94,7 +95,8 @@ impl<'a> Draft<'a> {
         Self { input, ordered, ordinals, replicas, condemned, steps: Vec::new(), replaced: 0 }
     }
 
-    /// Makes the pods that are missing, replaces those that ended, and repairs the others. False if the rest has to wait.
+    /// Creates missing pods, replaces finished ones, and repairs the others. Returns false if the later steps must
+    /// wait.
     fn keep_replicas(&mut self) -> bool {
         let mut made = 0;
         for ordinal in self.ordinals.clone() {
@@ -107,7 +109,7 @@ impl<'a> Draft<'a> {
                 continue;
             };
             let goes_on = match pods::phase(pod) {
-                // Also a pod that succeeded: nobody asked it to end, its node did.
+                // This includes Succeeded: the set did not ask the pod to end, its node ended it.
                 "Failed" | "Succeeded" => {
                     if !is_going(pod) {
                         self.push(Vec::new(), pod, Act::Delete);
@@ -123,7 +125,7 @@ impl<'a> Draft<'a> {
         true
     }
 
-    /// False if a claim has to go before the pod can be made.
+    /// Plans the creation of a pod. Returns false if a stale PVC must be deleted first.
     fn create(&mut self, ordinal: i64) -> bool {
         let version = self.version_of(ordinal);
         let input = self.input;
@@ -150,7 +152,7 @@ impl<'a> Draft<'a> {
         if ordinal < self.ordinals.start + i64::from(kept) { self.input.current } else { self.input.update }
     }
 
-    /// Sees to a pod that runs or is about to. False if the pods after it have to wait for it.
+    /// Handles a running or pending pod. Returns false if the pods after it must wait for it.
     fn repair(&mut self, ordinal: i64, pod: &Arc<Pod>, pending: bool) -> bool {
         let input = self.input;
         let holder = Holder { set: input.set, spec: input.spec, pod, ordinal, condemned: false };
@@ -167,14 +169,14 @@ impl<'a> Draft<'a> {
         true
     }
 
-    /// Takes the pods away that are beyond the size of the set. False if the rest has to wait.
+    /// Deletes the pods outside the set's range of ordinals. Returns false if the later steps must wait.
     fn remove_condemned(&mut self) -> bool {
         let lowest_down = self.condemned.iter().find(|(_, pod)| !self.is_up(pod)).map(|(ordinal, _)| *ordinal);
         let mut blocked = false;
         for (ordinal, pod) in std::mem::take(&mut self.condemned).into_iter().rev() {
             let (set, spec) = (self.input.set, self.input.spec);
             let claims = Holder { set, spec, pod, ordinal, condemned: true }.writes(false, self.input.claims);
-            // One that is down is taken away only if it is the only obstacle.
+            // An unavailable pod is deleted only if it is the lowest unavailable one.
             let may_go = !self.ordered || lowest_down.is_none_or(|lowest| lowest == ordinal) || self.is_up(pod);
             let act = if blocked || is_going(pod) || !may_go { Act::Keep } else { Act::Delete };
             self.push(claims, pod, act);
