@@ -1,4 +1,5 @@
-//! Feeds queue and cache from the shared reflectors, on every server all the time.
+//! Event handlers that feed the scheduling queue and cache from the shared reflectors. They run on every server, leader
+//! or not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +14,12 @@ use crate::framework::{Change, ClusterEvent, Profiles, Sources};
 use crate::queue::Queue;
 use crate::state::{Cache, NodeInfo, PodInfo};
 
-/// What the handlers fill and the driver empties. Cheap to clone.
+/// The queue and cache, shared by the event handlers and the driver. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub profiles: Profiles,
     pub inner: Arc<Mutex<Inner>>,
-    /// The queue may have something new.
+    /// Notified when the queue may have a new pod.
     pub changed: Arc<Notify>,
 }
 
@@ -28,7 +29,7 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    /// Takes back what `pod` was promised, and wakes those who were refused for that.
+    /// Clears the nomination of `pod`, and wakes the pods that were rejected because of it.
     pub fn break_promise(&mut self, pod: &PodInfo, now: Instant) {
         let Some(node) = self.cache.nomination(&pod.uid).map(|promise| promise.node.clone()) else { return };
         self.cache.denominate(&pod.uid);
@@ -43,7 +44,7 @@ impl Inner {
 }
 
 impl Shared {
-    /// `backoff` is the first pause of a pod and the longest.
+    /// `backoff` is a pod's initial and maximum backoff.
     pub fn new(profiles: Profiles, backoff: (Duration, Duration)) -> Self {
         let inner = Inner { queue: Queue::of(profiles.clone(), backoff), cache: Cache::default() };
         Self { profiles, inner: Arc::new(Mutex::new(inner)), changed: Arc::default() }
@@ -72,7 +73,7 @@ pub(crate) fn connect(sources: &Sources, shared: &Shared) {
         let labels = (!event.is_deleted()).then(|| meta.labels.clone().unwrap_or_default());
         sink.with(|inner| {
             inner.cache.set_namespace(meta.name.as_deref().unwrap_or_default(), labels);
-            // Terms about pods select by the labels of their namespace too.
+            // Pod affinity terms also select by namespace labels.
             if matches!(event, ObjectEvent::Updated { old, new } if old.metadata.labels != new.metadata.labels) {
                 inner.queue.on_event(ClusterEvent::POD_LABELS, clock::now());
             }
@@ -127,14 +128,14 @@ fn node_change(old: &Node, new: &Node) -> ClusterEvent {
         | when(notes, ClusterEvent::NODE_NOTES)
 }
 
-/// Where a pod stands, as far as scheduling goes.
+/// The scheduling state of a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     /// It has a node and counts there.
     Bound,
-    /// It has none and is ours to place.
+    /// It has no node and belongs to this scheduler.
     Pending,
-    /// It has ended, is leaving without ever having had a node, or is another scheduler's.
+    /// It has finished, is being deleted without ever having had a node, or belongs to another scheduler.
     Elsewhere,
 }
 
@@ -149,14 +150,14 @@ fn standing(shared: &Shared, pod: &Pod) -> Standing {
     }
 }
 
-/// What a change of a pod that stays on its node may mean for others.
+/// The cluster events that an update of a bound pod causes.
 fn pod_change(old: &PodInfo, new: &PodInfo) -> ClusterEvent {
-    // Spreading does not count pods that are ending.
+    // Topology spread does not count terminating pods.
     let recounted = old.labels() != new.labels() || old.is_terminating() != new.is_terminating();
     when(recounted, ClusterEvent::POD_LABELS) | when(old.requests != new.requests, ClusterEvent::POD_GONE)
 }
 
-/// The node on which the pod is promised room.
+/// The pod's nominated node.
 fn nominated(pod: &Pod) -> Option<&str> {
     pod.status.as_ref()?.nominated_node_name.as_deref().filter(|name| !name.is_empty())
 }
@@ -169,7 +170,8 @@ fn on_pod(shared: &Shared, event: &ObjectEvent<Pod>) {
         ObjectEvent::Updated { old, .. } => Some(old),
         ObjectEvent::Added(_) | ObjectEvent::Deleted(_) => None,
     };
-    // Also after a change that means nothing here: else the cache would keep the older pod in memory beside the reflector's.
+    // Rebuilt even after an irrelevant change. Otherwise the cache would keep the old pod in memory beside the
+    // reflector's new one.
     let info = (after != Standing::Elsewhere).then(|| Arc::new(PodInfo::new(Arc::clone(pod))));
     let now = clock::now();
     shared.with(|inner| match info {
@@ -180,7 +182,7 @@ fn on_pod(shared: &Shared, event: &ObjectEvent<Pod>) {
             inner.tell(change, info.node().unwrap_or_default(), Some(&info), now);
         }
         Some(info) => {
-            // Unless its binding is under way: the node comes with the next event.
+            // Skip an assumed pod: its binding is in progress, and the next event will carry the node.
             if !inner.cache.is_placed(uid) {
                 inner.cache.show_nomination(&info, old.and_then(|old| nominated(old)), nominated(pod));
             }

@@ -1,9 +1,10 @@
-//! Finds nodes for pods: the only thing that binds.
+//! The scheduler: assigns pods to nodes, like kube-scheduler. Nothing else binds pods.
 //!
-//! Flow: watch → [`queue`] → [`state`] snapshot → [`cycle`] (pure: filter, score) → assume → bind through the API, in a task
-//! of its own → the watch confirms. The extension points and their plugins are in [`framework`] and [`plugins`].
-//! Always holds: the queue and cache are warm on every server, pods are scheduled on the leader only, and every binding
-//! carries its term (I9). A pod is assumed on a node before the next one is looked at, so nodes are not filled twice.
+//! Flow: watch → [`queue`] → [`state`] snapshot → [`cycle`] (pure: filter, score) → assume → bind through the API, in a
+//! separate task → the watch confirms. The extension points and their plugins are in [`framework`] and [`plugins`].
+//!
+//! Invariants: the queue and cache are warm on every server, but only the leader schedules, and every binding carries
+//! its term (I9). A pod is assumed on its node before the next cycle starts, so nodes are not overcommitted.
 
 pub mod config;
 pub mod cycle;
@@ -29,7 +30,7 @@ use pintle_kinds as _;
 use crate::config::Configuration;
 use crate::framework::{Profiles, Sources};
 
-/// What can be set about the scheduler.
+/// Settings of the scheduler.
 #[derive(Clone, Debug, serde::Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Options {
@@ -38,9 +39,10 @@ pub struct Options {
     pub server: String,
     /// Pods with this `spec.schedulerName` are scheduled.
     pub scheduler_name: String,
-    /// Of how many nodes, in percent, fitting ones are looked for; 0 adapts it to the size of the cluster.
+    /// The percentage of nodes to find feasible before the search stops; 0 adapts it to the size of the cluster.
     pub percentage_of_nodes_to_score: u8,
-    /// Profiles and extenders in place of the default one; its names count, and its percentages where it has any.
+    /// Profiles and extenders that replace the default profile. Its scheduler names, and any percentages that it sets,
+    /// override the fields above.
     #[serde(skip)]
     pub configuration: Option<Configuration>,
 }
@@ -57,7 +59,7 @@ impl Default for Options {
 /// `clients` reaches the API as the scheduler's identity; `reflectors` are shared with the controllers.
 ///
 /// # Errors
-/// What is wrong with the configuration.
+/// If the configuration is invalid.
 pub fn run(
     clients: Clients,
     reflectors: Reflectors,
@@ -78,7 +80,7 @@ pub fn run(
     Ok(())
 }
 
-/// The profiles of a configuration, with the first backoff and the longest.
+/// Builds the profiles of a configuration, and returns them with the initial and maximum backoff.
 fn profiles(configuration: &Configuration, sources: &Sources) -> Result<(Profiles, (Duration, Duration)), String> {
     let setup = configuration.build(sources)?;
     Ok((Profiles::new(setup.profiles).ok_or("profiles: Required value")?, setup.backoff))

@@ -1,4 +1,4 @@
-//! What the scheduler measures: upstream's series `scheduler_*`, in Prometheus' registry of the process.
+//! The scheduler's metrics: upstream's `scheduler_*` series, in the process's Prometheus registry.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -17,7 +17,7 @@ struct Series {
     attempts: IntCounterVec,
     attempt_durations: HistogramVec,
     algorithm: Histogram,
-    /// The same with finer buckets: nearly all decisions are in the first of upstream's.
+    /// Like `algorithm`, with finer buckets: nearly all decisions fall into upstream's first bucket.
     decisions: Histogram,
     sli: HistogramVec,
     tries: Histogram,
@@ -37,7 +37,7 @@ static SERIES: LazyLock<Series> = LazyLock::new(|| {
     let outcome = &["result", "profile"];
     Series {
         attempts: registered(IntCounterVec::new(
-            options("schedule_attempts_total", "Attempts to find pods a node, by how they ended."),
+            options("schedule_attempts_total", "Scheduling attempts, by result."),
             outcome,
         )),
         attempt_durations: registered(HistogramVec::new(
@@ -45,7 +45,7 @@ static SERIES: LazyLock<Series> = LazyLock::new(|| {
             outcome,
         )),
         algorithm: one(histogram("scheduling_algorithm_duration_seconds", "Time to choose a node.", (0.001, 2.0, 15))),
-        decisions: one(histogram("decision_seconds", "Time to choose a node, finely.", (1e-5, 1.25, 40))),
+        decisions: one(histogram("decision_seconds", "Time to choose a node, with finer buckets.", (1e-5, 1.25, 40))),
         sli: registered(HistogramVec::new(
             histogram(
                 "pod_scheduling_sli_duration_seconds",
@@ -58,13 +58,13 @@ static SERIES: LazyLock<Series> = LazyLock::new(|| {
         pending: registered(IntGaugeVec::new(options("pending_pods", "Pods that wait for a node."), &["queue"])),
         preemptions: registered(IntCounter::with_opts(options(
             "preemption_attempts_total",
-            "Times that room was made.",
+            "Preemptions that were carried out.",
         ))),
-        victims: one(histogram("preemption_victims", "Pods that had to go for one.", (1.0, 2.0, 7))),
+        victims: one(histogram("preemption_victims", "Victims per preemption.", (1.0, 2.0, 7))),
     }
 });
 
-/// Adds a collector whose name and labels are written here, and so are good.
+/// Registers a collector. Its name and labels are constants in this file, so this cannot fail.
 fn registered<T: Collector + Clone + 'static>(made: prometheus::Result<T>) -> T {
     let collector = made.expect("names and labels are valid");
     prometheus::register(Box::new(collector.clone())).expect("every name is there once");
@@ -94,13 +94,13 @@ pub(crate) fn attempted(profile: &Profile, outcome: Outcome, took: Duration) {
     SERIES.attempt_durations.with_label_values(&[result, &profile.scheduler_name]).observe(took.as_secs_f64());
 }
 
-/// A pod got its node with its attempt number `attempts`.
+/// Records that a pod was bound after `attempts` attempts.
 pub(crate) fn bound(pod: &PodInfo, attempts: u32) {
     SERIES.tries.observe(attempts.into());
     let now = Timestamp::try_from(clock::wall()).unwrap_or_default();
     let Some(created) = &pod.pod.metadata.creation_timestamp else { return };
     let age = Duration::try_from(now.duration_since(created.0)).unwrap_or_default();
-    // As upstream: many attempts are one label.
+    // As upstream, 15 or more attempts share one label value.
     let attempts = if attempts >= 15 { "15+".to_owned() } else { attempts.to_string() };
     SERIES.sli.with_label_values(&[&attempts]).observe(age.as_secs_f64());
 }
@@ -110,7 +110,7 @@ pub(crate) fn preempted(victims: usize) {
     SERIES.victims.observe(victims as f64);
 }
 
-/// How many pods wait in each place, as [`crate::queue::Queue::counts`] tells them.
+/// Records the number of pods in each sub-queue, as returned by [`crate::queue::Queue::counts`].
 pub(crate) fn pending(counts: [usize; 4]) {
     for (queue, count) in ["active", "backoff", "unschedulable", "gated"].into_iter().zip(counts) {
         SERIES.pending.with_label_values(&[queue]).set(i64::try_from(count).unwrap_or(i64::MAX));

@@ -1,6 +1,8 @@
-//! The configuration of the scheduler that leads, in a ConfigMap: `pintle plan` and `pintle why` place pods by the same rules.
+//! Publishes the leading scheduler's configuration in a ConfigMap, so that `pintle plan` and `pintle why` place pods by
+//! the same rules.
 //!
-//! Always holds: extenders are left out, for they may have keys; a cluster that was never configured has no such ConfigMap.
+//! Invariants: extenders are left out, because they may contain keys. A cluster that was never configured has no such
+//! ConfigMap.
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
@@ -24,7 +26,7 @@ async fn text(client: &kube::Client) -> kube::Result<Option<String>> {
     Ok(found.and_then(|map| map.data?.remove(KEY)).filter(|text| !text.is_empty()))
 }
 
-/// Tries until it is written.
+/// Writes the ConfigMap, retrying until it succeeds.
 pub(crate) async fn write(client: &kube::Client, configuration: Option<&str>) {
     let attempt = async || -> kube::Result<()> {
         if text(client).await?.as_deref() != configuration {
@@ -40,10 +42,10 @@ pub(crate) async fn write(client: &kube::Client, configuration: Option<&str>) {
     }
 }
 
-/// What the cluster's scheduler goes by; the default if it was given nothing.
+/// Reads the cluster's scheduler configuration, or the default if none is published.
 ///
 /// # Errors
-/// Why that cannot be known.
+/// If it cannot be read or parsed.
 pub async fn read(client: &kube::Client) -> Result<Configuration, String> {
     let text = text(client).await.map_err(|error| Chain(&error).to_string())?;
     text.map_or_else(|| Ok(Configuration::default()), |text| Configuration::parse(&text))

@@ -1,6 +1,8 @@
-//! Scheduling on trial, for `pintle plan` and `pintle why`: the same cycle and plugins as in a server, over a copy of the cluster that only this trial changes.
+//! Dry-run scheduling for `pintle plan` and `pintle why`: the server's cycle and plugins, run on a private copy of the
+//! cluster.
 //!
-//! Always holds: nothing is bound, evicted or written. Ties between nodes are broken at random, as they will be. Each pod is placed by itself, whatever its gang.
+//! Invariants: nothing is bound, evicted or written. Ties between nodes are broken at random, as in the server. Each
+//! pod is placed individually, even if it belongs to a gang.
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use crate::state::{Cache, PodInfo, Snapshot};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
     pub node: String,
-    /// Pods of lower priority that would have to leave for it.
+    /// The preemption victims: lower-priority pods that would be evicted for it.
     pub victims: Vec<Key>,
 }
 
@@ -34,10 +36,10 @@ impl Trial {
         Self::with(reflectors, &Configuration::default()).await.expect("invariant: the default configuration is valid")
     }
 
-    /// The same by the rules of `configuration`.
+    /// Like [`of`](Self::of), with the given `configuration`.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the configuration is invalid.
     pub async fn with(reflectors: &Reflectors, configuration: &Configuration) -> Result<Self, String> {
         // Older servers have no PodGroups.
         let profiles = crate::profiles(configuration, &Sources::new(reflectors).without::<PodGroup>())?.0;
@@ -60,10 +62,10 @@ impl Trial {
         Ok(Self { profiles, cache, snapshot: Snapshot::default(), cycle: Cycle::new(None) })
     }
 
-    /// What is said of each node for `pod`, as if it had none yet.
+    /// Returns a verdict for each node, as if `pod` were unscheduled.
     ///
     /// # Errors
-    /// The plugin that rejects the pod before any node is looked at, and why.
+    /// The PreFilter plugin that rejects the pod, and its reason.
     pub fn judge(&mut self, mut pod: Pod) -> Result<Vec<Verdict>, (&'static str, Rejection)> {
         pod.spec.iter_mut().for_each(|spec| spec.node_name = None);
         let pod = alone(pod);
@@ -77,14 +79,14 @@ impl Trial {
         self.cache.remove_pod(uid);
     }
 
-    /// Finds a node for `pod`, which then has its room there for the pods that follow. It needs a uid of its own.
+    /// Finds a node for `pod` and assumes it there, so that later pods see it. The pod needs a unique uid.
     ///
     /// # Errors
-    /// The scheduler's sentence, if no node fits.
+    /// The scheduler's message, if no node fits.
     pub fn place(&mut self, pod: Pod) -> Result<Placed, String> {
         let (pod, mut victims) = (alone(pod), Vec::new());
         let profile = self.profiles.of(&pod);
-        // Each round but the last takes pods away, so this ends.
+        // Every round but the last removes victims, so the loop terminates.
         loop {
             self.cache.refresh(&mut self.snapshot);
             let mut state = CycleState::default();

@@ -1,6 +1,6 @@
-//! Judges the cases that upstream has judged, and tells what was in them and where the verdicts differ.
+//! Evaluates the cases that upstream has evaluated, and reports what they cover and where the verdicts differ.
 //!
-//! Always holds: what is counted about the cases comes from upstream's verdicts, and a run without a case fails.
+//! Invariants: the coverage counts come from upstream's verdicts, and a run without any case fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
@@ -87,7 +87,7 @@ fn snapshot(sources: &Sources) -> Snapshot {
     snapshot
 }
 
-/// What makes a case worth comparing.
+/// The properties of a case that the coverage report counts.
 fn traits(case: &Case) -> BTreeSet<String> {
     let Verdicts { outright, rejected, points, preemption } = &case.verdicts;
     let general = [
@@ -112,7 +112,7 @@ fn traits(case: &Case) -> BTreeSet<String> {
     found
 }
 
-/// Names of objects stand in quotes.
+/// Replaces the quoted object names in a reason.
 fn without_names(reason: &str) -> String {
     reason.split('"').step_by(2).collect::<Vec<_>>().join("NAME")
 }

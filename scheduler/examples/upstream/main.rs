@@ -1,7 +1,7 @@
-//! Our half of `scripts/bench-scheduler`. The other half, `tests/conformance/scheduler`, runs upstream's scheduler and writes
-//! what is read here from standard input.
+//! pintle's half of `scripts/bench-scheduler`. The other half, `tests/conformance/scheduler`, runs upstream's scheduler
+//! and writes this program's standard input.
 //!
-//! `equal` judges upstream's cases and compares the verdicts; `speed` schedules the pods of one scenario.
+//! `equal` evaluates upstream's cases and compares the verdicts; `speed` schedules the pods of one scenario.
 
 mod equal;
 mod objects;

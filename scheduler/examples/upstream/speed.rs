@@ -1,8 +1,9 @@
-//! Measures our whole scheduler, with its default configuration, against an API that answers at once from memory.
+//! Benchmarks the whole scheduler, with its default configuration, against an in-memory API that responds immediately.
 //!
-//! Flow: request → [`answer`] → [`Write`] → [`keep_pods`] → the reflector of pods, as a watch would bring it.
-//! Always holds: the clock runs from the creation of the first measured pod to the binding of the last. A process measures
-//! one scenario, since the histogram of decisions is the process's.
+//! Flow: request → [`respond`] → [`Write`] → [`apply_writes`] → the pod reflector, as a watch would deliver it.
+//!
+//! Invariants: the clock runs from the creation of the first measured pod to the binding of the last. A process
+//! measures one scenario, because the decision histogram is process-wide.
 
 use std::convert::Infallible;
 use std::io::BufRead;
@@ -27,11 +28,11 @@ use crate::{Failure, objects};
 
 /// A scheduler that binds nothing for this long is stuck. It is longer than the longest backoff.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Writes that wait for the reflector, per measured pod: more than a pod that preempts causes, so that no answer waits.
+/// Capacity of the write queue per measured pod: more than a preempting pod causes, so that no response waits.
 const WRITES_PER_POD: usize = 20;
 const DECISIONS: &str = "scheduler_decision_seconds";
 
-/// Lists are empty and at version 1. The objects, which come by hand, are newer.
+/// Lists are empty and at version 1. The objects are applied directly, and are newer.
 const LIST: &str = r#"{"metadata":{"resourceVersion":"1"},"items":[]}"#;
 const END_OF_LIST: &str = concat!(
     r#"{"type":"BOOKMARK","object":{"apiVersion":"v1","kind":"Any","metadata":"#,
@@ -48,7 +49,7 @@ struct Workload {
     measured: Vec<Pod>,
 }
 
-/// What a request does to a pod.
+/// The effect of a request on a pod.
 enum Write {
     Bind(Value),
     Patch(Value),
@@ -127,7 +128,7 @@ async fn answer(request: Request<Body>, writes: mpsc::Sender<(Key, Write)>) -> R
     reply(text("{}").boxed())
 }
 
-/// Applies writes to the pods. Tells `bindings` of each binding, and whether it was the pod's first.
+/// Applies writes to the pods. For each binding, sends to `bindings` whether it was the pod's first.
 async fn keep_pods(
     mut written: mpsc::Receiver<(Key, Write)>,
     pods: SharedReflector<Pod>,
@@ -149,7 +150,7 @@ async fn keep_pods(
                 patch(&mut pod, &change["status"]);
                 pods.apply(pod);
             }
-            // Victims have no grace.
+            // Victims are deleted without a grace period.
             Write::Delete => pods.remove(pod),
         }
     }
@@ -178,7 +179,7 @@ fn decisions() -> Result<Vec<(f64, u64)>, Failure> {
     Ok(buckets.chain([(f64::INFINITY, histogram.get_sample_count())]).collect())
 }
 
-/// The upper bound of the bucket, so never less than the truth.
+/// Returns the upper bound of the percentile's bucket, so it never underestimates.
 fn p99(before: &[(f64, u64)], after: &[(f64, u64)]) -> f64 {
     let mut since = after.iter().zip(before).map(|((bound, after), (_, before))| (*bound, after - before));
     let all = since.clone().next_back().map_or(0, |(_, count)| count);

@@ -1,6 +1,6 @@
-//! What a scheduler says of a case, in the form that upstream's half writes, and where two of these differ. Pure.
+//! A scheduler's verdicts on a case, in the format that upstream's half writes, and their comparison. Pure.
 //!
-//! Always holds: a plugin that does not score a pod equals one that gives 0 points, and the order of reasons does not count.
+//! A plugin that does not score a pod equals one that gives 0 points, and the order of reasons is ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 #[derive(Debug, Default, Deserialize)]
 pub struct Verdicts {
-    /// The rejection before any node is looked at.
+    /// The rejection by PreFilter, if any.
     pub outright: Option<Rejection>,
     /// By node.
     pub rejected: BTreeMap<String, Rejection>,
@@ -23,7 +23,8 @@ pub struct Verdicts {
 
 #[derive(Debug, Deserialize)]
 pub struct Rejection {
-    /// Empty where upstream's framework speaks for the plugins that name nodes; the reason has their names then.
+    /// Empty when upstream's framework rejects on behalf of PreFilter plugins that list nodes. The reason then names
+    /// them.
     pub plugin: String,
     pub reasons: BTreeSet<String>,
     unresolvable: bool,
@@ -36,11 +37,11 @@ pub struct Preemption {
     pub violations: usize,
 }
 
-/// The first thing that differs, by what it is about.
+/// The first difference for each extension point and plugin.
 pub type Differences = BTreeMap<String, String>;
 
 impl Verdicts {
-    /// What our plugins say.
+    /// Computes the verdicts of pintle's plugins.
     pub fn of(profile: &Profile, snapshot: &Snapshot, pod: &PodInfo) -> Self {
         let mut found = Self::default();
         let verdicts = judge(profile, snapshot, pod).map_err(|why| found.outright = Some(Rejection::new(why)));

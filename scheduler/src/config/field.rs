@@ -1,6 +1,7 @@
-//! A value of the configuration with the path that leads to it, so that every error names its field as upstream's do.
+//! A configuration value with its field path, so that every error names its field as upstream's do.
 //!
-//! Always holds: null is the same as absent; a value of the wrong type is not quoted, as it may be a key in the wrong place.
+//! Invariants: null equals absent. A value of the wrong type is not quoted in the error, because it may be a misplaced
+//! private key.
 
 use std::fmt::Display;
 
@@ -61,7 +62,7 @@ impl<'a> Field<'a> {
         check(text).first().map_or(Ok(text), |why| Err(self.invalid(why)))
     }
 
-    /// What the table has under this text.
+    /// Looks this field's text up in `table`.
     pub fn one_of<T: Copy>(&self, table: &[(&str, T)]) -> Result<T, String> {
         let text = self.text()?;
         table.iter().find(|(name, _)| *name == text).map(|(_, value)| *value).ok_or_else(|| {
@@ -70,7 +71,7 @@ impl<'a> Field<'a> {
         })
     }
 
-    /// Of 32 bits, so that sums and products of a few do not overflow. As upstream, `30.0` is one.
+    /// Reads a 32-bit integer, so that sums and products of a few do not overflow. As upstream, `30.0` counts as one.
     pub fn integer(&self) -> Result<Option<i64>, String> {
         let whole = |number: &f64| f64::from(*number as i32) == *number;
         self.typed("an integer of 32 bits", |value| value.as_f64().filter(whole).map(|number| number as i64))

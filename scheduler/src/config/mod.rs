@@ -1,8 +1,9 @@
-//! Upstream's KubeSchedulerConfiguration: which profiles there are, and which plugins run in each.
+//! Upstream's KubeSchedulerConfiguration: the profiles and the plugins that run in each.
 //!
 //! Flow: text → [`Configuration::parse`] → [`Configuration::build`] → per profile, `selection` orders the plugins of
-//! [`crate::plugins::registry`] and `profile` makes them. Always holds: a configuration that was parsed can be built, and neither
-//! errors nor `Debug` show the keys of extenders.
+//! [`crate::plugins::registry`] and `profile` instantiates them.
+//!
+//! Invariants: a configuration that parses can be built, and neither errors nor `Debug` show the keys of extenders.
 
 pub(crate) mod field;
 mod profile;
@@ -23,11 +24,12 @@ use crate::plugins::registry::{PLUGINS, Row};
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
 
-/// Size of a file, also with its aliases written out. One with every default and a few certificates has 20 KiB.
+/// Maximum size of a file, also after its YAML aliases are expanded. One with every default and a few certificates has
+/// 20 KiB.
 pub const FILE_BYTES: usize = 1 << 20;
 /// Values in a file: far more than all profiles can use, and few enough that aliases cannot fill the memory.
 const FILE_VALUES: usize = 100_000;
-/// Each profile has plugins of its own, and clusters use a handful.
+/// Most profiles in a file. Each has its own plugin instances, and clusters use a handful.
 const PROFILES: usize = 64;
 /// The longest backoff, a day: times stay far from overflowing, and a pod is not forgotten.
 const BACKOFF_SECONDS: i64 = 86_400;
@@ -41,11 +43,11 @@ pub struct Configuration {
     extenders: Value,
 }
 
-/// What a configuration makes.
+/// The result of building a configuration.
 pub struct Setup {
     /// At least one; all sort the queue alike.
     pub profiles: Vec<Arc<Profile>>,
-    /// The first and the longest pause of a pod that could not be placed.
+    /// The initial and maximum backoff of an unschedulable pod.
     pub backoff: (Duration, Duration),
 }
 
@@ -62,10 +64,10 @@ impl fmt::Debug for Configuration {
 }
 
 impl Configuration {
-    /// Reads YAML or JSON.
+    /// Parses YAML or JSON.
     ///
     /// # Errors
-    /// The first thing that is wrong, after the path of its field.
+    /// The first problem, prefixed with the path of its field.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut document = decode(text)?;
         check_fields(Field::root(&document))?;
@@ -130,8 +132,8 @@ impl Configuration {
         Ok(Setup { profiles, backoff: backoff(&file)? })
     }
 
-    /// Makes what extenders mark as `ignoredByScheduler` the `ignoredResources` of every profile, in place of its own, as upstream does.
-    /// The profiles must have been checked.
+    /// Replaces every profile's `ignoredResources` with the resources that extenders mark as `ignoredByScheduler`, as
+    /// upstream does. The profiles must have been validated.
     fn leave_resources_to_extenders(&mut self) -> Result<(), String> {
         const FIT: &str = "NodeResourcesFit";
         let mut ignored = Vec::new();
@@ -156,14 +158,14 @@ impl Configuration {
     }
 }
 
-/// The one document of a file.
+/// Decodes a file, which must contain exactly one document.
 fn decode(text: &str) -> Result<Value, String> {
     if text.len() > FILE_BYTES {
         return Err(format!("the file is larger than {FILE_BYTES} bytes"));
     }
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! { max_nodes: FILE_VALUES, max_total_scalar_bytes: FILE_BYTES },
-        // The lines around a mistake may hold a key.
+        // The lines around an error may contain a private key.
         with_snippet: false,
     };
     let documents = serde_saphyr::from_multiple_with_options(text.trim_start_matches('\u{feff}'), options);
@@ -175,7 +177,8 @@ fn decode(text: &str) -> Result<Value, String> {
     }
 }
 
-/// Checks what the file is, and the fields that have no effect: the scheduler runs inside the server that leads, on one thread.
+/// Validates `kind`, `apiVersion`, and the fields that have no effect because the scheduler runs on one thread inside
+/// the leading server.
 fn check_fields(file: Field<'_>) -> Result<(), String> {
     const FLAGS: [&str; 3] = ["enableProfiling", "enableContentionProfiling", "delayCacheUntilActive"];
     const OTHERS: [&str; 10] = [

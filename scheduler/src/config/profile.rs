@@ -1,7 +1,8 @@
-//! One entry of `profiles`: makes its plugins from their `pluginConfig`, and puts them where the [`Selection`] says.
+//! Builds one entry of `profiles`: instantiates its plugins from `pluginConfig`, and registers them at the extension
+//! points in the [`Selection`].
 //!
-//! Always holds: a plugin is made once per profile, and only an enabled one sees the cluster's sources; a Filter or Score never runs
-//! without its own PreFilter or PreScore.
+//! Invariants: a plugin is instantiated once per profile, and only an enabled one sees the cluster's sources. A Filter
+//! or Score never runs without its own PreFilter or PreScore.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -140,7 +141,8 @@ impl<'a> Made<'a> {
         self.rows(point).chain(needed).filter_map(|(.., points)| pick(points).clone()).collect()
     }
 
-    /// The one plugin that sorts the queue, or how many there are. One of `multiPoint` takes the place of the default one.
+    /// Returns the single QueueSort plugin, or their number if it is not one. One enabled in `multiPoint` replaces the
+    /// default.
     fn queue_sort(&self) -> Result<(&'static str, Arc<dyn QueueSort>), usize> {
         let mut sorts: Vec<_> = self.rows(Point::QueueSort).collect();
         if sorts.iter().any(|(_, row, _)| !row.is_default && self.selection.is_everywhere(row)) {

@@ -1,11 +1,12 @@
-//! The `plugins` of a profile: which plugins stand at which point, in which order and with which weight. Pure.
+//! Resolves a profile's `plugins`: which plugins run at each extension point, in which order and with which weight.
+//! Pure.
 //!
-//! Always holds: a list of enabled plugins names only rows of the table, each once.
+//! Invariant: a list of enabled plugins contains only registered plugins, each once.
 
 use super::field::Field;
 use crate::plugins::registry::{Point, Row};
 
-/// Plugins that upstream has removed, or has behind gates that are off. Files switch them off, which is no mistake.
+/// Plugins that upstream has removed or keeps behind disabled feature gates. A file may disable them without an error.
 const ABSENT: [&str; 7] = [
     "AzureDiskLimits",
     "CinderLimits",
@@ -15,7 +16,7 @@ const ABSENT: [&str; 7] = [
     "TopologyPlacementGenerator",
     "PodGroupPodsCount",
 ];
-/// The points of the last two of these.
+/// The extension points of the last two plugins in [`ABSENT`].
 const ABSENT_POINTS: [&str; 2] = ["placementGenerate", "placementScore"];
 
 /// An enabled plugin.
@@ -27,7 +28,7 @@ pub(super) struct Entry<'a> {
     pub field: Field<'a>,
 }
 
-/// What the file says about one point.
+/// The enabled and disabled plugins of one extension point.
 struct Set<'a> {
     enabled: Vec<Entry<'a>>,
     disabled: Vec<&'a str>,
@@ -52,7 +53,7 @@ impl<'a> Selection<'a> {
         let points = names.iter().map(|name| Set::read(plugins.get(name), rows)).collect::<Result<_, _>>()?;
         let multi = Set::read(plugins.get("multiPoint"), rows)?;
         let standard = rows.iter().filter(|row| row.is_default && !multi.disables(row));
-        // A default plugin that is named again keeps its place.
+        // A default plugin that is listed again keeps its position.
         let mut everywhere: Vec<Entry<'a>> = standard
             .map(|row| {
                 let default = || Entry { row, weight: row.weight, field: plugins.clone() };
@@ -80,9 +81,10 @@ impl<'a> Selection<'a> {
         &self.points[point as usize].enabled
     }
 
-    /// The plugins at `point` with their weights, those of `multiPoint` whether they have that point or not.
+    /// The plugins at `point` with their weights, including all of `multiPoint` whether or not they implement it.
     ///
-    /// Upstream's order: those named both here and in `multiPoint`, those of `multiPoint` only, those named only here.
+    /// The order is upstream's: plugins listed both here and in `multiPoint`, then those only in `multiPoint`, then
+    /// those only here.
     pub fn at(&self, point: Point) -> Vec<(i64, &'a Row)> {
         let set = &self.points[point as usize];
         let inherited: Vec<&Entry<'a>> = self.everywhere.iter().filter(|entry| !set.disables(entry.row)).collect();

@@ -1,4 +1,4 @@
-//! Files in, the order of plugins or an error out.
+//! Tests from configuration files to the resulting plugin order or error.
 
 use std::cmp::Ordering;
 

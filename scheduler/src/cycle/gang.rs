@@ -1,6 +1,8 @@
-//! The cycle of a gang: its pods are placed one after the other in thought, and that counts only if enough of them fit.
+//! The scheduling cycle of a gang: its pods are placed one by one in a simulation, which counts only if enough of them
+//! fit.
 //!
-//! Always holds: a gang that does not fit leaves the snapshot as it was and has nothing reserved; pods go for it only if it fits as a whole then.
+//! Invariants: a gang that does not fit leaves the snapshot unchanged and reserves nothing. Pods are preempted for a
+//! gang only if all of it then fits.
 
 use std::sync::Arc;
 
@@ -8,13 +10,13 @@ use super::{Cycle, Misfit, Placement, reserve, unreserve};
 use crate::framework::{Advice, CycleState, Preemption, Profile};
 use crate::state::{PodInfo, Snapshot, Thought};
 
-/// A pod to be placed, with what extenders have said about it.
+/// A pod to place, with the extenders' results for it.
 pub struct Member {
     pub pod: Arc<PodInfo>,
     pub advice: Option<Advice>,
 }
 
-/// What a member gets.
+/// A member's placement and cycle state.
 pub struct Seat {
     pub pod: Arc<PodInfo>,
     pub placement: Placement,
@@ -22,22 +24,23 @@ pub struct Seat {
 }
 
 pub enum Outcome {
-    /// These have their node, and what else they need is reserved.
+    /// These members have a node, and their Reserve plugins have run.
     Placed(Vec<Seat>),
-    /// The gang fits once pods have gone: the way for each member that is needed, some without victims. Nothing is reserved.
+    /// The gang fits after preemption. There is one entry for each needed member, some without victims. Nothing is
+    /// reserved.
     AfterPreemption(Vec<(Arc<PodInfo>, Preemption)>, Refusal),
     Refused(Refusal),
 }
 
-/// How far a gang came.
+/// The details of a gang that did not fit.
 pub struct Refusal {
-    /// Members that had a node.
+    /// The number of members that found a node.
     pub fitted: usize,
-    /// The first that had none, and why.
+    /// The first member that found no node; `misfit` says why.
     pub pod: Arc<PodInfo>,
     pub misfit: Misfit,
     pub state: CycleState,
-    /// A member waits for pods that are going already: what the gang was promised still holds.
+    /// A member waits for victims that are already terminating, so the gang's nominations still hold.
     pub is_awaiting_room: bool,
 }
 

@@ -1,4 +1,5 @@
-//! What the plugins say of each node, in full: for people who ask, for rebalancing, and for the comparison with upstream. Pure.
+//! The full Filter and Score results for every node, used by `pintle why`, by rebalancing and by the comparison with
+//! upstream. Pure.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use super::{Rating, pre_filter};
 use crate::framework::{CycleState, Profile, Rejection};
 use crate::state::{NodeInfo, PodInfo, Snapshot};
 
-/// What is said of one node.
+/// The Filter and Score result for one node.
 #[derive(Clone, Debug)]
 pub struct Verdict {
     pub node: Arc<NodeInfo>,
@@ -21,10 +22,10 @@ impl Verdict {
     }
 }
 
-/// A verdict for every node of the snapshot, in its order. Extenders are not asked.
+/// Returns a verdict for every node of the snapshot, in its order. Extenders are not called.
 ///
 /// # Errors
-/// The plugin that rejects the pod before any node is looked at, and why.
+/// The PreFilter plugin that rejects the pod, and its reason.
 pub fn judge(profile: &Profile, snapshot: &Snapshot, pod: &PodInfo) -> Result<Vec<Verdict>, (&'static str, Rejection)> {
     let mut state = CycleState::default();
     let only = pre_filter(profile, snapshot, pod, &mut state)?;

@@ -1,7 +1,7 @@
-//! One scheduling cycle: a pod and a snapshot in, a node or the reasons against all of them out. Pure.
+//! One scheduling cycle: takes a pod and a snapshot, and returns a node or the reasons why none fits. Pure.
 //!
-//! Flow: pre-filter → filter (the promised node, else a sample of nodes, starting where the last cycle ended) → post-filter if
-//! none fits, else pre-score → score → the best node, ties at random.
+//! Flow: PreFilter → Filter (the nominated node first, then a sample of nodes starting where the last cycle ended) →
+//! PostFilter if none fits, otherwise PreScore → Score → the best node, with ties broken at random.
 
 pub mod gang;
 mod judge;
@@ -18,10 +18,10 @@ use crate::framework::{Advice, Attempt, CycleState, EXTENDER, Filters, Preemptio
 use crate::limits;
 use crate::state::{NodeInfo, PodInfo, Snapshot};
 
-/// Said of a node that fits, but was not in the sample that extenders saw.
+/// The rejection reason for a feasible node that was not in the sample sent to the extenders.
 pub const NOT_SHOWN: &str = "node(s) were not shown to the extenders";
 
-/// Why the pod gets this node and not the others, in a sentence. A cycle that finds a node leaves it in its state.
+/// A sentence that explains why this node was chosen. A successful cycle leaves it in its [`CycleState`].
 #[derive(Clone, Debug)]
 pub struct Decision(pub String);
 
@@ -29,12 +29,12 @@ pub struct Decision(pub String);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
     pub node: String,
-    /// Nodes looked at, and those of them that fit.
+    /// The number of nodes evaluated, and how many of them are feasible.
     pub evaluated: usize,
     pub feasible: usize,
 }
 
-/// Why no node fits; shown as people know it.
+/// The reasons why no node fits (upstream's `FitError`). It displays as kube-scheduler's message.
 #[derive(Clone, Debug, Default)]
 pub struct Misfit {
     pub nodes: usize,
@@ -42,13 +42,13 @@ pub struct Misfit {
     pub reasons: BTreeMap<String, usize>,
     /// Plugins that rejected a node, or all of them.
     pub rejected_by: BTreeSet<&'static str>,
-    /// What a plugin said about the pod before any node was looked at.
+    /// The rejection by PreFilter, if any.
     pub outright: Option<String>,
-    /// What became of the attempt to make room.
+    /// PostFilter's message, if it found no preemption.
     pub attempt: Option<String>,
-    /// How room is to be made.
+    /// The preemption that would make the pod fit.
     pub preemption: Option<Preemption>,
-    /// No node can be made to fit: what the pod was promised before is void.
+    /// Preemption cannot help on any node, so the pod's nomination must be cleared.
     pub hopeless: bool,
 }
 
@@ -72,10 +72,10 @@ impl fmt::Display for Misfit {
     }
 }
 
-/// What lives from one cycle to the next.
+/// The state that persists between scheduling cycles.
 #[derive(Debug, Default)]
 pub struct Cycle {
-    /// The share of nodes to look for, in percent; `None` adapts it to the size of the cluster.
+    /// `percentageOfNodesToScore`; `None` adapts it to the size of the cluster.
     percentage: Option<usize>,
     /// Where the next search begins, so that all nodes get their turn.
     start: usize,
@@ -151,13 +151,13 @@ impl Cycle {
         Ok(Placement { node: feasible[best].name.clone(), evaluated: found.evaluated, feasible: feasible.len() })
     }
 
-    /// The nodes that extenders are asked about: a sample of those that pass the filters.
+    /// Returns the nodes to send to the extenders: a sample of those that pass the filters.
     pub fn shortlist(&mut self, profile: &Profile, snapshot: &Snapshot, pod: &PodInfo) -> Vec<String> {
         let found = self.find(profile, snapshot, pod, &mut CycleState::default(), None);
         found.into_iter().flat_map(|found| found.feasible).map(|node| node.name.clone()).collect()
     }
 
-    /// How many fitting nodes are enough.
+    /// The number of feasible nodes at which the search stops.
     fn wanted(&self, percentage: Option<u8>, nodes: usize) -> usize {
         if nodes < limits::MIN_FEASIBLE_NODES {
             return nodes;
@@ -213,7 +213,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Looks at the nodes at `places` until `wanted` of them fit.
+    /// Filters the nodes at `indices` until `wanted` of them are feasible.
     fn run(&self, places: impl Iterator<Item = usize>, wanted: usize) -> Found {
         let mut found = Found::default();
         for at in places {
@@ -248,16 +248,16 @@ impl Search<'_> {
     }
 }
 
-/// What a search found.
+/// The result of a search for feasible nodes.
 #[derive(Default)]
 struct Found {
     /// Fitting nodes in the order they were found.
     feasible: Vec<Arc<NodeInfo>>,
-    /// The one fitting node is that on which room was made for the pod.
+    /// The only feasible node is the pod's nominated node.
     is_promised: bool,
-    /// Places of nodes that do not fit, but might with fewer pods.
+    /// Snapshot indices of rejected nodes on which preemption might help.
     crowded: Vec<usize>,
-    /// How many were looked at.
+    /// The number of nodes evaluated.
     evaluated: usize,
     /// Nodes per reason.
     reasons: BTreeMap<Cow<'static, str>, usize>,
@@ -265,7 +265,7 @@ struct Found {
 }
 
 impl Found {
-    /// `why` the node was chosen, and what became of the others of the cluster's `nodes`.
+    /// Builds the decision from `why` the node was chosen and the outcome for the rest of the cluster's `nodes`.
     fn decision(&self, mut why: String, nodes: usize) -> Decision {
         let mut reasons: Vec<_> = self.reasons.iter().collect();
         reasons.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
@@ -281,10 +281,10 @@ impl Found {
     }
 }
 
-/// Takes what the pod needs besides its node, before the next pod is looked at.
+/// Runs the Reserve plugins. This must happen before the next pod's cycle.
 ///
 /// # Errors
-/// What cannot be had; everything is given back then.
+/// The rejection of a plugin. Everything is unreserved then.
 pub fn reserve(profile: &Profile, state: &mut CycleState, pod: &PodInfo, node: &str) -> Result<(), Box<Misfit>> {
     let mut plugins = profile.reserve.iter();
     let refused = plugins.find_map(|plugin| Some((plugin.name(), plugin.reserve(state, pod, node).err()?)));
@@ -298,7 +298,7 @@ pub fn unreserve(profile: &Profile, state: &CycleState, pod: &PodInfo, node: &st
     profile.reserve.iter().rev().for_each(|plugin| plugin.unreserve(state, pod, node));
 }
 
-/// Asks the post-filters, until one finds a way, how the pod could fit.
+/// Runs the PostFilter plugins until one finds a preemption.
 fn make_room(
     profile: &Profile,
     snapshot: &Snapshot,
@@ -319,14 +319,14 @@ fn make_room(
     }
 }
 
-/// The only nodes that come into question, and the plugins that say so.
+/// The nodes to which PreFilter plugins restrict the search (upstream's `PreFilterResult`), and those plugins.
 struct Only {
     names: BTreeSet<String>,
     plugins: Vec<&'static str>,
 }
 
 impl Only {
-    /// What is said of the other nodes.
+    /// The rejection reason for all other nodes.
     fn reason(&self) -> String {
         format!("node(s) didn't satisfy plugin(s) [{}]", self.plugins.join(" "))
     }

@@ -1,4 +1,4 @@
-//! The scores of the nodes that fit, the choice among them, and what is told about it. Pure.
+//! Scores the feasible nodes, chooses one, and explains the choice. Pure.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
-//! One attempt for a pod or a gang: who is tried, the cycle, and the task that carries out what it found.
+//! One scheduling attempt for a pod or a gang: collects the pods, runs the cycle, and spawns the task that acts on the
+//! result.
 //!
-//! Always holds: every pod that is taken from the queue goes back or is finished, by this file or by the task that it starts.
+//! Invariant: every popped pod is requeued or finished, either here or by the spawned task.
 
 use std::sync::Arc;
 
@@ -20,13 +21,13 @@ use crate::metrics::{self, Outcome};
 use crate::plugins::gangs;
 use crate::state::{Map, PodInfo, Set, Snapshot};
 
-/// What the one task that runs cycles has to itself.
+/// The state owned by the single task that runs scheduling cycles.
 pub(super) struct Attempts {
     term: Term,
     cycle: Cycle,
     snapshot: Snapshot,
     room: Arc<Semaphore>,
-    /// Until when gangs that were tried in vain are left alone.
+    /// The end of the backoff of each gang whose attempt failed.
     resting: Map<Key, Instant>,
     pub lanes: Lanes,
     pub tasks: JoinSet<()>,
@@ -34,7 +35,8 @@ pub(super) struct Attempts {
 
 impl Attempts {
     pub fn new(term: Term, percentage: Option<u8>) -> Self {
-        // With everything in it: the cache tells changes only relative to the snapshot that it refreshed last.
+        // A full refresh is needed, because the cache tracks changes only relative to the snapshot that it refreshed
+        // last.
         let mut snapshot = Snapshot::default();
         term.shared.inner.lock().cache.refresh_fully(&mut snapshot);
         let (cycle, room) = (Cycle::new(percentage), Arc::new(Semaphore::new(limits::BINDINGS)));
@@ -45,11 +47,12 @@ impl Attempts {
         self.term.shared.inner.lock().cache.refresh(&mut self.snapshot);
     }
 
-    /// While no pod comes, the snapshot would keep all those in memory that are gone.
+    /// Periodic cleanup. Without it, an idle scheduler's snapshot would keep deleted pods in memory.
     pub fn tidy(&mut self) {
         self.refresh();
         self.resting.retain(|_, until| *until > clock::now());
-        // A PodGroup's condition may have been lost with a leader. While bindings are under way, they may still fail.
+        // A PodGroup's condition may have been lost in a leader change. Rewrite it only while no binding is in
+        // progress, since one may still fail.
         if self.tasks.is_empty() {
             let profiles = self.term.shared.profiles.all();
             let gangs =
@@ -60,7 +63,7 @@ impl Attempts {
         }
     }
 
-    /// Tries a pod that the queue has given, with the others of its gang.
+    /// Starts an attempt for a popped pod, together with the rest of its gang.
     pub async fn begin(&mut self, pod: Arc<PodInfo>) {
         let Ok(permit) = Arc::clone(&self.room).acquire_owned().await else { return };
         let profile = Arc::clone(self.term.shared.profiles.of(&pod));
@@ -79,7 +82,7 @@ impl Attempts {
                 let others = inner.queue.pop_group(&gang.key).into_iter();
                 unit.members.extend(others.map(|pod| Member { pod, advice: None }));
             } else {
-                // Back into the queue at once, where the next pod of the gang finds it.
+                // Requeue it at once, so that the gang's next pod finds it in the queue.
                 drop(inner);
                 return self.decide(unit, permit);
             }
@@ -118,7 +121,7 @@ impl Attempts {
         });
     }
 
-    /// Goes on with a unit that extenders have answered for, and asks about the next.
+    /// Continues a unit for which the extenders have responded, and sends the lane's next unit.
     pub async fn advised(&mut self, lane: usize, (unit, result): Answer) {
         let Ok(permit) = Arc::clone(&self.room).acquire_owned().await else { return };
         match result {
@@ -146,7 +149,7 @@ impl Attempts {
         });
     }
 
-    /// One scheduling cycle; binding, or telling why not, goes on in a task.
+    /// Runs one scheduling cycle. Binding, or reporting the failure, continues in a task.
     fn decide(&mut self, mut unit: Unit, permit: OwnedSemaphorePermit) {
         let started = clock::now();
         {
@@ -178,7 +181,7 @@ impl Attempts {
             Err(mut misfit) => {
                 tracing::debug!(pod = %pod.key, %misfit, "no node fits");
                 metrics::attempted(&profile, Outcome::Unschedulable, started.elapsed());
-                // Nodes that were not shown fit, so nobody has to go.
+                // Feasible nodes exist that the extenders did not see, so do not preempt.
                 match misfit.preemption.take().filter(|_| !misfit.reasons.contains_key(NOT_SHOWN)) {
                     Some(way) => {
                         let ways = self.term.promise(vec![(pod, way)]);
@@ -186,7 +189,8 @@ impl Attempts {
                             term.preempt(&profile, ways, &misfit, misfit.to_string()).await
                         });
                     }
-                    // In flight until it is told, or what the next attempt says could be written before this.
+                    // Keep the pod in flight until its condition is written, or the next attempt's condition could be
+                    // written first.
                     None => self.spawn(permit, |term| async move {
                         term.tell(&pod, "Unschedulable", misfit.to_string(), misfit.hopeless.then_some(None)).await;
                         if term.refuse(&pod, &misfit) {
@@ -209,7 +213,7 @@ impl Attempts {
         let needs = format!("PodGroup {:?} needs {} pods at once", gang.key.name, gang.least);
         let mut pods: Vec<_> = members.iter().map(|member| Arc::clone(&member.pod)).collect();
         if members.len() < needed {
-            // Without their number, or each pod that comes would change what all others are told.
+            // The message omits the number of waiting pods, or each new pod would change the condition of all others.
             let message = format!("{needs}, and not that many are waiting yet.");
             let misfit = Misfit { rejected_by: [gangs::NAME].into(), hopeless: true, ..Misfit::default() };
             pods.retain(|pod| self.term.refuse(pod, &misfit));
@@ -222,7 +226,7 @@ impl Attempts {
             gang::Outcome::Placed(seats) => {
                 self.term.shared.with(|inner| {
                     seats.iter().for_each(|seat| inner.cache.assume(&seat.pod, &seat.placement.node));
-                    // Those beyond the least come one by one.
+                    // Members beyond `minCount` are scheduled individually.
                     pods.retain(|pod| !inner.cache.is_placed(&pod.uid));
                     pods.iter().for_each(|pod| inner.queue.put_back(&pod.uid));
                 });

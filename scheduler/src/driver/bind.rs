@@ -1,6 +1,7 @@
-//! The binding cycle: from a node that is chosen and counted to a pod that is bound, or back in the queue.
+//! The binding cycle: takes an assumed pod and binds it, or returns it to the queue.
 //!
-//! Always holds: no pod of a gang is bound before all of them are prepared; a pod that is not bound gives back all that it took.
+//! Invariants: no pod of a gang is bound before Permit and PreBind have succeeded for all of them. A pod that is not
+//! bound releases everything that it reserved.
 
 use futures::{StreamExt, stream};
 use pintle_base::clock::{self, Instant};
@@ -75,9 +76,9 @@ impl Term {
         self.recorder(pod).normal(reference(&*pod.pod), "Scheduled", message);
     }
 
-    /// The pod was not bound, as far as is known: frees the node and tries again after a pause.
+    /// Handles a binding that failed, as far as is known: frees the node and retries after a backoff.
     ///
-    /// If it was bound after all, the watch says so, and the API refuses to bind it a second time.
+    /// If the pod was bound after all, the watch reports it, and the API refuses to bind it a second time.
     async fn give_up(&self, profile: &Profile, Seat { pod, placement, state }: &Seat, error: &BindError) {
         let node = placement.node.as_str();
         unreserve(profile, state, pod, node);
@@ -86,13 +87,13 @@ impl Term {
             inner.cache.forget(&pod.uid);
             match error {
                 _ if is_gone(error) => _ = inner.queue.finish(&pod.uid),
-                // The pods of a gang would wake each other by the room that each gives back.
+                // Not for gang pods: they would keep waking each other with the capacity that each releases.
                 BindError::Unready { plugin, .. } if pod.group().is_none() => {
                     inner.queue.put_back_unschedulable(&pod.uid, &[plugin], now)
                 }
                 _ => inner.queue.put_back_after_error(&pod.uid, now),
             }
-            // Others may have been refused for the room that it held.
+            // Other pods may have been rejected because of the capacity that it held.
             let node = inner.cache.node(node).map(|node| &**node);
             inner.queue.on_change(&Change { event: ClusterEvent::POD_GONE, node, pod: Some(pod) }, now);
         });
@@ -108,7 +109,7 @@ impl Term {
     }
 }
 
-/// Asks a permit plugin until it grants or denies, or its time is over.
+/// Polls a Permit plugin until it allows, denies or times out.
 async fn permitted(plugin: &dyn Permit, seat: &Seat) -> Result<(), Reasons> {
     let started = clock::now();
     loop {

@@ -1,4 +1,5 @@
-//! Pods that wait for extenders. Each extender is asked about one pod or gang at a time, as upstream asks; everybody else is scheduled meanwhile.
+//! Queues of pods that wait for extenders. As upstream, each extender is called for one pod or gang at a time; other
+//! pods are scheduled meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,18 +9,19 @@ use futures::stream::FuturesUnordered;
 
 use super::Unit;
 
-/// A unit with its members' advice, or the sentence with which they wait.
+/// A unit with the extenders' results filled in, or the error message for its pods.
 pub(super) type Answer = (Unit, Result<(), String>);
 
 #[derive(Default)]
 pub(super) struct Lanes {
-    /// A lane is here while it is asked, with the units that come after, the most important first.
+    /// Has an entry for each lane with a call in progress, holding the units that wait behind it, highest priority
+    /// first.
     waiting: BTreeMap<usize, VecDeque<Unit>>,
     asked: FuturesUnordered<BoxFuture<'static, (usize, Answer)>>,
 }
 
 impl Lanes {
-    /// Gives the unit back if it is its turn at once.
+    /// Queues the unit, or returns it if the lane is idle.
     pub fn enter(&mut self, lane: usize, unit: Unit) -> Option<Unit> {
         let Some(waiting) = self.waiting.get_mut(&lane) else { return Some(unit) };
         let priority = |unit: &Unit| unit.members[0].pod.priority;
@@ -32,12 +34,12 @@ impl Lanes {
         self.asked.push(Box::pin(async move { (lane, answer.await) }));
     }
 
-    /// `None` at once if nobody is asked. Safe to drop.
+    /// Waits for the next finished call. Returns `None` immediately if none is in progress. Cancel safe.
     pub async fn answered(&mut self) -> Option<(usize, Answer)> {
         self.asked.next().await
     }
 
-    /// Whose turn it is after an answer.
+    /// Returns the lane's next unit after a call has finished.
     pub fn next(&mut self, lane: usize) -> Option<Unit> {
         let next = self.waiting.get_mut(&lane)?.pop_front();
         if next.is_none() {

@@ -1,7 +1,8 @@
-//! Pops pods, runs cycles, and sees the bindings through, while this server leads.
+//! The scheduling loop: pops pods, runs cycles and binds, while this server leads.
 //!
-//! Always holds: cycles run one after the other, bindings and preemptions beside them in bounded number. A failed binding
-//! frees the node before the pod is tried again; a pod that makes others go is not tried again before they were told.
+//! Invariants: cycles run one at a time; a bounded number of bindings and preemptions run concurrently with them. A
+//! failed binding frees the node before the pod is retried. A preemptor is not retried before its victims' deletions
+//! were sent.
 
 mod attempt;
 mod bind;
@@ -104,14 +105,14 @@ impl Driver {
                 Some((lane, answer)) = attempts.lanes.answered() => attempts.advised(lane, answer).await,
                 pod = self.next() => {
                     attempts.begin(pod).await;
-                    // A long run of pods must leave the thread to others now and then.
+                    // Yield, so that a long run of pods does not monopolize the thread.
                     tokio::task::yield_now().await;
                 }
             }
         }
     }
 
-    /// The next pod to schedule. Safe to drop: a pod is taken only by the poll that returns it.
+    /// Returns the next pod to schedule. Cancel safe: a pod is popped only by the poll that returns it.
     async fn next(&self) -> Arc<PodInfo> {
         loop {
             let changed = self.shared.changed.notified();
@@ -140,7 +141,7 @@ fn rethrow(ended: Result<(), tokio::task::JoinError>) {
     }
 }
 
-/// What attempts of one term share. Cheap to clone.
+/// The state shared by all attempts of one leader term. Cheap to clone.
 #[derive(Clone)]
 struct Term {
     client: kube::Client,
@@ -156,7 +157,7 @@ impl Term {
     }
 }
 
-/// What one attempt is about: a pod, or the waiting pods of a gang. All are in flight.
+/// The subject of one attempt: a pod, or the waiting pods of a gang. All of them are in flight.
 struct Unit {
     profile: Arc<Profile>,
     members: Vec<Member>,

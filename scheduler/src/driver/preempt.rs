@@ -1,7 +1,7 @@
-//! Makes room for a pod: tells it where, tells the others to go, deletes them.
+//! Carries out preemption: sets the preemptor's nominated node, marks the victims and deletes them.
 //!
-//! Always holds: victims are deleted through the API with their grace, each by its uid; a pod whose victims could not all be
-//! told is promised nothing and tried again.
+//! Invariants: victims are deleted through the API, by uid and with their grace period. If any victim cannot be
+//! evicted, the preemptor loses its nomination and is retried.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,18 +23,19 @@ use crate::plugins::{DISRUPTION_TARGET, PREEMPTED};
 use crate::requests::Object;
 use crate::state::{Map, PodInfo};
 
-/// How room is made for one pod, or for each pod of a gang.
+/// The preemption for one pod, or for each pod of a gang.
 type Ways = Vec<(Arc<PodInfo>, Preemption)>;
 
 impl Term {
-    /// Notes the promises before the next cycle. None is made if one of the pods was deleted meanwhile: nobody goes for that.
+    /// Records the nominations before the next cycle. If one of the pods was deleted meanwhile, none is nominated and
+    /// nothing is preempted.
     pub(super) fn promise(&self, ways: Ways) -> Ways {
         self.shared.with(|inner| {
             if ways.iter().any(|(pod, _)| inner.queue.is_gone(&pod.uid)) {
                 ways.iter().for_each(|(pod, _)| inner.queue.put_back(&pod.uid));
                 return Vec::new();
             }
-            // A pod of a gang also waits for those who go for the others on its node.
+            // A gang pod also waits for the victims of the other members on its node.
             let mut victims: Map<&str, BTreeSet<String>> = Map::default();
             for (_, way) in &ways {
                 victims.entry(&way.node).or_default().extend(way.victims.iter().map(|victim| victim.uid.clone()));
@@ -44,7 +45,8 @@ impl Term {
         })
     }
 
-    /// Carries out `ways`, whose pods are in flight until the others were told to go, and puts these pods back into the queue.
+    /// Carries out the preemptions and then requeues their pods, which stay in flight until the victims' deletions were
+    /// sent.
     pub(super) async fn preempt(&self, profile: &Profile, ways: Ways, misfit: &Misfit, message: String) {
         let pods: Vec<_> = ways.iter().map(|(pod, _)| Arc::clone(pod)).collect();
         let (ways, mut failed) = match self.agreed(profile, ways).await {
@@ -66,12 +68,12 @@ impl Term {
                     false => inner.queue.put_back_unschedulable(&pod.uid, &plugins, now),
                 }
             }
-            // Who lost its promise may fit elsewhere, or make room elsewhere.
+            // A pod that lost its nomination may fit elsewhere, or preempt elsewhere.
             void.iter().for_each(|other| inner.queue.retry(&other.uid, now));
         });
     }
 
-    /// The ways as extenders will have them.
+    /// Lets the extenders choose among the candidates and narrow their victims.
     async fn agreed(&self, profile: &Profile, ways: Ways) -> Result<Ways, String> {
         let (mut agreed, mut is_asked) = (Vec::new(), false);
         for (pod, mut way) in ways {
@@ -87,7 +89,7 @@ impl Term {
         Ok(if is_asked { self.promise(agreed) } else { agreed })
     }
 
-    /// False if a victim could not be told.
+    /// Nominates the node and evicts the victims. Returns false if an eviction failed.
     async fn make_room(&self, pod: &PodInfo, way: &Preemption, message: &str) -> bool {
         let node = way.node.as_str();
         if !way.victims.is_empty() {
@@ -104,7 +106,7 @@ impl Term {
             .is_none()
     }
 
-    /// Says in the victim's status why it goes, and deletes it with its grace.
+    /// Sets the victim's `DisruptionTarget` condition, and deletes it with its grace period.
     async fn evict(&self, pod: &PodInfo, victim: &Arc<PodInfo>, node: &str) -> Result<(), kube::Error> {
         let stored = Object::of::<Pod>(&self.client, &victim.key);
         if !victim.is_terminating() {
@@ -126,12 +128,12 @@ impl Term {
         self.shared.with(|inner| inner.break_promise(pod, clock::now()));
         let patch = json!({"metadata": {"uid": pod.uid}, "status": {"nominatedNodeName": null}});
         if let Err(error) = Object::of::<Pod>(&self.client, &pod.key).patch_status(&Patch::Strategic(&patch)).await {
-            tracing::debug!(pod = %pod.key, error = %Chain(&error), "promise not taken back");
+            tracing::debug!(pod = %pod.key, error = %Chain(&error), "cannot clear nominatedNodeName");
         }
     }
 }
 
-/// A pod that is gone, or whose name another one has, need not go any more.
+/// Treats a victim that is gone, or was replaced by a pod of the same name, as evicted.
 fn absent_is_fine(result: Result<(), kube::Error>) -> Result<(), kube::Error> {
     match result {
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 422) => Ok(()),

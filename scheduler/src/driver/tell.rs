@@ -1,4 +1,5 @@
-//! Pods without a node: back into the queue, and why they wait into their condition, their events and their PodGroup.
+//! Handles pods that found no node: requeues them, and reports the reason in their condition, their Events and their
+//! PodGroup.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::requests::Object;
 use crate::state::PodInfo;
 
 impl Term {
-    /// Puts back a pod for which nobody goes. False if it was deleted meanwhile.
+    /// Requeues an unschedulable pod that preempts nothing. Returns false if it was deleted meanwhile.
     pub(super) fn refuse(&self, pod: &PodInfo, misfit: &Misfit) -> bool {
         self.shared.with(|inner| {
             let (is_gone, now) = (inner.queue.is_gone(&pod.uid), clock::now());
@@ -56,7 +57,7 @@ impl Term {
         for_all(pods, |pod| self.tell(pod, "Unschedulable", message.to_owned(), voids_promises.then_some(None))).await;
     }
 
-    /// Says in the PodGroup's condition that its gang has started, or why not.
+    /// Sets the PodGroup's condition: its gang is scheduled, or the reason why not.
     pub(super) async fn tell_group(&self, Gang { key, group, .. }: &Gang, outcome: Result<(), String>) {
         let (status, reason, message) = match outcome {
             Ok(()) => ("True", "Scheduled", "enough of its pods have a node".to_owned()),
@@ -72,7 +73,7 @@ impl Term {
             "lastTransitionTime": since, "observedGeneration": group.metadata.generation});
         let mut patch = json!({"metadata": {"uid": group.metadata.uid}, "status": {"conditions": [condition]}});
         if status == "False" {
-            // Or a late refusal could take back that the gang has started.
+            // Without this precondition, a late failure could overwrite the condition of a gang that has started.
             patch["metadata"]["resourceVersion"] = json!(group.metadata.resource_version);
         }
         if let Err(error) = Object::of::<PodGroup>(&self.client, key).patch_status(&Patch::Strategic(&patch)).await {
@@ -80,8 +81,8 @@ impl Term {
         }
     }
 
-    /// Says in `PodScheduled` why the pod has no node, and changes what it is promised if `promise` says what to; nothing is
-    /// written if the pod says so already.
+    /// Writes the reason why the pod has no node to `PodScheduled`, and sets `nominatedNodeName` if `nomination` is
+    /// `Some`. Nothing is written if the pod is up to date.
     pub(super) async fn set_condition(
         &self,
         pod: &PodInfo,

@@ -1,6 +1,6 @@
 //! Reads and checks the `extenders` of a KubeSchedulerConfiguration, with upstream's rules and defaults.
 //!
-//! Always holds: no error repeats a URL or a key, which may be secrets.
+//! Invariant: no error repeats a URL or a key, which may be secrets.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use super::endpoint::{Address, Endpoint, Verb};
 use super::tls::{self, TlsConfig};
 use crate::framework::arguments;
 
-/// Filters are asked one after the other, so a few are many; each extender is also one bit of a lane.
+/// Most extenders in a configuration. Filters are called sequentially, so few are practical; each extender is also one
+/// bit of a lane.
 const EXTENDERS_MAX: usize = 16;
 
 /// Upstream's default for `httpTimeout`.
@@ -43,12 +44,12 @@ struct Entry {
 #[serde(deny_unknown_fields)]
 struct Resource {
     name: String,
-    /// Concerns NodeResourcesFit, and is read where the profiles are.
+    /// Belongs to NodeResourcesFit, and is read with the profiles.
     #[serde(rename = "ignoredByScheduler")]
     _is_ignored: Option<bool>,
 }
 
-/// The extenders in the order in which they are asked; `None` for an empty list.
+/// Returns the extenders in calling order, or `None` for an empty list.
 pub(super) fn read(list: &Value) -> Result<Option<Vec<Hook>>, String> {
     let list = match list {
         Value::Null => return Ok(None),
@@ -80,7 +81,7 @@ fn why_not_extended(name: &str) -> Option<String> {
     let is_extended = name.contains('/')
         && !name.contains("kubernetes.io/")
         && !name.starts_with("requests.")
-        // Quotas name it so.
+        // ResourceQuotas name it with this prefix.
         && qualified_name(&format!("requests.{name}")).is_empty();
     let other = || (!is_extended).then(|| "is an invalid extended resource name".to_owned());
     qualified_name(name).into_iter().next().or_else(other)

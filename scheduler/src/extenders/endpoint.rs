@@ -1,7 +1,7 @@
-//! Posts to one extender, over HTTP/1.1 connections that are kept. The only part of the extenders that touches the network.
+//! HTTP/1.1 client for one extender, with keep-alive connections. No other part of the extenders uses the network.
 //!
-//! Always holds: an exchange ends within the timeout, from looking up the name to the last byte. Redirects are not followed.
-//! No task is spawned: the call that uses a connection drives it, and a call that is dropped closes it.
+//! Invariants: the timeout covers a whole call, from DNS lookup to the last byte. Redirects are not followed. No task
+//! is spawned: the call that uses a connection drives it, and dropping the call closes it.
 
 use std::io;
 use std::pin::pin;
@@ -26,20 +26,21 @@ use tokio::net::TcpStream;
 
 use super::tls::Tls;
 
-/// How long calls of a verb fail at once after one has timed out: waiting pods must not each take the whole timeout.
+/// After a timeout, calls of that verb fail fast for this long, so that waiting pods do not each take the whole
+/// timeout.
 pub(super) const PAUSE: Duration = Duration::from_secs(10);
 
-/// An answer may be this large, and [`ECHO`] times its question on top: it may repeat all nodes, and with indentation.
+/// Maximum size of a response, plus [`ECHO`] times the size of its request: it may repeat all nodes, with indentation.
 pub(super) const ANSWER_BYTES: usize = 4 << 20;
 const ECHO: usize = 4;
 
-/// Unused connections that are kept. Filters need one a lane; bindings come in bursts.
+/// Most idle connections. Filters need one per lane; bindings come in bursts.
 const IDLE: usize = 32;
 
-/// An older unused connection is not trusted: a firewall may have forgotten it, and the call would time out.
+/// Older idle connections are dropped: a firewall may have forgotten them, and the call would time out.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
-/// An `urlPrefix`, taken apart.
+/// A parsed `urlPrefix`.
 pub(super) struct Address {
     /// The URL without credentials.
     pub name: String,
@@ -99,7 +100,7 @@ fn basic(user: &str) -> Option<HeaderValue> {
 pub(super) struct Verb {
     pub name: &'static str,
     path: PathAndQuery,
-    /// It changes nothing, so it is sent again if a kept connection turns out to be closed.
+    /// The call has no side effects, so it is resent if a reused connection turns out to be closed.
     is_repeatable: bool,
     health: Mutex<Health>,
 }
@@ -120,7 +121,8 @@ impl Verb {
         Self { is_repeatable: false, ..self }
     }
 
-    /// False during a pause. After it one call goes ahead, and the pause lasts for the others until that call has ended.
+    /// Returns false during a pause. Afterwards one call is let through, and the pause continues for the others until
+    /// it ends.
     fn admits(&self, timeout: Duration) -> bool {
         let (mut health, now) = (self.health.lock(), clock::now());
         let admits = health.paused_until.is_none_or(|until| until <= now);
@@ -148,10 +150,11 @@ impl Endpoint {
         &self.address.name
     }
 
-    /// Returns the body of an answer with status 200. `question` is made only if it is going to be sent.
+    /// Sends a request and returns the body of a 200 response. `body` is called only if the request is going to be
+    /// sent.
     ///
     /// # Errors
-    /// What went wrong, in words that stay the same for as long as the cause does.
+    /// A message that stays the same for as long as the cause does.
     pub async fn post(
         &self,
         verb: &Verb,
@@ -167,8 +170,8 @@ impl Endpoint {
         let outcome = outcome.unwrap_or_else(|_| Err(late()));
         let was = std::mem::replace(&mut *verb.health.lock(), Health { is_failing: outcome.is_err(), paused_until });
         match (&outcome, was.is_failing) {
-            (Err(error), false) => tracing::warn!(extender = self.name(), verb = verb.name, error, "an extender fails"),
-            (Ok(_), true) => tracing::info!(extender = self.name(), verb = verb.name, "an extender answers again"),
+            (Err(error), false) => tracing::warn!(extender = self.name(), verb = verb.name, error, "extender call failed"),
+            (Ok(_), true) => tracing::info!(extender = self.name(), verb = verb.name, "extender has recovered"),
             _ => (),
         }
         outcome
@@ -248,12 +251,12 @@ impl Link {
         (&mut self.driver).now_or_never().is_none()
     }
 
-    /// The answer, and the connection if it is still open.
+    /// Returns the response body, and the connection if it is still open.
     async fn send(self, request: Request<Full<Bytes>>, most: usize) -> Result<(String, Option<Self>), Failure> {
         let Self { mut sender, driver } = self;
         let (answer, driver) = match select(pin!(converse(&mut sender, request, most)), driver).await {
             Either::Left((answer, driver)) => (answer?, Some(driver)),
-            // What came before the end is still to be read.
+            // The connection ended, but data received before that is still to be read.
             Either::Right(((), rest)) => (rest.await?, None),
         };
         Ok((answer, driver.map(|driver| Self { sender, driver })))
@@ -278,7 +281,7 @@ async fn converse(
         }
         answer.extend_from_slice(&data);
     }
-    // Go reads over bytes that are no UTF-8.
+    // Go tolerates invalid UTF-8.
     Ok(String::from_utf8(answer).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 
@@ -287,7 +290,8 @@ fn broken(error: &hyper::Error) -> String {
     if error.is_parse() { "the answer is not HTTP" } else { "the connection ended before the answer did" }.to_owned()
 }
 
-/// Why TLS failed. The texts of rustls tell the time and repeat what the certificate says.
+/// Describes a TLS failure. The messages of rustls are not used, because they include the time and the certificate's
+/// contents.
 fn refused(error: &io::Error) -> String {
     use CertificateError::{ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer};
     tracing::debug!(%error, "TLS with an extender failed");

@@ -1,6 +1,7 @@
-//! Reads JSON as Go reads it into a struct: field names in any case, null for empty, unknown fields passed over. Pure.
+//! Reads JSON as Go reads it into a struct: field names are case-insensitive, null means empty, and unknown fields are
+//! skipped. Pure.
 //!
-//! Always holds: no tree is built, so an answer takes no more memory than its text, whatever it holds.
+//! Invariant: no tree is built, so a response takes no more memory than its text, whatever it contains.
 
 use std::fmt;
 
@@ -14,7 +15,7 @@ pub(super) const MALFORMED: &str = "the answer is not the JSON of the protocol";
 pub(super) struct Json<'a>(Option<&'a RawValue>);
 
 impl<'a> Json<'a> {
-    /// The first value in `text`. As in Go, what follows it is not looked at.
+    /// Parses the first value in `text`. As in Go, anything after it is ignored.
     pub fn parse(text: &'a str) -> Result<Self, &'static str> {
         let first = serde_json::Deserializer::from_str(text).into_iter().next();
         first.and_then(Result::ok).map(Self).ok_or(MALFORMED)

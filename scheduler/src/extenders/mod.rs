@@ -1,8 +1,10 @@
-//! Webhooks that filter and score nodes, judge preemption and bind, by upstream's protocol for extenders.
+//! Scheduler extenders: webhooks that filter and score nodes, review preemption and bind, using upstream's protocol.
 //!
-//! Flow: the configuration → `config` → [`Extenders`] → `wire` (the question) → `endpoint` → `wire` (the answer).
-//! Always holds: an answer chooses among the nodes and victims that were offered and adds none. The same failure gives the same
-//! sentence, because each new sentence is a write to the pod.
+//! Flow: the configuration → `config` → [`Extenders`] → `wire` (encodes the request) → `endpoint` → `wire` (decodes the
+//! response).
+//!
+//! Invariants: a response can only choose among the nodes and victims that were offered. The same failure always gives
+//! the same message, because each new message is a write to the pod.
 
 mod config;
 mod endpoint;
@@ -27,18 +29,18 @@ use crate::requests::Object;
 use crate::state::{Map, PodInfo};
 use endpoint::{Endpoint, Verb};
 
-/// The best score by the protocol. As upstream, higher ones count too: extenders in use give them.
+/// The protocol's maximum score. As upstream, higher scores count too, because real extenders return them.
 const BEST: i64 = 10;
 
 /// Points that one extender adds to a node or takes from it at most: more than all plugins together, and far from an overflow.
 const POINTS_MAX: i64 = 1 << 40;
 
-/// Victims that are read at once, for an extender that wants them whole.
+/// Victims that are read concurrently, for an extender that needs full pod objects.
 const READS: usize = 16;
 
 /// All extenders of the configuration.
 pub struct Extenders {
-    /// In the order in which they are asked: as upstream, the ignorable ones last.
+    /// In calling order. As upstream, the ignorable ones come last.
     hooks: Vec<Hook>,
     nodes: SharedReflector<Node>,
 }
@@ -51,9 +53,9 @@ struct Hook {
     preempt: Option<Verb>,
     bind: Option<Verb>,
     weight: i64,
-    /// `nodeCacheCapable`: it is told names and uids in place of whole nodes and victims.
+    /// `nodeCacheCapable`: requests carry names and uids instead of full nodes and victims.
     takes_names: bool,
-    /// It is asked only about pods that name one of these; without any, about all.
+    /// `managedResources`: it is called only for pods that use one of these, or for all pods if this is empty.
     resources: BTreeSet<String>,
     is_ignorable: bool,
 }
@@ -67,7 +69,7 @@ impl Extenders {
         Ok(config::read(list)?.map(|hooks| Arc::new(Self { hooks, nodes: sources.of() })))
     }
 
-    /// Those that have a verb and are interested in `pod`, each with that verb.
+    /// The extenders that have this verb and are interested in `pod`, each with the verb.
     fn with<'a>(
         &'a self,
         verb: fn(&Hook) -> Option<&Verb>,
@@ -107,7 +109,7 @@ impl Extenders {
             nodes.retain(|node| !advice.contains_key(node));
         }
         let mut points = vec![0; nodes.len()];
-        // As upstream: of one node there is no choice to make.
+        // As upstream, a single node is not scored.
         if nodes.len() > 1 {
             let scorers = self.with(|hook| hook.prioritize.as_ref(), pod);
             let calls: Vec<_> = scorers.map(|(hook, verb)| self.points(hook, verb, whole.as_ref(), &nodes)).collect();
@@ -119,11 +121,11 @@ impl Extenders {
         Ok(Advice(advice))
     }
 
-    /// What one extender adds to each of `nodes`; empty if the call fails.
+    /// The points that one extender adds to each of `nodes`; empty if the call fails.
     async fn points(&self, hook: &Hook, verb: &Verb, pod: Option<&Pod>, nodes: &[String]) -> Vec<i64> {
         let scores = self.ask(hook, verb, pod, nodes).await.and_then(|answer| wire::scores(&answer, nodes));
         let scores =
-            scores.inspect_err(|error| tracing::debug!(extender = hook.endpoint.name(), error, "going without scores"));
+            scores.inspect_err(|error| tracing::debug!(extender = hook.endpoint.name(), error, "ignoring the extender's scores"));
         let weigh = |score: i64| score.saturating_mul(hook.weight).saturating_mul(MAX_SCORE / BEST);
         scores.into_iter().flatten().map(|score| weigh(score).clamp(-POINTS_MAX, POINTS_MAX)).collect()
     }
@@ -155,7 +157,7 @@ impl Extenders {
 }
 
 impl Extender for Extenders {
-    /// The lane has one bit for each extender that is asked, so a slow extender holds up no pod that it does not see.
+    /// The lane has one bit for each extender that is called, so a slow extender delays only the pods that it sees.
     fn lane(&self, pod: &PodInfo) -> Option<usize> {
         let advises = |hook: &Hook| (hook.filter.is_some() || hook.prioritize.is_some()) && hook.is_interested(pod);
         let lane = self.hooks.iter().enumerate().filter(|(_, hook)| advises(hook)).map(|(at, _)| 1 << at).sum();
@@ -190,7 +192,7 @@ impl Plugin for Extenders {
         EXTENDER
     }
 
-    /// Nobody knows what an extender looks at.
+    /// Returns all events, because an extender may depend on anything.
     fn events(&self) -> ClusterEvent {
         ClusterEvent::all()
     }
@@ -225,7 +227,7 @@ impl Hook {
         self.resources.is_empty() || named.any(|(name, _)| self.resources.contains(name))
     }
 
-    /// Makes of a failed call the pod's sentence, or `None` if the extender is ignorable.
+    /// Turns a failed call into the pod's error message, or into `None` if the extender is ignorable.
     fn settle<T>(&self, verb: &Verb, outcome: Result<T, String>) -> Result<Option<T>, String> {
         let extender = self.endpoint.name();
         match outcome {
@@ -241,7 +243,8 @@ impl Hook {
 
 const UNREAD: &str = "the pod could not be read for it";
 
-/// The pod with what the caches leave out; `None` if it is gone, another has its name, or the API fails.
+/// Reads the full pod, including the fields that the caches drop. Returns `None` if it is gone or replaced, or the
+/// request fails.
 async fn read_whole(client: &kube::Client, pod: &PodInfo) -> Option<Pod> {
     let read = Object::of::<Pod>(client, &pod.key).get::<Pod>().await;
     let read = read.inspect_err(|error| tracing::debug!(pod = %pod.key, %error, "reading a pod for extenders failed"));

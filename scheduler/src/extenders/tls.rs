@@ -1,6 +1,6 @@
-//! Whom an extender's certificate must come from, and what the scheduler shows to it: `tlsConfig`, with upstream's rules.
+//! An extender's `tlsConfig`, with upstream's rules: the trusted CAs and the scheduler's client certificate.
 //!
-//! Always holds: the extender is authenticated, unless `insecure` is set, or `enableHTTPS` without an authority.
+//! Invariant: the extender is authenticated, unless `insecure` is set, or `enableHTTPS` without a CA.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use tokio_rustls::TlsConnector;
 
 use super::endpoint::Address;
 
-/// Where distributions keep the authorities that a machine trusts. The variable is the one that Go and OpenSSL read.
+/// Locations of the system's CA bundle. The variable is the one that Go and OpenSSL read.
 const SYSTEM_VARIABLE: &str = "SSL_CERT_FILE";
 const SYSTEM_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// The `Data` fields hold PEM in base64, and go before their `File`.
+/// The `Data` fields hold PEM in base64, and take precedence over their `File` fields.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct TlsConfig {
@@ -42,7 +42,7 @@ pub(super) struct TlsConfig {
 
 pub(super) struct Tls {
     pub connector: TlsConnector,
-    /// What the extender's certificate must name.
+    /// The name that the extender's certificate must be valid for.
     pub name: ServerName<'static>,
 }
 
@@ -94,8 +94,8 @@ fn system(provider: &Arc<CryptoProvider>) -> Option<Arc<dyn ServerCertVerifier>>
     Bundle::verifier(pem.as_bytes(), provider)
 }
 
-/// Trusts what these authorities have signed. As Go does, it also trusts a server that shows one of them as its own
-/// certificate: `openssl req -x509` makes such ones, and people serve with them.
+/// Trusts certificates that these CAs have signed. Like Go, it also trusts a server that presents one of the CAs as its
+/// own certificate: `openssl req -x509` creates such certificates, and they are in common use.
 #[derive(Debug)]
 struct Bundle {
     named: Vec<CertificateDer<'static>>,

@@ -1,7 +1,7 @@
-//! The questions and answers of `k8s.io/kube-scheduler/extender/v1`. Pure.
+//! The requests and responses of `k8s.io/kube-scheduler/extender/v1`. Pure.
 //!
-//! Always holds: questions are spelled as Go writes them, with null for what is not used. Of an answer, only what was offered
-//! and a few short lines of text go on.
+//! Invariants: requests are encoded as Go encodes them, with null for unused fields. From a response, only offered
+//! nodes and victims and a few short lines of text are passed on.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,7 +15,8 @@ use super::json::Json;
 use crate::framework::{Preemption, Rejection};
 use crate::state::{Map, PodInfo, Set};
 
-/// Length of an extender's message, and different messages of one answer: all of them end in the pod's condition.
+/// Maximum length of an extender's message, and most distinct messages per response: all of them end up in the pod's
+/// condition.
 pub(super) const MESSAGE_CHARACTERS: usize = 200;
 pub(super) const MESSAGES: usize = 8;
 
@@ -81,9 +82,9 @@ pub(super) fn about_binding(pod: &PodInfo, node: &str) -> Question {
     serde_json::to_vec(&json!({"PodName": name, "PodNamespace": namespace, "PodUID": pod.uid, "Node": node}))
 }
 
-/// The nodes of `offered` that a filter's answer does not keep.
+/// Returns the nodes of `offered` that a filter response does not keep.
 ///
-/// As upstream: a node that is kept stays whatever else is said of it, and one that is not mentioned is unresolvable.
+/// As upstream, a kept node stays even if it is also listed as failed, and an unmentioned node is unresolvable.
 pub(super) fn rejected(
     answer: &str,
     offered: &[String],
@@ -135,9 +136,9 @@ pub(super) fn scores(answer: &str, offered: &[String]) -> Result<Vec<i64>, Strin
     Ok(scores)
 }
 
-/// Those of `ways` that the answer keeps, in their order, with the victims that it keeps.
+/// Returns the candidates that the response keeps, in their order, with the victims that it keeps.
 ///
-/// As upstream, a node without victims is an error, but only left out if the extender is ignorable.
+/// As upstream, a node without victims is an error, unless the extender is ignorable: then it is only left out.
 pub(super) fn agreed(answer: &str, ways: &[Preemption], is_ignorable: bool) -> Result<Vec<Preemption>, String> {
     let places: Map<&str, usize> = ways.iter().enumerate().map(|(at, way)| (way.node.as_str(), at)).collect();
     let mut said = vec![None; ways.len()];
@@ -187,7 +188,8 @@ fn places(nodes: &[String]) -> Map<&str, usize> {
     nodes.iter().enumerate().map(|(at, node)| (node.as_str(), at)).collect()
 }
 
-/// The [`MESSAGES`] that most nodes have; ties go by the alphabet, so that the same answer gives the same ones.
+/// Returns the [`MESSAGES`] most frequent messages. Ties are broken alphabetically, so that the result is
+/// deterministic.
 fn commonest<'a>(messages: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut counts = BTreeMap::new();
     messages.filter(|message| !message.is_empty()).for_each(|message| *counts.entry(message).or_insert(0usize) += 1);
@@ -196,7 +198,7 @@ fn commonest<'a>(messages: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     counts.into_iter().take(MESSAGES).map(|(message, _)| message).collect()
 }
 
-/// One short line, without what steers a terminal or turns the direction of writing.
+/// Shortens `text` to one line, without control characters or bidirectional overrides.
 fn line(text: &str) -> String {
     let steers = |one: char| one.is_control() || matches!(one, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let mut characters = text.chars().map(|one| if steers(one) { ' ' } else { one });

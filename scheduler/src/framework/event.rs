@@ -4,7 +4,7 @@ use std::ops::BitOr;
 
 use crate::state::{NodeInfo, PodInfo};
 
-/// One change, with what it is about as far as that is known.
+/// A cluster event with the node and pod that it concerns, where known.
 #[derive(Clone, Copy, Default)]
 pub struct Change<'a> {
     pub event: ClusterEvent,
@@ -27,7 +27,7 @@ pub struct ClusterEvent(u16);
 impl ClusterEvent {
     pub const NODE_ADDED: Self = Self(1);
     pub const NODE_LABELS: Self = Self(1 << 1);
-    /// Taints, or the mark that keeps new pods away.
+    /// A node's taints or `spec.unschedulable` changed.
     pub const NODE_TAINTS: Self = Self(1 << 2);
     pub const NODE_ALLOCATABLE: Self = Self(1 << 3);
     /// A pod was bound.
@@ -37,9 +37,9 @@ impl ClusterEvent {
     /// A bound pod is gone, has ended, or requests less.
     pub const POD_GONE: Self = Self(1 << 6);
     pub const NODE_GONE: Self = Self(1 << 7);
-    /// A claim was bound, a volume came free, or there is a new class of them.
+    /// A PVC was bound, a PV became available, or a StorageClass was added.
     pub const STORAGE: Self = Self(1 << 8);
-    /// A resource claim, a class of devices or the devices on offer have changed.
+    /// A ResourceClaim, DeviceClass or ResourceSlice changed.
     pub const DEVICES: Self = Self(1 << 9);
     /// The node's annotations under `pintle.io/`, or the features that it declares.
     pub const NODE_NOTES: Self = Self(1 << 10);

@@ -1,4 +1,5 @@
-//! What the scheduler asks of webhooks. They are asked between two cycles, never inside one: a slow one keeps only its own pods waiting.
+//! The scheduler's interface to extenders. They are called between cycles, never inside one, so a slow extender delays
+//! only its own pods.
 
 use futures::future::BoxFuture;
 
@@ -8,13 +9,13 @@ use crate::state::{Map, PodInfo};
 /// The name under which extenders reject and score.
 pub const EXTENDER: &str = "Extender";
 
-/// What extenders said of the nodes that they were shown: the points to add to a node's sum, or why it will not do.
+/// The extenders' result for each node that they were sent: points to add to its score, or a rejection.
 #[derive(Clone, Debug, Default)]
 pub struct Advice(pub Map<String, Result<i64, Rejection>>);
 
-/// Every error is the sentence with which the pod waits, and names the extender.
+/// Calls the configured extenders. Every error is a message for the pod's condition, and names the extender.
 pub trait Extender: Send + Sync {
-    /// Pods of one lane are advised on one after the other. `None` if nobody filters or scores for `pod`.
+    /// Pods of one lane are sent one at a time. Returns `None` if no extender filters or scores `pod`.
     fn lane(&self, pod: &PodInfo) -> Option<usize>;
 
     /// Has an entry for each of `nodes`, all of which pass the plugins' filters.
@@ -25,10 +26,10 @@ pub trait Extender: Send + Sync {
         nodes: Vec<String>,
     ) -> BoxFuture<'a, Result<Advice, String>>;
 
-    /// Whether [`choose`](Self::choose) is to be asked before pods go for `pod`.
+    /// Whether [`choose`](Self::choose) must be called before `pod` preempts.
     fn judges_preemption(&self, pod: &PodInfo) -> bool;
 
-    /// The first of `ways` that all agree to, with the victims that they name.
+    /// Returns the first candidate that all extenders accept, with the victims that they keep.
     fn choose<'a>(
         &'a self,
         client: &'a kube::Client,

@@ -1,8 +1,10 @@
-//! The extension points of scheduling, by upstream's names and in upstream's order, and the table of plugins at each.
+//! The scheduling framework: upstream's extension points in upstream's order, and the table of plugins at each.
 //!
-//! PreEnqueue · QueueSort · PreFilter · Filter · PostFilter · PreScore · Score · NormalizeScore · Reserve · Permit · PreBind ·
-//! Bind · PostBind. Always holds: what a plugin decides depends on the pod, the snapshot and the cycle's state only; the
-//! points up to Score are pure.
+//! PreEnqueue · QueueSort · PreFilter · Filter · PostFilter · PreScore · Score · NormalizeScore · Reserve · Permit ·
+//! PreBind · Bind · PostBind.
+//!
+//! Invariants: a plugin's decision depends only on the pod, the snapshot and the cycle state. The points up to Score
+//! are pure.
 
 mod event;
 mod extender;
@@ -31,10 +33,10 @@ pub use sources::{Sources, Waker};
 use crate::queue::Waiting;
 use crate::state::{NodeInfo, PodInfo, Snapshot};
 
-/// What plugins of one cycle tell each other and themselves, from one point to the next.
+/// The data that plugins pass from one extension point to the next within a cycle, keyed by type.
 #[derive(Default)]
 pub struct CycleState {
-    /// A handful, asked for at every node: a search is quicker than a hash.
+    /// There are only a handful, read for every node, so a linear search is faster than hashing.
     values: Vec<(TypeId, Box<dyn Noted>)>,
 }
 
@@ -51,7 +53,7 @@ impl<T: Any + Clone + Send + Sync> Noted for T {
 
 impl Clone for CycleState {
     fn clone(&self) -> Self {
-        // Of the value, not of its box, which can be copied as well.
+        // Dereference twice to copy the value and not its box, which also implements the trait.
         Self { values: self.values.iter().map(|(id, value)| (*id, (**value).copy())).collect() }
     }
 }
@@ -73,13 +75,13 @@ impl CycleState {
     }
 }
 
-/// Thousands of nodes are rejected in a cycle, nearly all for one fixed reason: that allocates nothing.
+/// Rejection reasons. A cycle rejects thousands of nodes, nearly all for one static reason, which needs no allocation.
 pub type Reasons = SmallVec<[Cow<'static, str>; 1]>;
 
 /// Why a pod does not fit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// In the words people see, such as `Insufficient cpu`.
+    /// The user-facing reasons, such as `Insufficient cpu`.
     pub reasons: Reasons,
     /// Removing pods from the node would not help.
     pub unresolvable: bool,
@@ -95,7 +97,7 @@ impl Rejection {
     }
 }
 
-/// What every plugin has.
+/// The base trait of all plugins.
 pub trait Plugin: Send + Sync {
     fn name(&self) -> &'static str;
 
@@ -104,7 +106,8 @@ pub trait Plugin: Send + Sync {
         ClusterEvent::empty()
     }
 
-    /// Queueing hint: false if `change`, which is one of the [`events`](Self::events), cannot help `pod`. Asked under the queue's lock.
+    /// Queueing hint: false if `change`, which is one of the [`events`](Self::events), cannot help `pod`. Called under
+    /// the queue's lock.
     fn is_helped(&self, _pod: &PodInfo, _change: &Change<'_>) -> bool {
         true
     }
@@ -112,8 +115,10 @@ pub trait Plugin: Send + Sync {
 
 /// Keeps pods out of the queue until they are ready to be scheduled.
 pub trait PreEnqueue: Plugin {
+    /// Checks whether the pod may enter the active queue.
+    ///
     /// # Errors
-    /// What the pod waits for.
+    /// The reason why the pod must wait.
     fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection>;
 
     /// The gang of a PodGroup, unless that has started.
@@ -122,7 +127,7 @@ pub trait PreEnqueue: Plugin {
     }
 }
 
-/// Pods of which a number must be placed at once.
+/// A PodGroup of which at least `least` pods must be placed together.
 #[derive(Clone, Debug)]
 pub struct Gang {
     pub key: Key,
@@ -142,10 +147,10 @@ pub trait QueueSort: Plugin {
 
 /// Looks at the pod and the whole snapshot once per cycle.
 pub trait PreFilter: Plugin {
-    /// The only nodes worth looking at, if the plugin knows them.
+    /// Returns the only nodes worth filtering, if the plugin knows them.
     ///
     /// # Errors
-    /// The reason why no node can do.
+    /// The reason why no node can fit.
     fn pre_filter(
         &self,
         state: &mut CycleState,
@@ -153,13 +158,15 @@ pub trait PreFilter: Plugin {
         snapshot: &Snapshot,
     ) -> Result<Option<BTreeSet<String>>, Rejection>;
 
-    /// Keeps what was noted right while `other` is put on `node` in thought (`by` is 1) or taken off it (-1).
+    /// Updates the cycle state when a simulation adds `other` to `node` (`by` is 1) or removes it (-1): upstream's
+    /// AddPod and RemovePod.
     fn moved(&self, _state: &mut CycleState, _pod: &PodInfo, _other: &PodInfo, _node: &NodeInfo, _by: i64) {}
 }
 
 /// Rules out one node.
 pub trait Filter: Plugin {
-    /// False if the plugin would let the pod onto every node, whatever pods are there; it is not asked then. Comes after PreFilter.
+    /// Returns false to be skipped, if the plugin would accept every node whatever pods are on it. Called after
+    /// PreFilter.
     fn filters(&self, _state: &CycleState, _pod: &PodInfo) -> bool {
         true
     }
@@ -168,42 +175,43 @@ pub trait Filter: Plugin {
     /// Why the node cannot run the pod.
     fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection>;
 
-    /// A shortcut that spares a copy of the node: may refuse what [`filter`](Self::filter) would refuse with `coming` on it.
+    /// A shortcut that avoids copying the node: may reject it if [`filter`](Self::filter) would with the pods `coming`
+    /// added.
     ///
     /// # Errors
-    /// As `filter` then.
+    /// The rejection that `filter` would return.
     fn filter_early(&self, _pod: &PodInfo, _node: &NodeInfo, _coming: &[Arc<PodInfo>]) -> Result<(), Rejection> {
         Ok(())
     }
 }
 
-/// How room can be made for a pod: who has to go where.
+/// A preemption candidate: a node, and the victims whose eviction makes the pod fit there.
 #[derive(Clone, Debug, Default)]
 pub struct Preemption {
     pub node: String,
-    /// Pods on the node that must go, the most important first.
+    /// The pods to evict from the node, the most important first.
     pub victims: Vec<Arc<PodInfo>>,
-    /// Less important pods that were promised the node.
+    /// Lower-priority pods that were nominated to the node, and lose their nomination.
     pub displaced: Vec<Arc<PodInfo>>,
-    /// Victims whose budget does not allow it.
+    /// The number of victims whose eviction violates a PDB.
     pub violations: usize,
-    /// The next best ways, in order; only if an extender has a say.
+    /// The next best candidates, in order. Filled only if an extender reviews preemption.
     pub others: Vec<Preemption>,
 }
 
-/// What became of the attempt to make room.
+/// The result of PostFilter.
 #[derive(Debug)]
 pub enum Attempt {
-    /// None was made: it is not allowed, or an earlier one is still under way.
+    /// Preemption was not tried: it is not allowed, or an earlier one is still in progress.
     Declined(String),
-    /// No node can be made to fit; an earlier promise is void.
+    /// Preemption cannot help on any node, so an earlier nomination is cleared.
     Failed(String),
     Found(Preemption),
 }
 
-/// Makes room when no node fits.
+/// Runs when no node fits, usually to preempt other pods.
 pub trait PostFilter: Plugin {
-    /// `candidates` are the places in the snapshot of those nodes on which fewer pods might help.
+    /// `candidates` are the snapshot indices of the nodes on which removing pods might help.
     fn post_filter(
         &self,
         profile: &Profile,
@@ -213,7 +221,7 @@ pub trait PostFilter: Plugin {
         candidates: &[usize],
     ) -> Attempt;
 
-    /// Writes what [`post_filter`](Self::post_filter) has noted in `state` should be changed, after a cycle without a node.
+    /// After a failed cycle, makes the API writes that [`post_filter`](Self::post_filter) recorded in `state`.
     fn follow_up<'a>(
         &'a self,
         _client: &'a kube::Client,
@@ -224,7 +232,7 @@ pub trait PostFilter: Plugin {
     }
 }
 
-/// Lets a pod make others go that have the same priority.
+/// Lets a pod preempt others of the same priority.
 pub trait Precedence: Plugin {
     /// Never true both ways.
     fn outranks(&self, pod: &PodInfo, other: &PodInfo) -> bool;
@@ -237,7 +245,8 @@ pub trait PreScore: Plugin {
 
 /// Rates one node.
 pub trait Score: Plugin {
-    /// False if the plugin has nothing to say about the pod: upstream's Skip. Every node gets 0 then. Comes after PreScore.
+    /// Returns false if the plugin does not apply to the pod (upstream's Skip); every node then scores 0. Called after
+    /// PreScore.
     fn scores(&self, _state: &CycleState, _pod: &PodInfo) -> bool {
         true
     }
@@ -249,9 +258,9 @@ pub trait Score: Plugin {
     fn normalize(&self, _state: &CycleState, _nodes: &[Arc<NodeInfo>], _scores: &mut [i64]) {}
 }
 
-/// Takes what the pod needs besides its node, and gives it back if the pod is not bound.
+/// Reserves the resources that a pod needs besides its node, and releases them if the pod is not bound.
 ///
-/// Runs inside the cycle: what one pod has taken, the next one is not offered.
+/// Runs inside the scheduling cycle, so the next pod is not offered what this one has reserved.
 pub trait Reserve: Plugin {
     /// # Errors
     /// Why it cannot be had.
@@ -259,15 +268,15 @@ pub trait Reserve: Plugin {
     fn unreserve(&self, state: &CycleState, pod: &PodInfo, node: &str);
 }
 
-/// What a permit plugin says.
+/// The result of a Permit plugin.
 pub enum Permission {
     Granted,
     Denied(Rejection),
-    /// To be asked again, for at most this long.
+    /// Poll again, for at most this long.
     Wait(Duration),
 }
 
-/// The last word before binding.
+/// Allows, denies or delays the binding of a pod.
 pub trait Permit: Plugin {
     fn permit(&self, state: &CycleState, pod: &PodInfo, node: &str) -> Permission;
 }
@@ -312,14 +321,14 @@ pub trait Bind: Plugin {
     ) -> BoxFuture<'a, Result<bool, BindError>>;
 }
 
-/// Is told of a bound pod.
+/// Is notified after a pod is bound.
 pub trait PostBind: Plugin {
     fn post_bind(&self, pod: &PodInfo, node: &str);
 }
 
 /// Moves pods that would be placed better today.
 pub trait Rebalance: Plugin {
-    /// Runs while this server leads. `look` makes a snapshot that is the caller's to change.
+    /// Runs while this server leads. `look` returns a new snapshot that the caller may modify.
     fn run<'a>(
         &'a self,
         client: &'a kube::Client,

@@ -1,4 +1,4 @@
-//! What a plugin is made from, and at which extension points it can stand. The configuration chooses among these.
+//! Plugin constructors, and the extension points that a plugin implements. The configuration chooses among these.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub struct Points {
     pub pre_bind: Option<Arc<dyn PreBind>>,
     pub bind: Option<Arc<dyn Bind>>,
     pub post_bind: Option<Arc<dyn PostBind>>,
-    /// Upstream's file has no names for these two: they count wherever the plugin is enabled.
+    /// Upstream's configuration has no names for these two points, so they apply whenever the plugin is enabled.
     pub precedence: Option<Arc<dyn Precedence>>,
     pub rebalance: Option<Arc<dyn Rebalance>>,
 }
@@ -38,10 +38,10 @@ pub struct Points {
 #[serde(deny_unknown_fields)]
 pub struct NoArguments {}
 
-/// Reads a plugin's `args`, which may say their own `kind` and `apiVersion`.
+/// Parses a plugin's `args`, which may include their own `kind` and `apiVersion`.
 ///
 /// # Errors
-/// What is wrong with them.
+/// If they are invalid.
 pub fn arguments<T: DeserializeOwned>(args: &Value) -> Result<T, String> {
     let mut fields = match args {
         Value::Null => serde_json::Map::new(),

@@ -15,7 +15,7 @@ use crate::state::{NodeInfo, PodInfo};
 pub struct Profile {
     /// Pods with this `schedulerName` are ours.
     pub scheduler_name: String,
-    /// Of how many nodes, in percent, fitting ones are looked for; `None` leaves it to the scheduler's options.
+    /// `percentageOfNodesToScore`; `None` uses the scheduler's options.
     pub percentage: Option<u8>,
     pub queue_sort: Arc<dyn QueueSort>,
     pub pre_enqueue: Vec<Arc<dyn PreEnqueue>>,
@@ -36,8 +36,8 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// Upstream's default profile, as far as its plugins exist here. `defaults` tells which pods belong together when a pod
-    /// has no spread constraints of its own, `budgets` how many pods of an application may be disrupted.
+    /// Upstream's default profile, as far as its plugins exist here. `defaults` gives the default topology spread
+    /// constraints for pods without their own, and `budgets` the PDBs.
     pub fn standard(scheduler_name: &str, defaults: plugins::SpreadDefaults, budgets: plugins::Budgets) -> Self {
         let fit = Arc::new(plugins::Fit::default());
         let ports = Arc::new(plugins::NodePorts);
@@ -83,7 +83,7 @@ impl Profile {
         }
     }
 
-    /// This profile, which also looks at the volumes of pods.
+    /// Adds the volume plugins to this profile.
     pub fn with_volumes(mut self, storage: plugins::Storage) -> Self {
         let limits = Arc::new(plugins::NodeVolumeLimits::new(storage.clone()));
         self.pre_filter.push(limits.clone());
@@ -96,7 +96,7 @@ impl Profile {
         self
     }
 
-    /// Whether `pod` fits on `node`, also when the pods that were promised room there (`nominated`) have come.
+    /// Checks that `pod` fits on `node`, both with and without the `nominated` pods.
     ///
     /// # Errors
     /// The plugin that rejects it, and why.
@@ -110,13 +110,13 @@ impl Profile {
         self.filters(state, pod).fits(state, pod, node, nominated)
     }
 
-    /// The filters that have something to say about `pod`, for many nodes.
+    /// The Filter plugins that apply to `pod`, for use on many nodes.
     pub fn filters(&self, state: &CycleState, pod: &PodInfo) -> Filters<'_> {
         let active = self.filter.iter().map(Arc::as_ref).filter(|plugin| plugin.filters(state, pod));
         Filters { profile: self, active: active.collect() }
     }
 
-    /// Tells the plugins that `other` is put on `node` in thought, or taken off it.
+    /// Notifies the plugins that a simulation adds `other` to `node` or removes it.
     pub fn moved(&self, state: &mut CycleState, pod: &PodInfo, other: &PodInfo, node: &NodeInfo, by: i64) {
         self.pre_filter.iter().for_each(|plugin| plugin.moved(state, pod, other, node, by));
     }
@@ -129,12 +129,12 @@ impl Profile {
     /// The changes that may help a pod that the plugins named in `rejected_by` turned away.
     pub fn events_for(&self, rejected_by: &[&'static str]) -> ClusterEvent {
         let events = self.rejecting(rejected_by).map(|plugin| plugin.map(Plugin::events).unwrap_or_default());
-        // A plugin that does not say is asked again after every change.
+        // A plugin that registers no events is retried after every change.
         let events = events.map(|events| if events.is_empty() { ClusterEvent::all() } else { events });
         events.reduce(|all, events| all | events).unwrap_or(ClusterEvent::all())
     }
 
-    /// The plugins of these names; `None` for what is no plugin.
+    /// Looks up the plugins with these names; `None` for a name that is not a plugin.
     fn rejecting(&self, names: &[&'static str]) -> impl Iterator<Item = Option<&dyn Plugin>> {
         names.iter().map(|name| {
             let filters = self.filter.iter().map(|plugin| &**plugin as &dyn Plugin);
@@ -204,8 +204,8 @@ impl Filters<'_> {
         self.fits_now(state, pod, node)
     }
 
-    /// The verdict of [`fits`](Self::fits), for thousands of nodes: of several true reasons it gives that which is found quickest.
-    /// In a full cluster nearly all nodes fail at once, and their promises are not even looked up.
+    /// A faster [`fits`](Self::fits) for thousands of nodes: of several valid reasons, it returns the cheapest to find.
+    /// In a full cluster nearly all nodes fail at once, and their nominated pods are not even looked up.
     pub(crate) fn fits_quickly<N: AsRef<[Arc<PodInfo>]>>(
         &self,
         state: &CycleState,
@@ -222,12 +222,12 @@ impl Filters<'_> {
         self.fits_later(state, pod, node, nominated)
     }
 
-    /// Without the pods that were promised room: they may never come, and others may be needed for the pod to fit.
+    /// Filters without the nominated pods. They may never arrive, so the pod must not depend on them to fit.
     fn fits_now(&self, state: &CycleState, pod: &PodInfo, node: &NodeInfo) -> Result<(), (&'static str, Rejection)> {
         self.active.iter().try_for_each(|plugin| plugin.filter(state, pod, node).map_err(|why| (plugin.name(), why)))
     }
 
-    /// With them.
+    /// Filters with the nominated pods added to the node.
     fn fits_later(
         &self,
         state: &CycleState,
@@ -243,7 +243,7 @@ impl Filters<'_> {
             self.profile.moved(&mut later, pod, other, node, 1);
             full.add(Arc::clone(other));
         }
-        // Those who come may have wishes that nobody had before.
+        // The nominated pods may bring anti-affinity terms that activate more filters.
         self.profile.filters(&later, pod).fits_now(&later, pod, &full)
     }
 }

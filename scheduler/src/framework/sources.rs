@@ -1,4 +1,4 @@
-//! What plugins read besides pods and nodes, what they share among profiles, and how they wake pods.
+//! The plugins' access to objects other than pods and nodes, to state shared among profiles, and to waking pods.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -10,7 +10,8 @@ use pintle_client::{Reflectors, SharedReflector};
 
 use super::ClusterEvent;
 
-/// Cheap to clone. The default one belongs to no cluster: its reflectors hold what is put into them by hand.
+/// The reflectors and shared state of plugins. Cheap to clone. The default value has no cluster: its reflectors hold
+/// only what is applied to them directly.
 #[derive(Clone, Default)]
 pub struct Sources {
     reflectors: Option<Reflectors>,
@@ -23,12 +24,13 @@ impl Sources {
         Self { reflectors: Some(reflectors.clone()), ..Self::default() }
     }
 
-    /// All objects of a kind. Asked for while plugins are made: no pod is scheduled before these have their lists.
+    /// Returns the reflector of a kind. Call it while plugins are built: no pod is scheduled before these reflectors
+    /// have synced.
     pub fn of<K: Reflected>(&self) -> SharedReflector<K> {
         self.shared(|| self.reflectors.as_ref().map_or_else(SharedReflector::detached, Reflectors::of))
     }
 
-    /// The same, but for a kind of which there is to be nothing.
+    /// Makes the reflector of kind `K` stay empty instead of watching the API.
     #[must_use]
     pub fn without<K: Reflected>(self) -> Self {
         self.shared(SharedReflector::<K>::detached);
@@ -50,7 +52,7 @@ impl Sources {
     }
 }
 
-/// Tells the queue of a change that a plugin has seen in its own sources. Not to be called from an extension point.
+/// Notifies the queue of a change that a plugin saw in its own sources. Must not be called from an extension point.
 #[derive(Clone, Default)]
 pub struct Waker(Arc<OnceLock<Box<dyn Fn(ClusterEvent) + Send + Sync>>>);
 
@@ -59,7 +61,7 @@ impl Waker {
         self.0.get().inspect(|wake| wake(event));
     }
 
-    /// Before this, there is no queue, and so nobody to wake.
+    /// Connects the queue. Earlier calls of `wake` do nothing.
     pub fn connect(&self, wake: impl Fn(ClusterEvent) + Send + Sync + 'static) {
         let _ = self.0.set(Box::new(wake));
     }

@@ -17,7 +17,7 @@ use crate::state::{NodeInfo, NodeQuery, PodInfo, Snapshot};
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// Its fields are the profile's `addedAffinity`.
+/// The NodeAffinity plugin. Its fields are the profile's `addedAffinity`.
 #[derive(Default)]
 pub struct NodeAffinity {
     required: Option<NodeQuery>,
@@ -25,8 +25,10 @@ pub struct NodeAffinity {
 }
 
 impl NodeAffinity {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         let added = Field::arguments(args, &["addedAffinity"])?.get("addedAffinity").only(&[REQUIRED, PREFERRED])?;
         let required = added.get(REQUIRED).only(&["nodeSelectorTerms"])?;
@@ -134,7 +136,7 @@ impl Score for NodeAffinity {
     }
 }
 
-/// What values an operator takes.
+/// The values that an operator accepts.
 #[derive(Clone, Copy)]
 enum Takes {
     Labels,

@@ -1,7 +1,7 @@
-//! NodeResourcesBalancedAllocation: the resources of a node should run out at the same time.
+//! NodeResourcesBalancedAllocation: prefers nodes whose resources would run out at the same time.
 //!
-//! Always holds: the score tells what the pod changes, from 50 (it upsets a balanced node) over 75 (nothing) to 100. The floating-point
-//! steps are in upstream's order, as their results are cut to integers.
+//! The score measures the change that the pod causes: 50 if it unbalances a balanced node, 75 for no change, and up
+//! to 100. The floating-point steps are in upstream's order, because their results are truncated to integers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,8 +26,10 @@ impl Default for BalancedAllocation {
 }
 
 impl BalancedAllocation {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         let mut seen = BTreeSet::new();
         let resources =

@@ -1,4 +1,4 @@
-//! Plugins of a few lines: gates, priority, node marks, names and ports.
+//! The small plugins: SchedulingGates, PrioritySort, NodeUnschedulable, NodeName and NodePorts.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -17,8 +17,10 @@ use crate::state::{NodeInfo, PodInfo};
 pub struct SchedulingGates;
 
 impl SchedulingGates {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         Ok(Points { pre_enqueue: Some(Arc::new(Self)), ..Points::default() })
@@ -46,12 +48,14 @@ impl PreEnqueue for SchedulingGates {
     }
 }
 
-/// Higher priority first, then who waits longer.
+/// Sorts by priority, highest first, then by time in the queue.
 pub struct PrioritySort;
 
 impl PrioritySort {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         Ok(Points { queue_sort: Some(Arc::new(Self)), ..Points::default() })
@@ -74,8 +78,10 @@ impl QueueSort for PrioritySort {
 pub struct NodeUnschedulable;
 
 impl NodeUnschedulable {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         Ok(Points { filter: Some(Arc::new(Self)), ..Points::default() })
@@ -109,8 +115,10 @@ impl Filter for NodeUnschedulable {
 pub struct NodeName;
 
 impl NodeName {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         Ok(Points { filter: Some(Arc::new(Self)), ..Points::default() })
@@ -144,8 +152,10 @@ impl Filter for NodeName {
 pub struct NodePorts;
 
 impl NodePorts {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         Ok(Points { filter: Some(Arc::new(Self)), ..Points::default() })

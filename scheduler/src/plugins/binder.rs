@@ -18,7 +18,7 @@ use crate::limits;
 use crate::state::PodInfo;
 pub use pintle_client::placement::PLACEMENT;
 
-/// Its fields are its `args`.
+/// The default Bind plugin. Its fields are its `args`.
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct DefaultBinder {
@@ -32,8 +32,10 @@ impl Default for DefaultBinder {
 }
 
 impl DefaultBinder {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Ok(Points { bind: Some(Arc::new(arguments::<Self>(args)?)), ..Points::default() })
     }
@@ -53,7 +55,7 @@ impl Bind for DefaultBinder {
         pod: &'a PodInfo,
         node: &'a str,
     ) -> BoxFuture<'a, Result<bool, BindError>> {
-        // Without room, the API would refuse every later change of the pod.
+        // Above the size limit for annotations, the API would reject every later update of the pod.
         let taken = pod.pod.metadata.annotations.iter().flatten().map(|(key, value)| key.len() + value.len());
         let has_room = taken.sum::<usize>() < limits::ANNOTATED_BYTES;
         let decision = state.get::<Decision>().filter(|_| self.note_decisions && has_room);

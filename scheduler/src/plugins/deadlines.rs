@@ -1,7 +1,10 @@
-//! Deadlines: among pods of one priority, the one that must start first is placed first, and may take the room of Jobs that have time.
+//! Deadlines: among pods of equal priority, the one that must start first is scheduled first, and may preempt Jobs that
+//! have time to spare.
 //!
-//! Stands at QueueSort and Precedence. Always holds: a pod outranks only pods whose latest start is later than its own, so no chain of
-//! preemptions comes back to where it began; what cannot be read as a deadline is none.
+//! Implements QueueSort and Precedence.
+//!
+//! Invariants: a pod outranks only pods whose latest start is later than its own, so preemptions cannot form a cycle.
+//! An unparsable deadline is ignored.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -23,13 +26,15 @@ use crate::state::{Map, PodInfo};
 const DEADLINE: &str = "pintle.io/deadline";
 const RUNTIME: &str = "pintle.io/runtime";
 
-/// No time or duration is longer, and annotations are read for many pods in a cycle.
+/// Longest annotation value that is parsed. No valid time or duration is longer, and a cycle reads many pods'
+/// annotations.
 const TEXT_BYTES: usize = 64;
 
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Args {
-    /// The queue looks at a waiting pod every five minutes if nothing changes: twice that leaves its victims time to end.
+    /// The queue retries a waiting pod every five minutes if nothing changes. Twice that leaves its victims time to
+    /// terminate.
     urgent_within: String,
     give_up_after: String,
     margin: String,
@@ -49,11 +54,11 @@ pub struct Deadlines {
     give_up_after: i64,
     margin: i64,
     across_namespaces: bool,
-    /// By uid; only Jobs that say something.
+    /// The Jobs that have timing information, by uid.
     jobs: Arc<RwLock<Map<String, Terms>>>,
 }
 
-/// What a pod or a Job says about time.
+/// The deadline and expected runtime of a pod or Job.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Terms {
     deadline: Option<i64>,
@@ -69,8 +74,10 @@ struct Latest {
 }
 
 impl Deadlines {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let plugin = Arc::new(Self::new(&arguments(args)?, sources)?);
         Ok(Points { queue_sort: Some(plugin.clone()), precedence: Some(plugin), ..Points::default() })
@@ -148,10 +155,10 @@ fn job_of(pod: &PodInfo) -> Option<&str> {
     (owner.kind == "Job" && owner.api_version == "batch/v1").then_some(&owner.uid)
 }
 
-/// Reads the argument `field`, a duration such as `1h30m` of at least `least` seconds.
+/// Parses the argument `field`, a duration such as `1h30m` of at least `least` seconds.
 ///
 /// # Errors
-/// What is wrong with it.
+/// If it is invalid or too short.
 pub(super) fn duration(field: &str, text: &str, least: u64) -> Result<Duration, String> {
     let nanos = parse_duration(text).ok().and_then(|nanos| u64::try_from(nanos).ok());
     let time = nanos.map(Duration::from_nanos).filter(|time| time.as_secs() >= least);
@@ -174,7 +181,7 @@ impl QueueSort for Deadlines {
     }
 }
 
-/// The lowest goes first.
+/// The sort key of a waiting pod; the lowest goes first.
 fn order(pod: &PodInfo, rank: i64, since: clock::Instant) -> (i64, i64, clock::Instant) {
     (-i64::from(pod.priority), rank, since)
 }

@@ -1,7 +1,7 @@
-//! NodeDeclaredFeatures: a pod that needs a young feature of the node's agent goes only to nodes that declare it.
+//! NodeDeclaredFeatures: a pod that needs a recent kubelet feature goes only to nodes that declare it.
 //!
-//! Always holds: a node that declares nothing at all counts as one that has everything. Upstream takes it as one that has nothing,
-//! but pintle's own agent declares no features, and its nodes would be closed to these pods.
+//! A node that declares no features counts as having all of them. Upstream counts it as having none, but pintle's agent
+//! declares no features, and its nodes would be closed to these pods.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,13 +25,15 @@ const FEATURES: [(&str, fn(&PodSpec) -> bool); 2] = [
 
 pub struct NodeDeclaredFeatures;
 
-/// Noted for a pod that needs any.
+/// Cycle state: the features that the pod needs. Absent if it needs none.
 #[derive(Clone)]
 struct Needed(Vec<&'static str>);
 
 impl NodeDeclaredFeatures {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         Ok(Points { pre_filter: Some(Arc::new(Self)), filter: Some(Arc::new(Self)), ..Points::default() })

@@ -1,6 +1,6 @@
-//! NodeResourcesFit: what a pod requests must be free, and a strategy says how full a node should be.
+//! NodeResourcesFit: a node must have the pod's requests free, and a scoring strategy rates how full it would be.
 //!
-//! Always holds: reasons and scores are upstream's, to the integer; a pod without extended resources costs no look into a map.
+//! Invariants: reasons and scores equal upstream's exactly. A pod without extended resources costs no map lookup.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ const SHAPE_SCORE: i64 = 10;
 const RESOURCES: usize = 64;
 
 pub struct Fit {
-    /// Extended resources that somebody else looks after, by name and by the part before the slash.
+    /// Extended resources that the filter ignores, by name and by group (the part before the slash).
     ignored: Set<String>,
     ignored_groups: Set<String>,
     strategy: Strategy,
-    /// What is scored, with its weight.
+    /// The scored resources with their weights.
     resources: Vec<(Resource, i64)>,
 }
 
@@ -44,8 +44,10 @@ impl Default for Fit {
 }
 
 impl Fit {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         let args = Field::arguments(args, &["ignoredResources", "ignoredResourceGroups", "scoringStrategy"])?;
         let mut fit = Self::default();
@@ -134,7 +136,7 @@ impl Filter for Fit {
     }
 }
 
-/// What a pod with requests of its own is scored as: upstream looks only at its containers here.
+/// Cycle state: the container requests of a pod that has pod-level resources. Upstream scores only by the containers.
 #[derive(Clone)]
 struct Containers(Resources);
 
@@ -276,7 +278,8 @@ impl Resource {
         }
     }
 
-    /// How much `node` has; nothing if the resource does not count: the node has none, or it is a special one that is not `wanted`.
+    /// The amount allocatable on `node`. `None` if the resource does not count: the node has none, or it is an extended
+    /// resource that is not `wanted`.
     pub fn offered(&self, wanted: i64, node: &NodeInfo) -> Option<i64> {
         if wanted == 0 && matches!(self, Self::Other(_)) {
             return None;

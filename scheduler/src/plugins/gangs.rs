@@ -1,6 +1,7 @@
-//! GangScheduling: says which pods are placed together or not at all, by their PodGroup. [`crate::cycle::gang`] places them.
+//! GangScheduling: decides from PodGroups which pods are placed together or not at all. [`crate::cycle::gang`] places
+//! them.
 //!
-//! Always holds: a pod whose PodGroup does not exist is not placed, since that may turn out to be a gang.
+//! Invariant: a pod whose PodGroup does not exist is not placed, since the group may turn out to be a gang.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,8 +25,10 @@ pub struct GangScheduling {
 }
 
 impl GangScheduling {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// It takes no `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let NoArguments {} = arguments(args)?;
         let plugin = Arc::new(sources.shared(|| {
@@ -59,7 +62,7 @@ impl Plugin for GangScheduling {
 }
 
 impl PreEnqueue for GangScheduling {
-    /// Holds nobody back: a pod that is tried is told what it waits for.
+    /// Gates no pod: only a pod that is attempted gets a condition that says what it waits for.
     fn pre_enqueue(&self, _: &PodInfo) -> Result<(), Rejection> {
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Prefers nodes that have the pod's images already, the more so the larger they are and the more widely they are spread:
-//! otherwise one node with an image would draw every pod that uses it.
+//! ImageLocality: prefers nodes that already have the pod's images. An image counts more the larger it is and the more
+//! nodes have it; otherwise a single node with an image would attract every pod that uses it.
 
 use std::sync::Arc;
 
@@ -12,18 +12,20 @@ use crate::state::{NodeInfo, PodInfo, Snapshot};
 
 pub struct ImageLocality;
 
-/// Noted if any node has one of the pod's images.
+/// Cycle state, present if any node has one of the pod's images.
 #[derive(Clone)]
 struct Present {
-    /// Places in [`PodInfo::images`], each with the share of nodes that have the image.
+    /// Indices into [`PodInfo::images`], each with the fraction of nodes that have the image.
     shares: Vec<(usize, f64)>,
     /// The size that gets the best score.
     most: i64,
 }
 
 impl ImageLocality {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         Ok(Points { pre_score: Some(Arc::new(Self)), score: Some(Arc::new(Self)), ..Points::default() })

@@ -1,7 +1,11 @@
-//! Interference: keeps pods that are heavy on processor, memory or disk away from nodes where tasks stall for it, and from each other.
+//! Interference: keeps pods that are heavy on CPU, memory or I/O away from nodes with pressure (PSI) on that resource,
+//! and from each other.
 //!
-//! Flow: agents note pressure and its causes on their Nodes → [`Known`] remembers the causes → Filter and Score. Always holds: a pod
-//! that is heavy on nothing costs one look-up; whatever a node notes, it takes a bounded part of the memory and pushes out nothing of others.
+//! Flow: agents annotate their Nodes with the pressure and the workloads that cause it → [`Known`] remembers those
+//! workloads → Filter and Score.
+//!
+//! Invariants: a pod that is heavy on nothing costs one lookup. One node's annotation takes bounded memory and never
+//! evicts the entries of other nodes.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -22,12 +26,13 @@ use crate::framework::{
 use crate::limits::MAX_SCORE;
 use crate::state::{Map, NodeId, NodeInfo, PodInfo, Snapshot};
 
-/// On a node, such as `cpu=40:UID,UID io=10`: per resource the pressure in percent, and the controllers of the pods that use most.
+/// Node annotation such as `cpu=40:UID,UID io=10`: for each resource, the pressure in percent and the controllers of
+/// the pods that use it most.
 const PRESSURE: &str = "pintle.io/pressure";
-/// On a pod, such as `cpu,io`.
+/// Pod annotation that lists the resources on which the pod is heavy, such as `cpu,io`.
 const HEAVY_ON: &str = "pintle.io/heavy-on";
 
-/// The name of each resource, and what is said of a node that has too much pressure on it.
+/// The name of each resource, and the rejection reason for a node with too much pressure on it.
 const RESOURCES: [(&str, &str); 3] = [
     ("cpu", "node(s) had too much cpu pressure"),
     ("memory", "node(s) had too much memory pressure"),
@@ -38,9 +43,9 @@ const RESOURCES: [(&str, &str); 3] = [
 const TEXT_BYTES: usize = 1024;
 /// Workloads that are read for one resource: as many as an agent names.
 const NAMED: usize = 4;
-/// Mentions that are remembered of one node: a few full notes.
+/// Most mentions remembered per node: the contents of a few full annotations.
 const MENTIONS: usize = 32;
-/// How often all mentions are looked through for old ones.
+/// How often expired mentions are removed.
 const SWEEP: Duration = Duration::from_secs(60);
 
 /// One value for each of [`RESOURCES`].
@@ -70,17 +75,19 @@ pub struct Interference {
     neighbours: Mutex<Neighbours>,
 }
 
-/// What the pod is heavy on; only noted if nodes may be refused for it.
+/// Cycle state: the resources on which the pod is heavy. Present only if `refuseAbove` is set.
 #[derive(Clone)]
 struct Heavy(Each<bool>);
 
-/// What speaks against each node that fits; nodes without a cost are left out.
+/// Cycle state: the interference cost of each feasible node. Nodes without a cost are left out.
 #[derive(Clone)]
 struct Costs(Map<NodeId, i64>);
 
 impl Interference {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let Args { refuse_above, neighbour_cost, remember } = arguments(args)?;
         for (field, value) in [("refuseAbove", refuse_above.unwrap_or(0)), ("neighbourCost", neighbour_cost)] {
@@ -112,7 +119,7 @@ impl Interference {
     }
 }
 
-/// The parts of a note: the resource, its pressure, and the workloads that are named. What is not understood is left out.
+/// Parses a pressure annotation into resource, pressure and named workloads. Invalid parts are skipped.
 fn parts(note: Option<&String>) -> impl Iterator<Item = (usize, i64, impl Iterator<Item = &str>)> {
     let words = note.into_iter().filter(|note| note.len() <= TEXT_BYTES).flat_map(|note| note.split(' '));
     words.take(RESOURCES.len()).filter_map(|word| {
@@ -140,7 +147,8 @@ fn heavy_on(pod: &PodInfo, workloads: &Workloads) -> Each<bool> {
     heavy
 }
 
-/// The pressures on `node` that count against `pod`. A running pod would take its own along, and be moved again and again.
+/// The pressures on `node` that count against `pod`. Pressure that a running pod causes itself is ignored, or
+/// rebalancing would move it again and again.
 fn pressures(pod: &PodInfo, node: &NodeInfo) -> Each<i64> {
     let mut pressures = Each::default();
     for (at, pressure, mut named) in parts(node.notes.get(PRESSURE)) {
@@ -175,7 +183,7 @@ impl Known {
         Self { remember, mentions: Map::default(), workloads: Arc::default(), version: 0, swept: now }
     }
 
-    /// `node` has this note now.
+    /// Records the current pressure annotation of `node`.
     fn note(&mut self, node: &str, note: Option<&String>, now: Instant) {
         self.sweep(now);
         let before = self.mentions.remove(node).unwrap_or_default();
@@ -227,7 +235,7 @@ impl Known {
 /// The heavy pods of each node, counted once for each state of the node: between two cycles few nodes change.
 #[derive(Default)]
 struct Neighbours {
-    /// Of [`Known`].
+    /// The version of [`Known`] that the counts are based on.
     version: u64,
     /// A node that changes gets another address while a `Weak` points to it.
     counted: Map<NodeId, (Weak<NodeInfo>, Each<i64>)>,
@@ -268,7 +276,7 @@ impl Interference {
     fn admits(&self, heavy: Each<bool>, pod: &PodInfo, node: &NodeInfo) -> Result<(), Rejection> {
         let (pressures, most) = (pressures(pod, node), self.refuse_above.unwrap_or(i64::MAX));
         let refused = (0..RESOURCES.len()).find(|at| heavy[*at] && pressures[*at] > most);
-        // A measurement does not change when pods are taken away in thought.
+        // Unresolvable, because measured pressure does not change when preemption simulates removing pods.
         refused.map_or(Ok(()), |at| Err(Rejection::unresolvable(RESOURCES[at].1)))
     }
 }
@@ -305,7 +313,7 @@ impl PreScore for Interference {
         if !heavy.contains(&true) {
             return;
         }
-        // A cycle does not wait for rebalancing, which judges on another thread.
+        // A cycle must not wait for rebalancing, which scores on another thread.
         let (mut kept, mut fresh) = (self.neighbours.try_lock(), Neighbours::default());
         let neighbours = kept.as_deref_mut().unwrap_or(&mut fresh);
         let costs = nodes.iter().map(|node| {
@@ -349,7 +357,7 @@ mod tests {
     }
 
     impl Cluster {
-        /// With the nodes `n0`, `n1` and so on, which have these notes.
+        /// Builds the nodes `n0`, `n1` and so on, with these pressure annotations.
         fn new(args: Value, notes: &[&str]) -> Self {
             let sources = Sources::default();
             let points = Interference::build(&args, &sources).expect("plugin");
@@ -365,7 +373,7 @@ mod tests {
             self.sources.of::<Node>().apply(node);
         }
 
-        /// Of each node; none if the plugin has nothing to say.
+        /// The score of each node; empty if the plugin skips the pod.
         fn scores(&mut self, pod: &PodInfo) -> Vec<i64> {
             self.cache.refresh(&mut self.snapshot);
             let (mut state, nodes) = (CycleState::default(), &self.snapshot.nodes);

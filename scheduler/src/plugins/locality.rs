@@ -1,7 +1,9 @@
 //! DataLocality: prefers nodes that are near the images, volumes and caches that a pod names.
 //!
-//! Stands at PreScore and Score. Always holds: a node's score is the weighted mean of its shares of those three that the pod names and
-//! that may be somewhere; a cache that pods bring is known only within their namespace; what is remembered of pods that are gone is bounded.
+//! Implements PreScore and Score. A node's score is the weighted mean of its shares of the three kinds of data,
+//! counting only kinds that the pod names and that may be on some node.
+//!
+//! Invariants: a cache that pods create is known only within their namespace. The memory of deleted pods is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,19 +20,19 @@ use crate::framework::{CycleState, Plugin, Points, PreScore, Score, Sources, arg
 use crate::limits::MAX_SCORE;
 use crate::state::{Map, NodeId, NodeInfo, PodInfo, Set, Snapshot};
 
-/// On a pod: names with commas between them.
+/// Pod annotation: a comma-separated list of cache names.
 const CACHES: &str = "pintle.io/caches";
-/// With a cache's name, the key of a label by which a node has that cache.
+/// Prefix of the node label that declares a cache; the cache's name follows.
 const CACHE_LABEL: &str = "cache.pintle.io/";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// Images, claims and caches of one pod that are looked at, each; every one is a look-up at every node.
+/// Most images, PVCs and caches (each) considered per pod. Every one costs a lookup per node.
 const NAMED: usize = 16;
 /// A cache's name must fit into the key of a label.
 const NAME_BYTES: usize = 63;
 /// Registries in which an image without one is looked for.
 const REGISTRIES: usize = 4;
-/// Places of caches that are remembered after their pods are gone: ten for each node of the largest cluster, in some 20 MB.
+/// Most cache locations remembered after their pods are gone: ten per node of the largest cluster, about 20 MB.
 const REMEMBERED: usize = 50_000;
 
 #[derive(Deserialize)]
@@ -49,7 +51,7 @@ impl Default for Args {
 }
 
 pub struct DataLocality {
-    /// Of images, volumes and caches.
+    /// The weights of images, volumes and caches.
     weights: [i64; 3],
     spellings: Arc<RwLock<Spellings>>,
     caches: Arc<RwLock<Caches>>,
@@ -63,8 +65,10 @@ struct Scores(Map<NodeId, i64>);
 type Shares = Option<Vec<i64>>;
 
 impl DataLocality {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let args: Args = arguments(args)?;
         let weights = [args.image_weight, args.volume_weight, args.cache_weight];
@@ -106,7 +110,7 @@ impl DataLocality {
         shares(&images, nodes, |names, node| whole(names.iter().any(|name| node.images.contains_key(name))))
     }
 
-    /// A claim that nobody uses is nowhere, and does not count.
+    /// Scores nodes by the pod's PVCs. A PVC that no pod uses has no location, and does not count.
     fn volumes(&self, pod: &PodInfo, snapshot: &Snapshot, nodes: &[Arc<NodeInfo>]) -> Shares {
         let used: Vec<_> = pod.claims.iter().filter_map(|claim| snapshot.pods.users_of(claim)).take(NAMED).collect();
         let zones = (!used.is_empty()).then(|| snapshot.topology(ZONE))?;
@@ -153,7 +157,8 @@ fn exact(image: &str) -> String {
     digest.map_or_else(|| format!("{repository}:{tag}"), |digest| format!("{repository}@{digest}"))
 }
 
-/// Nodes list images with their registry, and pods may leave that to the node's runtime: the listed names, counted, by what follows the registry.
+/// Counts the image names that nodes list, indexed by the part after the registry. Nodes list images with their
+/// registry, while pods may leave it to the container runtime.
 #[derive(Default)]
 struct Spellings(Map<String, BTreeMap<String, i32>>);
 
@@ -198,7 +203,7 @@ fn caches_of(pod: &Pod) -> impl Iterator<Item = &str> {
     names.filter(|name| (1..=NAME_BYTES).contains(&name.len()))
 }
 
-/// Where pods that name a cache run, or ran. Times are seconds of the wall clock, as pods tell their ends.
+/// The nodes on which pods that name a cache run or ran. Times are Unix seconds, as in the pods' statuses.
 #[derive(Default)]
 struct Caches {
     remember: i64,
@@ -211,7 +216,7 @@ struct Caches {
 #[derive(Default)]
 struct Stay {
     pods: i32,
-    /// When the last pod ended that has.
+    /// The time at which the last such pod finished.
     left: Option<i64>,
 }
 
@@ -238,7 +243,7 @@ impl Caches {
         }
     }
 
-    /// Counts `pod` `by` more times on its node, which it has `left` at some time or not.
+    /// Adds `by` to the count of `pod` on its node, and records when it `left`, if it has.
     fn note(&mut self, pod: &Pod, by: i32, left: Option<i64>) {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
         let Some(node) = node.filter(|node| !node.is_empty()) else { return };
@@ -256,7 +261,7 @@ impl Caches {
         }
     }
 
-    /// Nothing is kept of a stay that `change` leaves empty.
+    /// Applies `change` to a stay, and removes the stay if that leaves it empty.
     fn with_stay<T>(&mut self, cache: &Key, node: &str, change: impl FnOnce(&mut Stay) -> T) -> T {
         let places = self.places.entry(cache.clone()).or_default();
         let stay = places.entry(node.to_owned()).or_default();
@@ -413,7 +418,7 @@ mod tests {
         assert!(is_warm(&caches, 1099) && !is_warm(&caches, 1100));
         caches.change(None, None, 1100);
         assert!(caches.places.is_empty() && caches.left.is_empty());
-        // As a server that starts finds it.
+        // A starting server first sees the pod already finished.
         caches.change(None, Some(&ended), 1050);
         assert!(is_warm(&caches, 1099) && !is_warm(&caches, 1100));
     }

@@ -1,4 +1,4 @@
-//! The plugins: one small file per concern, with upstream's names and the words people know from `kubectl describe`.
+//! The scheduler's plugins, one file per concern, with upstream's names and the messages known from `kubectl describe`.
 
 mod affinity;
 mod balance;

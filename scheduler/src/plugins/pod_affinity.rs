@@ -1,6 +1,7 @@
-//! Pods that want to be, or must not be, in the same place as others.
+//! InterPodAffinity: required and preferred pod affinity and anti-affinity.
 //!
-//! Always holds: required avoidance works both ways; a first pod that attracts itself is not kept waiting for itself.
+//! Invariants: required anti-affinity is symmetric. The first pod of a group that has affinity to itself does not wait
+//! for a match.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,13 +15,13 @@ use crate::framework::{
 use crate::limits::MAX_SCORE;
 use crate::state::{AffinityTerm, Counts, Kind, NodeInfo, PodInfo, Snapshot, Topology, Wish};
 
-/// Its fields are its `args`.
+/// The InterPodAffinity plugin. Its fields are its `args`.
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct InterPodAffinity {
-    /// Weight of others' required attraction when it would be met.
+    /// The score weight of an existing pod's required affinity term that the pod would satisfy.
     hard_pod_affinity_weight: i64,
-    /// Others' preferences count only for a pod that has some of its own.
+    /// Existing pods' preferred terms count only for a pod that has some of its own.
     ignore_preferred_terms_of_existing_pods: bool,
 }
 
@@ -31,8 +32,10 @@ impl Default for InterPodAffinity {
 }
 
 impl InterPodAffinity {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         let plugin: Arc<Self> = Arc::new(arguments(args)?);
         let weight = plugin.hard_pod_affinity_weight;
@@ -69,7 +72,7 @@ impl Plugin for InterPodAffinity {
             |terms: &[AffinityTerm], whom: &PodInfo| terms.iter().any(|term| term.selector.matches(whom.labels()));
         match change.event {
             ClusterEvent::POD_ADDED => names(&pod.affinity, other),
-            // When the last of those that attract it is gone, it may be the first of its kind.
+            // When the last pod that matches its affinity is gone, it may be the first of its group.
             ClusterEvent::POD_GONE => {
                 names(&pod.anti_affinity, other) || names(&other.anti_affinity, pod) || names(&pod.affinity, other)
             }
@@ -85,12 +88,12 @@ fn covers(term: &AffinityTerm, namespace: &str, namespaces: &Namespaces) -> bool
         || term.namespace_selector.as_ref().is_some_and(|selector| selector.matches(namespaces.get(namespace)))
 }
 
-/// True if `term` is about `pod`.
+/// True if `term` selects `pod`.
 fn concerns(term: &AffinityTerm, pod: &PodInfo, namespaces: &Namespaces) -> bool {
     term.selector.matches(pod.labels()) && covers(term, &pod.key.namespace, namespaces)
 }
 
-/// Calls `each` for the kinds of pods that `term` is about, with their namespace.
+/// Calls `each` for the kinds of pods that `term` selects, with their namespace.
 fn concerned(term: &AffinityTerm, snapshot: &Snapshot, mut each: impl FnMut((&str, &Kind), &Counts)) {
     let namespaces: BTreeSet<&str> = match term.namespace_selector {
         None => term.namespaces.iter().map(String::as_str).collect(),
@@ -137,20 +140,21 @@ impl Places {
     }
 }
 
-/// How many pods are where, as far as the pod's and their requirements go.
+/// Cycle state: counts of matching pods per topology domain, for the required terms of the pod and of existing pods.
 #[derive(Clone, Default)]
 struct Relations {
-    /// Pods that match all of the pod's required attractions, once for each of these.
+    /// Pods that match all of the pod's required affinity terms, counted for each topology key.
     attract: Places,
     /// The sum of all numbers in `attract`.
     attracting: i64,
-    /// Pods that match one of its avoidances.
+    /// Pods that match one of its required anti-affinity terms.
     avoid: Places,
-    /// Pods that avoid this one.
+    /// Pods whose required anti-affinity matches this pod.
     forbidden: Places,
-    /// What moves in thought have added to these three. They concern one node, the only one that is then asked about.
+    /// The changes that simulated additions and removals made to these three counts. They concern one node, the only
+    /// one that is then filtered.
     moved: [i64; 3],
-    /// The pod would match its own attractions: the first of its kind need not wait for another.
+    /// The pod matches its own affinity terms, so the first of its group need not wait for another.
     attracts_itself: bool,
     namespaces: Arc<Namespaces>,
 }
@@ -231,7 +235,7 @@ impl Filter for InterPodAffinity {
     }
 }
 
-/// What each place is worth.
+/// Cycle state: the score of each topology domain.
 #[derive(Clone)]
 struct Worth(Places);
 
@@ -272,7 +276,7 @@ impl Score for InterPodAffinity {
     fn normalize(&self, _: &CycleState, _: &[Arc<NodeInfo>], scores: &mut [i64]) {
         let (lowest, highest) = (scores.iter().copied().min().unwrap_or(0), scores.iter().copied().max().unwrap_or(0));
         for score in scores {
-            // With fractions, which round as upstream's do.
+            // Use floating point, to round as upstream does.
             let share = if highest > lowest { (*score - lowest) as f64 / (highest - lowest) as f64 } else { 0.0 };
             *score = (MAX_SCORE as f64 * share) as i64;
         }

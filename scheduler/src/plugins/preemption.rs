@@ -1,9 +1,10 @@
-//! DefaultPreemption: when no node fits, finds the node on which the least important pods would have to go, and which.
+//! DefaultPreemption: when no node fits, finds the node with the least important victims.
 //!
-//! Flow: may the pod do that? → dry run on a sample of the nodes where fewer pods might help → the best of them. Pure: the
-//! driver deletes the victims. Always holds: only pods of lower priority go, or those that a plugin lets the pod outrank; as few and as unimportant ones as possible, and
-//! budgets for disruptions are overdrawn only where there is no other way.
-//! Rule: upstream's order of choice; see the tables in the tests.
+//! Flow: check that the pod is eligible → dry run on a sample of the nodes where preemption might help → choose the
+//! best candidate, in upstream's order (see the tables in the tests). Pure: the driver deletes the victims.
+//!
+//! Invariants: victims have a lower priority, or a Precedence plugin lets the pod outrank them. They are as few and as
+//! unimportant as possible, and PDBs are violated only if there is no alternative.
 
 use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
@@ -24,11 +25,11 @@ use crate::framework::{
 use crate::limits;
 use crate::state::{Map, NodeInfo, PodInfo, Snapshot};
 
-/// The condition of pods that have to go, and its reason when the scheduler says so.
+/// The condition set on victims, and its reason for preemption by the scheduler.
 pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
 pub const PREEMPTED: &str = "PreemptionByScheduler";
 
-/// How many pods of one application may be disrupted now.
+/// A PDB, reduced to what preemption needs.
 #[derive(Clone, Debug)]
 pub struct Budget {
     pub selector: LabelQuery,
@@ -37,7 +38,7 @@ pub struct Budget {
     pub disrupted: BTreeSet<String>,
 }
 
-/// The budgets of each namespace.
+/// Looks up the PDBs of a namespace.
 #[derive(Clone)]
 pub struct Budgets {
     of: Arc<dyn Fn(&str) -> Vec<Budget> + Send + Sync>,
@@ -64,7 +65,7 @@ impl Budgets {
     }
 }
 
-/// A budget whose controller has not counted yet allows nothing.
+/// Converts a PDB. One without a status allows no disruption.
 fn read(budget: &PodDisruptionBudget) -> Option<Budget> {
     let selector = LabelQuery::compile(budget.spec.as_ref()?.selector.as_ref()).ok()?;
     let status = budget.status.as_ref();
@@ -103,8 +104,10 @@ impl DefaultPreemption {
         Self { budgets, sample: Sample::default() }
     }
 
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let sample: Sample = arguments(args)?;
         let wrong = match (sample.min_candidate_nodes_percentage, sample.min_candidate_nodes_absolute) {
@@ -159,15 +162,17 @@ impl PostFilter for DefaultPreemption {
     }
 }
 
+/// Checks that the pod is eligible to preempt.
+///
 /// # Errors
-/// Why the pod may not make others go, or not now.
+/// The reason why it may not preempt, or not yet.
 fn may_preempt(pod: &PodInfo, snapshot: &Snapshot, candidates: &[usize]) -> Result<(), &'static str> {
     if pod.spec().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
         return Err("not eligible due to preemptionPolicy=Never.");
     }
     let Some(nomination) = snapshot.nominations.get(&pod.uid) else { return Ok(()) };
     let Some(at) = snapshot.place_of(&nomination.node) else { return Ok(()) };
-    // If the promised node has become impossible for other reasons, another one is looked for.
+    // If preemption can no longer help on the nominated node, look for another one.
     let going = |other: &PodInfo| {
         nomination.victims.contains(&other.uid) || (other.priority < pod.priority && is_preempted(other))
     };
@@ -177,7 +182,7 @@ fn may_preempt(pod: &PodInfo, snapshot: &Snapshot, candidates: &[usize]) -> Resu
     Ok(())
 }
 
-/// True if the pod is ending because a scheduler wanted its room.
+/// True if the pod is terminating because a scheduler preempted it.
 fn is_preempted(pod: &PodInfo) -> bool {
     let conditions = pod.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     pod.is_terminating()
@@ -193,9 +198,9 @@ struct Candidate<'a> {
     node: &'a NodeInfo,
     /// The most important first.
     victims: Vec<&'a Arc<PodInfo>>,
-    /// Victims whose budget does not allow it.
+    /// The number of victims whose eviction violates a PDB.
     violations: usize,
-    /// What is lost: lower is better, each part only where those before are equal.
+    /// The cost of this candidate, compared lexicographically. Lower is better.
     cost: (usize, i64, i64, usize, Reverse<Timestamp>),
 }
 
@@ -223,7 +228,7 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// About `enough` candidates among the nodes at `places`, and why the others are none.
+    /// Finds about `enough` candidates among the nodes at `indices`, and the reasons why the others do not qualify.
     fn run(&mut self, places: &[usize], enough: usize) -> (Vec<Candidate<'a>>, Misfit) {
         let nodes = self.snapshot.nodes.len();
         let mut reasons: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
@@ -240,7 +245,7 @@ impl<'a> Search<'a> {
                 }
                 Err(why) => why.into_iter().for_each(|reason| *reasons.entry(reason).or_insert(0) += 1),
             }
-            // Overdrawing a budget is the last resort, worth a look at every node.
+            // Violating a PDB is the last resort, so search every node before accepting it.
             if found.len() >= enough && within_budgets {
                 break;
             }
@@ -255,10 +260,10 @@ impl<'a> Search<'a> {
             || (other.priority == pod.priority && self.profile.precedence.iter().any(|rule| rule.outranks(pod, other)))
     }
 
-    /// Who would have to go from `node`.
+    /// Selects the victims on `node`.
     ///
     /// # Errors
-    /// Why it would not help.
+    /// The reasons why preemption would not help there.
     fn dry_run(&mut self, node: &'a NodeInfo) -> Result<Candidate<'a>, Reasons> {
         let none = || ["No preemption victims found for incoming pod".into()].into();
         let mut lower: Vec<&Arc<PodInfo>> = node.pods.iter().filter(|other| self.outranks(other)).collect();
@@ -272,7 +277,7 @@ impl<'a> Search<'a> {
         ordered.iter().for_each(|(victim, _)| trial.take(victim));
         trial.fits()?;
         let (mut victims, mut violations) = (Vec::new(), 0);
-        // Whoever can stay does.
+        // Reprieve as many pods as possible.
         for (pod, overdraws) in ordered {
             trial.put(pod);
             if trial.fits().is_err() {
@@ -281,11 +286,12 @@ impl<'a> Search<'a> {
                 victims.push(pod);
             }
         }
-        // All can stay where it was an extender that refused the node.
+        // There may be no victims if it was an extender that rejected the node.
         if victims.is_empty() { Err(none()) } else { Ok(Candidate::new(node, victims, violations)) }
     }
 
-    /// `pods`, each with whether its going would overdraw a budget; those first, else in order.
+    /// Pairs each pod with whether its eviction would violate a PDB. Violating pods come first; the order is otherwise
+    /// unchanged.
     fn by_budget(&mut self, pods: Vec<&'a Arc<PodInfo>>) -> Vec<(&'a Arc<PodInfo>, bool)> {
         let Some(Budgets { of, .. }) = self.budgets else { return pods.into_iter().map(|pod| (pod, false)).collect() };
         let mut spent: Map<(&str, usize), i64> = Map::default();
@@ -295,7 +301,8 @@ impl<'a> Search<'a> {
             let mut overdraws = false;
             for (at, budget) in budgets.iter().enumerate() {
                 let selector = &budget.selector;
-                // As upstream, for which no budget is about all pods, or about one without labels.
+                // As upstream, a PDB with an empty selector matches nothing here, and neither does a pod without
+                // labels.
                 if !selector.is_everything()
                     && pod.labels().is_some_and(|labels| !labels.is_empty())
                     && selector.matches(pod.labels())
@@ -314,12 +321,12 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Sorts the most important first: by priority, then who has run longer.
+/// Sorts the most important pod first: by priority, then by earlier start.
 fn importance(one: &&Arc<PodInfo>, other: &&Arc<PodInfo>) -> Ordering {
     other.priority.cmp(&one.priority).then(one.started.cmp(&other.started)).then_with(|| one.uid.cmp(&other.uid))
 }
 
-/// A node from which pods are taken in thought.
+/// A copy of a node on which the removal of pods is simulated.
 struct Trial<'a> {
     search: &'a Search<'a>,
     node: NodeInfo,

@@ -1,6 +1,6 @@
-//! The table of all plugins, from which the configuration chooses.
+//! The registry of all plugins, from which the configuration chooses.
 //!
-//! Always holds: the default ones stand in upstream's order, which decides whose reason a rejected node shows.
+//! Invariant: the default plugins are in upstream's order, which decides whose reason a rejected node shows.
 
 use self::Point::{Permit, PreEnqueue, PreFilter, PreScore, Score};
 use super::deadlines::Deadlines;
@@ -48,12 +48,13 @@ pub const PLUGINS: &[Row] = &[
 #[derive(Clone, Copy)]
 pub struct Row {
     pub name: &'static str,
-    /// Of its score, if it has one.
+    /// The default weight of its score, if it has one.
     pub weight: i64,
     /// It runs unless a profile disables it.
     pub is_default: bool,
     pub build: Build,
-    /// Points at which upstream's plugin stands, so that files name it there, though this one may have no work there.
+    /// Extension points that upstream's plugin implements. A file may name the plugin there, even if this
+    /// implementation has no work there.
     pub upstream: &'static [Point],
 }
 

@@ -1,4 +1,5 @@
-//! Taints keep pods away that do not tolerate them; soft ones make a node less liked.
+//! TaintToleration: rejects nodes with `NoSchedule` or `NoExecute` taints that the pod does not tolerate, and scores
+//! `PreferNoSchedule` taints lower.
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,8 +14,10 @@ use crate::state::{NodeInfo, PodInfo, Snapshot, tolerates};
 pub struct TaintToleration;
 
 impl TaintToleration {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, _: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         Ok(Points { filter: Some(Arc::new(Self)), score: Some(Arc::new(Self)), ..Points::default() })
@@ -41,7 +44,7 @@ pub(super) fn untolerated<'a>(pod: &PodInfo, node: &'a NodeInfo) -> Option<&'a T
     node.taints.iter().filter(hard).find(|taint| !tolerates(&pod.tolerations, taint))
 }
 
-/// True if `pod` goes to cordoned nodes.
+/// True if `pod` tolerates cordoned nodes.
 pub(super) fn tolerates_unschedulable(pod: &PodInfo) -> bool {
     static MARK: LazyLock<Taint> = LazyLock::new(|| Taint {
         key: "node.kubernetes.io/unschedulable".to_owned(),

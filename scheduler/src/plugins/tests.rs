@@ -1,4 +1,5 @@
-//! The simple plugins one at a time: arguments, nodes and pods as YAML fragments, and what is said of each node as text.
+//! Tests of the simple plugins, one at a time: arguments, nodes and pods are YAML fragments, and the result for each
+//! node is text.
 
 use std::sync::Arc;
 
@@ -85,7 +86,7 @@ impl Bench {
         said.map(|said| said.map_or_else(text, |()| "ok".to_owned())).collect::<Vec<_>>().join("; ")
     }
 
-    /// Empty if the plugin has nothing to say.
+    /// The score of each node; empty if the plugin skips the pod.
     fn score(&self, spec: &str) -> Vec<i64> {
         let (pod, mut state, nodes) = (pod(spec), CycleState::default(), self.nodes());
         self.points.pre_score.iter().for_each(|plugin| plugin.pre_score(&mut state, &pod, &self.snapshot, &nodes));

@@ -1,6 +1,6 @@
-//! Keeps pods off nodes that cannot have more volumes of a storage driver.
+//! NodeVolumeLimits: keeps pods off nodes that have reached a CSI driver's volume limit.
 //!
-//! Always holds: a volume that several pods of a node share counts once.
+//! Invariant: a volume that several pods of a node share counts once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,14 +27,15 @@ pub struct NodeVolumeLimits {
 struct Limits {
     /// How many volumes of each driver the node takes.
     most: Vec<(String, usize)>,
-    /// The persistent volumes that are attached to it, by the name of the attachment. They stay for a while when their pods are gone.
+    /// The PVs attached to the node, by VolumeAttachment name. They stay attached for a while after their pods are
+    /// gone.
     attached: Map<String, String>,
 }
 
-/// A volume, also one that is still to be made: its driver, and a name that no other volume of the driver has.
+/// A volume, possibly not provisioned yet: its driver, and a name that is unique within the driver.
 type Mounted = (String, String);
 
-/// What the pod of a cycle brings.
+/// Cycle state: the CSI volumes of the pod.
 #[derive(Clone)]
 struct Brought(Arc<BTreeSet<Mounted>>);
 
@@ -43,8 +44,10 @@ impl NodeVolumeLimits {
         Self::waking(storage, &Waker::default())
     }
 
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// It takes no `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let NoArguments {} = arguments(args)?;
         let plugin = sources.shared(|| Arc::new(Self::waking(Storage::from(sources), &sources.waker())));
@@ -143,7 +146,7 @@ impl Filter for NodeVolumeLimits {
         let Some(Brought(brought)) = state.get::<Brought>() else { return Ok(()) };
         let nodes = self.nodes.read();
         let Some(limits) = nodes.get(&node.name) else { return Ok(()) };
-        // Most nodes are far from their limit even if all their volumes were of one driver: these are not looked up.
+        // Most nodes are far below their limit even if all their volumes had one driver, so skip the lookups for them.
         let at_most =
             brought.len() + limits.attached.len() + node.pods.iter().map(|pod| pod.claims.len()).sum::<usize>();
         if limits.most.iter().all(|(_, most)| at_most <= *most) {

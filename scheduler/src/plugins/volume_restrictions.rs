@@ -1,6 +1,7 @@
-//! VolumeRestrictions: disks that two pods of a node cannot share, and claims that only one pod of the cluster may use.
+//! VolumeRestrictions: disks that two pods on a node cannot share, and `ReadWriteOncePod` PVCs, which only one pod in
+//! the cluster may use.
 //!
-//! Always holds: both rejections are made per node and go away with the other pod, so that preemption helps.
+//! Invariant: both rejections are made per node and end with the other pod, so that preemption can help.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,19 +22,21 @@ pub struct VolumeRestrictions {
     claims: SharedReflector<PersistentVolumeClaim>,
 }
 
-/// Noted for a pod that has something it cannot share.
+/// Cycle state, present if the pod has a volume that it cannot share.
 #[derive(Clone)]
 struct Exclusive {
     has_disks: bool,
-    /// Its claims with the mode ReadWriteOncePod.
+    /// Its PVCs with the access mode `ReadWriteOncePod`.
     claims: Arc<BTreeSet<Key>>,
     /// How often other pods use one of them.
     uses: i64,
 }
 
 impl VolumeRestrictions {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         let plugin = Arc::new(Self { claims: Storage::from(sources).claims });
@@ -100,7 +103,7 @@ impl Filter for VolumeRestrictions {
     }
 }
 
-/// The claims that the volumes of `pod` name, or the word that one is missing. Those that are made for the pod are not among them.
+/// The PVCs that the volumes of `pod` name, with a rejection for each that is missing. Ephemeral PVCs are not included.
 pub(super) fn named_claims<'a>(
     pod: &'a PodInfo,
     claims: &'a SharedReflector<PersistentVolumeClaim>,
@@ -129,7 +132,7 @@ fn share_a_disk(pod: &PodInfo, other: &PodInfo) -> bool {
     disks(other).any(|theirs| disks(pod).any(|ours| conflict(ours, theirs)))
 }
 
-/// True if both are one disk, and one of them writes to it. A disk of AWS is not even shared by readers.
+/// True if both are the same disk and one of them writes to it. An AWS EBS disk cannot even be shared by readers.
 fn conflict(a: &Volume, b: &Volume) -> bool {
     fn both<T>(a: &Option<T>, b: &Option<T>, test: impl Fn(&T, &T) -> bool) -> bool {
         a.as_ref().zip(b.as_ref()).is_some_and(|(a, b)| test(a, b))

@@ -1,6 +1,6 @@
-//! VolumeZone: a volume whose labels name zones or regions is used only there.
+//! VolumeZone: a PV whose labels name zones or regions is used only there.
 //!
-//! Always holds: a node without any such label takes every volume, as in a cluster of one zone.
+//! A node without any such label accepts every volume, as in a single-zone cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::state::{NodeInfo, PodInfo, Snapshot};
 const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
 
-/// The labels of a volume that count, each with the one that is read on a node that lacks it.
+/// The PV labels that are checked, each with the fallback label for a node that lacks it.
 const LABELS: [(&str, &str); 4] = [
     ("failure-domain.beta.kubernetes.io/zone", ZONE),
     ("failure-domain.beta.kubernetes.io/region", REGION),
@@ -34,13 +34,15 @@ pub struct VolumeZone {
     classes: SharedReflector<StorageClass>,
 }
 
-/// For each of [`LABELS`], the values that all volumes of the pod allow, if one has the label. Noted if there is any.
+/// Cycle state: for each of [`LABELS`], the values that all of the pod's PVs allow. Present if any PV has such a label.
 #[derive(Clone)]
 struct Zones(Arc<[Option<BTreeSet<String>>; 4]>);
 
 impl VolumeZone {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// There are `args`.
+    /// If there are any `args`.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         Field::arguments(args, &[])?;
         let plugin = sources.shared(|| {
@@ -55,7 +57,7 @@ impl VolumeZone {
         Ok(Points { pre_filter: Some(plugin.clone()), filter: Some(plugin), ..Points::default() })
     }
 
-    /// Nothing if the claim gets its volume only once the node is known.
+    /// Returns the PVC's PV, or `None` if it is bound only after the node is chosen (`WaitForFirstConsumer`).
     fn volume_of(&self, claim: &PersistentVolumeClaim) -> Result<Option<Arc<PersistentVolume>>, String> {
         if let Some(name) = volume_name(claim) {
             let volume = self.volumes.get(&Key::cluster(name));
@@ -103,7 +105,7 @@ impl PreFilter for VolumeZone {
     }
 }
 
-/// The values in a label of `volume`, which two underscores part. A list with a gap counts as none.
+/// Splits a label of `volume` at `__`. A list with an empty element is ignored.
 fn listed(volume: &PersistentVolume, label: &str) -> Option<BTreeSet<String>> {
     let values = volume.metadata.labels.as_ref()?.get(label)?.split("__");
     values.map(|value| (!value.is_empty()).then(|| value.to_owned())).collect()

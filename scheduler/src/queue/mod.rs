@@ -1,7 +1,9 @@
-//! Pods that wait for a node: those to try now, those in backoff, those nothing can be done for yet, and gated ones.
+//! The scheduling queue, with upstream's sub-queues: active, backoff, unschedulable and gated.
 //!
-//! Always holds: a pod is in one place, or in flight; a change of the cluster that comes while a pod is in flight counts when
-//! the pod comes back. Pure: time comes in as an argument. Bounded by the number of pods.
+//! Pure: time is passed as an argument. Its size is bounded by the number of pods.
+//!
+//! Invariants: a pod is in exactly one sub-queue, or in flight. A cluster event that occurs while a pod is in flight is
+//! applied when the pod comes back.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,16 +21,16 @@ use crate::state::{Map, PodInfo, Set};
 #[derive(Clone)]
 pub struct Waiting {
     pub pod: Arc<PodInfo>,
-    /// When it entered its present place.
+    /// The time at which it entered its current sub-queue.
     pub since: Instant,
     /// Scheduling cycles so far.
     pub attempts: u32,
-    /// What the queue-sort plugin made of it.
+    /// The rank that the QueueSort plugin gave it.
     pub rank: i64,
     /// The plugins that turned it away, and the changes that may help it; meaningful while unschedulable.
     rejected_by: Vec<&'static str>,
     helped_by: ClusterEvent,
-    /// It failed by an error, not for want of a node: its backoff is never cut short.
+    /// It failed with an error, not for lack of a node, so its backoff is never cut short.
     after_error: bool,
 }
 
@@ -62,7 +64,7 @@ enum Place {
 struct Entry {
     waiting: Waiting,
     place: Place,
-    /// Its position in the ordered places.
+    /// Its sequence number in the ordered sub-queues.
     order: u64,
 }
 
@@ -71,7 +73,7 @@ struct InFlight {
     waiting: Waiting,
     /// The queue's sequence when it was popped.
     popped: u64,
-    /// It has changed itself since.
+    /// The pod itself has changed since it was popped.
     changed: bool,
     /// Deleted meanwhile: it must not come back.
     gone: bool,
@@ -79,16 +81,16 @@ struct InFlight {
 
 pub struct Queue {
     profiles: Profiles,
-    /// The first backoff and the longest.
+    /// The initial and maximum backoff.
     pauses: (Duration, Duration),
     entries: Map<String, Entry>,
     /// Uids of the entries of each PodGroup, but for gated ones.
     groups: Map<Key, Set<String>>,
     /// Uids in the order of the queue-sort plugin, by binary search.
     active: VecDeque<String>,
-    /// By what helps them: an event costs as much as it wakes, however many pods wait for something else.
+    /// Grouped by the events that help them, so an event's cost does not depend on the pods that wait for other events.
     unschedulable: BTreeMap<ClusterEvent, BTreeMap<u64, String>>,
-    /// Those that found no node, and those that failed by an error.
+    /// Two backoff queues: pods that found no node, and pods that failed with an error.
     backoff: [BTreeMap<(Instant, u64), String>; 2],
     in_flight: Map<String, InFlight>,
     sequence: u64,
@@ -101,7 +103,7 @@ impl Queue {
         Self::of(profile.into(), (limits::BACKOFF_FIRST, limits::BACKOFF_MAX))
     }
 
-    /// `pauses` are the first backoff and the longest.
+    /// Creates a queue. `pauses` are the initial and maximum backoff.
     pub fn of(profiles: Profiles, pauses: (Duration, Duration)) -> Self {
         Self {
             profiles,
@@ -117,7 +119,7 @@ impl Queue {
         }
     }
 
-    /// A pod without a node appeared, or changed.
+    /// Adds or updates an unscheduled pod.
     pub fn set(&mut self, pod: Arc<PodInfo>, now: Instant) {
         if let Some(flight) = self.in_flight.get_mut(&pod.uid) {
             flight.changed |= asks_otherwise(&flight.waiting.pod, &pod);
@@ -131,14 +133,14 @@ impl Queue {
         match entry.place {
             Place::Active => self.activate(waiting),
             Place::Backoff => self.back_off(waiting),
-            // Only a change of what it asks for can help; its own status does not.
+            // Only a change of its requirements can help, not one of its own status.
             Place::Unschedulable if changed => self.wake(waiting, now),
             Place::Unschedulable => self.put(waiting, Place::Unschedulable),
             Place::Gated => self.enqueue(waiting),
         }
     }
 
-    /// The pod has a node, has ended, or is gone.
+    /// Removes a pod that is bound, finished or deleted.
     pub fn remove(&mut self, uid: &str) {
         self.take(uid);
         if let Some(flight) = self.in_flight.get_mut(uid) {
@@ -146,7 +148,7 @@ impl Queue {
         }
     }
 
-    /// The next pod to schedule; it is in flight until [`finish`](Self::finish) or one of the returns.
+    /// Pops the next pod to schedule. It is in flight until [`finish`](Self::finish) or one of the `put_back` methods.
     pub fn pop(&mut self, now: Instant) -> Option<Waiting> {
         self.release_backoff(now);
         // With nothing else to do, the pod whose backoff ends first is tried now, unless it failed by an error.
@@ -162,7 +164,7 @@ impl Queue {
         self.groups.get(group).map_or(0, Set::len)
     }
 
-    /// Pops them all, whatever they wait for; by name, so that one attempt is like the next.
+    /// Pops all pods of a PodGroup, whatever they wait for. They are sorted by name, so that attempts are repeatable.
     pub fn pop_group(&mut self, group: &Key) -> Vec<Arc<PodInfo>> {
         let uids = self.groups.remove(group).into_iter().flatten();
         let mut pods: Vec<_> = uids.filter_map(|uid| Some(self.lift(uid)?.pod)).collect();
@@ -178,7 +180,7 @@ impl Queue {
         Some(waiting)
     }
 
-    /// When [`pop`](Self::pop) may next have something by the passing of time alone.
+    /// The time at which the next backoff ends.
     pub fn next_due(&self) -> Option<Instant> {
         self.backoff.iter().filter_map(|pods| pods.keys().next()).map(|(due, _)| *due).min()
     }
@@ -196,18 +198,18 @@ impl Queue {
         self.in_flight.get(uid).is_none_or(|flight| flight.gone)
     }
 
-    /// The pod is bound, or not ours any more. Returns how often it was tried.
+    /// Ends the flight of a pod that is bound or no longer ours. Returns its number of attempts.
     pub fn finish(&mut self, uid: &str) -> u32 {
         self.in_flight.remove(uid).map_or(1, |flight| flight.waiting.attempts)
     }
 
-    /// The pod was not tried after all.
+    /// Returns a popped pod that was not attempted after all.
     pub fn put_back(&mut self, uid: &str) {
         let Some(flight) = self.in_flight.remove(uid).filter(|flight| !flight.gone) else { return };
         self.activate(Waiting { attempts: flight.waiting.attempts.saturating_sub(1), ..flight.waiting });
     }
 
-    /// No node fits the pod; `rejected_by` are the plugins that said so.
+    /// Returns a pod that fits no node. `rejected_by` are the plugins that rejected it.
     pub fn put_back_unschedulable(&mut self, uid: &str, rejected_by: &[&'static str], now: Instant) {
         let Some(flight) = self.in_flight.remove(uid).filter(|flight| !flight.gone) else { return };
         let mut waiting = flight.waiting;
@@ -222,19 +224,19 @@ impl Queue {
         }
     }
 
-    /// An error kept the pod from being scheduled or bound.
+    /// Returns a pod whose scheduling or binding failed with an error.
     pub fn put_back_after_error(&mut self, uid: &str, now: Instant) {
         let Some(flight) = self.in_flight.remove(uid).filter(|flight| !flight.gone) else { return };
         let waiting = Waiting { since: now, after_error: true, ..flight.waiting };
         self.back_off(waiting);
     }
 
-    /// The cluster has changed: wakes the pods it may help.
+    /// Wakes the pods that a cluster event may help.
     pub fn on_event(&mut self, event: ClusterEvent, now: Instant) {
         self.on_change(&event.into(), now);
     }
 
-    /// The same, with what has changed: plugins are asked whether that can help.
+    /// Like [`on_event`](Self::on_event), with the changed objects, which the plugins' queueing hints examine.
     pub fn on_change(&mut self, change: &Change<'_>, now: Instant) {
         self.sequence += 1;
         change.event.kinds().for_each(|kind| self.changes[kind] = self.sequence);
@@ -243,7 +245,7 @@ impl Queue {
             let Some(Entry { waiting: Waiting { pod, rejected_by, .. }, .. }) = self.entries.get(*uid) else {
                 return false;
             };
-            // What was said was about another pod of its gang.
+            // A gang pod is always woken, because the rejection may have been about another member.
             pod.spec().is_some_and(|spec| spec.scheduling_group.is_some())
                 || self.profiles.of(pod).is_helped(rejected_by, pod, change)
         });
@@ -251,7 +253,7 @@ impl Queue {
         self.wake_all(helped, now);
     }
 
-    /// The pod may fit now, whatever it waits for.
+    /// Wakes an unschedulable pod, whatever it waits for.
     pub fn retry(&mut self, uid: &str, now: Instant) {
         if self.entries.get(uid).is_some_and(|entry| entry.place == Place::Unschedulable)
             && let Some(entry) = self.take(uid)
@@ -283,7 +285,7 @@ impl Queue {
         self.wake_all(all, now);
     }
 
-    /// Pods to try now, in backoff, unschedulable, gated.
+    /// The numbers of active, backoff, unschedulable and gated pods.
     pub fn counts(&self) -> [usize; 4] {
         let of = |place| self.entries.values().filter(|entry| entry.place == place).count();
         [of(Place::Active), of(Place::Backoff), of(Place::Unschedulable), of(Place::Gated)]

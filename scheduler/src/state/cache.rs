@@ -1,6 +1,6 @@
-//! Pods on nodes as the watch shows them, plus pods assumed to be there because their binding is under way.
+//! The scheduler cache: pods on nodes as the watch shows them, plus assumed pods, whose binding is in progress.
 //!
-//! Always holds: a pod counts on exactly one node; an assumed pod counts until the watch confirms it or the binding is
+//! Invariants: a pod counts on exactly one node. An assumed pod counts until the watch confirms it or its binding is
 //! known to have failed. A snapshot does not change while it is used.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -18,7 +18,7 @@ use crate::limits;
 /// Where a pod counts.
 struct Placed {
     node: NodeId,
-    /// When the binding was acknowledged, for a pod the watch has not shown on its node yet.
+    /// `Some` while the pod is assumed. The inner value is the time at which its binding was acknowledged.
     assumed: Option<Option<Instant>>,
 }
 
@@ -40,7 +40,8 @@ pub struct Cache {
     images_changed: bool,
     namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
     nominations: Nominations,
-    /// Uids of the pods whose promise differs from the last snapshot; `None` if those were so many that all are copied.
+    /// Uids of the pods whose nomination changed since the last snapshot; `None` if there were so many that all are
+    /// copied.
     renominated: Option<Set<String>>,
 }
 
@@ -113,7 +114,7 @@ impl Cache {
         }
     }
 
-    /// The node has lost something; its id is free again if nothing is left.
+    /// Marks a node as changed after a removal, and frees its id if neither the node nor any pod is left.
     fn note(&mut self, id: NodeId) {
         self.changed.insert(id);
         let slot = &self.slots[id as usize];
@@ -132,7 +133,7 @@ impl Cache {
         }
     }
 
-    /// The watch shows `pod` on its node. Returns what counted for it before.
+    /// Records a bound pod from the watch. Returns the version that was cached before.
     pub fn set_pod(&mut self, pod: &Arc<PodInfo>) -> Option<Arc<PodInfo>> {
         let node = pod.node()?;
         let before = self.take(&pod.uid);
@@ -141,13 +142,13 @@ impl Cache {
         before
     }
 
-    /// The watch shows that `pod` is gone, or has ended. Returns it if it counted on a node.
+    /// Removes a pod that is deleted or finished. Returns it if it counted on a node.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         self.denominate(uid);
         self.take(uid)
     }
 
-    /// Promises `pod` room on `node`; `victims` are the uids of the pods that go for it.
+    /// Nominates `node` for `pod`. `victims` are the uids of the pods that are preempted for it.
     pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str, victims: BTreeSet<String>) {
         let nomination = Nomination { pod: Arc::clone(pod), node: node.to_owned(), victims };
         self.nominations.set(nomination);
@@ -158,7 +159,7 @@ impl Cache {
         self.nominations.get(uid)
     }
 
-    /// The promise to the pod is void or kept.
+    /// Removes the pod's nomination, because it is void or fulfilled.
     pub fn denominate(&mut self, uid: &str) {
         if self.nominations.get(uid).is_some() {
             self.nominations.remove(uid);
@@ -166,13 +167,14 @@ impl Cache {
         }
     }
 
-    /// Bounded, since a server that does not lead takes no snapshots.
+    /// Marks a nomination as changed. The set is bounded, because a server that does not lead takes no snapshots.
     fn renominate(&mut self, uid: &str) {
         self.renominated.take_if(|uids| uids.len() >= limits::NOTED_PROMISES);
         self.renominated.iter_mut().for_each(|uids| _ = uids.insert(uid.to_owned()));
     }
 
-    /// Takes over what the API says the pod was promised. What this process decided and the API does not show yet stays.
+    /// Applies a pod's `nominatedNodeName` from the API. A nomination that this process made and the API does not show
+    /// yet is kept.
     pub fn show_nomination(&mut self, pod: &Arc<PodInfo>, before: Option<&str>, now: Option<&str>) {
         let known = self.nominations.get(&pod.uid).map(|known| known.node.as_str());
         match now {
@@ -189,14 +191,14 @@ impl Cache {
         self.denominate(&pod.uid);
     }
 
-    /// The binding of an assumed pod was acknowledged.
+    /// Records that the binding of an assumed pod was acknowledged.
     pub fn bound(&mut self, uid: &str) {
         if let Some(Placed { assumed: Some(since), .. }) = self.pods.get_mut(uid) {
             *since = Some(clock::now());
         }
     }
 
-    /// The binding of an assumed pod failed. A pod the watch has shown on a node stays there.
+    /// Forgets an assumed pod whose binding failed. A pod that the watch has shown on a node stays there.
     pub fn forget(&mut self, uid: &str) {
         if self.is_assumed(uid) {
             self.take(uid);
@@ -237,9 +239,10 @@ impl Cache {
         pod
     }
 
-    /// Brings `snapshot`, which was last refreshed from this cache, up to date. Costs as much as has changed.
+    /// Updates `snapshot`, which was last refreshed from this cache. The cost is proportional to the changes.
     pub fn refresh(&mut self, snapshot: &mut Snapshot) {
-        // Taken, not drained: a set that was once large would be looked through at every refresh.
+        // Take the set instead of draining it: a set that was once large would keep its capacity, and be slow to
+        // iterate.
         for id in std::mem::take(&mut self.changed) {
             let slot = &self.slots[id as usize];
             snapshot.set(id, slot.exists.then(|| Arc::clone(&slot.info)));
@@ -269,7 +272,8 @@ impl Cache {
         (self.reordered, self.images_changed) = (false, false);
     }
 
-    /// What makes a snapshot of this moment that nobody refreshes. Making it takes a look at every pod, for which the cache is not needed.
+    /// Returns a closure that builds an independent snapshot of this moment. Building visits every pod, and does not
+    /// need the cache or its lock.
     pub fn copy(&self) -> impl FnOnce() -> Snapshot + use<> {
         let nodes: Vec<_> = self.order().into_iter().map(|id| Arc::clone(&self.slots[id as usize].info)).collect();
         let mut snapshot = Snapshot::default();

@@ -1,4 +1,4 @@
-//! What the scheduler knows of pods and nodes, in the form its plugins calculate with.
+//! The scheduler's cache of pods and nodes, in the form that its plugins compute with.
 
 mod cache;
 mod index;
@@ -17,6 +17,6 @@ pub use pod::{AffinityTerm, PodInfo, SpreadConstraint, WeightedTerm};
 pub use resources::Resources;
 pub use snapshot::{Snapshot, Thought, Topology};
 
-/// A map that is asked at every node or pod, with a quicker hash than the standard one; seeded at random as that.
+/// A map for per-node and per-pod lookups. Its hasher is faster than the standard one, and also randomly seeded.
 pub type Map<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 pub type Set<K> = std::collections::HashSet<K, foldhash::fast::RandomState>;

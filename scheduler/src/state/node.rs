@@ -11,7 +11,7 @@ use super::resources::Resources;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// What begins the annotations of a node that plugins see.
+/// The prefix of the node annotations that plugins see.
 pub const NOTES: &str = "pintle.io/";
 
 /// A small number that a node keeps for as long as it exists: tables about nodes are vectors.
@@ -31,7 +31,7 @@ pub struct NodeInfo {
     pub unschedulable: bool,
     pub allocatable: Resources,
     pub requested: Resources,
-    /// Requested CPU (thousandths) and memory with a minimum per container.
+    /// Requested CPU (millicores) and memory, with a default for containers without requests.
     pub estimated: (i64, i64),
     pub pods: Vec<Arc<PodInfo>>,
     pub images: Arc<HashMap<String, i64>>,
@@ -82,7 +82,7 @@ impl NodeInfo {
         Some(pod)
     }
 
-    /// Removes one of [`pods`](Self::pods) without a look into the others.
+    /// Removes one of [`pods`](Self::pods) by address, without reading the others.
     pub(crate) fn take(&mut self, pod: &Arc<PodInfo>) {
         let Some(at) = self.pods.iter().rposition(|other| Arc::ptr_eq(other, pod)) else { return };
         self.pods.swap_remove(at);

@@ -1,4 +1,4 @@
-//! Pods that were promised room on a node: others are being deleted there for them.
+//! Nominated pods: preemptors for which capacity is held on a node while their victims terminate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,16 +6,16 @@ use std::sync::Arc;
 use super::Map;
 use super::pod::PodInfo;
 
-/// What one pod was promised.
+/// One pod's nominated node.
 #[derive(Clone, Debug)]
 pub struct Nomination {
     pub pod: Arc<PodInfo>,
     pub node: String,
-    /// Uids of the pods that go for it, if it was this process that decided so.
+    /// Uids of its victims, if this process chose them.
     pub victims: BTreeSet<String>,
 }
 
-/// All promises. Bounded by the number of pods without a node.
+/// All nominations. Bounded by the number of unscheduled pods.
 #[derive(Clone, Debug, Default)]
 pub struct Nominations {
     pods: Map<String, Nomination>,
@@ -27,7 +27,7 @@ impl Nominations {
         self.pods.get(uid)
     }
 
-    /// Pods that were promised room on `node`, except `pod` itself, and are not less important than it.
+    /// The pods nominated to `node`, other than `pod`, whose priority is at least that of `pod`.
     pub fn before(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         if self.pods.is_empty() {
             return Vec::new();
@@ -35,7 +35,7 @@ impl Nominations {
         self.on(node).filter(|other| other.uid != pod.uid && other.priority >= pod.priority).cloned().collect()
     }
 
-    /// Pods that were promised room on `node` and are less important than `pod`.
+    /// The pods nominated to `node` whose priority is lower than that of `pod`.
     pub fn after(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         self.on(node).filter(|other| other.uid != pod.uid && other.priority < pod.priority).cloned().collect()
     }

@@ -55,22 +55,22 @@ impl SpreadConstraint {
     }
 }
 
-/// A pod and what plugins ask of it.
+/// A pod with the precomputed fields that plugins read.
 #[derive(Clone, Debug)]
 pub struct PodInfo {
     pub pod: Arc<Pod>,
     pub key: Key,
     pub uid: String,
     pub priority: i32,
-    /// When it was started; one that was not yet counts as the youngest.
+    /// Its start time. A pod that has not started counts as the youngest.
     pub started: Timestamp,
     pub requests: Resources,
-    /// CPU (thousandths) and memory for comparing nodes.
+    /// CPU (millicores) and memory for scoring, with a default for containers without requests.
     pub estimate: (i64, i64),
     pub ports: Vec<HostPort>,
-    /// Those of its containers and volumes, named as nodes list them.
+    /// The images of its containers and volumes, named as nodes list them.
     pub images: Vec<String>,
-    /// Its persistent volume claims, ephemeral ones too.
+    /// Its PVCs, including ephemeral ones.
     pub claims: Vec<Key>,
     pub tolerations: Vec<Toleration>,
     /// `nodeSelector`, all of which must be on the node.
@@ -165,7 +165,7 @@ fn images(spec: &PodSpec) -> Vec<String> {
     containers.chain(volumes).flatten().map(with_tag).collect()
 }
 
-/// Required attraction, required avoidance, and preferences.
+/// Returns the required affinity terms, the required anti-affinity terms, and the preferred terms of both.
 fn pod_terms(
     affinity: &Affinity,
     namespace: &str,

@@ -1,6 +1,6 @@
 //! Amounts of resources: what pods request and nodes have.
 //!
-//! Always holds: the requests of a pod are upstream's, and so are added up before they are rounded.
+//! Invariant: the requests of a pod are upstream's, and so are added up before they are rounded.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use pintle_api::quantity::Quantity;
 
 use crate::limits;
 
-/// CPU in thousandths, everything else in units.
+/// Amounts of resources: CPU in millicores, everything else in units.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     pub milli_cpu: i64,
@@ -42,7 +42,8 @@ impl Resources {
         resources
     }
 
-    /// What the containers of a pod request, each at least a minimum, with the overhead; requests of the pod as a whole do not count.
+    /// Sums the requests of a pod's containers, with defaults for missing ones, and the overhead. Pod-level requests
+    /// are ignored.
     pub fn estimated_for_containers(pod: &Pod) -> Self {
         Self::rounded(&Demand { whole: List::new(), ..Demand::of(pod) }.total(&minimum()))
     }
@@ -76,9 +77,11 @@ impl Resources {
     }
 }
 
-/// What a pod requests: the containers together, or more if a start-up step needs more; with sidecars and overhead.
+/// Returns a pod's effective requests: the sum of its containers, or more if an init container needs more, including
+/// sidecars and overhead.
 ///
-/// And its CPU (thousandths) and memory with a minimum per container, so that pods without requests do not look free when nodes are compared.
+/// Also returns its CPU (millicores) and memory with a default for containers without requests, so that such pods do
+/// not look free in scoring.
 pub fn requests(pod: &Pod) -> (Resources, (i64, i64)) {
     let demand = Demand::of(pod);
     let requested = demand.total(&List::new());
@@ -118,7 +121,7 @@ struct Demand<'a> {
     /// Init containers, each with whether it stays as a sidecar.
     steps: Vec<(List<'a>, bool)>,
     containers: Vec<List<'a>>,
-    /// Of the pod as a whole, in place of what its containers request.
+    /// Pod-level requests, which replace those of the containers.
     whole: List<'a>,
     overhead: List<'a>,
 }
@@ -130,7 +133,8 @@ impl<'a> Demand<'a> {
         let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
         let pending = conditions.find(|condition| condition.type_ == "PodResizePending");
         let is_refused = pending.is_some_and(|condition| condition.reason.as_deref() == Some("Infeasible"));
-        // During a resize a pod takes the most of what it asks for, was granted and has; a refused wish takes nothing.
+        // During a resize, a pod takes the maximum of its requested, allocated and actual resources. An infeasible
+        // request does not count.
         let resized = |asked: List<'a>, has: Option<&'a ResourceRequirements>, granted| {
             let Some(has) = has else { return asked };
             let mut list = if is_refused { List::new() } else { asked };

@@ -1,6 +1,8 @@
-//! The nodes at one moment, in the order they are looked at, with the tables by which plugins find pods and domains without a look at all.
+//! A snapshot of the nodes in search order, with indexes by which plugins find pods and topology domains without a full
+//! scan.
 //!
-//! Always holds: [`Snapshot::pods`] counts exactly the pods of [`Snapshot::nodes`], and a [`Topology`] that is handed out is that of their labels.
+//! Invariants: [`Snapshot::pods`] counts exactly the pods of [`Snapshot::nodes`], and every [`Topology`] that is
+//! returned matches their current labels.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,7 +25,7 @@ pub struct Snapshot {
     pub image_nodes: HashMap<String, usize>,
     /// The labels of each namespace.
     pub namespaces: Arc<BTreeMap<String, BTreeMap<String, String>>>,
-    /// Which pods were promised room.
+    /// The nominated pods.
     pub nominations: Nominations,
 }
 
@@ -60,7 +62,7 @@ impl Snapshot {
         self.by_id.get(id as usize)?.as_ref()
     }
 
-    /// Where the node called `name` is in [`nodes`](Self::nodes).
+    /// The index in [`nodes`](Self::nodes) of the node called `name`.
     pub fn place_of(&self, name: &str) -> Option<usize> {
         self.places.get(*self.by_name.get(name)? as usize).copied()
     }
@@ -85,17 +87,17 @@ impl Snapshot {
         topology
     }
 
-    /// Puts `pod` on `node` in thought. Only for a snapshot that is not refreshed.
+    /// Simulates adding `pod` to `node`. Only for a snapshot that is not refreshed.
     pub fn put_pod(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.change(node, |info| info.add(Arc::clone(pod)));
     }
 
-    /// Takes the pod with this uid off `node` in thought. Only for a snapshot that is not refreshed.
+    /// Simulates removing the pod with this uid from `node`. Only for a snapshot that is not refreshed.
     pub fn lift_pod(&mut self, uid: &str, node: &str) {
         self.change(node, |info| _ = info.remove(uid));
     }
 
-    /// Runs `think`, which may move pods, and then undoes all that.
+    /// Runs `run`, which may move pods, and then undoes all its changes.
     pub fn in_thought<T>(&mut self, think: impl FnOnce(&mut Thought<'_>) -> T) -> T {
         let mut thought = Thought { snapshot: self, nodes: Map::default(), promises: Vec::new() };
         let result = think(&mut thought);
@@ -111,7 +113,7 @@ impl Snapshot {
         self.set(info.id, Some(Arc::new(info)));
     }
 
-    /// What the node `id` is now. After nodes came or went, [`order`](Self::order) must follow.
+    /// Replaces the node with this `id`. After nodes were added or removed, [`order`](Self::order) must follow.
     pub(super) fn set(&mut self, id: NodeId, new: Option<Arc<NodeInfo>>) {
         let at = id as usize;
         if self.by_id.len() <= at {
@@ -146,7 +148,7 @@ impl Snapshot {
     }
 }
 
-/// A snapshot that is changed for a moment, with what it was before.
+/// A temporarily modified snapshot, with the state needed to restore it.
 pub struct Thought<'a> {
     snapshot: &'a mut Snapshot,
     nodes: Map<NodeId, Arc<NodeInfo>>,
@@ -158,7 +160,7 @@ impl Thought<'_> {
         self.snapshot
     }
 
-    /// Puts `pod` on `node` in place of `victims`. What it was promised counts no more.
+    /// Puts `pod` on `node` in place of `victims`, and drops its nomination.
     pub fn put(&mut self, pod: &Arc<PodInfo>, node: &str, victims: &[Arc<PodInfo>]) {
         let Some(before) = self.snapshot.get(node) else { return };
         self.nodes.entry(before.id).or_insert_with(|| Arc::clone(before));

@@ -1,4 +1,4 @@
-//! Who has to go for whom.
+//! Tests of the choice of preemption victims.
 
 use super::*;
 use crate::plugins::Budget;
@@ -28,7 +28,8 @@ fn since(second: u8) -> Value {
 }
 
 impl Cluster {
-    /// Tries to schedule a pod: `node` if it fits, `node < victims` if others must go, else what is said about it.
+    /// Tries to schedule a pod. Returns `node` if it fits, `node < victims` if it preempts, and otherwise the failure
+    /// message.
     fn attempt(&mut self, spec: Value) -> String {
         let pod = self.info(spec);
         self.cache.refresh(&mut self.snapshot);
@@ -180,7 +181,7 @@ fn a_pod_waits_for_its_victims_instead_of_looking_for_more() {
     cluster.cache.nominate(&waiting, "a", BTreeSet::from(["x".to_owned()]));
     let declined = "preemption: not eligible due to a terminating pod on the nominated node.";
     assert_eq!(cluster.attempt(pod("waiting", "4", 10, json!({}))), declined);
-    // Another leader does not know the victims, but sees what they were told.
+    // A new leader does not know the victims, but sees their `DisruptionTarget` condition.
     cluster.cache.nominate(&waiting, "a", BTreeSet::new());
     assert!(cluster.attempt(pod("waiting", "4", 10, json!({}))).contains('<'));
     cluster.cache.remove_pod("x");
@@ -220,7 +221,7 @@ fn the_quick_verdict_on_a_node_with_promised_pods_is_the_thorough_one() {
         cluster.info(pod)
     };
     rng::seed(22);
-    // By whether the pod fits without the promised ones, and with them.
+    // Keyed by whether the pod fits without the nominated pods, and with them.
     let mut met = BTreeSet::new();
     for case in 0..1000 {
         let mut cluster = Cluster::with_defaults(SpreadDefaults::none());

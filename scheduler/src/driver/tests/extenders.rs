@@ -1,11 +1,12 @@
-//! What the driver makes of extenders' answers, and of their silence.
+//! Tests of how the driver handles extenders' responses and timeouts.
 
 use futures::future::BoxFuture;
 
 use super::*;
 use crate::framework::{Advice, Extender, Preemption, Rejection};
 
-/// Is interested in pods by their name: `slow` ones are never answered for, `picky` ones want n2, `blocked` ones nothing.
+/// An extender that goes by pod name: it never responds for `slow` pods, allows only n2 for `picky` ones, and no node
+/// for `blocked` ones.
 struct ByName;
 
 impl Extender for ByName {

@@ -139,7 +139,7 @@ async fn describe(request: http::Request<Body>) -> Option<String> {
     let promise = status.get("nominatedNodeName").map(|node| format!(", promised {node}")).unwrap_or_default();
     let condition = &value["status"]["conditions"][0];
     let [reason, message] = ["reason", "message"].map(|field| condition[field].as_str().unwrap_or("-"));
-    // What is said about the attempt to make room has tests of its own.
+    // The preemption part of the message has its own tests.
     let message = message.split(" preemption: ").next()?;
     Some(format!("condition {name} {reason} {message}{promise}"))
 }
@@ -316,7 +316,7 @@ async fn room_is_made_for_an_important_pod_which_is_told_where_and_bound_when_th
     );
     assert_eq!(world.request().await, "delete low in 3, grace null");
     assert!(world.is_quiet().await);
-    // A lesser pod does not get what was promised.
+    // A lower-priority pod does not get the capacity held for a nominated pod.
     world.pod_of("mid", "1", None, 5);
     assert!(world.request().await.starts_with("condition mid Unschedulable"));
     world.gone("low");

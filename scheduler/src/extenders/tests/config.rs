@@ -1,4 +1,4 @@
-//! What the configuration may say. Nothing here has a runtime or connects.
+//! Tests of configuration validation. They need no runtime and open no connection.
 
 use super::*;
 

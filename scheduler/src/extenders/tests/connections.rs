@@ -1,4 +1,4 @@
-//! Kept connections, timeouts and TLS.
+//! Tests of connection reuse, timeouts and TLS.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -131,7 +131,7 @@ async fn an_extender_is_checked_against_its_authority_unless_the_file_says_other
     check_tls(&server, trusting(&theirs, NAME), "from an unknown authority").await;
     check_tls(&server, json!({"tlsConfig": {"insecure": true}}), ALL).await;
     check_tls(&server, json!({"enableHTTPS": true}), ALL).await;
-    // With nothing said, the machine's authorities count; a machine may have none.
+    // Without TLS settings the system's CAs are used, and a machine may have none.
     match Extenders::read(&json!([entry(&server, json!({}))]), &Sources::default()) {
         Ok(plain) => assert!(advice(&plain.expect("an extender")).await.ends_with("from an unknown authority")),
         Err(error) => pintle_base::testing::skip(format!("in part, needs the machine's CA certificates: {error}")),

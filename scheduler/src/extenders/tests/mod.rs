@@ -60,7 +60,7 @@ fn keeps_all() -> Reply {
 
 const ALL: &str = "0 | 0 | 0";
 
-/// What is said of the nodes a, b and c; `!` marks what is unresolvable.
+/// The result for the nodes a, b and c; `!` marks unresolvable rejections.
 async fn advice(extenders: &Extenders) -> String {
     let nodes = ["a", "b", "c"].map(String::from);
     let show = |verdict: &Result<i64, crate::framework::Rejection>| match verdict {

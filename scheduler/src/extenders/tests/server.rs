@@ -1,4 +1,4 @@
-//! An extender on a port of its own, which notes what it is asked and answers with bytes that the test gives.
+//! A mock extender on its own port, which records requests and responds with bytes that the test provides.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

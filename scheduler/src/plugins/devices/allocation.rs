@@ -14,12 +14,12 @@ use super::search::Pick;
 use super::stock::{Item, Stock, results};
 use super::wants::{Choice, Wants};
 
-/// How far the devices of a claim are with their binding conditions.
+/// The state of the binding conditions of a claim's devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Readiness {
     Ready,
     Pending,
-    /// A failure condition holds, or the time is over.
+    /// A failure condition is true, or the binding timeout has passed.
     Failed,
 }
 
@@ -54,7 +54,7 @@ pub fn consumers_of(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] 
     claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
 }
 
-/// `timeout` counts from the allocation.
+/// Evaluates the claim's binding conditions. `timeout` counts from the allocation.
 pub fn readiness(claim: &ResourceClaim, timeout: Duration) -> Readiness {
     let Some(allocation) = allocation_of(claim) else { return Readiness::Ready };
     let reported = claim.status.as_ref().and_then(|status| status.devices.as_deref()).unwrap_or_default();

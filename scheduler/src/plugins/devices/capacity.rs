@@ -22,7 +22,7 @@ enum Policy {
         max: Option<Quantity>,
         step: Option<i64>,
     },
-    /// Ascending.
+    /// The valid values, in ascending order.
     Values(Vec<Quantity>),
 }
 
@@ -54,8 +54,8 @@ impl Capacity {
         Ok(Self { name: name.to_owned(), value: amount(&capacity.value)?, default, policy })
     }
 
-    /// What is taken for `asked`: the next amount that the policy allows, if there is one. Who asks for nothing takes the
-    /// default, or else all.
+    /// The amount consumed for the request `asked`: the next amount that the policy allows, if any. No request consumes
+    /// the default, or else the whole capacity.
     pub fn taken_for(&self, asked: Option<Quantity>) -> Option<Quantity> {
         let Some(asked) = asked else { return Some(self.default.unwrap_or(self.value)) };
         match &self.policy {

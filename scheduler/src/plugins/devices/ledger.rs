@@ -1,8 +1,10 @@
-//! The claims as the scheduler knows them, with the allocations that are decided but not yet stored: those in flight.
+//! Tracks ResourceClaims, together with the in-flight allocations: those that are decided but not yet stored.
 //!
-//! One ledger serves all profiles. Always holds: the [`Stock`] counts as taken the allocation of the newest known version of each
-//! claim, and each flight. A flight ends when its claim is known to be allocated, or when no pod holds it and no write of it can
-//! still arrive.
+//! One tracker serves all profiles.
+//!
+//! Invariants: the [`Inventory`] counts as taken the allocation of each claim's newest known version, and each
+//! in-flight allocation. An in-flight allocation ends when its claim is known to be allocated, or when no pod holds it
+//! and no write of it can still arrive.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -23,15 +25,15 @@ pub struct Ledger {
     pub stock: Stock,
     pub sieves: Sieves,
     claims: Map<Key, Entry>,
-    /// The claims with a flight or a holder.
+    /// The claims with an in-flight allocation or a holder.
     busy: BTreeSet<Key>,
     swept: Option<Instant>,
 }
 
 pub struct Entry {
-    /// As the reflector shows it.
+    /// The version in the reflector.
     seen: Arc<ResourceClaim>,
-    /// A newer version, from an answer of the API server.
+    /// A newer version, from a response of the API server.
     answered: Option<Arc<ResourceClaim>>,
     flight: Option<Flight>,
     /// The pods between Reserve and the end of their binding, by uid. The pointer dies with the pod's cycle state.
@@ -42,7 +44,7 @@ pub struct Entry {
 
 struct Flight {
     allocation: Arc<AllocationResult>,
-    /// The version to which it was last written, and how many such writes may still succeed.
+    /// The resourceVersion against which it was last written, and how many of those writes may still succeed.
     sent: (u64, usize),
     touched: Instant,
 }
@@ -61,12 +63,12 @@ impl Entry {
         allocation_of(self.claim()).or(self.flight().map(Arc::as_ref))
     }
 
-    /// The pods that are on their way to a node with this claim.
+    /// The uids of the assumed pods that use this claim.
     pub fn holders(&self) -> impl Iterator<Item = &str> {
         self.holders.iter().filter(|(_, alive)| alive.strong_count() > 0).map(|(uid, _)| uid.as_str())
     }
 
-    /// Whether `reservedFor` has a place for the pod, when all holders have got theirs.
+    /// Whether `reservedFor` has an entry left for the pod, after all holders are added.
     pub fn has_room_for(&self, pod: &str) -> bool {
         let consumers = consumers_of(self.claim());
         if consumers.len() + self.holders.len() < limits::CONSUMERS {
@@ -84,7 +86,7 @@ impl Entry {
     fn end_flight_if_over(&mut self) {
         let (version, is_allocated) = (resource_version(&self.claim().metadata), allocation_of(self.claim()).is_some());
         self.flight.take_if(|Flight { sent: (to, open), .. }| {
-            // A write names the version that it changes, so it cannot succeed once there is a newer one.
+            // A write has a resourceVersion precondition, so it cannot succeed once there is a newer version.
             let may_arrive = *open > 0 && version <= *to;
             !may_arrive && (is_allocated || self.holders.is_empty())
         });
@@ -101,7 +103,7 @@ impl Ledger {
         self.get(&Key::of(&claim.metadata)).filter(|entry| entry.seen.metadata.uid == claim.metadata.uid)
     }
 
-    /// Takes in what the reflector tells. True if that may help a waiting pod.
+    /// Applies a reflector event. Returns true if it may help a waiting pod.
     pub fn observe(&mut self, event: &ObjectEvent<ResourceClaim>) -> bool {
         let (claim, key) = (event.object(), Key::of(&event.object().metadata));
         let ObjectEvent::Updated { old, .. } = event else {
@@ -133,7 +135,7 @@ impl Ledger {
             || old.metadata.owner_references != claim.metadata.owner_references
     }
 
-    /// Takes in what the API server answered, unless something newer is known.
+    /// Records a claim from an API response, unless a newer version is known.
     pub fn note(&mut self, claim: &Arc<ResourceClaim>) {
         self.change(claim, |entry| {
             if resource_version(&claim.metadata) > resource_version(&entry.claim().metadata) {
@@ -142,7 +144,7 @@ impl Ledger {
         });
     }
 
-    /// Lets `pod` hold the claim while `alive` is, and begins a flight if there is a `new` allocation.
+    /// Lets `pod` hold the claim for as long as `alive` exists, and records the `new` allocation, if any, as in flight.
     pub fn hold(&mut self, claim: &ResourceClaim, pod: &str, alive: &Arc<()>, new: Option<AllocationResult>) {
         self.change(claim, |entry| {
             entry.holders.insert(pod.to_owned(), Arc::downgrade(alive));
@@ -156,7 +158,7 @@ impl Ledger {
         self.change(claim, |entry| drop(entry.holders.remove(pod)));
     }
 
-    /// Notes that the flight is about to be written to this version of the claim.
+    /// Records that the in-flight allocation is about to be written against this version of the claim.
     pub fn sending(&mut self, claim: &ResourceClaim) {
         let version = resource_version(&claim.metadata);
         self.change_flight(claim, |flight| {
@@ -165,7 +167,7 @@ impl Ledger {
         });
     }
 
-    /// Notes that the API server has refused the last such write.
+    /// Records that the API server rejected the last such write.
     pub fn refused(&mut self, claim: &ResourceClaim) {
         self.change_flight(claim, |flight| flight.sent.1 = flight.sent.1.saturating_sub(1));
     }

@@ -23,11 +23,11 @@ pub const POD_DEVICES: usize = 256;
 /// Selectors of all requests of one pod, with those of their classes: they are hashed in every cycle.
 pub const POD_SELECTOR_BYTES: usize = 1024 * 1024;
 
-/// Lists of selectors that stay compiled, and their text. A cluster has a few for each kind of workload.
+/// Most selector lists that stay compiled, and their total text size. A cluster has a few for each kind of workload.
 pub const SIEVES: usize = 1024;
 pub const SIEVE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Lists of selectors whose answers one shelf remembers, at 32 bytes each.
+/// Most selector lists whose results one device group caches, at 32 bytes each.
 pub const ANSWERS: usize = 64;
 
 /// About how long a step of the search takes. It turns `filterTimeout` into steps.
@@ -36,10 +36,11 @@ pub const STEP_NANOS: u128 = 30;
 /// Steps of one cycle over all nodes. A node gets half of what is left, so that a hard one leaves some to the others.
 pub const CYCLE_STEPS: i64 = 1_000_000;
 
-/// Steps that a node gets when the cycle's are used up: enough for a few devices whose answers are known, too few for a selector.
+/// Steps that a node gets when the cycle's are used up: enough for a few devices with cached results, too few to
+/// evaluate a selector.
 pub const NODE_STEPS_MIN: i64 = 64;
 
-/// What selectors take, in steps: an evaluation, each attribute that it is shown, each unit of CEL's cost, each byte to compile.
+/// The cost of selectors in steps: per evaluation, per device attribute, per unit of CEL cost, and per byte to compile.
 pub const EVALUATION_STEPS: i64 = 70;
 pub const ATTRIBUTE_STEPS: i64 = 8;
 pub const COST_STEPS: i64 = 3;
@@ -51,15 +52,16 @@ pub const SELECTOR_TIME: Duration = Duration::from_millis(200);
 /// Length of a reason: it is copied for each node, and a selector's error may quote the selector.
 pub const REASON_BYTES: usize = 512;
 
-/// How long devices stay taken for a pod that was dropped without a word, or after a write without an answer. The API server
-/// ends a request within this time.
+/// How long devices stay taken for a pod whose cycle was dropped without Unreserve, or after a write without a
+/// response. The API server ends a request within this time.
 pub const FLIGHT_TIME: Duration = Duration::from_secs(60);
 
-/// Time between two looks for such devices.
+/// Minimum time between two sweeps for such devices.
 pub const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Writes to one claim for one pod. Two are needed; the others are for conflicts with drivers and the controller.
 pub const WRITES: usize = 8;
 
-/// Slices of a pool that is laid out anew at each change. A larger one waits for the next search, as its slices change together.
+/// Most slices of a pool that is rebuilt at every change. A larger pool waits for the next search, because its slices
+/// change together.
 pub const EAGER_SLICES: usize = 4;

@@ -1,9 +1,11 @@
-//! DynamicResources: gives the resource claims of a pod devices that its node reaches.
+//! DynamicResources (DRA): allocates devices that a pod's node can reach to the pod's ResourceClaims.
 //!
-//! Flow: PreFilter reads the claims → Filter searches each node's devices → Score prefers the earlier entries of `firstAvailable`
-//! → Reserve searches the chosen node again and keeps the devices from other pods → PreBind writes them into the claims.
-//! Always holds: Reserve decides and takes under one lock, so no device is given twice; a pod is bound only when each of its claims
-//! is stored as allocated and reserved for it.
+//! Flow: PreFilter reads the claims → Filter searches each node's devices → Score prefers the earlier entries of
+//! `firstAvailable` → Reserve searches the chosen node again and withholds the devices from other pods → PreBind writes
+//! them into the claims.
+//!
+//! Invariants: Reserve searches and allocates under one lock, so no device is allocated twice. A pod is bound only when
+//! each of its claims is stored as allocated and reserved for it.
 
 mod allocation;
 mod capacity;
@@ -65,31 +67,31 @@ struct Arguments {
     binding_timeout: Option<String>,
 }
 
-/// The claims of the cycle's pod. Copies of the cycle's state share them, and so its steps.
+/// Cycle state: the pod's ResourceClaims. Copies of the state share it, and with it the step budget.
 struct Claims {
     allocated: Vec<Allocated>,
     wants: Wants,
     findings: Mutex<Findings>,
 }
 
-/// A claim that has its devices, stored or in flight.
+/// A claim with an allocation, stored or in flight.
 struct Allocated {
     claim: Arc<ResourceClaim>,
     nodes: Option<NodeSelector>,
     query: Option<NodeQuery>,
-    /// Its binding conditions failed or took too long: it is of use on no node.
+    /// Its binding conditions failed or timed out, so it is unusable on every node.
     has_failed: bool,
     score: i64,
 }
 
-/// What Filter found out.
+/// The results of Filter.
 struct Findings {
     steps: Steps,
     /// By node id, for the nodes that have the devices.
     scores: Vec<Option<i64>>,
-    /// Places of the allocated claims that kept the pod from a node.
+    /// Indices of the allocated claims that ruled out a node.
     obstacles: BTreeSet<usize>,
-    /// The one of them that is to be given up.
+    /// The one of them that PostFilter chose to release.
     given_up: Option<usize>,
     /// An error in a claim. It ends the cycle for all nodes.
     failure: Option<Rejection>,
@@ -104,8 +106,10 @@ struct Reserved {
 }
 
 impl DynamicResources {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// The argument that is wrong.
+    /// If an argument is invalid.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let args: Arguments = arguments(args)?;
         let filter_timeout =
@@ -191,7 +195,7 @@ impl Allocated {
 }
 
 impl Findings {
-    /// The devices for `wants` on `node`, as the stock is now.
+    /// Searches the current inventory for devices on `node` that satisfy `wants`.
     fn find(&mut self, stock: &mut Stock, wants: &Wants, node: &NodeInfo) -> Result<Picks, Rejection> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -222,14 +226,14 @@ impl Plugin for DynamicResources {
         ClusterEvent::DEVICES | ClusterEvent::NODE_ADDED | ClusterEvent::NODE_LABELS | ClusterEvent::POD_GONE
     }
 
-    /// A pod that was not bound after all gives back devices of which no claim tells. A pod that has its devices needs none of
-    /// them: two that wait for binding conditions would wake each other for ever.
+    /// A pod whose binding failed releases devices without any claim event, so `POD_GONE` can help. It does not help a
+    /// pod that already has its devices: two pods that wait for binding conditions would wake each other forever.
     fn is_helped(&self, pod: &PodInfo, change: &Change<'_>) -> bool {
         let lacks_devices = |ledger: &Ledger| {
             let mut entries = references(pod).iter().filter_map(|one| entry_of(ledger, pod, one).ok().flatten());
             entries.any(|entry| allocation_of(entry.claim()).is_none())
         };
-        // The queue does not wait for a search to end.
+        // Use `try_lock`, so that the queue never waits for a search.
         change.event != ClusterEvent::POD_GONE
             || (change.pod.is_none_or(|gone| gone.uid != pod.uid && !references(gone).is_empty())
                 && self.ledger.try_lock().is_none_or(|ledger| lacks_devices(&ledger)))
@@ -258,7 +262,7 @@ impl PreFilter for DynamicResources {
     }
 }
 
-/// Without this label, anybody who may make a claim could reach the devices of others.
+/// Without this namespace label, anybody who may create a claim could access the devices of others.
 const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
 
 fn allows_administration(namespace: &Namespace) -> bool {
@@ -308,7 +312,7 @@ impl PostFilter for DynamicResources {
             || findings.obstacles.iter().copied().filter(|at| allocation_of(&claims.allocated[*at].claim).is_some());
         let consumers = |at: &usize| consumers_of(&claims.allocated[*at].claim).iter();
         let unused = stored().find(|at| consumers(at).all(|one| one.uid == pod.uid));
-        // Pods that wait with reservations for one claim would keep each other from deallocating it.
+        // Otherwise, pods that wait with reservations on one claim would keep each other from deallocating it.
         findings.given_up = unused.or_else(|| stored().find(|at| consumers(at).any(|one| one.uid == pod.uid)));
         Attempt::Declined(
             if unused.is_some() { "deallocation of ResourceClaim completed" } else { "still not schedulable" }
@@ -323,7 +327,8 @@ impl PostFilter for DynamicResources {
                 let findings = claims.findings.lock();
                 (findings.given_up, findings.is_spent && findings.steps.has_learned && findings.failure.is_none())
             };
-            // New selectors take several cycles for the devices of a large cluster, and no change of it calls the pod back.
+            // New selectors need several cycles to cover the devices of a large cluster, and no cluster event would
+            // requeue the pod.
             if can_go_on {
                 self.waker.wake(ClusterEvent::DEVICES);
             }
@@ -417,7 +422,7 @@ impl PreBind for DynamicResources {
             }
             match worst {
                 Readiness::Ready => Ok(()),
-                // The claims keep the devices, and the driver's report calls the pod back.
+                // The claims keep the devices, and the driver's status update requeues the pod.
                 Readiness::Pending => Err(BindError::Unready {
                     plugin: NAME,
                     reasons: format!("waiting for binding conditions for device on node {node}"),
@@ -431,7 +436,7 @@ impl PreBind for DynamicResources {
     }
 }
 
-/// A ledger that follows the cluster, and wakes the pods that a change may help.
+/// Creates a [`ClaimTracker`] that follows the cluster, and wakes the pods that a change may help.
 fn follow(sources: &Sources) -> Arc<Mutex<Ledger>> {
     let ledger: Arc<Mutex<Ledger>> = Arc::default();
     let (kept, waker) = (Arc::clone(&ledger), sources.waker());
@@ -504,7 +509,7 @@ fn entry_of<'a>(ledger: &'a Ledger, pod: &PodInfo, reference: &PodResourceClaim)
     Ok(Some(entry))
 }
 
-/// The points for the entry at `place` of a `firstAvailable` list.
+/// The score for the entry at `index` of a `firstAvailable` list.
 fn score_of(place: usize) -> i64 {
     limits::CHOICES.saturating_sub(place) as i64
 }
@@ -514,7 +519,7 @@ fn duration(text: &str, least: Duration, rule: &str) -> Result<Duration, String>
     read.filter(|read| *read >= least).ok_or_else(|| format!("must be {rule}"))
 }
 
-/// Fewer pods on a node bring no device: preemption does not help.
+/// An unresolvable rejection: removing pods from a node frees no device, so preemption does not help.
 fn rejection(why: String) -> Rejection {
     Rejection::unresolvable(shortened(why))
 }

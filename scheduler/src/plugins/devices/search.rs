@@ -1,7 +1,9 @@
-//! The allocator: finds devices for all requests of a pod among the shelves that one node reaches, by backtracking.
+//! The device allocator: a backtracking search for all requests of a pod, over the device groups that one node can
+//! reach.
 //!
-//! Requests, their choices and the devices are tried in order, so the first answer is upstream's. Always holds: a search changes
-//! nothing but the remembered answers of selectors, and pays for all its work in [`Steps`].
+//! Requests, their choices and the devices are tried in order, so the first solution is upstream's.
+//!
+//! Invariants: a search changes nothing but the cached selector results, and charges all its work to [`Steps`].
 
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceTaint, DeviceToleration};
 use pintle_api::quantity::Quantity;
@@ -18,13 +20,14 @@ pub struct Pick {
     pub request: usize,
     pub choice: usize,
     pub shelf: usize,
-    /// Its place on the shelf.
+    /// The device's index in its group.
     pub at: usize,
 }
 
 pub type Picks = SmallVec<[Pick; 4]>;
 
-/// The devices for `wants` among the shelves of `view`, in the order of the requests; `None` if there are none.
+/// Finds devices for `wants` in the groups of `view`, in the order of the requests. Returns `None` if there is no
+/// solution.
 pub fn search(stock: &Stock, view: &[usize], wants: &Wants, steps: &mut Steps) -> Result<Option<Picks>, Stop> {
     steps.next_node();
     let mut search = Search {
@@ -46,18 +49,18 @@ struct Search<'a> {
     wants: &'a Wants,
     steps: &'a mut Steps,
     picks: Picks,
-    /// What the picks have for the attribute of a constraint.
+    /// The picked devices' values for each constraint's attribute.
     values: Vec<(usize, &'a DeviceAttribute)>,
-    /// What they take of a pool's counter.
+    /// The amounts that the picks consume of each pool's counters.
     drawn: Vec<((usize, usize), Quantity)>,
-    /// What they take of a capacity: shelf, device and capacity.
+    /// The amounts that the picks consume of capacities, by group, device and capacity.
     shares: Vec<((usize, usize, usize), Quantity)>,
 }
 
 /// A request and one of its choices.
 type Way = (usize, usize);
 
-/// A place in the view, and the devices of that shelf that are still to be tried.
+/// An index into the view, and the devices of that group that are still to be tried.
 type Position = (usize, u64);
 
 impl<'a> Search<'a> {
@@ -83,7 +86,7 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// Picks `count` devices behind `from`, so that no set of them is tried in two orders, and goes on to the next request.
+    /// Picks `count` devices after `from`, so that no set is tried in two orders, and continues with the next request.
     fn take_some(&mut self, way: Way, count: usize, from: Position) -> Result<bool, Stop> {
         if count == 0 {
             return self.meet(way.0 + 1);
@@ -154,12 +157,13 @@ impl<'a> Search<'a> {
         Ok(all)
     }
 
-    /// The devices of a shelf that are free for a choice and not known to fail its selectors, and those known to pass them.
+    /// Returns two bit sets for a group: the devices that are free for a choice and not known to fail its selectors,
+    /// and those known to pass them.
     fn open(&mut self, way: Way, number: usize) -> Result<(u64, u64), Stop> {
         let (shelf, choice) = (&self.stock.shelves[number], self.choice(way));
         self.steps.take(1 + self.picks.len() / 8)?;
         let claim = |request: usize| self.wants.requests[request].claim;
-        // Access for administration is given whoever has the device, but once for a claim.
+        // Admin access is granted even if the device is in use, but only once per claim.
         let is_rival = |pick: &&Pick| pick.shelf == number && (!choice.is_admin || claim(pick.request) == claim(way.0));
         let picked = self.picks.iter().filter(is_rival).fold(0, |picked, pick| picked | 1 << pick.at);
         let free = shelf.all & !(picked & !shelf.shareable) & if choice.is_admin { u64::MAX } else { !shelf.taken };
@@ -170,8 +174,9 @@ impl<'a> Search<'a> {
         Ok((free & !refused, passed))
     }
 
-    /// True if it is known that fewer than `count` devices are open behind `from`. Without this, a node with one device too few
-    /// would be tried in every combination. With `may_share`, one shareable device may be enough for all.
+    /// True if fewer than `count` devices are known to be available after `from`. Without this pruning, a node with one
+    /// device too few would be tried in every combination. With `may_share`, one shareable device may be enough for
+    /// all.
     fn is_short(&mut self, way: Way, count: usize, from: Position, may_share: bool) -> Result<bool, Stop> {
         if count < 2 {
             return Ok(false);
@@ -182,7 +187,7 @@ impl<'a> Search<'a> {
             let open = open & if place == from.0 { from.1 } else { u64::MAX };
             found += open.count_ones() as usize;
             let is_shared = may_share && open & self.stock.shelves[self.view[place]].shareable != 0;
-            // A device that was not asked about yet may end the search with its selector's error.
+            // A device that was not evaluated yet may end the search with a selector error.
             if found >= count || open & !passed != 0 || is_shared {
                 return Ok(false);
             }
@@ -196,7 +201,7 @@ impl<'a> Search<'a> {
         count <= limits::CLAIM_DEVICES - own && count <= limits::POD_DEVICES - self.picks.len()
     }
 
-    /// Whether the device passes the selectors. They are asked once for a device.
+    /// Whether the device passes the selectors. The result is cached per device.
     fn passes(&mut self, pick: Pick) -> Result<bool, Stop> {
         let (shelf, choice) = (&self.stock.shelves[pick.shelf], self.choice((pick.request, pick.choice)));
         self.steps.take(1)?;
@@ -228,7 +233,8 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Takes the device if its taints, its counters, its capacity and the constraints allow it. The caller goes back if not.
+    /// Picks the device if its taints, counters, capacity and the constraints allow it. Otherwise the caller must
+    /// backtrack.
     fn add(&mut self, pick: Pick) -> Result<bool, Stop> {
         let (shelf, way) = (&self.stock.shelves[pick.shelf], (pick.request, pick.choice));
         let is_plain = shelf.plain & 1 << pick.at != 0;
@@ -259,7 +265,7 @@ impl<'a> Search<'a> {
     fn draw_counters(&mut self, pick: Pick) -> Result<bool, Stop> {
         let (shelf, item) = (&self.stock.shelves[pick.shelf], self.item(pick));
         let pool = &self.stock.pools[shelf.pool];
-        // All shares of a device draw once.
+        // A shared device consumes its counters only once.
         let is_picked = || self.picks.iter().any(|other| (other.shelf, other.at) == (pick.shelf, pick.at));
         if shelf.shareable & 1 << pick.at != 0 && (pool.uses.contains_key(&item.device().name) || is_picked()) {
             return Ok(true);

@@ -1,6 +1,6 @@
-//! Selectors of devices in CEL: compiled when first needed, evaluated over the variable `device`.
+//! CEL device selectors: compiled on first use, and evaluated over the variable `device`.
 //!
-//! Always holds: a [`Sieve::id`] stands for one list of expressions for ever, so answers can be remembered by it.
+//! Invariant: a [`SelectorList::id`] is never reused for another list of expressions, so results can be cached by it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -26,7 +26,7 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
     Environment::new().with_bindings().variable("device", device)
 });
 
-/// Versions are made by an expression: CEL has no other door to them.
+/// Builds semver values by evaluating an expression, because the CEL library has no other constructor for them.
 static SEMVER: LazyLock<Program> = LazyLock::new(|| {
     Environment::new().variable("text", Schema::string(0)).compile("semver(text)").expect("a fixed expression compiles")
 });
@@ -38,14 +38,14 @@ pub struct Sieve {
     selectors: Vec<(String, OnceLock<Result<Program, String>>)>,
 }
 
-/// Why the selector at `place` in its sieve has no answer.
+/// The error of the selector at `index` in its list.
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub place: usize,
     pub text: String,
 }
 
-/// The sieves in use, by their expressions.
+/// The selector lists in use, by their expressions.
 #[derive(Default)]
 pub struct Sieves {
     known: Map<Vec<String>, Arc<Sieve>>,
@@ -76,7 +76,7 @@ impl Sieve {
         self.selectors.is_empty()
     }
 
-    /// Whether `device` passes, or the first selector that cannot tell.
+    /// Returns whether `device` passes, or the first selector error.
     pub fn passes(&self, driver: &str, device: &Device, steps: &mut Steps) -> Result<Result<bool, Failure>, Stop> {
         let shown = device.attributes.iter().flatten().count() + device.capacity.iter().flatten().count();
         steps.take_for_selector(limits::EVALUATION_STEPS + shown as i64 * limits::ATTRIBUTE_STEPS)?;

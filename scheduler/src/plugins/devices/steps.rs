@@ -1,28 +1,29 @@
-//! What a search may still do, and why it ends early. Steps count work, so a decision does not depend on the machine's load.
+//! The work budget of a device search. It counts steps instead of time, so that a decision does not depend on the
+//! machine's load.
 
 use std::time::Duration;
 
 use super::limits;
 
-/// Why a search ended without an answer.
+/// The reason why a search ended without a result.
 #[derive(Debug)]
 pub enum Stop {
     /// The node's steps are used up.
     Spent,
-    /// The claim is wrong, whatever the node.
+    /// The claim is invalid, on every node.
     Failed(String),
 }
 
 /// The steps of one cycle.
 #[derive(Debug)]
 pub struct Steps {
-    /// What is left, not counting the share of the present node.
+    /// The remaining steps, excluding the current node's share.
     cycle: i64,
-    /// What is left to the present node; below zero after a costly selector.
+    /// The current node's remaining steps; negative after a costly selector.
     node: i64,
     node_max: i64,
     selector_time: Duration,
-    /// Something was found out that the next cycle need not find out again.
+    /// A selector was compiled or evaluated, so the next cycle has less to do.
     pub has_learned: bool,
 }
 

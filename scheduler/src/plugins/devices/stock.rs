@@ -1,7 +1,8 @@
-//! The devices on offer and what is taken of them, laid out for the search: slices → pools → shelves, found by node.
+//! The inventory of devices and their use, indexed for the search: ResourceSlices → pools → device groups, found by
+//! node.
 //!
-//! Always holds: only the newest generation of a pool counts, and only if all its slices are there and agree with each other. What
-//! is taken is kept by name, and so outlives the slices.
+//! Invariants: only the newest generation of a pool counts, and only if all its slices are present and consistent. Use
+//! is recorded by device name, so it outlives the slices.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,35 +25,35 @@ pub struct Stock {
     spare_pools: Vec<usize>,
     spare_shelves: Vec<usize>,
     by_name: Map<(String, String), usize>,
-    /// The shelves of one node.
+    /// The device groups that are local to each node.
     by_node: Map<String, Vec<usize>>,
-    /// The shelves of several nodes: those that the query selects, or all.
+    /// The groups that several nodes can reach: those that the query selects, or all.
     roaming: BTreeMap<usize, Option<NodeQuery>>,
-    /// Pools whose shelves are older than their slices.
+    /// Pools whose groups must be rebuilt from their slices.
     stale: BTreeSet<usize>,
     /// By node id.
     views: Vec<View>,
-    /// Counts changes of the shelves.
+    /// Incremented whenever the groups change.
     version: u64,
 }
 
 #[derive(Default)]
 pub struct Pool {
-    /// The driver's name and its own.
+    /// The driver's name and the pool's name.
     pub name: (String, String),
     slices: BTreeMap<String, Arc<ResourceSlice>>,
     /// By the device's name.
     pub uses: Map<String, Use>,
-    /// What is left of each shared counter.
+    /// The remaining amount of each shared counter.
     pub counters: Vec<Quantity>,
     shelves: Vec<usize>,
-    /// The shelf of each device, and its place there.
+    /// The group of each device, and its index there.
     places: Map<String, (usize, usize)>,
     /// Some device has binding conditions: such pools are tried last.
     is_slow: bool,
 }
 
-/// What allocations hold of one device.
+/// The use of one device by allocations.
 #[derive(Default)]
 pub struct Use {
     whole: i64,
@@ -60,10 +61,10 @@ pub struct Use {
     pub consumed: BTreeMap<String, Quantity>,
 }
 
-/// Up to 64 neighbours in a slice that the same nodes reach. A set of them is the bits of a number.
+/// Up to 64 adjacent devices of a slice that the same nodes can reach. Subsets are `u64` bit sets.
 #[derive(Default)]
 pub struct Shelf {
-    /// Empty if the pool has a flaw.
+    /// The bit set of all its devices. Empty if the pool is incomplete or invalid.
     pub all: u64,
     pub taken: u64,
     pub shareable: u64,
@@ -73,7 +74,7 @@ pub struct Shelf {
     pub answers: RefCell<SmallVec<[Answers; 1]>>,
     pub pool: usize,
     pub items: Vec<Item>,
-    /// Its place among the shelves of its pool.
+    /// Its position among the groups of its pool.
     order: usize,
     node: Option<String>,
 }
@@ -84,12 +85,12 @@ pub enum Flaw {
     Invalid,
 }
 
-/// What one sieve said of the devices of a shelf.
+/// The cached results of one selector list for the devices of a group.
 pub struct Answers {
     pub sieve: u64,
     pub passed: u64,
     pub refused: u64,
-    /// The last device for which it had no answer.
+    /// The last device for which it failed with an error.
     pub failure: Option<Box<(usize, Failure)>>,
 }
 
@@ -97,16 +98,16 @@ pub struct Answers {
 pub struct Item {
     pub slice: Arc<ResourceSlice>,
     at: usize,
-    /// What it takes of its pool's counters.
+    /// The amounts that it consumes of its pool's counters.
     pub counters: Vec<(usize, Quantity)>,
     pub capacities: Vec<Capacity>,
 }
 
-/// The shelves that a node reaches, in the order in which they are tried.
+/// The groups that a node can reach, in search order.
 #[derive(Default)]
 struct View {
     version: u64,
-    /// Those of a node that changed are at another address.
+    /// Compared by address: a node that changed has a new `Arc`.
     labels: Option<Arc<BTreeMap<String, String>>>,
     shelves: SmallVec<[usize; 2]>,
     name: String,
@@ -128,7 +129,7 @@ impl Stock {
         self.changed(pool);
     }
 
-    /// Counts the devices of `allocation` as taken (`by` is 1), or no longer (-1). Access for administration takes nothing.
+    /// Counts the devices of `allocation` as taken (`by` is 1) or released (-1). Admin access takes nothing.
     pub fn book(&mut self, allocation: &AllocationResult, by: i64) {
         for result in results(allocation).iter().filter(|result| result.admin_access != Some(true)) {
             let number = self.pool(&result.driver, &result.pool);
@@ -177,12 +178,12 @@ impl Stock {
         view.name.clone_from(&node.name);
     }
 
-    /// The shelves that a node reaches. Comes after [`look_from`](Self::look_from).
+    /// The groups that a node can reach. Call [`refresh_view`](Self::refresh_view) first.
     pub fn view(&self, node: NodeId) -> &[usize] {
         &self.views[node as usize].shelves
     }
 
-    /// The name and the labels with which the node `id` was last looked from, if it is called `name`.
+    /// Returns the name and labels that node `id` had when its view was last refreshed, if it is called `name`.
     pub fn recall(&self, id: NodeId, name: &str) -> Option<NodeInfo> {
         let view = self.views.get(id as usize).filter(|view| view.name == name)?;
         Some(NodeInfo { id, name: name.to_owned(), labels: view.labels.clone()?, ..NodeInfo::default() })
@@ -212,7 +213,7 @@ impl Stock {
         }
     }
 
-    /// Replaces the shelves of a pool by those of its slices.
+    /// Rebuilds the device groups of a pool from its slices.
     fn lay_out(&mut self, number: usize) {
         self.version += 1;
         std::mem::take(&mut self.pools[number].shelves).into_iter().for_each(|shelf| self.remove_shelf(shelf));
@@ -229,7 +230,7 @@ impl Stock {
         let mut items = items.into_iter();
         for slice in &slices {
             let runs = devices(slice).chunk_by(|a, b| reach(slice, Some(a)) == reach(slice, Some(b)));
-            // A slice without devices still tells its nodes of a flaw.
+            // A slice without devices still gets a group, so that its nodes see the pool's flaw.
             let bare = (devices(slice).is_empty() && flaw.is_some()).then_some(&[][..]);
             for run in runs.flat_map(|run| run.chunks(u64::BITS as usize)).chain(bare) {
                 let items = items.by_ref().take(run.len()).collect();
@@ -366,7 +367,7 @@ fn read_pool(slices: &[Arc<ResourceSlice>]) -> Result<(Vec<Quantity>, Vec<Item>)
     Ok((counters, items.ok_or(Flaw::Invalid)?))
 }
 
-/// Puts `value` into a spare place, or a new one.
+/// Stores `value` in a free slot, or in a new one, and returns its index.
 fn put<T>(values: &mut Vec<T>, spare: &mut Vec<usize>, value: T) -> usize {
     let Some(at) = spare.pop() else {
         values.push(value);

@@ -1,6 +1,6 @@
-//! What the unallocated claims of a pod ask for, read and checked once per cycle.
+//! The requests and constraints of a pod's unallocated claims, read and validated once per cycle.
 //!
-//! Always holds: what is read here is within [`limits`], whatever the API server has stored.
+//! Invariant: the result is within [`limits`], whatever the API server has stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::state::Map;
 #[derive(Default)]
 pub struct Wants {
     pub claims: Vec<Arc<ResourceClaim>>,
-    /// Those of all claims, in order.
+    /// The requests of all claims, in order.
     pub requests: Vec<Request>,
     pub constraints: Vec<Constraint>,
     selector_bytes: usize,
@@ -40,12 +40,12 @@ pub struct Choice {
     pub name: String,
     pub class: Arc<DeviceClass>,
     pub sieve: Arc<Sieve>,
-    /// `None` asks for all.
+    /// The number of devices; `None` for `allocationMode: All`.
     pub count: Option<usize>,
     pub is_admin: bool,
     pub tolerations: Vec<DeviceToleration>,
     pub capacity: BTreeMap<String, Quantity>,
-    /// Places in [`Wants::constraints`].
+    /// Indices into [`Requirements::constraints`].
     pub constraints: Vec<usize>,
 }
 
@@ -56,8 +56,10 @@ pub struct Constraint {
 }
 
 impl Wants {
+    /// Reads the requirements of `claims`.
+    ///
     /// # Errors
-    /// Why no node can do.
+    /// The reason why no node can satisfy them.
     pub fn read(
         claims: Vec<Arc<ResourceClaim>>,
         classes: &SharedReflector<DeviceClass>,

@@ -1,7 +1,7 @@
-//! The scheduler's writes to claims: allocate and reserve before binding, give up after a cycle without a node.
+//! The scheduler's writes to ResourceClaims: allocate and reserve before binding, and release after a failed cycle.
 //!
-//! Always holds: a write names the uid and the version that were judged, the finalizer is stored before the allocation, and an
-//! allocation is written only while the ledger has it in flight.
+//! Invariants: a write carries the uid and resourceVersion that were evaluated. The finalizer is stored before the
+//! allocation. An allocation is written only while the tracker has it in flight.
 
 use std::sync::Arc;
 
@@ -76,8 +76,8 @@ pub async fn reserve(
     Err(refused(format!("claim {key} keeps changing")))
 }
 
-/// Takes the pod out of the claim's consumers, and the allocation off the claim if nobody else has it. Leaves alone a claim that
-/// has changed since it was judged, or that this pod holds again.
+/// Removes the pod from the claim's `reservedFor`, and deallocates the claim if no other consumer is left. Does nothing
+/// if the claim has changed since it was evaluated, or is held again.
 pub async fn give_up(
     client: &kube::Client,
     ledger: &Mutex<Ledger>,
@@ -101,7 +101,8 @@ pub async fn give_up(
     Ok(())
 }
 
-/// A reservation that seems to be there is written again: only the write shows that the known version is the stored one.
+/// Returns the next write for the claim. A reservation that seems to exist is written again, because only a write
+/// proves that the known version is current.
 fn next(ledger: &mut Ledger, held: &Held, pod: &PodInfo) -> Result<Write, BindError> {
     let key = Key::of(&held.claim.metadata);
     let refused = |reasons| Err(BindError::Refused { plugin: NAME, reasons });

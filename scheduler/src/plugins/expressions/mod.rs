@@ -1,8 +1,10 @@
-//! Filters and scores that people write in the configuration, as CEL expressions over `pod` and `node`.
+//! Expressions: user-defined filters and scores, written in the configuration as CEL expressions over `pod` and `node`.
 //!
-//! Flow: PreFilter and PreScore ask each rule's `when` and read the pod once; Filter and Score evaluate over `variables`.
-//! Always holds: a filter that cannot be evaluated rejects. A waiting pod is woken by the changes that the filters can see.
-//! Each of the two phases of a cycle has one budget for all nodes.
+//! Flow: PreFilter and PreScore evaluate each rule's `when` and read the pod once; Filter and Score evaluate over
+//! `variables`.
+//!
+//! Invariants: a filter that cannot be evaluated rejects the node. A waiting pod is woken by the changes that the
+//! filters can see. Each of a cycle's two phases has one budget for all nodes.
 
 mod rule;
 mod variables;
@@ -23,24 +25,28 @@ use crate::state::{NodeId, NodeInfo, PodInfo, Snapshot};
 use rule::Rule;
 use variables::{NodeView, Nodes, PodView};
 
-/// What all filters, or all scores, may cost for one pod: some ten usual rules on each of 5,000 nodes, several times over.
+/// The CEL cost budget of all filters, or all scores, for one pod: several times what about ten typical rules cost on
+/// 5,000 nodes.
 const PHASE_COST: u64 = 2_000_000;
 
-/// The time that they may take. Cost does not count all work: long texts, which a pod's author chooses, are read almost free.
+/// The time budget of a phase. CEL cost misses some work: long strings, which a pod's author controls, are read almost
+/// for free.
 const PHASE_TIME: Duration = Duration::from_millis(500);
 
 const OUT_OF_BUDGET: &str = "node(s) were not judged, as the rules cost too much for this pod";
 
 pub struct Expressions {
-    /// Those that pods cannot change come first: a node that fails both kinds is not worth a try at preemption.
+    /// Unresolvable filters come first, so that preemption is not tried on a node that fails both kinds.
     filters: Vec<Rule>,
     scores: Vec<Rule>,
     nodes: Nodes,
 }
 
 impl Expressions {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`, also in the types of an expression.
+    /// If `args` is invalid, including type errors in an expression.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let (mut filters, scores) = rule::read(args)?;
         filters.sort_by_key(Rule::is_resolvable);
@@ -68,7 +74,7 @@ impl Plugin for Expressions {
 
 /// Filtering or scoring for one pod. Copies of the cycle's state share it, so that dry runs draw on the same budget.
 struct Phase {
-    /// The places of the rules that apply to the pod.
+    /// The indices of the rules that apply to the pod.
     rules: Vec<usize>,
     pod: PodView,
     spent: Mutex<Spent>,
@@ -78,7 +84,7 @@ struct Phase {
 struct Spent {
     cost: u64,
     time: Duration,
-    /// The node that was judged last.
+    /// The node that was evaluated last.
     node: Option<NodeId>,
 }
 
@@ -111,9 +117,10 @@ impl Phase {
         (Self { rules: applying, pod: view, spent: Mutex::new(spent) }, failure)
     }
 
-    /// Runs `judge` and counts what it takes; `None` if the budget is used up.
+    /// Runs `evaluate` and charges its cost. Returns `None` if the budget is used up.
     ///
-    /// A node that was begun is finished: in the middle of a dry run, a rejection would make a victim of every pod that is left.
+    /// A node that was begun is finished: in the middle of a preemption dry run, a rejection would make a victim of
+    /// every remaining pod.
     fn on<T>(&self, nodes: &Nodes, node: &NodeInfo, judge: impl FnOnce(&NodeView<'_>, &mut u64) -> T) -> Option<T> {
         let mut spent = self.spent.lock();
         if spent.is_all() && spent.node != Some(node.id) {

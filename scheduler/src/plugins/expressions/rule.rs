@@ -1,6 +1,7 @@
-//! One rule of the plugin's `args`: read, checked and compiled once, then evaluated. Pure.
+//! One rule of the plugin's `args`: parsed, validated and compiled once, then evaluated. Pure.
 //!
-//! Always holds: a sentence is made of what the configuration says, never of a pod's or node's data, so there are few of them.
+//! Invariant: a message contains only text from the configuration, never a pod's or node's data, so there are few
+//! distinct messages.
 
 use pintle_cel::{Budget, Environment, EvaluationError, Program, Type, Value as Cel};
 use serde::Deserialize;
@@ -13,14 +14,15 @@ use crate::state::PodInfo;
 /// Filters, and scores, of one profile. Each is evaluated for each node.
 const RULES_MAX: usize = 32;
 
-/// What one evaluation may cost. A comparison of two labels costs about 5; this allows a loop over hundreds of entries.
+/// The cost limit of one evaluation. A comparison of two labels costs about 5; this allows a loop over hundreds of
+/// entries.
 const EVALUATION_COST: u64 = 10_000;
 
-/// Lengths of what goes into a pod's condition.
+/// Maximum lengths of the texts that go into a pod's condition.
 const NAME_BYTES: usize = 63;
 const MESSAGE_BYTES: usize = 200;
 
-/// As the weights of a pod's preferences.
+/// The highest weight, as for a pod's preferred affinity terms.
 const WEIGHT_MAX: i64 = 100;
 
 #[derive(Default, Deserialize)]
@@ -44,7 +46,7 @@ pub(super) struct Rule {
     name: String,
     when: Option<Expression>,
     pub expression: Expression,
-    /// What is said of a node for which a filter is false.
+    /// The rejection reason for a node on which this filter is false.
     rejection: String,
     pub weight: i64,
 }
@@ -107,8 +109,10 @@ impl Rule {
         self.expression.reads.events().meets(ClusterEvent::POD_GONE)
     }
 
+    /// Evaluates the rule's `when` for `pod`.
+    ///
     /// # Errors
-    /// The sentence about a `when` that has no value.
+    /// The message for a `when` that fails.
     pub fn applies(&self, view: &mut PodView, pod: &PodInfo, cost: &mut u64) -> Result<bool, String> {
         let Some(when) = &self.when else { return Ok(true) };
         view.read(&when.reads, pod);
@@ -160,7 +164,8 @@ impl Expression {
         value
     }
 
-    /// The end of a sentence. The evaluator's own texts quote data, so only a missing key that the expression spells out is told.
+    /// Describes an evaluation error, as the end of a sentence. The evaluator's own messages quote data, so a missing
+    /// key is named only if the expression contains it literally.
     fn explain(&self, error: &EvaluationError) -> String {
         let EvaluationError::Failed(why) = error else { return "costs too much".to_owned() };
         let is_spelt = |key: &str| key.len() <= MESSAGE_BYTES && !key.is_empty() && self.text.contains(key);

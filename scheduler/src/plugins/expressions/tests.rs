@@ -1,4 +1,4 @@
-//! Rules as people write them, over one pod and a few nodes.
+//! Tests of rules as users write them, over one pod and a few nodes.
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;

@@ -1,8 +1,9 @@
-//! What expressions see of a pod and a node: two tables.
+//! The pod and node fields that expressions can read, as two tables.
 //!
-//! Each field is a variable of its own, with a dot in its name. So a program tells which fields it reads, only those are made, and
-//! the changes that can help a waiting pod follow from them. Always holds: what is remembered of a node is used only while the
-//! node still has it.
+//! Each field is a separate variable with a dot in its name. A program therefore reveals which fields it reads: only
+//! those are built, and they determine which events can help a waiting pod.
+//!
+//! Invariant: cached node data is used only while the node still has it.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -35,7 +36,7 @@ const POD: [(&str, fn() -> Schema, fn(&PodInfo) -> Json); 10] = [
 ];
 const POD_OTHERS: &str = "pod.requests.others";
 
-/// How a field of a node is got.
+/// The accessor of a node field.
 enum Get {
     Name,
     Int(fn(&NodeInfo) -> i64),
@@ -104,7 +105,7 @@ pub(super) fn declared(with_node: bool) -> Vec<(&'static str, Schema)> {
     POD.iter().map(|(name, schema, _)| (*name, schema())).chain(node).collect()
 }
 
-/// The fields that a program reads, by their places in the tables.
+/// The fields that a program reads, as indices into the tables.
 pub(super) struct Reads {
     pod: Vec<usize>,
     node: Vec<usize>,
@@ -156,7 +157,7 @@ impl PodView {
     }
 }
 
-/// What is kept of nodes from one cycle to the next.
+/// Node data that is cached between cycles.
 pub(super) struct Nodes {
     /// By node id.
     seen: Mutex<Vec<Option<Arc<Seen>>>>,
@@ -206,7 +207,7 @@ impl Nodes {
     }
 }
 
-/// One node, while it is judged. What takes a lock is fetched when an expression first reads it.
+/// One node during evaluation. Fields that need a lock are fetched when an expression first reads them.
 pub(super) struct NodeView<'a> {
     nodes: &'a Nodes,
     info: &'a NodeInfo,
@@ -219,7 +220,8 @@ impl NodeView<'_> {
         self.seen.get_or_init(|| self.nodes.seen(self.info))
     }
 
-    /// Null, on which expressions fail, for a node that the handler has not yet heard of: it must not pass for one without any.
+    /// Returns null, on which expressions fail, for a node that the event handler has not seen yet: it must not look
+    /// like a node without annotations.
     fn annotations(&self) -> &Json {
         let known = self.annotations.get_or_init(|| self.nodes.annotations.0.read().get(&self.info.name).cloned());
         known.as_deref().unwrap_or(&Json::Null)

@@ -1,8 +1,11 @@
-//! Rebalancing: evicts pods that would be placed better today; their controllers make new ones, which the scheduler places.
+//! Rebalancing (a built-in descheduler): evicts pods that would be placed better today. Their controllers create new
+//! ones, which the scheduler places.
 //!
-//! Flow, each round: snapshot → a sample of pods → [`Round::next`] (on a blocking thread) → the whole pod is read → eviction → the move is
-//! carried into the snapshot → the next. Always holds: a round has bounded processor time and moves; a pod goes only by the Eviction API, by
-//! its uid, and only if another node takes it and its workload is complete.
+//! Flow of each round: snapshot → a sample of pods → [`Round::next`] (on a blocking thread) → read the full pod → evict
+//! → apply the move to the snapshot → repeat.
+//!
+//! Invariants: a round has bounded CPU time and a bounded number of moves. A pod is removed only through the Eviction
+//! API, by uid, and only if it fits on another node and its workload has all its replicas ready.
 
 mod movable;
 mod round;
@@ -28,7 +31,7 @@ use crate::framework::{Plugin, Points, Profile, Rebalance, Sources, arguments};
 use crate::requests::Object;
 use crate::state::{PodInfo, Snapshot};
 
-/// How long the requests for one move may take: the snapshot ages meanwhile.
+/// Timeout of the requests for one move, during which the snapshot grows stale.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
@@ -56,7 +59,7 @@ pub struct Rebalancing {
     rules: Arc<Rules>,
 }
 
-/// What a round goes by.
+/// The settings and inputs of a round.
 struct Rules {
     min_age: Duration,
     min_gain: i64,
@@ -65,8 +68,10 @@ struct Rules {
 }
 
 impl Rebalancing {
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         Ok(Points { rebalance: Some(Arc::new(Self::new(&arguments(args)?, sources)?)), ..Points::default() })
     }
@@ -83,7 +88,7 @@ impl Rebalancing {
         Ok(Self { interval, max_moves: args.max_moves, dry_run: args.dry_run, rules })
     }
 
-    /// Looks at the pods whose uid follows `after`, and returns the uid at which the next round goes on.
+    /// Examines the pods whose uid follows `after`, and returns the uid at which the next round continues.
     async fn round(
         &self,
         client: &kube::Client,
@@ -105,7 +110,7 @@ impl Rebalancing {
                 Ok((_, Some(going_on))) => going_on,
                 Ok((cursor, None)) => return cursor,
                 Err(error) => {
-                    tracing::warn!(%error, "round of rebalancing broke off");
+                    tracing::warn!(%error, "rebalancing round failed");
                     return String::new();
                 }
             };
@@ -122,17 +127,17 @@ impl Rebalancing {
                     left = 0;
                 }
                 Err(_) => {
-                    tracing::warn!(pod = %found.pod.key, "pod not moved in time");
+                    tracing::warn!(pod = %found.pod.key, "eviction for rebalancing timed out");
                     left = 0;
                 }
             }
         }
     }
 
-    /// False if the pod stays: for its data, for its budget, or because it is another one by now.
+    /// Evicts the pod. Returns false if it stays because of its local data or its PDB, or because it was replaced.
     async fn evict(&self, client: &kube::Client, Move { pod, .. }: &Move) -> Result<bool, kube::Error> {
         let (api, name) = (Api::<Pod>::namespaced(client.clone(), &pod.key.namespace), &pod.key.name);
-        // The caches leave out the volumes that a node makes by itself.
+        // Read the full pod, because the caches drop node-local volumes.
         let whole: Pod = match Object::of::<Pod>(client, &pod.key).get().await {
             Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(false),
             found => found?,
@@ -162,7 +167,7 @@ impl Rebalancing {
     }
 }
 
-/// A pod that runs on `node`, as it is judged: free to go anywhere, with its node as the one that it was promised.
+/// Returns a running pod as it is evaluated for a move: unbound, with `node` as its nominated node.
 pub(super) fn as_if_new(pod: &Pod, node: &str) -> PodInfo {
     let mut copy = pod.clone();
     copy.spec.iter_mut().for_each(|spec| spec.node_name = None);
@@ -171,7 +176,7 @@ pub(super) fn as_if_new(pod: &Pod, node: &str) -> PodInfo {
     PodInfo::new(Arc::new(copy))
 }
 
-/// The node on which a pod runs that [`as_if_new`] has made.
+/// The current node of a pod that was made by [`as_if_new`].
 pub(super) fn home_of(pod: &PodInfo) -> Option<&String> {
     pod.pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Running"))?.nominated_node_name.as_ref()
 }

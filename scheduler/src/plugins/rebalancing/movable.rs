@@ -1,6 +1,7 @@
-//! Which pods may be moved at all. Reads the reflectors: a pod in a snapshot does not show whether it is ready now.
+//! Decides which pods may be moved at all. Reads the reflectors, because a pod in a snapshot does not show whether it
+//! is ready now.
 //!
-//! Always holds: in doubt a pod stays.
+//! In doubt, a pod stays.
 
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ impl Workloads {
         self.pods.get(key)
     }
 
-    /// True if `owner` has all its pods, all are ready, and it would leave the place of a new one to the scheduler.
+    /// True if `owner` has all its pods, all are ready, and its template leaves the node of a new pod to the scheduler.
     pub fn is_complete(&self, namespace: &str, owner: &OwnerReference) -> bool {
         let Some(replicas) = self.replicas(namespace, owner) else { return false };
         let mut pods = self.owned.get(&owner.uid);
@@ -70,7 +71,7 @@ impl Workloads {
     }
 }
 
-/// The controller of `pod`, if it is of a kind that makes pods anew.
+/// The controller of `pod`, if it is of a kind that recreates pods.
 pub fn owner_of(pod: &Pod) -> Option<&OwnerReference> {
     let owner = controller_of(&pod.metadata)?;
     matches!(owner.kind.as_str(), "ReplicaSet" | "StatefulSet" | "ReplicationController").then_some(owner)

@@ -1,6 +1,7 @@
-//! One round of rebalancing: finds moves, one at a time, in a snapshot of its own. Writes nothing.
+//! One round of rebalancing: finds moves, one at a time, in its own snapshot. Writes nothing.
 //!
-//! Always holds: the snapshot has every move that was made and none that was only found, so a later move counts on no room that is not there.
+//! Invariant: the snapshot contains every move that was made and none that was only found, so a later move never relies
+//! on capacity that does not exist.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +13,14 @@ use crate::cycle::{Verdict, judge};
 use crate::framework::Profile;
 use crate::state::{Map, NodeInfo, PodInfo, Snapshot};
 
-/// Processor time after which a round looks at no further pod: each is held against every node.
+/// CPU time after which a round examines no further pod: each one is evaluated against every node.
 const WORK: Duration = Duration::from_secs(1);
 
-/// Follows a cordon, and goes a moment after it.
+/// The taint that is added shortly after a cordon, and removed shortly after an uncordon.
 const CORDONED: &str = "node.kubernetes.io/unschedulable";
 
 pub struct Move {
-    /// Without its node.
+    /// The pod, with its node name cleared.
     pub pod: Arc<PodInfo>,
     pub from: String,
     pub to: String,
@@ -29,12 +30,12 @@ pub struct Move {
 }
 
 pub struct Round {
-    /// The uid of the last pod that was looked at.
+    /// The uid of the last pod that was examined.
     pub cursor: String,
     rules: Arc<Rules>,
     profile: Arc<Profile>,
     snapshot: Snapshot,
-    /// Pods yet to be looked at, the next one last; chosen by the first [`next`](Self::next).
+    /// Pods yet to be examined, the next one last; chosen by the first [`next`](Self::next).
     sample: Option<Vec<Arc<PodInfo>>>,
     /// Whether a pod may go, by the uid of its controller.
     open: Map<String, bool>,
@@ -65,7 +66,7 @@ impl Round {
         found
     }
 
-    /// The move was made.
+    /// Applies a completed move to the snapshot.
     pub fn carry(&mut self, made: &Move) {
         self.snapshot.lift_pod(&made.pod.uid, &made.from);
         self.snapshot.put_pod(&made.pod, &made.to);
@@ -92,7 +93,8 @@ impl Round {
         let pod = workloads.pod(&placed.key).filter(|pod| pod.metadata.uid.as_ref() == Some(&placed.uid))?;
         let born = pod.status.as_ref()?.start_time.as_ref()?.0.as_second();
         let is_old = clock::unix_seconds().saturating_sub(born) >= self.rules.min_age.as_secs().cast_signed();
-        // Extenders are not asked, and might refuse the better node. A node on which room is being made looks fuller than it will be.
+        // Extenders are not called here, and might reject the better node. A node with nominated pods looks fuller than
+        // it will be.
         let is_unclear = self.profile.extender.as_ref().is_some_and(|extender| extender.lane(placed).is_some())
             || !self.snapshot.nominations.before(placed, from).is_empty();
         if !is_old || is_unclear || !movable::may_go(&pod) {
@@ -116,7 +118,7 @@ fn is_cordoned(node: &NodeInfo) -> bool {
     node.unschedulable || node.taints.iter().any(|taint| taint.key == CORDONED)
 }
 
-/// The best node and what speaks for it, if that is enough to leave `home`.
+/// Returns the best node and an explanation, if it is better enough to leave `home`.
 fn better(verdicts: &[Verdict], home: &str, min_gain: i64) -> Option<(String, String)> {
     let here = verdicts.iter().find(|verdict| verdict.node.name == home)?;
     let best = verdicts.iter().max_by_key(|verdict| verdict.total())?;

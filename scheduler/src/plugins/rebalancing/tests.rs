@@ -1,4 +1,5 @@
-//! Rounds against a server that answers reads and evictions; evicted pods are made anew and placed by the real cycle.
+//! Tests of rounds against a mock server for reads and evictions. Evicted pods are recreated and placed by the real
+//! cycle.
 
 use std::collections::BTreeMap;
 

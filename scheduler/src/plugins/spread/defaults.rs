@@ -13,7 +13,7 @@ use super::HOST;
 use crate::framework::Sources;
 use crate::state::{PodInfo, SpreadConstraint};
 
-/// Which pods a pod belongs with, by its services and controllers.
+/// Derives a pod's default spread selector from its Services and controller.
 #[derive(Clone)]
 pub struct SpreadDefaults(pub(super) Arc<dyn Fn(&PodInfo) -> Option<LabelQuery> + Send + Sync>);
 
@@ -76,7 +76,7 @@ pub(super) enum Defaulting {
     List,
 }
 
-/// Upstream's: preferred, among hosts and zones.
+/// Upstream's system default constraints: preferred, over hosts and zones.
 pub(super) fn system() -> Vec<SpreadConstraint> {
     let constraint = |(max_skew, key): (i32, &str)| {
         let given = TopologySpreadConstraint { max_skew, topology_key: key.to_owned(), ..Default::default() };

@@ -1,6 +1,7 @@
-//! Spreads pods that belong together over failure domains.
+//! PodTopologySpread: spreads related pods over failure domains.
 //!
-//! Constraints of the pod are required or preferred; a pod without any is spread by [`defaults`] among the pods of its services and controllers.
+//! A pod's constraints are required or preferred. A pod without any is spread by [`defaults`] among the pods of its
+//! Services and controllers.
 
 mod defaults;
 
@@ -22,7 +23,7 @@ const HOST: &str = "kubernetes.io/hostname";
 
 pub struct PodTopologySpread {
     defaults: SpreadDefaults,
-    /// For pods without any; their selector is that of `defaults`.
+    /// The default constraints, for pods without any. Their selector comes from `defaults`.
     constraints: Vec<SpreadConstraint>,
     defaulting: Defaulting,
 }
@@ -32,8 +33,10 @@ impl PodTopologySpread {
         Self { defaults, constraints: defaults::system(), defaulting: Defaulting::System }
     }
 
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         let args: Arguments = arguments(args)?;
         let (constraints, defaulting) = (args.constraints()?, args.defaulting_type);
@@ -86,7 +89,7 @@ struct Scope<'a> {
     constraint: &'a SpreadConstraint,
     pod: &'a PodInfo,
     snapshot: &'a Snapshot,
-    /// A node outside one of these counts in none.
+    /// A node counts only if it has a domain in each of these topologies.
     within: &'a [Arc<Topology>],
 }
 
@@ -102,7 +105,7 @@ impl Scope<'_> {
 
     /// Calls `each` with nodes that have pods which count, and how many; a node may come several times.
     fn count(&self, mut each: impl FnMut(NodeId, i32)) {
-        // As upstream, for which an empty selector counts nobody.
+        // As upstream, an empty selector counts no pods.
         if !self.constraint.selector.is_everything() {
             self.snapshot.pods.matching(&self.pod.key.namespace, &self.constraint.selector, |other, counts| {
                 if !other.is_terminating {
@@ -138,7 +141,8 @@ fn topologies(constraints: &[SpreadConstraint], snapshot: &Snapshot) -> Vec<Arc<
 #[derive(Clone)]
 struct Required {
     all: Arc<[Domains]>,
-    /// What moves in thought have added for each. They concern one node, the only one that is then asked about.
+    /// The change that simulated additions and removals made for each constraint. They concern one node, the only one
+    /// that is then filtered.
     moved: Vec<i32>,
 }
 
@@ -252,7 +256,7 @@ struct Crowding {
     /// Pods that count: by node id if the domains are hosts, else by domain.
     counts: Vec<i32>,
     of_hosts: bool,
-    /// What one pod weighs: more where there are many domains.
+    /// The weight of one pod, which grows with the number of domains.
     weight: f64,
     /// Added to every node's sum, so that differences weigh less where more skew is allowed.
     slack: f64,
@@ -295,7 +299,7 @@ impl PreScore for PodTopologySpread {
             return;
         }
         let topologies = topologies(&constraints, snapshot);
-        // By upstream's defaults, nodes without a zone are still spread over.
+        // With upstream's system defaults, nodes without a zone label are still scored.
         let is_lenient = pod.spread.is_empty() && self.defaulting == Defaulting::System;
         let mut preferred =
             Preferred { all: Vec::new(), within: if is_lenient { Vec::new() } else { topologies.clone() } };

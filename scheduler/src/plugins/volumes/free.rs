@@ -1,4 +1,5 @@
-//! The volumes that a pod's claims may get, by where they can be reached: of ten thousand local volumes, a node is held against its own.
+//! Indexes the candidate PVs of a pod's PVCs by node label, so that among ten thousand local PVs a node is checked only
+//! against its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ pub(super) struct Free {
 }
 
 impl Free {
-    /// A volume that is kept for a claim decides at every node, also where it is out of reach.
+    /// Adds a PV. One that is pre-bound to a PVC (`is_kept`) is considered at every node, even where it cannot be
+    /// reached.
     pub fn add(&mut self, volume: Arc<PersistentVolume>, is_kept: bool) {
         let Some(demands) = demands(&volume).filter(|_| !is_kept) else { return self.anywhere.push(volume) };
         for demand in demands {

@@ -1,8 +1,11 @@
-//! Volumes of a pod's claims: a node must reach those that are bound, and have, or be able to get, those that are not.
+//! VolumeBinding: a node must reach the PVs of a pod's bound PVCs, and must have or be able to provision PVs for the
+//! unbound ones.
 //!
-//! Flow: PreFilter takes what the caches know of claims and volumes into the cycle → Filter looks for volumes per node, purely → Reserve keeps the
-//! chosen ones from other pods → PreBind writes the choice down and waits a moment for the claims to be bound.
-//! Always holds: a pod is bound only when all its claims are. One whose volume takes long leaves the cycle, and comes back when a claim is bound.
+//! Flow: PreFilter copies the cached PVCs and PVs into the cycle state → Filter looks for PVs per node (pure) → Reserve
+//! withholds the chosen PVs from other pods → PreBind writes the choice and waits briefly for the PVCs to be bound.
+//!
+//! Invariant: a pod is bound only when all its PVCs are. A pod whose volume takes long leaves the binding cycle, and is
+//! requeued when a PVC is bound.
 
 mod free;
 
@@ -35,7 +38,7 @@ use crate::state::{NodeInfo, NodeQuery, PodInfo, Snapshot};
 
 const NAME: &str = "VolumeBinding";
 
-/// What there is to bind.
+/// The reflectors of the storage objects that the volume plugins read.
 #[derive(Clone)]
 pub struct Storage {
     pub claims: SharedReflector<PersistentVolumeClaim>,
@@ -43,7 +46,7 @@ pub struct Storage {
     pub classes: SharedReflector<StorageClass>,
     pub nodes: SharedReflector<Node>,
     pub drivers: SharedReflector<CSIDriver>,
-    /// What drivers have left for new volumes.
+    /// The capacity that CSI drivers have left for new volumes.
     pub capacities: SharedReflector<CSIStorageCapacity>,
     /// The drivers of each node.
     pub node_drivers: SharedReflector<CSINode>,
@@ -60,7 +63,7 @@ impl Storage {
         Self::from(&Sources::default())
     }
 
-    /// The one of all profiles, which wakes the pods that wait for volumes.
+    /// Returns the instance that all profiles share, which wakes the pods that wait for volumes.
     pub(super) fn from(sources: &Sources) -> Self {
         sources.shared(|| {
             let (claims, volumes, classes, nodes) = (sources.of(), sources.of(), sources.of(), sources.of());
@@ -77,7 +80,7 @@ impl Storage {
         })
     }
 
-    /// What there is for new volumes of a class; `None` if its driver does not say.
+    /// The CSIStorageCapacity objects of a class, or `None` if its driver does not report capacity.
     fn room(&self, class: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>> {
         let driver = self.drivers.get(&Key::cluster(class.provisioner.clone()))?;
         driver.spec.storage_capacity.filter(|tells| *tells)?;
@@ -98,7 +101,7 @@ fn wake_when<K: Reflected>(objects: &SharedReflector<K>, waker: &Waker, helps: f
 
 pub struct VolumeBinding {
     storage: Storage,
-    /// Free volumes that pods on their way have been given, by name, and the uids of these pods.
+    /// Available PVs that are reserved for assumed pods: PV name to pod uid.
     given: Mutex<BTreeMap<String, String>>,
 }
 
@@ -109,16 +112,16 @@ struct Arguments {
     bind_timeout_seconds: i64,
 }
 
-/// What the pod of a cycle wants. Cheap to clone.
+/// Cycle state: the pod's volume requirements. Cheap to clone.
 #[derive(Clone, Default)]
 struct Wanted {
     /// The node affinities of its bound volumes.
     bound: Arc<Vec<NodeQuery>>,
-    /// One of its claims is bound to a volume that there is not.
+    /// One of its PVCs is bound to a PV that does not exist.
     lacks_volume: bool,
-    /// Claims without a volume, the smallest first.
+    /// Unbound PVCs, smallest first.
     open: Vec<Open>,
-    /// Volumes that these may get.
+    /// The PVs that these may be bound to.
     free: Arc<Free>,
 }
 
@@ -126,11 +129,11 @@ struct Wanted {
 struct Open {
     claim: Arc<PersistentVolumeClaim>,
     class: Arc<StorageClass>,
-    /// See [`Storage::room`].
+    /// See [`Storage::capacities_of`].
     room: Option<Arc<Vec<Arc<CSIStorageCapacity>>>>,
 }
 
-/// Each open claim with the volume it gets; without one, a new volume is to be made.
+/// Each unbound PVC with its chosen PV, or `None` if one is to be provisioned.
 #[derive(Clone)]
 struct Choice(Vec<(Arc<PersistentVolumeClaim>, Option<Arc<PersistentVolume>>)>);
 
@@ -143,13 +146,15 @@ impl VolumeBinding {
         Self { storage, given: Mutex::default() }
     }
 
+    /// Builds the plugin.
+    ///
     /// # Errors
-    /// What is wrong with `args`.
+    /// If `args` is invalid.
     pub fn build(args: &Value, sources: &Sources) -> Result<Points, String> {
         if arguments::<Arguments>(args)?.bind_timeout_seconds < 0 {
             return Err("bindTimeoutSeconds: Invalid value: should not be a negative value".to_owned());
         }
-        // One for all profiles, which give from the same volumes.
+        // All profiles share one instance, because they allocate from the same PVs.
         let plugin = sources.shared(|| Arc::new(Self::new(Storage::from(sources))));
         Ok(Points {
             pre_filter: Some(plugin.clone()),
@@ -160,7 +165,7 @@ impl VolumeBinding {
         })
     }
 
-    /// The pod's claims as the caches know them.
+    /// Collects the pod's PVCs from the caches.
     fn look(&self, pod: &PodInfo) -> Result<Wanted, Rejection> {
         let refused = |text: String| Rejection::unresolvable(text);
         let mut wanted = Wanted::default();
@@ -232,20 +237,20 @@ impl VolumeBinding {
 
 const NONE_TO_BIND: &str = "node(s) didn't find available persistent volumes to bind";
 
-/// The volumes that the open claims get at `place`, or why one of them can have none there.
+/// Chooses PVs for the unbound PVCs on the node `place`, or returns the reason why one of them cannot get any there.
 fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
     let (mut taken, mut chosen) = (BTreeSet::new(), Vec::new());
     for Open { claim, class, room } in &wanted.open {
         let selected = claims::annotation(&claim.metadata, claims::SELECTED_NODE);
         if selected.is_some_and(|selected| selected != place.name) {
-            return Err(NONE_TO_BIND); // its volume is being made elsewhere
+            return Err(NONE_TO_BIND); // its volume is being provisioned on another node
         }
         let found = claims::best(claim, wanted.free.near(place.labels), Search::At(place), &taken);
         let found = found.filter(|_| selected.is_none());
         if found.is_none() && !can_provision(class, place) {
             return Err(NONE_TO_BIND);
         }
-        // A volume that is being made here has taken its room already.
+        // A volume that is already being provisioned here has consumed its capacity.
         let needs_room = found.is_none() && selected.is_none();
         if needs_room && room.as_ref().is_some_and(|room| !room.iter().any(|one| has_room(one, claim, place))) {
             return Err("node(s) did not have enough free storage");
@@ -365,7 +370,8 @@ impl PreBind for VolumeBinding {
                     changes.changed().await;
                 }
             };
-            // A volume that was asked for before may take long, or never come: the pod does not stand in the way of others again.
+            // A volume that an earlier attempt requested may take long or never come, so the pod does not block others
+            // by waiting again.
             let patience = if is_news { limits::VOLUME_WAIT } else { std::time::Duration::ZERO };
             if clock::timeout(patience, all).await.is_err() {
                 let reasons = "waiting for the volumes of the pod's claims".to_owned();
@@ -378,7 +384,8 @@ impl PreBind for VolumeBinding {
     }
 }
 
-/// Writes the choice for a claim on its volume, or on the claim if one is to be made. False if it was written before.
+/// Writes the choice for a PVC: `claimRef` on its PV, or the selected node on the PVC for provisioning. Returns false
+/// if it was already written.
 async fn write(
     client: &kube::Client,
     claim: &PersistentVolumeClaim,
@@ -404,7 +411,7 @@ async fn write(
 
 async fn patch<K: Reflected>(client: &kube::Client, key: &Key, change: Value) -> Result<bool, BindError> {
     let (patched, name) = (Object::of::<K>(client, key).patch(&Patch::Merge(&change)).await, &key.name);
-    // Not as an error of the pod's binding: a missing volume does not mean that the pod is gone.
+    // Do not return an API error: a 404 for the volume would be taken to mean that the pod is gone.
     patched.map(|_| true).map_err(|error| BindError::Refused { plugin: NAME, reasons: format!("{name}: {error}") })
 }
 
@@ -416,7 +423,7 @@ fn is_free(volume: &PersistentVolume) -> bool {
 pub fn claim_helps(event: &ObjectEvent<PersistentVolumeClaim>) -> bool {
     match event {
         ObjectEvent::Added(_) => true,
-        // Also one whose choice of a node was taken back.
+        // This includes a PVC whose selected node was removed.
         ObjectEvent::Updated { old, new } => {
             let selected =
                 |claim: &PersistentVolumeClaim| claims::annotation(&claim.metadata, claims::SELECTED_NODE).is_some();
@@ -426,7 +433,7 @@ pub fn claim_helps(event: &ObjectEvent<PersistentVolumeClaim>) -> bool {
     }
 }
 
-/// True if the event may help a pod that waits for volumes: one is free, or known, now.
+/// True if the event may help a pod that waits for volumes: a PV was added or became available.
 pub fn volume_helps(event: &ObjectEvent<PersistentVolume>) -> bool {
     match event {
         ObjectEvent::Added(_) => true,

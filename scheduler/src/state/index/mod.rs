@@ -1,8 +1,10 @@
-//! Where pods are, by their labels, their wishes about other pods, and their claims. A part of the snapshot.
+//! The snapshot's index of pods by labels, affinity terms, PVCs and PodGroups.
 //!
-//! The pods of a workload are alike, so a selector is held against each kind of pod once, and only against kinds that have a label which it
-//! demands. Always holds: a question costs as much as the nodes that are in its answer, however many other pods there are; nothing is kept
-//! of pods that are gone.
+//! The pods of a workload are alike, so a selector is matched once against each kind of pod, and only against kinds
+//! that have a label which it requires.
+//!
+//! Invariants: the cost of a query depends on the nodes in its result, not on the number of other pods. Nothing is
+//! retained for deleted pods.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hash, Hasher};
@@ -15,7 +17,7 @@ use super::{AffinityTerm, Map, NodeId, PodInfo, Set};
 /// Pods on each node; nodes without any are left out.
 pub type Counts = Map<NodeId, i32>;
 
-/// What a pod wants of the pods that a term is about.
+/// The type of a pod's affinity term: required affinity, required anti-affinity, or preferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Wish {
     Near,
@@ -25,7 +27,7 @@ pub enum Wish {
 }
 
 impl Wish {
-    /// All wishes of `pod`.
+    /// All affinity and anti-affinity terms of `pod`.
     pub fn of(pod: &PodInfo) -> impl Iterator<Item = (Self, &AffinityTerm)> {
         let near = pod.affinity.iter().map(|term| (Self::Near, term));
         let apart = pod.anti_affinity.iter().map(|term| (Self::Apart, term));
@@ -36,7 +38,7 @@ impl Wish {
 #[derive(Default)]
 pub struct PodIndex {
     namespaces: Map<String, Shelf>,
-    /// Wishes, under the hash of each label of which their selector demands one, or under `None`.
+    /// Affinity terms, under the hash of each label of which their selector requires one, or under `None`.
     wishes: Map<Option<u64>, Map<(Wish, AffinityTerm), Counts>>,
     claims: Map<Key, Counts>,
     groups: Map<Key, Counts>,
@@ -47,11 +49,11 @@ pub struct PodIndex {
 #[derive(Default)]
 struct Shelf {
     kinds: Map<Kind, Counts>,
-    /// By the hash of key and value. Two labels with one hash only cost a look.
+    /// Keyed by the hash of a label's key and value. A hash collision only costs an extra match.
     by_label: Map<u64, Set<Kind>>,
 }
 
-/// Pods with the same labels that are all ending, or all not.
+/// Pods with the same labels that are all terminating, or all not.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Kind {
     hash: u64,
@@ -89,7 +91,7 @@ impl PodIndex {
         self.namespaces.keys().map(String::as_str)
     }
 
-    /// The wishes whose selector matches the labels of `pod`, each with where the pods are that have it.
+    /// The affinity terms whose selector matches the labels of `pod`, each with the nodes of the pods that have it.
     pub fn wishes_about<'a>(&'a self, pod: &'a PodInfo) -> impl Iterator<Item = (Wish, &'a AffinityTerm, &'a Counts)> {
         let labels = pod.labels().filter(|_| !self.wishes.is_empty()).into_iter().flatten();
         let shelves = labels.map(|(key, value)| Some(self.label(key, value))).chain([None]);
@@ -99,7 +101,7 @@ impl PodIndex {
             .map(|((wish, term), counts)| (*wish, term, counts))
     }
 
-    /// Where the pods are that use a persistent volume claim.
+    /// The nodes of the pods that use a PVC.
     pub fn users_of(&self, claim: &Key) -> Option<&Counts> {
         self.claims.get(claim)
     }
@@ -114,11 +116,11 @@ impl PodIndex {
         self.groups.get(group).map_or(0, |counts| counts.values().map(|count| count.unsigned_abs() as usize).sum())
     }
 
-    /// The pods of `node` were `before`, and are `after` now.
+    /// Updates the index after the pods of `node` changed from `before` to `after`.
     pub(super) fn replace(&mut self, node: NodeId, before: &[Arc<PodInfo>], after: &[Arc<PodInfo>]) {
         let same = before.iter().zip(after).take_while(|(a, b)| Arc::ptr_eq(a, b)).count();
         let (before, after) = (&before[same..], &after[same..]);
-        // Additions first: a kind whose only pod was replaced stays on its shelf.
+        // Add first, so that a kind whose only pod was replaced stays in the index.
         for (pods, others, by) in [(after, before, 1), (before, after, -1)] {
             for pod in pods.iter().filter(|pod| !others.iter().any(|other| Arc::ptr_eq(pod, other))) {
                 self.count_labels(pod, node, by);

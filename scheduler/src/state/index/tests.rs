@@ -1,4 +1,4 @@
-//! The index of a snapshot that is refreshed after random changes, against a look at every pod.
+//! Compares the index of a snapshot, refreshed after random changes, with a scan of all pods.
 
 use std::collections::BTreeMap;
 

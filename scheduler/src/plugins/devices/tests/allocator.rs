@@ -1,4 +1,4 @@
-//! Which devices a claim gets.
+//! Tests of which devices a claim gets.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What becomes of claims from PreFilter to PreBind.
+//! Tests of a claim's life from PreFilter to PreBind.
 
 use super::*;
 

@@ -12,11 +12,11 @@ use serde_json::json;
 use super::*;
 use crate::plugins::{Budgets, SpreadDefaults};
 
-/// What becomes of a write to a claim's status.
+/// The outcome of a write to a claim's status.
 #[derive(Clone, Copy)]
 enum Fate {
     Refused,
-    /// It is stored, and the answer is an error.
+    /// It is stored, but the response is an error.
     Unanswered,
 }
 
