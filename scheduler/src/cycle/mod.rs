@@ -4,7 +4,7 @@
 //! PostFilter if none fits, otherwise PreScore → Score → the best node, with ties broken at random.
 
 pub mod gang;
-mod judge;
+mod verdict;
 mod rating;
 
 use std::borrow::Cow;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-pub use self::judge::{Verdict, judge};
+pub use self::verdict::{Verdict, judge};
 use self::rating::Rating;
 use crate::framework::{Advice, Attempt, CycleState, EXTENDER, Filters, Preemption, Profile, Rejection};
 use crate::limits;

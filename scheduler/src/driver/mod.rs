@@ -8,7 +8,7 @@ mod attempt;
 mod bind;
 mod lanes;
 mod preempt;
-mod tell;
+mod report;
 
 use std::panic::resume_unwind;
 use std::sync::Arc;

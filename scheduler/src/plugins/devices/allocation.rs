@@ -11,8 +11,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
 use pintle_base::{clock, rng};
 
 use super::search::Pick;
-use super::stock::{Item, Stock, results};
-use super::wants::{Choice, Wants};
+use super::inventory::{Item, Stock, results};
+use super::requirements::{Choice, Wants};
 
 /// The state of the binding conditions of a claim's devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,13 +9,13 @@
 
 mod allocation;
 mod capacity;
-mod ledger;
+mod tracker;
 mod limits;
 mod search;
 mod selector;
 mod steps;
-mod stock;
-mod wants;
+mod inventory;
+mod requirements;
 mod write;
 
 use std::collections::BTreeSet;
@@ -34,11 +34,11 @@ use pintle_client::{Key, ObjectEvent, SharedReflector};
 use serde_json::Value;
 
 use self::allocation::{Readiness, allocation, allocation_of, consumers_of, readiness};
-use self::ledger::{Entry, Ledger};
+use self::tracker::{Entry, Ledger};
 use self::search::{Picks, search};
 use self::steps::{Steps, Stop};
-use self::stock::{Flaw, Stock, results};
-use self::wants::Wants;
+use self::inventory::{Flaw, Stock, results};
+use self::requirements::Wants;
 use self::write::Held;
 use crate::framework::{
     Attempt, BindError, Change, ClusterEvent, CycleState, Filter, Plugin, Points, PostFilter, PreBind, PreFilter,

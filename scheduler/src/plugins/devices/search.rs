@@ -11,8 +11,8 @@ use smallvec::SmallVec;
 
 use super::limits;
 use super::steps::{Steps, Stop};
-use super::stock::{Answers, Flaw, Item, Shelf, Stock};
-use super::wants::{Choice, Wants, too_many};
+use super::inventory::{Answers, Flaw, Item, Shelf, Stock};
+use super::requirements::{Choice, Wants, too_many};
 
 /// A device for a request.
 #[derive(Clone, Copy, Debug)]

@@ -14,7 +14,7 @@ use pintle_client::object::time_now;
 use serde_json::{Value, json};
 
 use super::allocation::{allocation_of, consumers_of};
-use super::ledger::Ledger;
+use super::tracker::Ledger;
 use super::{IN_USE, NAME, limits};
 use crate::framework::BindError;
 use crate::requests::Object;

@@ -17,7 +17,7 @@ use pintle_client::{Key, ObjectEvent};
 use super::allocation::{allocation_of, consumers_of};
 use super::limits;
 use super::selector::Sieves;
-use super::stock::Stock;
+use super::inventory::Stock;
 use crate::state::{Map, Set};
 
 #[derive(Default)]
