@@ -33,6 +33,7 @@
 pub mod acme;
 pub mod cluster_dns;
 pub mod clusterroleaggregation;
+mod compat;
 pub mod cronjob;
 pub mod csr;
 pub mod daemonset;
@@ -137,9 +138,9 @@ pub fn start(
     runtime.add(endpointslice::EndpointSlices::new(&context, members));
     runtime.add(endpointslicemirroring::Mirrors::new(&context));
     runtime.add(network_policies::NetworkPolicies::new(&context));
-    runtime.add(ingresses::Entrance::new(&context));
+    runtime.add(ingresses::IngressService::new(&context));
     runtime.add(ingresses::Addresses::new(&context));
-    runtime.add(ingresses::Doors::new(&context));
+    runtime.add(ingresses::IngressEndpoints::new(&context));
     let gateways = Arc::new(gateways::Gateways::new(&context));
     let orders = Arc::new(acme::Orders::new(&context, options.acme, gateways.served()));
     runtime.add_loop("acme", move |lead| Arc::clone(&orders).run(lead));

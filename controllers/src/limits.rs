@@ -1,5 +1,7 @@
 //! Bounds of this crate, each with its reason (I11).
 
+#[doc(hidden)]
+pub use crate::compat::limits::*;
 use std::time::Duration;
 
 /// Keys that one controller reconciles concurrently, as upstream: enough to hide write latency, few enough not to crowd
@@ -83,7 +85,7 @@ pub const KINDS_PERIOD: Duration = Duration::from_secs(30);
 pub const KINDS_RETRY: Duration = Duration::from_secs(1);
 /// How long the garbage collector waits for every kind to be listed before it continues without the rest (upstream's
 /// value). One unreadable kind must not block the collection of all others.
-pub const KINDS_PATIENCE: Duration = Duration::from_secs(30);
+pub const GC_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Resync period of each ResourceQuota, even if no change is known. Upstream's value.
 pub const QUOTA_PERIOD: Duration = Duration::from_secs(300);
@@ -96,11 +98,11 @@ pub const NAMESPACE_DELETES: usize = 16;
 pub const NAMESPACE_GROUPS: usize = 16;
 
 /// Longest wait until a bootstrap token is checked again: it expires by the wall clock, which can be adjusted.
-pub const TOKEN_LOOK: Duration = Duration::from_secs(3600);
+pub const TOKEN_RECHECK: Duration = Duration::from_secs(3600);
 
 /// Upper bound on the duration of a node's Lease. Agents write 40 seconds, and a wrong value must not keep pods on a
 /// dead node.
-pub const LEASE_LASTS: Duration = Duration::from_secs(60);
+pub const MAX_LEASE_DURATION: Duration = Duration::from_secs(60);
 
 /// Time between evictions from two unhealthy nodes of a zone (upstream's 0.1 nodes a second). The other nodes must
 /// absorb the pods, and a control plane fault does little harm before somebody notices it.
@@ -134,7 +136,7 @@ pub const FAILED_DAEMON_SWEEP: Duration = Duration::from_secs(60);
 pub const AUTOSCALER_PERIOD: Duration = Duration::from_secs(15);
 /// Timeout of one request for a scale or metrics. Upstream waits a minute; here [`WORKERS`] stuck HPAs would then block
 /// all others.
-pub const AUTOSCALER_ANSWER: Duration = Duration::from_secs(10);
+pub const AUTOSCALER_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default scale-down stabilization window of an HPA. Upstream's value.
 pub const DOWNSCALE_WINDOW: Duration = Duration::from_secs(300);
 /// How long recommendations and scale events are retained: the longest window that an HPA may specify. With one sync
@@ -153,24 +155,24 @@ pub const SERVICE_CIDR_GRACE: Duration = Duration::from_secs(10);
 
 /// Timeout for an agent to create or remove a volume's directory. It only creates or renames one directory, whatever
 /// that contains.
-pub const VOLUME_ANSWER: Duration = Duration::from_secs(10);
+pub const VOLUME_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Retry delay for a Service that got no load balancer address: one may have become free.
 pub const BALANCER_RETRY: Duration = Duration::from_secs(10);
 
 /// How often a volume is rechecked while it waits for a node to release it.
-pub const ATTACHMENT_LOOK: Duration = Duration::from_secs(15);
+pub const ATTACHMENT_RECHECK: Duration = Duration::from_secs(15);
 
 /// Most addresses of one load balancer: clients try one or two, and each address is in every copy of the Service.
 pub const BALANCER_ADDRESSES: usize = 16;
 
 /// How often the controller checks whether the Gateway API's CRDs were installed or removed. Users wait for this only
 /// once.
-pub const DEFINITIONS_LOOK: Duration = Duration::from_secs(5);
+pub const GATEWAY_CRD_POLL: Duration = Duration::from_secs(5);
 /// Batching delay before all Gateways are planned again, retry delay after a rejected write, and resync period.
 pub const GATEWAYS_SETTLE: Duration = Duration::from_millis(100);
 pub const GATEWAYS_RETRY: Duration = Duration::from_secs(1);
-pub const GATEWAYS_LOOK: Duration = Duration::from_secs(600);
+pub const GATEWAYS_RESYNC: Duration = Duration::from_secs(600);
 
 /// Concurrent ACME orders. Each mostly waits, and CAs limit requests per second.
 pub const ACME_ORDERS: usize = 4;
@@ -179,7 +181,7 @@ pub const ACME_ORDER: Duration = Duration::from_secs(180);
 /// Timeout of one ACME request, from connecting to the end of the response.
 pub const ACME_REQUEST: Duration = Duration::from_secs(30);
 /// Largest ACME response. The largest real one, a certificate chain, has a few thousand bytes.
-pub const ACME_ANSWER: usize = 1 << 20;
+pub const ACME_RESPONSE_BYTES: usize = 1 << 20;
 /// Hosts of one certificate, as at Let's Encrypt.
 pub const ACME_HOSTS: usize = 100;
 /// Propagation delay for a challenge to reach the agents, and for a new certificate to reach the caches. Agents do not
@@ -188,6 +190,6 @@ pub const ACME_SPREAD: Duration = Duration::from_secs(3);
 /// Minutes until the next order after the first, second and each further one that failed. Let's Encrypt allows five failures an hour for a host.
 pub const ACME_RETRY_MINUTES: [u64; 4] = [1, 5, 20, 60];
 /// How often certificates are checked for renewal. They are valid for days at least.
-pub const ACME_LOOK: Duration = Duration::from_secs(60);
+pub const ACME_RECHECK: Duration = Duration::from_secs(60);
 /// Shortest time between two checks that changes trigger: each reads all ordered certificates.
 pub const ACME_SETTLE: Duration = Duration::from_secs(1);

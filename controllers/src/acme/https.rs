@@ -24,25 +24,25 @@ impl HttpClient for Https {
     fn request(&self, request: Request<BodyWrapper<Bytes>>) -> BoxFuture<'static, Result<BytesResponse, Error>> {
         let (url, tls) = (request.uri().clone(), self.0.clone());
         Box::pin(async move {
-            let answered = clock::timeout(limits::ACME_REQUEST, exchange(tls, request)).await;
-            let answered = answered.unwrap_or_else(|_| Err("no answer in time".into()));
-            answered.map_err(|error| Error::Other(format!("{url}: {error}").into()))
+            let response = clock::timeout(limits::ACME_REQUEST, exchange(tls, request)).await;
+            let response = response.unwrap_or_else(|_| Err("no answer in time".into()));
+            response.map_err(|error| Error::Other(format!("{url}: {error}").into()))
         })
     }
 }
 
 async fn exchange(tls: TlsConnector, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Failure> {
     let url = request.uri().clone();
-    let place = url.authority().filter(|_| url.scheme_str() == Some("https")).ok_or("it is no URL of HTTPS")?;
-    let host = place.host().trim_matches(['[', ']']);
-    let stream = TcpStream::connect((host, place.port_u16().unwrap_or(443))).await?;
+    let authority = url.authority().filter(|_| url.scheme_str() == Some("https")).ok_or("it is no URL of HTTPS")?;
+    let host = authority.host().trim_matches(['[', ']']);
+    let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(443))).await?;
     let stream = tls.connect(host.to_owned().try_into()?, stream).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    request.headers_mut().insert(HOST, place.as_str().parse()?);
+    request.headers_mut().insert(HOST, authority.as_str().parse()?);
     *request.uri_mut() = url.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
     let ask = async {
         let (parts, body) = sender.send_request(request).await?.into_parts();
-        vetted(parts, Limited::new(body, limits::ACME_ANSWER).collect().await?.to_bytes())
+        vetted(parts, Limited::new(body, limits::ACME_RESPONSE_BYTES).collect().await?.to_bytes())
     };
     tokio::select! {
         biased;

@@ -28,7 +28,7 @@ use crate::limits;
 use crate::load_balancer::plan::ingress as addresses;
 use crate::runtime::{Context, Lead};
 use order::{OrderError, Orderer};
-use plan::{Site, Wish};
+use plan::{Site, WantedCertificate};
 
 /// The ACME server that issues certificates.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ struct Attempts {
     failures: usize,
     not_before: Option<Instant>,
     /// The last problem that was reported in an Event.
-    told: Option<String>,
+    reported: Option<String>,
 }
 
 impl Orders {
@@ -82,11 +82,11 @@ impl Orders {
         let mut gateways = self.gateways.clone();
         let (mut attempts, mut orders) = (BTreeMap::new(), FuturesUnordered::new());
         loop {
-            for wish in self.due(authority, &mut attempts, limits::ACME_ORDERS - orders.len()) {
-                orders.push(async move { (orderer.fulfil(&wish).await, wish) });
+            for wanted in self.due(authority, &mut attempts, limits::ACME_ORDERS - orders.len()) {
+                orders.push(async move { (orderer.fulfil(&wanted).await, wanted) });
             }
             let waits = attempts.values().filter_map(|one| one.not_before).filter(|at| *at > clock::now());
-            let look = waits.fold(clock::now() + limits::ACME_LOOK, Instant::min);
+            let look = waits.fold(clock::now() + limits::ACME_RECHECK, Instant::min);
             let changed = async {
                 clock::sleep(limits::ACME_SETTLE).await;
                 tokio::select! {
@@ -99,14 +99,19 @@ impl Orders {
                 }
             };
             tokio::select! {
-                Some((ended, wish)) = orders.next() => self.note(&wish, ended, attempts.entry(wish.secret.clone()).or_default()),
+                Some((ended, wanted)) = orders.next() => self.note(&wanted, ended, attempts.entry(wanted.secret.clone()).or_default()),
                 () = changed => (),
             }
         }
     }
 
     /// Returns at most `free_slots` certificates to order now, and marks them as in progress.
-    fn due(&self, authority: &Authority, attempts: &mut BTreeMap<Key, Attempts>, room: usize) -> Vec<Wish> {
+    fn due(
+        &self,
+        authority: &Authority,
+        attempts: &mut BTreeMap<Key, Attempts>,
+        free_slots: usize,
+    ) -> Vec<WantedCertificate> {
         // The owner of a host cannot be determined without the Gateways.
         let Some(gateways) = self.gateways.borrow().clone() else { return Vec::new() };
         let mut served = self.ingresses.list();
@@ -116,33 +121,33 @@ impl Orders {
         let wishes = plan::wishes(sites.collect());
         attempts.retain(|secret, tried| tried.is_under_way || wishes.contains_key(secret));
         let mut due = Vec::new();
-        for (secret, wish) in wishes {
+        for (secret, wanted) in wishes {
             let tried = attempts.entry(secret).or_default();
-            if !tried.is_under_way && tried.hosts != wish.hosts {
-                *tried = Attempts { hosts: wish.hosts.clone(), ..Attempts::default() };
+            if !tried.is_under_way && tried.hosts != wanted.hosts {
+                *tried = Attempts { hosts: wanted.hosts.clone(), ..Attempts::default() };
             }
             if tried.is_under_way || tried.not_before.is_some_and(|at| at > clock::now()) {
                 continue;
             }
             let is_due = plan::is_due(
-                &wish,
-                self.secrets.get(&wish.secret).as_deref(),
+                &wanted,
+                self.secrets.get(&wanted.secret).as_deref(),
                 &authority.directory.to_string(),
                 clock::unix_seconds(),
             );
-            let is_reached = self.services.get(&wish.service).is_some_and(|service| !addresses(&service).is_empty());
+            let is_reached = self.services.get(&wanted.service).is_some_and(|service| !addresses(&service).is_empty());
             match is_due {
-                Ok(true) if is_reached && due.len() < room => {
+                Ok(true) if is_reached && due.len() < free_slots => {
                     tried.is_under_way = true;
                     self.recorder.normal(
-                        wish.owner.clone(),
+                        wanted.owner.clone(),
                         "OrderingCertificate",
-                        format!("for {}", wish.hosts.join(", ")),
+                        format!("for {}", wanted.hosts.join(", ")),
                     );
-                    due.push(wish);
+                    due.push(wanted);
                 }
-                Err(why) if tried.told.as_ref() != Some(&why) => {
-                    self.recorder.warning(wish.owner, "CertificateNotOrdered", tried.told.insert(why).clone());
+                Err(why) if tried.reported.as_ref() != Some(&why) => {
+                    self.recorder.warning(wanted.owner, "CertificateNotOrdered", tried.reported.insert(why).clone());
                 }
                 _ => (),
             }
@@ -151,23 +156,23 @@ impl Orders {
     }
 
     /// Reports the result of an order and schedules the next attempt.
-    fn note(&self, wish: &Wish, ended: Result<(), OrderError>, tried: &mut Attempts) {
+    fn note(&self, wanted: &WantedCertificate, ended: Result<(), OrderError>, tried: &mut Attempts) {
         let pause = match ended {
             Ok(()) => {
                 tried.failures = 0;
                 self.recorder.normal(
-                    wish.owner.clone(),
+                    wanted.owner.clone(),
                     "CertificateIssued",
-                    format!("it is in Secret {}", wish.secret.name),
+                    format!("it is in Secret {}", wanted.secret.name),
                 );
                 limits::ACME_SPREAD
             }
             Err(error) => {
                 let minutes = limits::ACME_RETRY_MINUTES[tried.failures.min(limits::ACME_RETRY_MINUTES.len() - 1)];
                 tried.failures += 1;
-                tracing::warn!(secret = %wish.secret, error = %Chain(&error), minutes, "no certificate was issued, will retry");
+                tracing::warn!(secret = %wanted.secret, error = %Chain(&error), minutes, "no certificate was issued, will retry");
                 self.recorder.warning(
-                    wish.owner.clone(),
+                    wanted.owner.clone(),
                     "CertificateFailed",
                     format!("{}; next try in {minutes} min", Chain(&error)),
                 );

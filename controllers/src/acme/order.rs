@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 
 use super::Authority;
 use super::https::Https;
-use super::plan::{self, ISSUER, Wish};
+use super::plan::{self, ISSUER, WantedCertificate};
 use crate::limits;
 use crate::runtime::{ReconcileError, api};
 
@@ -50,38 +50,38 @@ impl<'a> Orderer<'a> {
     }
 
     /// Orders the certificate, and puts it into its Secret.
-    pub async fn fulfil(&self, wish: &Wish) -> Result<(), OrderError> {
+    pub async fn fulfil(&self, wanted: &WantedCertificate) -> Result<(), OrderError> {
         // CAs issue the same certificate only a few times a week, so a dry run first checks that no quota or policy
         // would reject the Secret.
-        self.store(wish, String::new(), String::new(), true).await?;
-        let ordered = clock::timeout(limits::ACME_ORDER, self.order(wish)).await;
-        if let Err(error) = self.publish(wish, None).await {
-            tracing::warn!(secret = %wish.secret, error = %Chain(&error), "challenge responses stay published until the next order");
+        self.store(wanted, String::new(), String::new(), true).await?;
+        let ordered = clock::timeout(limits::ACME_ORDER, self.order(wanted)).await;
+        if let Err(error) = self.publish(wanted, None).await {
+            tracing::warn!(secret = %wanted.secret, error = %Chain(&error), "challenge responses stay published until the next order");
         }
         let late = |_| OrderError::Other(format!("the authority took more than {} s", limits::ACME_ORDER.as_secs()));
         let (chain, key) = ordered.map_err(late)??;
-        if !plan::is_fresh(chain.as_bytes(), &wish.hosts, clock::unix_seconds()) {
+        if !plan::is_fresh(chain.as_bytes(), &wanted.hosts, clock::unix_seconds()) {
             return Err(OrderError::Other(
                 "the new certificate is for other hosts, or old already; is this server's clock right?".into(),
             ));
         }
-        self.store(wish, chain, key, false).await
+        self.store(wanted, chain, key, false).await
     }
 
     /// Returns the chain of certificates and the key.
-    async fn order(&self, wish: &Wish) -> Result<(String, String), OrderError> {
-        let hosts: Vec<Identifier> = wish.hosts.iter().cloned().map(Identifier::Dns).collect();
+    async fn order(&self, wanted: &WantedCertificate) -> Result<(String, String), OrderError> {
+        let hosts: Vec<Identifier> = wanted.hosts.iter().cloned().map(Identifier::Dns).collect();
         let mut order = match self.account().await?.new_order(&NewOrder::new(&hosts)).await {
             Err(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(NO_ACCOUNT) => {
-                let (secrets, name) = self.place_of_account();
+                let (secrets, name) = self.account_secret();
                 secrets.delete(&name, &DeleteParams::default()).await.map_err(api("forget an account that is gone"))?;
                 self.account().await?.new_order(&NewOrder::new(&hosts)).await?
             }
             made => made?,
         };
-        let answers = challenges(&mut order, false).await?;
-        if !answers.is_empty() {
-            self.publish(wish, Some(answers.join(" "))).await?;
+        let responses = challenges(&mut order, false).await?;
+        if !responses.is_empty() {
+            self.publish(wanted, Some(responses.join(" "))).await?;
             clock::sleep(limits::ACME_SPREAD).await;
             challenges(&mut order, true).await?;
         }
@@ -97,7 +97,7 @@ impl<'a> Orderer<'a> {
     }
 
     /// Returns the API and the name of the account's Secret. Each ACME server has its own.
-    fn place_of_account(&self) -> (Api<Secret>, String) {
+    fn account_secret(&self) -> (Api<Secret>, String) {
         (
             Api::namespaced(self.client.clone(), "kube-system"),
             format!("pintle-acme-{}", digest(&self.authority.directory)),
@@ -107,7 +107,7 @@ impl<'a> Orderer<'a> {
     /// The cluster's account, which is made with its first order.
     async fn account(&self) -> Result<Account, OrderError> {
         let _alone = self.opening.lock().await;
-        let (secrets, name) = self.place_of_account();
+        let (secrets, name) = self.account_secret();
         let builder = Account::builder_with_http(Box::new(Https(self.authority.tls.clone().into())));
         if let Some(stored) = secrets.get_opt(&name).await.map_err(api("read the account"))? {
             let read = stored.data.and_then(|data| serde_json::from_slice(&data.get(ACCOUNT)?.0).ok());
@@ -133,17 +133,23 @@ impl<'a> Orderer<'a> {
     }
 
     /// Publishes the challenge responses for the agents to serve; `None` withdraws them.
-    async fn publish(&self, wish: &Wish, answers: Option<String>) -> Result<(), ReconcileError> {
+    async fn publish(&self, wanted: &WantedCertificate, responses: Option<String>) -> Result<(), ReconcileError> {
         let change =
-            json!({ "metadata": { "annotations": { format!("{CHALLENGES}{}", digest(&wish.secret)): answers } } });
-        let services: Api<Service> = Api::namespaced(self.client.clone(), &wish.service.namespace);
-        let patched = services.patch(&wish.service.name, &PatchParams::default(), &Patch::Merge(change)).await;
+            json!({ "metadata": { "annotations": { format!("{CHALLENGES}{}", digest(&wanted.secret)): responses } } });
+        let services: Api<Service> = Api::namespaced(self.client.clone(), &wanted.service.namespace);
+        let patched = services.patch(&wanted.service.name, &PatchParams::default(), &Patch::Merge(change)).await;
         patched.map(drop).map_err(api("tell the agents of challenges"))
     }
 
-    async fn store(&self, wish: &Wish, chain: String, key: String, dry_run: bool) -> Result<(), OrderError> {
+    async fn store(
+        &self,
+        wanted: &WantedCertificate,
+        chain: String,
+        key: String,
+        dry_run: bool,
+    ) -> Result<(), OrderError> {
         let (secrets, name) =
-            (Api::<Secret>::namespaced(self.client.clone(), &wish.secret.namespace), &wish.secret.name);
+            (Api::<Secret>::namespaced(self.client.clone(), &wanted.secret.namespace), &wanted.secret.name);
         let old = secrets.get_opt(name).await.map_err(api(format!("read Secret {name}")))?;
         if old.as_ref().is_some_and(|old| plan::issuer(old).is_none()) {
             return Err(OrderError::Other(format!("somebody else has made Secret {name} meanwhile")));
@@ -168,19 +174,19 @@ impl<'a> Orderer<'a> {
 /// Returns the challenge responses for all hosts that are not validated yet. If they `are_published`, also asks the CA
 /// to validate them.
 async fn challenges(order: &mut Order, are_published: bool) -> Result<Vec<String>, OrderError> {
-    let (mut all, mut answers) = (order.authorizations(), Vec::new());
+    let (mut all, mut responses) = (order.authorizations(), Vec::new());
     while let Some(mut host) = all.next().await.transpose()? {
         if host.status != AuthorizationStatus::Pending {
             continue;
         }
         let none = || OrderError::Other("the authority offers no challenge over HTTP".into());
         let mut challenge = host.challenge(ChallengeType::Http01).ok_or_else(none)?;
-        answers.push(challenge.key_authorization().as_str().to_owned());
+        responses.push(challenge.key_authorization().as_str().to_owned());
         if are_published {
             challenge.set_ready().await?;
         }
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 /// Returns the CA's error for the first host that failed validation.

@@ -68,7 +68,7 @@ impl<'a> Site<'a> {
 
 /// A certificate that is to be in a Secret.
 #[derive(Debug)]
-pub struct Wish {
+pub struct WantedCertificate {
     pub secret: Key,
     /// Sorted, without duplicates.
     pub hosts: Vec<String>,
@@ -81,7 +81,7 @@ pub struct Wish {
 }
 
 /// Returns the wanted certificates by Secret. Sites that name the same Secret share a certificate.
-pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, Wish> {
+pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, WantedCertificate> {
     sites.sort_by_key(|site| {
         (site.meta.creation_timestamp.as_ref().map(|time| time.0), &site.meta.namespace, &site.meta.name)
     });
@@ -99,13 +99,14 @@ pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, Wish> {
         }
         // The name becomes part of a URL, and a stored Ingress may have an invalid one.
         for (name, hosts) in site.certificates.into_iter().filter(|(name, _)| names::dns_subdomain(name).is_empty()) {
-            let wish = wishes.entry(Key::new(namespace, name.as_str())).or_insert_with_key(|secret| Wish {
-                secret: secret.clone(),
-                hosts: Vec::new(),
-                owner: site.owner.clone(),
-                service: site.service.clone(),
-                foreign: None,
-            });
+            let wish =
+                wishes.entry(Key::new(namespace, name.as_str())).or_insert_with_key(|secret| WantedCertificate {
+                    secret: secret.clone(),
+                    hosts: Vec::new(),
+                    owner: site.owner.clone(),
+                    service: site.service.clone(),
+                    foreign: None,
+                });
             wish.hosts.extend_from_slice(hosts);
             wish.foreign =
                 wish.foreign.take().or_else(|| hosts.iter().find(|host| owners[host.as_str()] != namespace).cloned());
@@ -122,7 +123,7 @@ pub fn wishes(mut sites: Vec<Site<'_>>) -> BTreeMap<Key, Wish> {
 ///
 /// # Errors
 /// The reason why none can be ordered, worded for the user.
-pub fn is_due(wish: &Wish, secret: Option<&Secret>, directory: &str, now: i64) -> Result<bool, String> {
+pub fn is_due(wish: &WantedCertificate, secret: Option<&Secret>, directory: &str, now: i64) -> Result<bool, String> {
     let name = &wish.secret.name;
     if let Some(host) = wish.hosts.iter().find(|host| host.starts_with('*')) {
         return Err(format!("{host} cannot be proven over HTTP; name the hosts one by one"));

@@ -42,7 +42,7 @@ impl CronJobs {
         Self { cron_jobs, by_owner: Index::by_controller(&jobs), jobs, written: Written::default(), recorder }
     }
 
-    fn tell(&self, cron_job: &CronJob, note: Note) {
+    fn record_event(&self, cron_job: &CronJob, note: Note) {
         let about = reference(cron_job);
         if note.warning {
             self.recorder.warning(about, note.reason, note.message);
@@ -85,18 +85,18 @@ impl CronJobs {
             Ok(Deleted::Gone | Deleted::Marked | Deleted::Replaced) => {
                 status.active.iter_mut().for_each(|active| active.retain(|active| active.uid != job.metadata.uid));
                 let text = format!("Deleted job {}", job.metadata.name.as_deref().unwrap_or_default());
-                self.tell(cron_job, Note::normal("SuccessfulDelete", text));
+                self.record_event(cron_job, Note::normal("SuccessfulDelete", text));
                 Ok(())
             }
             Err(error) => {
-                self.tell(cron_job, Note::warning("FailedDelete", format!("Deleted job: {}", message(&error))));
+                self.record_event(cron_job, Note::warning("FailedDelete", format!("Deleted job: {}", message(&error))));
                 Err(api("delete a job")(error))
             }
         }
     }
 
     /// Deletes all active Jobs, for the concurrency policy `Replace`.
-    async fn make_room(
+    async fn delete_active(
         &self,
         cron_job: &CronJob,
         status: &mut CronJobStatus,
@@ -105,7 +105,7 @@ impl CronJobs {
         for active in status.active.clone().unwrap_or_default() {
             let name = active.name.as_deref().unwrap_or_default();
             let job = stored.get(name).await.map_err(|error| {
-                self.tell(cron_job, Note::warning("FailedGet", format!("Get job: {}", message(&error))));
+                self.record_event(cron_job, Note::warning("FailedGet", format!("Get job: {}", message(&error))));
                 api("read an active job")(error)
             })?;
             self.delete(cron_job, &job, status, stored).await?;
@@ -124,7 +124,7 @@ impl CronJobs {
         match stored.create(&PostParams::default(), job).await {
             Ok(job) => {
                 let text = format!("Created job {}", job.metadata.name.as_deref().unwrap_or_default());
-                self.tell(cron_job, Note::normal("SuccessfulCreate", text));
+                self.record_event(cron_job, Note::normal("SuccessfulCreate", text));
                 Ok(Some(reference(&job)))
             }
             Err(error) if is_already_exists(&error) => {
@@ -136,7 +136,7 @@ impl CronJobs {
             }
             Err(error) => {
                 if !is_terminating(&error) {
-                    self.tell(
+                    self.record_event(
                         cron_job,
                         Note::warning("FailedCreate", format!("Error creating job: {}", message(&error))),
                     );
@@ -168,13 +168,13 @@ impl CronJobs {
         plan::follow(cron_job, &jobs, &missing, status, &mut notes);
         let mut current = CronJob { status: Some(status.clone()), ..cron_job.clone() };
         let next = plan::next(&current, pods::now(), &mut notes);
-        notes.into_iter().for_each(|note| self.tell(cron_job, note));
+        notes.into_iter().for_each(|note| self.record_event(cron_job, note));
         match next {
             Next::Rest => Ok(Outcome::Done),
             Next::Wait(wait) => Ok(Outcome::After(wait)),
             Next::Start { at, replace } => {
                 if replace {
-                    self.make_room(cron_job, status, &stored).await?;
+                    self.delete_active(cron_job, status, &stored).await?;
                 }
                 if let Some(job) = self.start(cron_job, &plan::job(cron_job, at), &stored).await? {
                     plan::started(status, job, at);

@@ -26,7 +26,7 @@ pub(super) async fn verdict(
         true => ("selfnodeclient", "Auto approving self kubelet client certificate after SubjectAccessReview."),
         false => ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview."),
     };
-    if !may_ask(client, request, subresource).await? {
+    if !is_authorized(client, request, subresource).await? {
         return Ok(None);
     }
     let nodes: Api<Node> = Api::all(client.clone());
@@ -49,7 +49,7 @@ pub(super) async fn verdict(
     Ok(may_join.then_some(message))
 }
 
-async fn may_ask(
+async fn is_authorized(
     client: &Client,
     request: &CertificateSigningRequest,
     subresource: &str,

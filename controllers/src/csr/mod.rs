@@ -27,7 +27,7 @@ use crate::runtime::{
 };
 
 /// Recheck period for a CSR that may become approvable, for example when its Node is deleted.
-const LOOK_AGAIN: Duration = Duration::from_secs(15);
+const RECHECK: Duration = Duration::from_secs(15);
 
 /// The signing CA. Its key never leaves this value.
 pub struct Authority {
@@ -69,27 +69,27 @@ impl Controller for CertificateRequests {
             let deleted = delete_same(&stored, &request.metadata, DeleteParams::default()).await;
             return deleted.map(|_| Outcome::Done).map_err(api("delete an old certificate request"));
         }
-        let mut answered = (*request).clone();
-        let status = answered.status.get_or_insert_default();
+        let mut updated = (*request).clone();
+        let status = updated.status.get_or_insert_default();
         let result = match plan::next(&request) {
             plan::Next::Wait => return Ok(Outcome::After(lifetime - age)),
             plan::Next::Ask(claim) => {
                 let Some(why) = approve::verdict(&lead.client, &request, &claim).await? else {
-                    return Ok(Outcome::After(LOOK_AGAIN.min(lifetime - age)));
+                    return Ok(Outcome::After(RECHECK.min(lifetime - age)));
                 };
                 status.conditions.get_or_insert_default().push(condition("Approved", "AutoApproved", why));
-                stored.replace_subresource("approval", &key.name, &PostParams::default(), &answered).await.map(drop)
+                stored.replace_subresource("approval", &key.name, &PostParams::default(), &updated).await.map(drop)
             }
             plan::Next::Sign => {
                 match sign::sign(&self.authority.get(), &request) {
                     Ok(certificate) => status.certificate = Some(ByteString(certificate.into_bytes())),
                     Err(why) => status.conditions.get_or_insert_default().push(failed(&why)),
                 }
-                stored.replace_status(&key.name, &PostParams::default(), &answered).await.map(drop)
+                stored.replace_status(&key.name, &PostParams::default(), &updated).await.map(drop)
             }
             plan::Next::Fail(why) => {
                 status.conditions.get_or_insert_default().push(failed(&why));
-                stored.replace_status(&key.name, &PostParams::default(), &answered).await.map(drop)
+                stored.replace_status(&key.name, &PostParams::default(), &updated).await.map(drop)
             }
         };
         match result {

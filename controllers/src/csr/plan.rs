@@ -13,8 +13,8 @@ use x509_parser::prelude::FromDer;
 
 pub const NODES: &str = "system:nodes";
 const NODE_PREFIX: &str = "system:node:";
-const KEEP_ANSWERED: Duration = Duration::from_secs(3600);
-const KEEP_PENDING: Duration = Duration::from_secs(24 * 3600);
+const RETAIN_FINISHED: Duration = Duration::from_secs(3600);
+const RETAIN_PENDING: Duration = Duration::from_secs(24 * 3600);
 /// Larger requests are refused; real ones have some hundred bytes, and some thousand with many names.
 const REQUEST_BYTES: usize = 64 << 10;
 
@@ -61,9 +61,9 @@ pub fn lifetime(request: &CertificateSigningRequest) -> (Duration, Option<Timest
         .filter(|condition| issued || condition.type_ != "Approved");
     let at = answers.clone().filter_map(|condition| Some(condition.last_update_time.as_ref()?.0)).max();
     match (issued || answers.count() > 0, at) {
-        (true, Some(at)) => (KEEP_ANSWERED, Some(at)),
+        (true, Some(at)) => (RETAIN_FINISHED, Some(at)),
         // No condition has a time. A day from creation is long enough for the requester to fetch the result.
-        (true, None) | (false, _) => (KEEP_PENDING, created),
+        (true, None) | (false, _) => (RETAIN_PENDING, created),
     }
 }
 
@@ -81,11 +81,11 @@ pub fn next(request: &CertificateSigningRequest) -> Next {
         return Next::Wait;
     }
     let usages: Vec<&str> = request.spec.usages.iter().flatten().map(String::as_str).collect();
-    let judged = with(&request.spec.request.0, |asked| {
+    let validated = with(&request.spec.request.0, |asked| {
         signer.check(asked, &usages)?;
         Ok(claim(asked, request.spec.username.as_deref()))
     });
-    match judged {
+    match validated {
         Ok(_) if has("Approved") => Next::Sign,
         Err(why) if has("Approved") => Next::Fail(why),
         Ok(Some(claim)) if signer == Signer::NodeClient => Next::Ask(claim),
@@ -300,11 +300,11 @@ mod tests {
         let mut request = request("admin", "system:masters", &[]);
         let created: Timestamp = "2026-01-01T00:00:00Z".parse().expect("time");
         request.metadata.creation_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(created));
-        assert_eq!(lifetime(&request), (KEEP_PENDING, Some(created)));
+        assert_eq!(lifetime(&request), (RETAIN_PENDING, Some(created)));
         let denied = super::super::condition("Denied", "ByHand", "");
         let at = denied.last_update_time.as_ref().map(|time| time.0);
         request.status.get_or_insert_default().conditions = Some(vec![denied]);
-        assert_eq!(lifetime(&request), (KEEP_ANSWERED, at));
+        assert_eq!(lifetime(&request), (RETAIN_FINISHED, at));
         assert_eq!(next(&request), Next::Wait);
     }
 

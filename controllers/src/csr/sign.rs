@@ -105,10 +105,10 @@ fn end_of(authority: &Authority) -> Result<SystemTime, String> {
 fn complete(draft: &[u8], asked: &X509CertificationRequest<'_>, key: &KeyPair) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(draft).ok()?;
     let body: &[u8] = parsed.tbs_certificate.as_ref();
-    let place = |part: &[u8]| (part.as_ptr() as usize).checked_sub(body.as_ptr() as usize);
+    let offset = |part: &[u8]| (part.as_ptr() as usize).checked_sub(body.as_ptr() as usize);
     let (subject, public_key) = (parsed.subject().as_raw(), parsed.public_key().raw);
-    let before = body.get(header_length(body)?..place(subject)?)?;
-    let after = body.get(place(public_key)? + public_key.len()..)?;
+    let before = body.get(header_length(body)?..offset(subject)?)?;
+    let after = body.get(offset(public_key)? + public_key.len()..)?;
     let wanted = &asked.certification_request_info;
     let body_length = body.len();
     let body = element(SEQUENCE, &[before, wanted.subject.as_raw(), wanted.subject_pki.raw, after].concat());

@@ -19,7 +19,7 @@ use pintle_client::object::{controller_of, reference};
 use pintle_client::selector::InvalidOperator;
 use pintle_client::{Index, Key, LabelQuery, ObjectEvent, SharedReflector};
 
-use crate::history::{self, Book};
+use crate::history::{self, RevisionSource};
 use crate::limits;
 use crate::runtime::ownership::{claim, settle};
 use crate::runtime::{
@@ -79,9 +79,9 @@ impl DaemonSets {
         lead: &Lead,
     ) -> Result<Outcome, ReconcileError> {
         let mut revisions = self.history(set, lead).await?;
-        let book = Book { owner: set, template: &spec.template, hash_label: plan::HASH };
+        let source = RevisionSource { owner: set, template: &spec.template, hash_label: plan::HASH };
         let mut collisions = set.status.as_ref().and_then(|status| status.collision_count).unwrap_or(0);
-        let present = history::current(&book, &revisions, &mut collisions, lead).await?;
+        let present = history::current(&source, &revisions, &mut collisions, lead).await?;
         revisions.retain(|revision| revision.metadata.name != present.metadata.name);
         let own = self.pods.claim(set, |_| true, lead).await?;
         self.merge_doubles(key, &present, &mut revisions, &own, lead).await?;

@@ -25,7 +25,7 @@ impl DaemonSets {
         lead: &Lead,
     ) -> Result<(), Failure> {
         for (pod, node) in &step.ended {
-            self.tell_end(set, pod, node);
+            self.record_replacement(set, pod, node);
         }
         let pods = step.create.iter().map(|node| new_pod(set, node, hash));
         let created = self.pods.create(key, set, pods, lead).await;
@@ -34,7 +34,7 @@ impl DaemonSets {
     }
 
     /// Records upstream's Event for a finished daemon pod that is replaced.
-    fn tell_end(&self, set: &DaemonSet, pod: &Pod, node: &str) {
+    fn record_replacement(&self, set: &DaemonSet, pod: &Pod, node: &str) {
         let (name, namespace) = (pod.metadata.name.as_deref(), pod.metadata.namespace.as_deref());
         let about = format!("{}/{} on node {node}", namespace.unwrap_or_default(), name.unwrap_or_default());
         if pods::phase(pod) == "Failed" {

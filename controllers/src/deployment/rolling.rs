@@ -7,7 +7,7 @@ use super::revision::{self, DESIRED, MAX};
 
 impl Draft<'_> {
     /// The largest size that the newest set may have now.
-    pub(super) fn room_for_newest(&self, at: usize) -> i32 {
+    pub(super) fn max_newest_size(&self, at: usize) -> i32 {
         if self.fence.recreate {
             return self.wanted();
         }
@@ -36,7 +36,7 @@ impl Draft<'_> {
         if now == wanted {
             return false;
         }
-        let to = if now > wanted { wanted } else { self.room_for_newest(newest) };
+        let to = if now > wanted { wanted } else { self.max_newest_size(newest) };
         self.scale(newest, to)
     }
 

@@ -135,7 +135,7 @@ pub(super) fn is_timed_out(conditions: &[DeploymentCondition], deadline: Duratio
 }
 
 /// The delay after which a rollout must be checked against its progress deadline.
-pub(super) fn next_look(conditions: &[DeploymentCondition], deadline: Duration, now: Timestamp) -> Option<Duration> {
+pub(super) fn next_check(conditions: &[DeploymentCondition], deadline: Duration, now: Timestamp) -> Option<Duration> {
     let progress = condition(conditions, PROGRESSING)?;
     if matches!(progress.reason.as_deref(), Some(TIMED_OUT | NEW_SET_AVAILABLE | PAUSED)) {
         return None;

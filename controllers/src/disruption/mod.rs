@@ -105,7 +105,7 @@ impl Disruptions {
     }
 
     /// Records an Event for each pod that cannot be evicted because several PDBs select it.
-    fn tell_of_overlaps(&self, budget: &PodDisruptionBudget) {
+    fn report_overlaps(&self, budget: &PodDisruptionBudget) {
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
         if self.budgets.in_namespace(namespace).len() < 2 {
             return;
@@ -187,7 +187,7 @@ impl Controller for Disruptions {
             }
         };
         if let Some(status) = status.filter(|status| budget.status.as_ref() != Some(status)) {
-            self.tell_of_overlaps(&budget);
+            self.report_overlaps(&budget);
             write(&budget, status, lead).await?;
         }
         Ok(again.map_or(Outcome::Done, Outcome::After))

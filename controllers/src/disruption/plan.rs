@@ -98,7 +98,7 @@ pub fn count(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], demand: Demand, no
     let generation = budget.metadata.generation;
     let mut conditions = before.conditions.clone().unwrap_or_default();
     let (state, reason) = if allowed > 0 { ("True", SUFFICIENT) } else { ("False", INSUFFICIENT) };
-    if !is_told(&conditions, state, reason) || before.observed_generation != generation {
+    if !has_condition(&conditions, state, reason) || before.observed_generation != generation {
         set_condition(&mut conditions, condition(state, reason, "", generation, Time(now)));
     }
     let status = PodDisruptionBudgetStatus {
@@ -163,7 +163,7 @@ fn condition(status: &str, reason: &str, message: &str, generation: Option<i64>,
     }
 }
 
-fn is_told(conditions: &[Condition], status: &str, reason: &str) -> bool {
+fn has_condition(conditions: &[Condition], status: &str, reason: &str) -> bool {
     conditions.iter().any(|old| old.type_ == ALLOWED && old.status == status && old.reason == reason)
 }
 

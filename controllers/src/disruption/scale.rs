@@ -111,12 +111,12 @@ fn same<K: Reflected>(cache: &SharedReflector<K>, namespace: &str, owner: &Owner
 
 /// Asks the API for the owner's `scale`; `None` if it is gone.
 async fn stored(owner: &OwnerReference, namespace: &str, lead: &Lead) -> Result<Option<Scale>, ReconcileError> {
-    let answer = clock::timeout(limits::SCALE_TIME, ask(owner, namespace, lead)).await;
+    let answer = clock::timeout(limits::SCALE_TIME, read_scale(owner, namespace, lead)).await;
     let late = || ReconcileError::Invalid(format!("nobody tells the scale of {} {} in time", owner.kind, owner.name));
     answer.unwrap_or_else(|_| Err(late()))
 }
 
-async fn ask(owner: &OwnerReference, namespace: &str, lead: &Lead) -> Result<Option<Scale>, ReconcileError> {
+async fn read_scale(owner: &OwnerReference, namespace: &str, lead: &Lead) -> Result<Option<Scale>, ReconcileError> {
     let (group, version) = owner.api_version.split_once('/').unwrap_or(("", &owner.api_version));
     let kind = GroupVersionKind::gvk(group, version, &owner.kind);
     let (resource, able) =

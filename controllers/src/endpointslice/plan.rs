@@ -148,7 +148,7 @@ pub fn plan(parent: &Parent, groups: Groups, old: &[EndpointSlice]) -> Plan {
     for ((family, ports), endpoints) in groups {
         let (own, others) = unused.into_iter().partition(|slice| fits(slice, family, &ports));
         unused = others;
-        *kept.entry(family).or_default() += place(parent, family, &ports, endpoints, own, &mut plan, &mut unused);
+        *kept.entry(family).or_default() += distribute(parent, family, &ports, endpoints, own, &mut plan, &mut unused);
     }
     for family in &parent.always {
         if kept.get(family).is_none_or(|kept| *kept == 0) {
@@ -181,7 +181,7 @@ fn reuse(parent: &Parent, plan: &mut Plan, unused: &mut Vec<&EndpointSlice>) {
 /// Distributes the endpoints of one group: each stays where it is, new ones fill slices that change anyway, then new slices.
 ///
 /// Returns how many slices the group has then. Slices without endpoints go to `unused`.
-fn place<'a>(
+fn distribute<'a>(
     parent: &Parent,
     family: &str,
     ports: &[Port],

@@ -72,14 +72,14 @@ impl Controller for Mirrors {
         let copy = plan::copy(&endpoints);
         let plan = endpointslice::plan::plan(&plan::parent(&endpoints), copy.groups, &old);
         if plan != Plan::default() {
-            self.tell_of_losses(&endpoints, copy.invalid, copy.skipped);
+            self.report_skipped(&endpoints, copy.invalid, copy.skipped);
         }
         self.slices.execute(key, plan, lead).await
     }
 }
 
 impl Mirrors {
-    fn tell_of_losses(&self, endpoints: &Endpoints, invalid: usize, skipped: usize) {
+    fn report_skipped(&self, endpoints: &Endpoints, invalid: usize, skipped: usize) {
         if invalid > 0 {
             let message = format!("Skipped {invalid} invalid IP addresses when mirroring to EndpointSlices");
             self.recorder.warning(reference(endpoints), "InvalidIPAddress", message);

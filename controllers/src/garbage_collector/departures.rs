@@ -19,7 +19,7 @@ impl Departures {
         self.0.write().push(Box::new(handler));
     }
 
-    pub(super) fn tell(&self, resource: &ApiResource, namespace: &str) {
+    pub(super) fn notify(&self, resource: &ApiResource, namespace: &str) {
         self.0.read().iter().for_each(|handler| handler(resource, namespace));
     }
 }

@@ -152,7 +152,7 @@ impl Graph {
     }
 
     /// Decides what to do with `uid`, given that the owners in `absent` are known to be gone.
-    pub fn judge(&self, uid: &str, absent: &BTreeSet<String>) -> Verdict {
+    pub fn evaluate(&self, uid: &str, absent: &BTreeSet<String>) -> Verdict {
         let Some(node) = self.nodes.get(uid) else { return Verdict::Nothing };
         if node.awaits(FOREGROUND) {
             return self.foreground(uid);
@@ -247,7 +247,7 @@ mod tests {
 
     #[track_caller]
     fn check(graph: &Graph, uid: &str, absent: &[&str], want: Verdict) {
-        assert_eq!(graph.judge(uid, &absent.iter().map(|uid| (*uid).to_owned()).collect()), want);
+        assert_eq!(graph.evaluate(uid, &absent.iter().map(|uid| (*uid).to_owned()).collect()), want);
     }
 
     #[test]

@@ -79,8 +79,8 @@ impl Table {
 }
 
 /// One item of a metadata watch.
-pub(super) type Told = Result<Event<Metadata>, watcher::Error>;
-type Stream = BoxStream<'static, (usize, Told)>;
+pub(super) type WatchEvent = Result<Event<Metadata>, watcher::Error>;
+type Stream = BoxStream<'static, (usize, WatchEvent)>;
 
 /// The watches there are, by index of their resource.
 #[derive(Default)]

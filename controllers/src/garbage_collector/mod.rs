@@ -35,7 +35,7 @@ use crate::limits;
 use crate::runtime::{Kinds, Lead, ReconcileError, api, is_conflict, is_not_found};
 pub use departures::Departures;
 use graph::{Graph, Node, Verdict};
-use kinds::{Resource, Table, Told, Watches};
+use kinds::{Resource, Table, WatchEvent, Watches};
 
 type Metadata = PartialObjectMeta<DynamicObject>;
 
@@ -61,7 +61,7 @@ pub async fn run(lead: Lead, departures: Departures) {
     let attend = async {
         // Wait until every kind is listed. Otherwise an owner whose dependents are not listed yet would seem to have
         // none, and would be deleted without them.
-        if clock::timeout(limits::KINDS_PATIENCE, progress.wait_for(|all| *all)).await.is_err() {
+        if clock::timeout(limits::GC_SYNC_TIMEOUT, progress.wait_for(|all| *all)).await.is_err() {
             tracing::warn!("garbage collector continues without kinds that cannot be listed");
         }
         work.drain(limits::WORKERS, |uid: String| {
@@ -88,18 +88,18 @@ impl Collector {
                     change.gone.into_iter().for_each(|index| self.forget(index));
                     state.awaited.get_or_insert_with(|| self.resources.len());
                 }
-                Some((index, told)) = streams.next() => self.hear(index, told, &mut state),
+                Some((index, event)) = streams.next() => self.on_watch_event(index, event, &mut state),
             }
         }
     }
 
-    fn hear(&self, index: usize, told: Told, state: &mut Listing) {
-        if matches!(told, Ok(Event::Apply(_) | Event::Delete(_)))
+    fn on_watch_event(&self, index: usize, event: WatchEvent, state: &mut Listing) {
+        if matches!(event, Ok(Event::Apply(_) | Event::Delete(_)))
             && self.resources.get(index).is_some_and(|resource| resource.defines_kinds())
         {
             self.redefined.notify_one();
         }
-        match told {
+        match event {
             Ok(Event::Init) => drop(state.seen.insert(index, BTreeSet::new())),
             Ok(Event::InitApply(object)) => {
                 if let Some(seen) = state.seen.get_mut(&index) {
@@ -150,7 +150,7 @@ impl Collector {
         if let Some((index, namespace)) = known
             && let Some(resource) = self.resources.get(index)
         {
-            self.departures.tell(&resource.api, &namespace);
+            self.departures.notify(&resource.api, &namespace);
         }
         let touched = self.graph.lock().remove(uid);
         touched.into_iter().for_each(|uid| self.queue.add(uid));
@@ -172,9 +172,9 @@ impl Collector {
     async fn settle(&self, uid: &str) -> Result<(), ReconcileError> {
         let mut absent = BTreeSet::new();
         loop {
-            let (verdict, judged) = {
+            let (verdict, evaluated) = {
                 let graph = self.graph.lock();
-                (graph.judge(uid, &absent), graph.get(uid).cloned())
+                (graph.evaluate(uid, &absent), graph.get(uid).cloned())
             };
             match verdict {
                 Verdict::Nothing => return Ok(()),
@@ -190,7 +190,7 @@ impl Collector {
                 }
                 Verdict::Delete { foreground } => {
                     // Use the state that was evaluated, so that any later change makes the write fail.
-                    let Some(node) = judged else { return Ok(()) };
+                    let Some(node) = evaluated else { return Ok(()) };
                     return self.delete(uid, node, foreground).await;
                 }
                 Verdict::Unblock => return self.unblock(uid).await,

@@ -45,7 +45,7 @@ fn pod(version: u64, owners: &[&str]) -> Value {
 
 /// Lets the collector delete `evaluated` from a server that has `stored`. Returns its requests, and whether the object
 /// is left.
-async fn collect(judged: &Value, stored: impl Into<Option<Value>>) -> (Vec<String>, bool, Arc<Collector>) {
+async fn collect(evaluated: &Value, stored: impl Into<Option<Value>>) -> (Vec<String>, bool, Arc<Collector>) {
     let server = Arc::new(Mutex::new(Server { pod: stored.into(), log: Vec::new() }));
     let serving = Arc::clone(&server);
     let service = tower::service_fn(move |request: http::Request<Body>| {
@@ -68,8 +68,8 @@ async fn collect(judged: &Value, stored: impl Into<Option<Value>>) -> (Vec<Strin
         departures: Departures::default(),
     });
     collector.resources.put(Resource { api: pods, namespaced: true });
-    let judged: Metadata = serde_json::from_value(judged.clone()).expect("metadata");
-    collector.changed("u", Node::new(0, &judged.metadata));
+    let evaluated: Metadata = serde_json::from_value(evaluated.clone()).expect("metadata");
+    collector.changed("u", Node::new(0, &evaluated.metadata));
     while !collector.queue.is_empty() {
         let uid = collector.queue.next().await.expect("open");
         collector.queue.done(&uid);

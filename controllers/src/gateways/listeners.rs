@@ -6,45 +6,46 @@ use pintle_client::Key;
 use pintle_client::gateways::api::{GROUP, Gateway, Listener, RouteKind};
 use pintle_client::gateways::{self, Attached};
 
-use super::references::{Named, Wrong};
+use super::references::{Named, Problem};
 
 /// The routes that can be attached.
 const ROUTES: &str = "HTTPRoute";
 
 /// A Gateway of this controller, with the state of its listeners.
-pub struct Place<'w> {
+pub struct GatewayState<'w> {
     pub key: Key,
     pub gateway: &'w Gateway,
     /// In the order of its listeners.
-    pub doors: Vec<Door<'w>>,
+    pub listener_states: Vec<ListenerState<'w>>,
 }
 
 /// A listener with its validation results and attached routes.
-pub struct Door<'w> {
+pub struct ListenerState<'w> {
     pub listener: &'w Listener,
     /// The hostname in lower case; empty for all hosts.
     pub host: String,
     pub kinds: Vec<RouteKind>,
     /// Whether agents can serve it at all.
-    pub accepted: Result<(), Wrong>,
+    pub accepted: Result<(), Problem>,
     /// Its conflict with another listener of this Gateway, if any.
-    pub conflict: Option<Wrong>,
-    pub resolved: Result<(), Wrong>,
+    pub conflict: Option<Problem>,
+    pub resolved: Result<(), Problem>,
     /// For a TLS listener, the usable certificates.
     pub certificates: Option<Vec<Key>>,
     pub attached: Vec<Attached>,
 }
 
-impl<'w> Place<'w> {
+impl<'w> GatewayState<'w> {
     pub fn new(gateway: &'w Gateway, named: &Named<'_>) -> Self {
         let key = Key::of(&gateway.metadata);
         let all = &gateway.spec.listeners;
-        let doors = all.iter().map(|listener| Door::new(listener, all, &key.namespace, named)).collect();
-        Self { key, gateway, doors }
+        let listener_states =
+            all.iter().map(|listener| ListenerState::new(listener, all, &key.namespace, named)).collect();
+        Self { key, gateway, listener_states }
     }
 }
 
-impl<'w> Door<'w> {
+impl<'w> ListenerState<'w> {
     fn new(listener: &'w Listener, all: &[Listener], namespace: &str, named: &Named<'_>) -> Self {
         let secure = match (listener.protocol.as_str(), listener.tls.mode.as_deref()) {
             ("HTTP", _) => Ok(false),
@@ -59,7 +60,7 @@ impl<'w> Door<'w> {
             for one in &listener.tls.certificate_refs {
                 match named.certificate(namespace, one) {
                     Ok(key) => found.push(key),
-                    Err(wrong) => resolved = std::mem::replace(&mut resolved, Ok(())).and(Err(wrong)),
+                    Err(problem) => resolved = std::mem::replace(&mut resolved, Ok(())).and(Err(problem)),
                 }
             }
             if listener.tls.certificate_refs.is_empty() {
@@ -90,7 +91,7 @@ impl<'w> Door<'w> {
     }
 
     /// The listener in the form that agents read.
-    pub fn told(&self) -> gateways::Listener {
+    pub fn for_agents(&self) -> gateways::Listener {
         gateways::Listener {
             port: self.listener.port,
             host: self.host.clone(),
@@ -101,20 +102,20 @@ impl<'w> Door<'w> {
 }
 
 /// The kinds of routes that a listener takes.
-fn kinds(listener: &Listener) -> (Vec<RouteKind>, Result<(), Wrong>) {
+fn kinds(listener: &Listener) -> (Vec<RouteKind>, Result<(), Problem>) {
     let ours = RouteKind { group: Some(GROUP.to_owned()), kind: ROUTES.to_owned() };
     let named = &listener.allowed_routes.kinds;
     let is_ours = |kind: &RouteKind| kind.kind == ROUTES && kind.group.as_deref().is_none_or(|group| group == GROUP);
     match named.iter().find(|kind| !is_ours(kind)) {
         None => (vec![ours], Ok(())),
         Some(other) => {
-            let wrong = ("InvalidRouteKinds", format!("routes of kind {} are not supported", other.kind));
-            (named.iter().any(is_ours).then_some(ours).into_iter().collect(), Err(wrong))
+            let problem = ("InvalidRouteKinds", format!("routes of kind {} are not supported", other.kind));
+            (named.iter().any(is_ours).then_some(ours).into_iter().collect(), Err(problem))
         }
     }
 }
 
-fn conflict(listener: &Listener, all: &[Listener]) -> Option<Wrong> {
+fn conflict(listener: &Listener, all: &[Listener]) -> Option<Problem> {
     let same = || all.iter().filter(|other| other.port == listener.port);
     let protocols: BTreeSet<&str> = same().map(|other| other.protocol.as_str()).collect();
     if protocols.len() > 1 {

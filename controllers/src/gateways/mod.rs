@@ -85,41 +85,41 @@ impl Gateways {
     /// Runs for one term; does not return.
     pub async fn run(self: Arc<Self>, lead: Lead) {
         loop {
-            match self.are_defined().await {
+            match self.crds_exist().await {
                 Some(true) => {
                     let group = Group::new("gateways");
                     let _ends_with_us = group.token().drop_guard();
-                    let following = async { self.follow(&self.look(&group).await, &lead).await };
+                    let following = async { self.follow(&self.start_views(&group).await, &lead).await };
                     tokio::select! {
                         () = following => (),
-                        () = self.until_undefined() => (),
+                        () = self.until_crds_removed() => (),
                     }
                 }
                 // The Gateways were deleted with their CRD. A failed discovery, in contrast, proves nothing.
                 Some(false) => {
                     self.served.send_if_modified(|served| served.replace(Vec::new()).is_none_or(|old| !old.is_empty()));
-                    self.bring_services(BTreeMap::new(), &lead).await;
+                    self.reconcile_services(BTreeMap::new(), &lead).await;
                 }
                 None => (),
             }
-            clock::sleep(limits::DEFINITIONS_LOOK).await;
+            clock::sleep(limits::GATEWAY_CRD_POLL).await;
         }
     }
 
-    async fn are_defined(&self) -> Option<bool> {
+    async fn crds_exist(&self) -> Option<bool> {
         serves(&self.reader, "v1", &["gatewayclasses", "gateways", "httproutes"]).await
     }
 
-    async fn until_undefined(&self) {
+    async fn until_crds_removed(&self) {
         loop {
-            clock::sleep(limits::DEFINITIONS_LOOK).await;
-            if self.are_defined().await == Some(false) {
+            clock::sleep(limits::GATEWAY_CRD_POLL).await;
+            if self.crds_exist().await == Some(false) {
                 return;
             }
         }
     }
 
-    async fn look(&self, group: &Group) -> Views {
+    async fn start_views(&self, group: &Group) -> Views {
         let (client, all) = (|| self.reader.clone(), Selection::all);
         let views = Views {
             classes: SharedReflector::start(client(), all(), group),
@@ -140,8 +140,8 @@ impl Gateways {
             (views.classes.changes(), views.gateways.changes(), views.routes.changes(), views.grants.changes());
         let mut others = (self.services.changes(), self.namespaces.changes(), self.secrets.changes());
         loop {
-            let is_done = self.bring(views, lead).await;
-            let wait = if is_done { limits::GATEWAYS_LOOK } else { limits::GATEWAYS_RETRY };
+            let is_done = self.reconcile(views, lead).await;
+            let wait = if is_done { limits::GATEWAYS_RESYNC } else { limits::GATEWAYS_RETRY };
             tokio::select! {
                 () = kinds.0.changed() => (),
                 () = kinds.1.changed() => (),
@@ -158,7 +158,7 @@ impl Gateways {
     }
 
     /// Reconciles all Services and statuses. Returns false if a write failed.
-    async fn bring(&self, views: &Views, lead: &Lead) -> bool {
+    async fn reconcile(&self, views: &Views, lead: &Lead) -> bool {
         let classes = views.classes.list();
         if !classes.iter().any(|class| class.spec.controller_name == CONTROLLER) {
             self.served.send_replace(Some(Vec::new()));
@@ -178,22 +178,22 @@ impl Gateways {
             now: time_now(),
         });
         self.served.send_replace(Some(gateways.iter().map(|(gateway, _)| Arc::clone(gateway)).collect()));
-        let mut is_done = self.bring_services(services, lead).await;
+        let mut is_done = self.reconcile_services(services, lead).await;
         for (class, status) in classes {
-            is_done &= tell(Api::all(lead.client.clone()), &*class, &class.status, &status).await;
+            is_done &= write_status(Api::all(lead.client.clone()), &*class, &class.status, &status).await;
         }
         for (gateway, status) in gateways {
-            is_done &= tell(namespaced(lead, &*gateway), &*gateway, &gateway.status, &status).await;
+            is_done &= write_status(namespaced(lead, &*gateway), &*gateway, &gateway.status, &status).await;
         }
         for (route, status) in routes {
-            is_done &= tell(namespaced(lead, &*route), &*route, &route.status, &status).await;
+            is_done &= write_status(namespaced(lead, &*route), &*route, &route.status, &status).await;
         }
         is_done
     }
 
     /// Creates, updates and deletes the Services of Gateways. A `None` in `wanted` leaves the existing Service
     /// unchanged. Returns false if a write failed.
-    async fn bring_services(&self, mut wanted: BTreeMap<Key, Option<Service>>, lead: &Lead) -> bool {
+    async fn reconcile_services(&self, mut wanted: BTreeMap<Key, Option<Service>>, lead: &Lead) -> bool {
         let stored: Api<Service> = Api::namespaced(lead.client.clone(), "kube-system");
         let mut is_done = true;
         for old in self.services.in_namespace("kube-system") {
@@ -211,10 +211,10 @@ impl Gateways {
                     None => Ok(()),
                 },
             };
-            is_done &= is_well(done, &key);
+            is_done &= is_settled(done, &key);
         }
         for (key, new) in wanted.into_iter().filter_map(|(key, new)| Some((key, new?))) {
-            is_done &= is_well(stored.create(&PostParams::default(), &new).await.map(drop), &key);
+            is_done &= is_settled(stored.create(&PostParams::default(), &new).await.map(drop), &key);
         }
         is_done
     }
@@ -232,7 +232,7 @@ async fn make_class(lead: &Lead) -> bool {
         "metadata": { "name": CLASS }, "spec": { "controllerName": CONTROLLER },
     });
     let Ok(class) = serde_json::from_value(class) else { return true };
-    is_well(stored.create(&PostParams::default(), &class).await.map(drop), &Key::cluster(CLASS))
+    is_settled(stored.create(&PostParams::default(), &class).await.map(drop), &Key::cluster(CLASS))
 }
 
 /// The patch for the fields of a Service that this controller manages. The rest belongs to users.
@@ -260,7 +260,7 @@ fn change(old: &Service, new: &Service) -> Option<Value> {
 
 /// Writes a status if it changed, with the resourceVersion that it was planned from: other controllers write to the
 /// same list.
-async fn tell<K: Reflected, S: Serialize + PartialEq>(stored: Api<K>, object: &K, old: &S, new: &S) -> bool {
+async fn write_status<K: Reflected, S: Serialize + PartialEq>(stored: Api<K>, object: &K, old: &S, new: &S) -> bool {
     if old == new {
         return true;
     }
@@ -268,11 +268,11 @@ async fn tell<K: Reflected, S: Serialize + PartialEq>(stored: Api<K>, object: &K
     let name = meta.name.as_deref().unwrap_or_default();
     let change = json!({ "metadata": { "resourceVersion": meta.resource_version }, "status": new });
     let done = stored.patch_status(name, &PatchParams::default(), &Patch::Merge(change)).await.map(drop);
-    is_well(done, &Key::of(meta))
+    is_settled(done, &Key::of(meta))
 }
 
 /// Returns false if a write must be retried soon. After a conflict, the next event triggers the retry.
-fn is_well(done: Result<(), kube::Error>, key: &Key) -> bool {
+fn is_settled(done: Result<(), kube::Error>, key: &Key) -> bool {
     match done {
         Err(error) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => true,
         Err(error) => {

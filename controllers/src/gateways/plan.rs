@@ -20,8 +20,8 @@ use pintle_client::{Key, ingresses};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::listeners::{Door, Place};
-use super::references::{Named, Wrong};
+use super::listeners::{GatewayState, ListenerState};
+use super::references::{Named, Problem};
 use super::routes;
 
 /// The Gateway API features that agents support, sorted.
@@ -95,7 +95,7 @@ impl<'w> Conditions<'w> {
         Self { old, generation: meta.generation, now, made: Vec::new() }
     }
 
-    fn add(&mut self, type_: &str, is_true: bool, (reason, message): Wrong) {
+    fn add(&mut self, type_: &str, is_true: bool, (reason, message): Problem) {
         let status = if is_true { "True" } else { "False" };
         let before = self.old.iter().find(|old| old.type_ == type_ && old.status == status);
         self.made.push(Condition {
@@ -109,9 +109,9 @@ impl<'w> Conditions<'w> {
     }
 
     /// Adds a condition that is true with `reason` if the result is `Ok`, and otherwise false with the problem.
-    fn judge(&mut self, type_: &str, reason: &'static str, judged: Result<(), Wrong>) {
-        let is_true = judged.is_ok();
-        self.add(type_, is_true, judged.err().unwrap_or((reason, String::new())));
+    fn add_result(&mut self, type_: &str, reason: &'static str, result: Result<(), Problem>) {
+        let is_true = result.is_ok();
+        self.add(type_, is_true, result.err().unwrap_or((reason, String::new())));
     }
 }
 
@@ -135,7 +135,7 @@ pub fn plan(world: &World<'_>) -> Plan {
             plan.services.extend(its.map(|gateway| (service_of(&Key::of(&gateway.metadata)), None)));
         }
         let mut conditions = Conditions::new(&class.status.conditions, &class.metadata, &world.now);
-        conditions.judge("Accepted", "Accepted", parameters);
+        conditions.add_result("Accepted", "Accepted", parameters);
         let supported_features = FEATURES.map(|name| Feature { name: name.to_owned() });
         let status = GatewayClassStatus { conditions: conditions.made, supported_features: supported_features.into() };
         plan.classes.push((Arc::clone(class), status));
@@ -144,15 +144,21 @@ pub fn plan(world: &World<'_>) -> Plan {
         accepted.contains(gateway.spec.gateway_class_name.as_str()) && gateway.metadata.deletion_timestamp.is_none()
     };
     let served: Vec<_> = world.gateways.iter().filter(served).collect();
-    let mut places: Vec<Place<'_>> = served.iter().map(|gateway| Place::new(gateway, &world.named)).collect();
-    let mut gates: Vec<Gate> = places.iter().map(|_| Gate::default()).collect();
-    plan.routes = attach_all(world, &mut places, &mut gates);
-    for ((gateway, place), mut gate) in served.into_iter().zip(&places).zip(gates) {
-        gate.listeners = place.doors.iter().filter(|door| door.is_served()).map(Door::told).collect();
-        let key = service_of(&place.key);
+    let mut states: Vec<GatewayState<'_>> =
+        served.iter().map(|gateway| GatewayState::new(gateway, &world.named)).collect();
+    let mut gates: Vec<Gate> = states.iter().map(|_| Gate::default()).collect();
+    plan.routes = attach_all(world, &mut states, &mut gates);
+    for ((gateway, state), mut gate) in served.into_iter().zip(&states).zip(gates) {
+        gate.listeners = state
+            .listener_states
+            .iter()
+            .filter(|listener_state| listener_state.is_served())
+            .map(ListenerState::for_agents)
+            .collect();
+        let key = service_of(&state.key);
         let given = (world.named.service)(&key);
-        let wanted = service(&key, place, &gate, given.as_deref(), world);
-        let status = status(place, given.as_deref(), &gate, &wanted, &world.now);
+        let wanted = service(&key, state, &gate, given.as_deref(), world);
+        let status = status(state, given.as_deref(), &gate, &wanted, &world.now);
         plan.services.insert(key, wanted.ok());
         plan.gateways.push((Arc::clone(gateway), status));
     }
@@ -160,21 +166,25 @@ pub fn plan(world: &World<'_>) -> Plan {
 }
 
 /// Attaches routes, oldest first, and returns each route's status for the Gateways of this controller that it names.
-fn attach_all(world: &World<'_>, places: &mut [Place<'_>], gates: &mut [Gate]) -> Vec<(Arc<HttpRoute>, RouteStatus)> {
-    let by_key: HashMap<Key, usize> = places.iter().enumerate().map(|(at, place)| (place.key.clone(), at)).collect();
+fn attach_all(
+    world: &World<'_>,
+    states: &mut [GatewayState<'_>],
+    gates: &mut [Gate],
+) -> Vec<(Arc<HttpRoute>, RouteStatus)> {
+    let by_key: HashMap<Key, usize> = states.iter().enumerate().map(|(at, state)| (state.key.clone(), at)).collect();
     let mut all: Vec<_> = world.routes.iter().collect();
     all.sort_by_cached_key(|route| {
         (route.metadata.creation_timestamp.as_ref().map(|time| time.0), Key::of(&route.metadata))
     });
-    let mut told = Vec::new();
+    let mut statuses = Vec::new();
     for route in all {
         let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
         let parents = route.spec.parent_refs.iter().filter(|parent| routes::names_gateway(parent));
-        let place = |parent: &ParentRef| {
+        let state = |parent: &ParentRef| {
             let namespace = parent.object.namespace.as_deref().unwrap_or(namespace);
             by_key.get(&Key::new(namespace, parent.object.name.as_str())).copied()
         };
-        let parents: Vec<_> = parents.filter_map(|parent| Some((parent, place(parent)?))).collect();
+        let parents: Vec<_> = parents.filter_map(|parent| Some((parent, state(parent)?))).collect();
         let is_ours = |parent: &&ParentStatus| parent.controller_name == CONTROLLER;
         let (old, others): (Vec<&ParentStatus>, Vec<_>) = route.status.parents.iter().partition(is_ours);
         if parents.is_empty() && old.is_empty() {
@@ -186,18 +196,18 @@ fn attach_all(world: &World<'_>, places: &mut [Place<'_>], gates: &mut [Gate]) -
         // The route's index in each Gateway's configuration.
         let mut at = HashMap::new();
         for (parent, number) in parents {
-            let attached = can.clone().and_then(|()| routes::attach(route, parent, &places[number], &world.named));
+            let attached = can.clone().and_then(|()| routes::attach(route, parent, &states[number], &world.named));
             let before = old.iter().find(|one| one.parent_ref == *parent).map_or(&[][..], |one| &one.conditions);
             let mut conditions = Conditions::new(before, &route.metadata, &world.now);
-            conditions.judge("Accepted", "Accepted", attached.as_ref().map(drop).map_err(Clone::clone));
-            conditions.judge("ResolvedRefs", "ResolvedRefs", found.clone());
-            for (door, hosts) in attached.unwrap_or_default() {
+            conditions.add_result("Accepted", "Accepted", attached.as_ref().map(drop).map_err(Clone::clone));
+            conditions.add_result("ResolvedRefs", "ResolvedRefs", found.clone());
+            for (listener_state, hosts) in attached.unwrap_or_default() {
                 let gate = &mut gates[number];
                 let index = *at.entry(number).or_insert_with(|| {
                     gate.routes.push(resolved.clone());
                     gate.routes.len() - 1
                 });
-                let attached = &mut places[number].doors[door].attached;
+                let attached = &mut states[number].listener_states[listener_state].attached;
                 // A route may name a Gateway twice.
                 if attached.iter().all(|one| one.route != index) {
                     attached.push(Attached { route: index, hosts });
@@ -209,16 +219,16 @@ fn attach_all(world: &World<'_>, places: &mut [Place<'_>], gates: &mut [Gate]) -
                 conditions: conditions.made,
             });
         }
-        told.push((Arc::clone(route), RouteStatus { parents: status }));
+        statuses.push((Arc::clone(route), RouteStatus { parents: status }));
     }
-    told
+    statuses
 }
 
 /// The address that a Gateway asks for.
 ///
 /// # Errors
 /// If no agent can have such an address.
-fn address(gateway: &Gateway) -> Result<Option<&str>, Wrong> {
+fn address(gateway: &Gateway) -> Result<Option<&str>, Problem> {
     let wished = &gateway.spec.addresses;
     if let Some(other) = wished.iter().filter_map(|one| one.type_.as_deref()).find(|type_| *type_ != "IPAddress") {
         return Err(("UnsupportedAddress", format!("addresses of type {other} are not supported, only IPAddress")));
@@ -230,7 +240,7 @@ fn address(gateway: &Gateway) -> Result<Option<&str>, Wrong> {
 }
 
 /// Whether agents can serve the Gateway at all.
-fn can_serve(gateway: &Gateway) -> Result<(), Wrong> {
+fn can_serve(gateway: &Gateway) -> Result<(), Problem> {
     if gateway.spec.infrastructure.parameters_ref.is_some() {
         return Err(("InvalidParameters", "Gateways of pintle have no parameters".to_owned()));
     }
@@ -243,12 +253,12 @@ fn can_serve(gateway: &Gateway) -> Result<(), Wrong> {
 /// Why there can be none.
 fn service(
     key: &Key,
-    place: &Place<'_>,
+    state: &GatewayState<'_>,
     gate: &Gate,
     given: Option<&Service>,
     world: &World<'_>,
-) -> Result<Service, Wrong> {
-    can_serve(place.gateway)?;
+) -> Result<Service, Problem> {
+    can_serve(state.gateway)?;
     let mut ports: BTreeSet<u16> = gate.listeners.iter().map(|listener| listener.port).collect();
     if ports.is_empty() {
         // No listener can be served any more, perhaps because a certificate was removed. Keep the old ports.
@@ -262,7 +272,8 @@ fn service(
         gate.encode().ok_or_else(|| ("Invalid", "its routes are too many or too long for one Gateway".to_owned()))?;
     let ports: Vec<Value> =
         ports.iter().map(|port| json!({ "name": format!("port-{port}"), "port": port, "protocol": "TCP" })).collect();
-    let secrets: BTreeSet<&Key> = place.doors.iter().flat_map(|door| door.certificates.iter().flatten()).collect();
+    let secrets: BTreeSet<&Key> =
+        state.listener_states.iter().flat_map(|listener_state| listener_state.certificates.iter().flatten()).collect();
     // The hash changes whenever a certificate does.
     let mut hasher = DefaultHasher::new();
     for secret in &secrets {
@@ -274,14 +285,14 @@ fn service(
         "type": "LoadBalancer", "externalTrafficPolicy": "Local", "internalTrafficPolicy": "Local",
         "ipFamilyPolicy": "PreferDualStack", "allocateLoadBalancerNodePorts": false, "ports": ports,
     });
-    if let Ok(Some(address)) = address(place.gateway) {
+    if let Ok(Some(address)) = address(state.gateway) {
         spec["loadBalancerIP"] = address.into();
     }
     let service = json!({
         "metadata": {
             "name": key.name, "namespace": key.namespace, "labels": { "app.kubernetes.io/managed-by": "pintle" },
             "annotations": {
-                GATE: text, OF: place.key.to_string(), SECRETS: secrets.join(","),
+                GATE: text, OF: state.key.to_string(), SECRETS: secrets.join(","),
                 ingresses::CERTIFICATES: format!("{:016x}", hasher.finish()),
             },
         },
@@ -291,23 +302,24 @@ fn service(
 }
 
 fn status(
-    place: &Place<'_>,
+    state: &GatewayState<'_>,
     given: Option<&Service>,
     gate: &Gate,
-    wanted: &Result<Service, Wrong>,
+    wanted: &Result<Service, Problem>,
     now: &Time,
 ) -> GatewayStatus {
-    let (gateway, old) = (place.gateway, &place.gateway.status);
+    let (gateway, old) = (state.gateway, &state.gateway.status);
     let addresses = given.map(addresses_of).unwrap_or_default();
-    let is_accepted = |door: &Door<'_>| door.accepted.is_ok() && door.conflict.is_none();
+    let is_accepted =
+        |listener_state: &ListenerState<'_>| listener_state.accepted.is_ok() && listener_state.conflict.is_none();
     let mut conditions = Conditions::new(&old.conditions, &gateway.metadata, now);
-    let all_accepted = place.doors.iter().all(is_accepted);
+    let all_accepted = state.listener_states.iter().all(is_accepted);
     match can_serve(gateway) {
-        Err(wrong) => conditions.add("Accepted", false, wrong),
+        Err(problem) => conditions.add("Accepted", false, problem),
         Ok(()) if all_accepted => conditions.add("Accepted", true, ("Accepted", String::new())),
         Ok(()) => {
             let message = "some listeners cannot be served, see their conditions".to_owned();
-            conditions.add("Accepted", place.doors.iter().any(is_accepted), ("ListenersNotValid", message));
+            conditions.add("Accepted", state.listener_states.iter().any(is_accepted), ("ListenersNotValid", message));
         }
     }
     let programmed = match (wanted, address(gateway)) {
@@ -319,25 +331,26 @@ fn status(
         (Ok(_), _) if addresses.is_empty() => Err(("AddressNotAssigned", "it has no address yet".to_owned())),
         _ => Ok(()),
     };
-    conditions.judge("Programmed", "Programmed", programmed);
-    let listeners = place.doors.iter().map(|door| {
-        let before = old.listeners.iter().find(|old| old.name == door.listener.name);
+    conditions.add_result("Programmed", "Programmed", programmed);
+    let listeners = state.listener_states.iter().map(|listener_state| {
+        let before = old.listeners.iter().find(|old| old.name == listener_state.listener.name);
         let before = before.map_or(&[][..], |old| &old.conditions);
         let mut conditions = Conditions::new(before, &gateway.metadata, now);
-        let accepted = door.accepted.clone().and_then(|()| door.conflict.clone().map_or(Ok(()), Err));
-        conditions.judge("Accepted", "Accepted", accepted);
-        let programmed = match door.is_served() && !gate.listeners.is_empty() && wanted.is_ok() {
+        let accepted =
+            listener_state.accepted.clone().and_then(|()| listener_state.conflict.clone().map_or(Ok(()), Err));
+        conditions.add_result("Accepted", "Accepted", accepted);
+        let programmed = match listener_state.is_served() && !gate.listeners.is_empty() && wanted.is_ok() {
             true => Ok(()),
             false => Err(("Invalid", "no agent serves it".to_owned())),
         };
-        conditions.judge("Programmed", "Programmed", programmed);
-        conditions.judge("ResolvedRefs", "ResolvedRefs", door.resolved.clone());
-        let conflict = door.conflict.clone();
+        conditions.add_result("Programmed", "Programmed", programmed);
+        conditions.add_result("ResolvedRefs", "ResolvedRefs", listener_state.resolved.clone());
+        let conflict = listener_state.conflict.clone();
         conditions.add("Conflicted", conflict.is_some(), conflict.unwrap_or(("NoConflicts", String::new())));
         ListenerStatus {
-            name: door.listener.name.clone(),
-            supported_kinds: door.kinds.clone(),
-            attached_routes: i32::try_from(door.attached.len()).unwrap_or(i32::MAX),
+            name: listener_state.listener.name.clone(),
+            supported_kinds: listener_state.kinds.clone(),
+            attached_routes: i32::try_from(listener_state.attached.len()).unwrap_or(i32::MAX),
             conditions: conditions.made,
         }
     });

@@ -10,7 +10,7 @@ use pintle_client::gateways::api::{GROUP, GrantFrom, GrantTo, ObjectRef, Referen
 use x509_parser::pem::parse_x509_pem;
 
 /// A problem, as the reason and message of a condition.
-pub type Wrong = (&'static str, String);
+pub type Problem = (&'static str, String);
 
 /// Lookups for the objects that may be referenced.
 pub struct Named<'w> {
@@ -22,7 +22,7 @@ pub struct Named<'w> {
 
 impl Named<'_> {
     /// The key of an object of the core group that an object of the kind `from` in `namespace` names.
-    fn key(&self, from: &str, namespace: &str, named: &ObjectRef, kind: &'static str) -> Result<Key, Wrong> {
+    fn key(&self, from: &str, namespace: &str, named: &ObjectRef, kind: &'static str) -> Result<Key, Problem> {
         let other = named.namespace.as_deref().unwrap_or(namespace);
         let key = Key::new(other, named.name.as_str());
         let permits = |grant: &Arc<ReferenceGrant>| {
@@ -51,7 +51,7 @@ impl Named<'_> {
     ///
     /// # Errors
     /// If it cannot be used.
-    pub fn certificate(&self, namespace: &str, named: &ObjectRef) -> Result<Key, Wrong> {
+    pub fn certificate(&self, namespace: &str, named: &ObjectRef) -> Result<Key, Problem> {
         let invalid = |what: String| ("InvalidCertificateRef", what);
         if !is_core(named) || named.kind.as_deref().is_some_and(|kind| kind != "Secret") {
             return Err(invalid(format!("{} is no Secret; certificates come from Secrets", named.name)));
@@ -72,7 +72,7 @@ impl Named<'_> {
     ///
     /// # Errors
     /// If it cannot.
-    pub fn backend(&self, namespace: &str, named: &ObjectRef, port: Option<u16>) -> Result<Key, Wrong> {
+    pub fn backend(&self, namespace: &str, named: &ObjectRef, port: Option<u16>) -> Result<Key, Problem> {
         if !is_core(named) || named.kind.as_deref().is_some_and(|kind| kind != "Service") {
             let kind = named.kind.as_deref().unwrap_or_default();
             return Err(("InvalidKind", format!("requests go to Services, not to {kind} {}", named.name)));

@@ -6,8 +6,8 @@ use pintle_client::gateways::api::{BackendRef, Filter, GROUP, HttpRoute, ObjectR
 use pintle_client::gateways::{Route, common};
 use pintle_client::selector::LabelQuery;
 
-use super::listeners::{Door, Place};
-use super::references::{Named, Wrong};
+use super::listeners::{GatewayState, ListenerState};
+use super::references::{Named, Problem};
 
 /// The filters that agents know.
 const FILTERS: [&str; 4] = ["RequestHeaderModifier", "ResponseHeaderModifier", "RequestRedirect", "URLRewrite"];
@@ -15,14 +15,14 @@ const FILTERS: [&str; 4] = ["RequestHeaderModifier", "ResponseHeaderModifier", "
 const COMPARED: [&str; 2] = ["Exact", "PathPrefix"];
 
 /// Returns the route in the form that agents read, and whether all its references resolve.
-pub fn resolve(route: &HttpRoute, named: &Named<'_>) -> (Route, Result<(), Wrong>) {
+pub fn resolve(route: &HttpRoute, named: &Named<'_>) -> (Route, Result<(), Problem>) {
     let (namespace, mut found) = (route.metadata.namespace.as_deref().unwrap_or_default(), Ok(()));
     let mut rules = route.spec.rules.clone();
     for backend in rules.iter_mut().flat_map(|rule| &mut rule.backend_refs) {
         let object = match named.backend(namespace, &backend.object, backend.port) {
             Ok(key) => ObjectRef { namespace: Some(key.namespace), name: key.name, ..ObjectRef::default() },
-            Err(wrong) => {
-                found = found.and(Err(wrong));
+            Err(problem) => {
+                found = found.and(Err(problem));
                 ObjectRef::default()
             }
         };
@@ -35,7 +35,7 @@ pub fn resolve(route: &HttpRoute, named: &Named<'_>) -> (Route, Result<(), Wrong
 ///
 /// # Errors
 /// The first unsupported feature.
-pub fn check(route: &HttpRoute) -> Result<(), Wrong> {
+pub fn check(route: &HttpRoute) -> Result<(), Problem> {
     let unsupported = |what: String| Err(("UnsupportedValue", what));
     for rule in &route.spec.rules {
         let filters = rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|backend| &backend.filters));
@@ -72,29 +72,34 @@ pub fn names_gateway(parent: &ParentRef) -> bool {
 pub fn attach(
     route: &HttpRoute,
     parent: &ParentRef,
-    place: &Place<'_>,
+    state: &GatewayState<'_>,
     named: &Named<'_>,
-) -> Result<Vec<(usize, Vec<String>)>, Wrong> {
-    let is_meant = |door: &&Door<'_>| {
-        parent.section_name.as_deref().is_none_or(|name| name == door.listener.name)
-            && parent.port.is_none_or(|port| port == door.listener.port)
+) -> Result<Vec<(usize, Vec<String>)>, Problem> {
+    let is_meant = |listener_state: &&ListenerState<'_>| {
+        parent.section_name.as_deref().is_none_or(|name| name == listener_state.listener.name)
+            && parent.port.is_none_or(|port| port == listener_state.listener.port)
     };
-    let numbered = |(number, door)| Some((number, door)).filter(|(_, door): &(usize, &Door<'_>)| is_meant(door));
-    let mut doors: Vec<(usize, &Door<'_>)> = place.doors.iter().enumerate().filter_map(numbered).collect();
-    let nobody = |reason, what: &str| Err((reason, format!("Gateway {} {what}", place.key)));
-    if doors.is_empty() {
+    let numbered = |(number, listener_state)| {
+        Some((number, listener_state))
+            .filter(|(_, listener_state): &(usize, &ListenerState<'_>)| is_meant(listener_state))
+    };
+    let mut listener_states: Vec<(usize, &ListenerState<'_>)> =
+        state.listener_states.iter().enumerate().filter_map(numbered).collect();
+    let nobody = |reason, what: &str| Err((reason, format!("Gateway {} {what}", state.key)));
+    if listener_states.is_empty() {
         return nobody("NoMatchingParent", "has no listener of this name and port");
     }
-    doors.retain(|(_, door)| door.takes_http() && is_allowed(route, door, place, named));
-    if doors.is_empty() {
+    listener_states
+        .retain(|(_, listener_state)| listener_state.takes_http() && is_allowed(route, listener_state, state, named));
+    if listener_states.is_empty() {
         return nobody("NotAllowedByListeners", "has no listener that takes HTTPRoutes of this namespace");
     }
-    let shared = |door: &Door<'_>| -> Vec<String> {
+    let shared = |listener_state: &ListenerState<'_>| -> Vec<String> {
         let hosts = route.spec.hostnames.iter().map(|host| host.to_ascii_lowercase());
         let all = route.spec.hostnames.is_empty().then(String::new);
-        hosts.chain(all).filter_map(|host| common(&door.host, &host).map(str::to_owned)).collect()
+        hosts.chain(all).filter_map(|host| common(&listener_state.host, &host).map(str::to_owned)).collect()
     };
-    let attached = doors.into_iter().map(|(number, door)| (number, shared(door)));
+    let attached = listener_states.into_iter().map(|(number, listener_state)| (number, shared(listener_state)));
     let attached: Vec<_> = attached.filter(|(_, hosts)| !hosts.is_empty()).collect();
     if attached.is_empty() {
         return nobody("NoMatchingListenerHostname", "has no listener for one of the route's hosts");
@@ -103,12 +108,17 @@ pub fn attach(
 }
 
 /// Whether a listener takes routes of the namespace.
-fn is_allowed(route: &HttpRoute, door: &Door<'_>, place: &Place<'_>, named: &Named<'_>) -> bool {
+fn is_allowed(
+    route: &HttpRoute,
+    listener_state: &ListenerState<'_>,
+    state: &GatewayState<'_>,
+    named: &Named<'_>,
+) -> bool {
     let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
-    let from = &door.listener.allowed_routes.namespaces;
+    let from = &listener_state.listener.allowed_routes.namespaces;
     match from.from.as_deref() {
         Some("All") => true,
-        None | Some("Same") => namespace == place.key.namespace,
+        None | Some("Same") => namespace == state.key.namespace,
         Some("Selector") => {
             let selects = LabelQuery::compile(from.selector.as_ref()).ok();
             let found: Option<Arc<_>> = (named.namespace)(namespace);

@@ -27,7 +27,7 @@ use crate::runtime::{Lead, ReconcileError, api, delete_same, is_already_exists};
 pub(crate) use snapshot::{Snapshot, template_of};
 
 /// The owner, template and hash label from which revisions are made.
-pub(crate) struct Book<'a, O> {
+pub(crate) struct RevisionSource<'a, O> {
     pub owner: &'a O,
     pub template: &'a PodTemplateSpec,
     /// The label that carries the hash of a revision.
@@ -67,12 +67,12 @@ fn standing(snapshot: &Snapshot, revisions: &[Arc<ControllerRevision>]) -> Stand
 /// # Errors
 /// [`ReconcileError`] if a write fails, also because the cache is behind: the next try has it newer.
 pub(crate) async fn current<O: Owner + Serialize>(
-    book: &Book<'_, O>,
+    source: &RevisionSource<'_, O>,
     revisions: &[Arc<ControllerRevision>],
     collisions: &mut i32,
     lead: &Lead,
 ) -> Result<Arc<ControllerRevision>, ReconcileError> {
-    let snapshot = Snapshot::of(book.template);
+    let snapshot = Snapshot::of(source.template);
     let next = revisions.last().map_or(1, |last| last.revision.saturating_add(1));
     match standing(&snapshot, revisions) {
         Standing::Newest(at) => Ok(Arc::clone(&revisions[at])),
@@ -80,8 +80,8 @@ pub(crate) async fn current<O: Owner + Serialize>(
         Standing::New => match revisions.last() {
             // A newer server adds more defaults than the one that wrote the revision, which is not a change of the
             // template.
-            Some(last) if snapshot.is_restored_by(book.owner, last) => Ok(Arc::clone(last)),
-            _ => create(book, &snapshot, next, collisions, lead).await,
+            Some(last) if snapshot.is_restored_by(source.owner, last) => Ok(Arc::clone(last)),
+            _ => create(source, &snapshot, next, collisions, lead).await,
         },
     }
 }
@@ -98,15 +98,15 @@ async fn renumber(
 }
 
 async fn create<O: Owner>(
-    book: &Book<'_, O>,
+    source: &RevisionSource<'_, O>,
     snapshot: &Snapshot,
     number: i64,
     collisions: &mut i32,
     lead: &Lead,
 ) -> Result<Arc<ControllerRevision>, ReconcileError> {
-    let revisions = stored(book.owner.meta(), lead);
+    let revisions = stored(source.owner.meta(), lead);
     for _ in 0..limits::REVISION_NAMES {
-        let revision = new_revision(book, snapshot, number, *collisions);
+        let revision = new_revision(source, snapshot, number, *collisions);
         let name = revision.metadata.name.as_deref().unwrap_or_default();
         match revisions.create(&PostParams::default(), &revision).await {
             Ok(created) => return Ok(Arc::new(created)),
@@ -123,19 +123,24 @@ async fn create<O: Owner>(
     Err(ReconcileError::Invalid("every name for a new revision is taken".to_owned()))
 }
 
-fn new_revision<O: Owner>(book: &Book<'_, O>, snapshot: &Snapshot, number: i64, collisions: i32) -> ControllerRevision {
+fn new_revision<O: Owner>(
+    source: &RevisionSource<'_, O>,
+    snapshot: &Snapshot,
+    number: i64,
+    collisions: i32,
+) -> ControllerRevision {
     let hash = snapshot.hash(collisions);
-    let meta = book.owner.meta();
-    let labels = book.template.metadata.as_ref().and_then(|meta| meta.labels.clone());
+    let meta = source.owner.meta();
+    let labels = source.template.metadata.as_ref().and_then(|meta| meta.labels.clone());
     let mut labels = labels.unwrap_or_default();
-    labels.insert(book.hash_label.to_owned(), hash.clone());
+    labels.insert(source.hash_label.to_owned(), hash.clone());
     ControllerRevision {
         metadata: ObjectMeta {
             name: Some(format!("{}-{hash}", prefix(meta.name.as_deref().unwrap_or_default()))),
             namespace: meta.namespace.clone(),
             labels: Some(labels),
             annotations: meta.annotations.clone(),
-            owner_references: Some(vec![controller_reference(book.owner)]),
+            owner_references: Some(vec![controller_reference(source.owner)]),
             ..ObjectMeta::default()
         },
         data: Some(RawExtension(snapshot.data().clone())),
@@ -213,8 +218,8 @@ mod tests {
         let set = json!({"metadata": metadata, "spec": {"selector": {}, "template": template("a")}});
         let set: StatefulSet = serde_json::from_value(set).expect("set");
         let template = template("a");
-        let book = Book { owner: &set, template: &template, hash_label: "hash" };
-        let made = new_revision(&book, &Snapshot::of(&template), 7, 0);
+        let source = RevisionSource { owner: &set, template: &template, hash_label: "hash" };
+        let made = new_revision(&source, &Snapshot::of(&template), 7, 0);
         let (meta, hash) = (made.metadata, Snapshot::of(&template).hash(0));
         assert_eq!(meta.name, Some(format!("{}-{hash}", "w".repeat(223))));
         assert_eq!(meta.labels, Some([("app".to_owned(), "web".to_owned()), ("hash".to_owned(), hash)].into()));

@@ -20,20 +20,22 @@ use pintle_client::object::reference;
 use pintle_client::{Key, ObjectEvent, Recorder, SharedReflector, ingresses};
 use serde_json::json;
 
+#[doc(hidden)]
+pub use crate::compat::ingresses::*;
 use crate::endpointslice::{Slices, UNCERTAIN, plan as slices};
 use crate::limits;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_not_found,
 };
 
-pub struct Entrance {
+pub struct IngressService {
     ingresses: SharedReflector<Ingress>,
     classes: SharedReflector<IngressClass>,
     services: SharedReflector<Service>,
     secrets: SharedReflector<Secret>,
 }
 
-impl Entrance {
+impl IngressService {
     pub fn new(context: &Context) -> Self {
         let reflectors = &context.reflectors;
         Self {
@@ -45,7 +47,7 @@ impl Entrance {
     }
 }
 
-impl Controller for Entrance {
+impl Controller for IngressService {
     const NAME: &'static str = "ingress-entrance";
     const WORKERS: usize = 1;
 
@@ -84,7 +86,9 @@ impl Controller for Entrance {
         if told != Some(&certificates) {
             let change = json!({ "metadata": { "annotations": { ingresses::CERTIFICATES: certificates } } });
             match stored.patch(&key.name, &PatchParams::default(), &Patch::Merge(change)).await {
-                Err(error) if !is_not_found(&error) => return Err(api("publish the certificates' hash to the agents")(error)),
+                Err(error) if !is_not_found(&error) => {
+                    return Err(api("publish the certificates' hash to the agents")(error));
+                }
                 _ => (),
             }
         }
@@ -93,20 +97,20 @@ impl Controller for Entrance {
 }
 
 /// Makes the nodes the endpoints of the Services that agents serve themselves.
-pub struct Doors {
+pub struct IngressEndpoints {
     services: SharedReflector<Service>,
     nodes: SharedReflector<Node>,
     slices: Slices,
 }
 
-impl Doors {
+impl IngressEndpoints {
     pub fn new(context: &Context) -> Self {
         let reflectors = &context.reflectors;
         Self { services: reflectors.of(), nodes: reflectors.of(), slices: Slices::new(context, plan::MANAGER) }
     }
 }
 
-impl Controller for Doors {
+impl Controller for IngressEndpoints {
     const NAME: &'static str = "ingress-doors";
     const WORKERS: usize = 1;
 
@@ -117,7 +121,7 @@ impl Controller for Doors {
         self.nodes.on_event(move |event| {
             // Nodes change with each heartbeat.
             let is_news = match event {
-                ObjectEvent::Updated { old, new } => plan::Door::of(old) != plan::Door::of(new),
+                ObjectEvent::Updated { old, new } => plan::NodeEndpoint::of(old) != plan::NodeEndpoint::of(new),
                 _ => true,
             };
             if is_news {
@@ -142,7 +146,7 @@ impl Controller for Doors {
         };
         let Some(old) = self.slices.of(key).await else { return Ok(Outcome::After(UNCERTAIN)) };
         let nodes = self.nodes.list();
-        let groups = plan::groups(&service, nodes.iter().filter_map(|node| plan::Door::of(node)));
+        let groups = plan::groups(&service, nodes.iter().filter_map(|node| plan::NodeEndpoint::of(node)));
         self.slices.execute(key, slices::plan(&plan::parent(&service), groups, &old), lead).await
     }
 }

@@ -22,14 +22,14 @@ pub const MANAGER: &str = "ingress-controller.pintle.io";
 
 /// The addresses and port at which a node serves Ingresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Door {
+pub struct NodeEndpoint {
     node: String,
     zone: Option<String>,
     addresses: Vec<IpAddr>,
     port: i32,
 }
 
-impl Door {
+impl NodeEndpoint {
     /// `None` if the node's agent serves none.
     pub fn of(node: &Node) -> Option<Self> {
         let port = node.metadata.annotations.as_ref()?.get(ingresses::PORT)?.parse::<u16>().ok()?;
@@ -84,11 +84,11 @@ pub fn parent(service: &Service) -> Parent {
 }
 
 /// The nodes as endpoints. Each serves all ports of the Service.
-pub fn groups(service: &Service, doors: impl Iterator<Item = Door>) -> Groups {
+pub fn groups(service: &Service, nodes: impl Iterator<Item = NodeEndpoint>) -> Groups {
     let named = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let named: Vec<_> = named.map(|port| port.name.clone().unwrap_or_default()).collect();
     let (mut groups, families) = (Groups::new(), families(service));
-    for Door { node, zone, addresses, port } in doors {
+    for NodeEndpoint { node, zone, addresses, port } in nodes {
         let port = |name: &String| Port { name: name.clone(), protocol: "TCP".to_owned(), port, app_protocol: None };
         for address in addresses.into_iter().filter(|address| families.contains(&Family::of(*address))) {
             let endpoint = Endpoint {
@@ -142,7 +142,7 @@ mod tests {
         ];
         let service = service("1");
         assert_eq!(service.spec.as_ref().and_then(|spec| spec.type_.as_deref()), Some("LoadBalancer"));
-        let groups = groups(&service, nodes.iter().filter_map(Door::of));
+        let groups = groups(&service, nodes.iter().filter_map(NodeEndpoint::of));
         let [((_, ports), endpoints)] = groups.iter().collect::<Vec<_>>()[..] else { panic!("{groups:?}") };
         let ports: Vec<_> = ports.iter().map(|port| (port.name.as_str(), port.port)).collect();
         assert_eq!(ports, [("http", 10244), ("https", 10244)]);

@@ -18,7 +18,7 @@ use pintle_client::object::controller_reference;
 
 use super::facts::{is_suspended, uid};
 use super::indexes::Indexes;
-use super::plan::{Look, number};
+use super::plan::{Observation, number};
 
 /// The annotation of a job whose pods start together: `true` for all that run at once, or how many.
 pub(super) const GANG: &str = "pintle.io/gang";
@@ -32,7 +32,7 @@ pub(super) struct BadAnnotation;
 
 /// The desired state of a Job's PodGroup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum DesiredGroup {
     /// A group that has started, or else one of this size.
     Size(i32),
     /// No group, so that the pods of the next run start together again.
@@ -51,30 +51,30 @@ pub(super) fn asked(job: &Job, spec: &JobSpec) -> Result<Option<i32>, BadAnnotat
 }
 
 /// Returns the desired group, or `None` if the Job needs no change of a group now.
-pub(super) fn wish(job: &Job, spec: &JobSpec, look: &Look, asked: Option<i32>) -> Option<Wish> {
-    let is_plain = asked.is_none() && look.active.iter().all(|pod| group_of(pod).is_none());
-    if is_plain || look.verdict.is_some() || job.metadata.deletion_timestamp.is_some() {
+pub(super) fn desired(job: &Job, spec: &JobSpec, observed: &Observation, asked: Option<i32>) -> Option<DesiredGroup> {
+    let is_plain = asked.is_none() && observed.active.iter().all(|pod| group_of(pod).is_none());
+    if is_plain || observed.verdict.is_some() || job.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let name = group_name(job);
-    let members = number(look.active.iter().filter(|pod| group_of(pod) == Some(&name)));
+    let members = number(observed.active.iter().filter(|pod| group_of(pod) == Some(&name)));
     // Pods cannot leave a group. When the annotation is removed, a gang of one lets them start.
     let asked = asked.or((members > 0).then_some(1))?;
     if is_suspended(spec) {
-        return Some(Wish::Dissolved);
+        return Some(DesiredGroup::Dissolved);
     }
-    let (active, parallelism) = (number(look.active.iter()), spec.parallelism.unwrap_or(1));
-    let over = look.succeeded.saturating_add(look.failed_indexes.as_ref().map_or(0, Indexes::len));
+    let (active, parallelism) = (number(observed.active.iter()), spec.parallelism.unwrap_or(1));
+    let over = observed.succeeded.saturating_add(observed.failed_indexes.as_ref().map_or(0, Indexes::len));
     let at_once = match spec.completions {
-        None if look.succeeded > 0 => active,
+        None if observed.succeeded > 0 => active,
         None => parallelism,
         Some(completions) => completions.saturating_sub(over).min(parallelism),
     };
     let size = at_once.saturating_sub(active - members).min(asked);
-    (size > 0).then_some(Wish::Size(size))
+    (size > 0).then_some(DesiredGroup::Size(size))
 }
 
-impl Wish {
+impl DesiredGroup {
     pub fn is_met_by(self, group: Option<&PodGroup>) -> bool {
         match (self, group.filter(|group| group.metadata.deletion_timestamp.is_none())) {
             (Self::Size(size), Some(group)) => has_started(group) || group.spec.scheduling_policy == policy(size),

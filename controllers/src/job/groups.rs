@@ -20,8 +20,8 @@ use serde::de::DeserializeOwned;
 
 use super::Jobs;
 use super::facts::uid;
-use super::gang::{self, BadAnnotation, GANG, Wish};
-use super::plan::{Look, Step};
+use super::gang::{self, BadAnnotation, DesiredGroup, GANG};
+use super::plan::{Observation, Step};
 use crate::runtime::{Lead, ReconcileError, api, is_not_found, message};
 
 /// A Workload or a PodGroup.
@@ -37,12 +37,12 @@ pub(super) fn job_of(group: &PodGroup) -> Option<Key> {
 
 impl Jobs {
     /// Returns the group for the pods that `step` creates. After an error no pod may be created.
-    pub(super) async fn keep_group(
+    pub(super) async fn reconcile_group(
         &self,
         key: &Key,
         job: &Job,
         spec: &JobSpec,
-        look: &Look,
+        observed: &Observation,
         step: &Step,
         lead: &Lead,
     ) -> Result<Option<PodGroup>, ReconcileError> {
@@ -54,15 +54,15 @@ impl Jobs {
             }
             None
         });
-        let Some(wish) = gang::wish(job, spec, look, asked) else { return Ok(None) };
+        let Some(desired) = gang::desired(job, spec, observed, asked) else { return Ok(None) };
         let name = gang::group_name(job);
         let acts = matches!(step, Step::Create(_)) || matches!(step, Step::Remove(pods) if !pods.is_empty());
-        if !acts && wish.is_met_by(self.groups.get(&Key::new(&key.namespace, &name)).as_deref()) {
+        if !acts && desired.is_met_by(self.groups.get(&Key::new(&key.namespace, &name)).as_deref()) {
             return Ok(None);
         }
         let groups: Api<PodGroup> = Api::namespaced(lead.client.clone(), &key.namespace);
-        let group = self.find(&groups, job, &name, |group| wish.is_met_by(Some(group))).await?;
-        let (None, Wish::Size(size)) = (&group, wish) else { return Ok(group) };
+        let group = self.find(&groups, job, &name, |group| desired.is_met_by(Some(group))).await?;
+        let (None, DesiredGroup::Size(size)) = (&group, desired) else { return Ok(group) };
 
         let workloads: Api<Workload> = Api::namespaced(lead.client.clone(), &key.namespace);
         let wanted = gang::workload(job, size);

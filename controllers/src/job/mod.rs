@@ -167,18 +167,18 @@ impl Controller for Jobs {
         let pods = self.owned.claim(job, |_| true, lead).await?;
 
         let (now, before) = (pods::now(), self.backoffs.lock().get(key).copied().unwrap_or_default());
-        let look = plan::look(job, spec, &pods, before, now);
-        let step = plan::step(job, spec, &look, &pods, now);
+        let observed = plan::observe(job, spec, &pods, before, now);
+        let step = plan::step(job, spec, &observed, &pods, now);
         let wait = if let Step::Wait(wait) = &step { Some(*wait) } else { None };
-        let done = self.execute(key, job, spec, &look, step, lead).await;
+        let done = self.execute(key, job, spec, &observed, step, lead).await;
 
-        let mut settled = status::settle(job, spec, &pods, &look, done.counts, done.complete, now);
+        let mut settled = status::settle(job, spec, &pods, &observed, done.counts, done.complete, now);
         let mut stored = Job::clone(job);
         if !status::is_same(&stored, &settled.status) {
             if !self.write(key, &mut stored, &settled.status, lead).await? {
                 return Ok(Outcome::Done);
             }
-            self.backoffs.lock().insert(key.clone(), look.backoff);
+            self.backoffs.lock().insert(key.clone(), observed.backoff);
             if let Some(turned) = settled.turned {
                 self.owned.recorder.normal(reference(&stored), turned, format!("Job {}", turned.to_lowercase()));
             }
@@ -193,7 +193,7 @@ impl Controller for Jobs {
         }
         match trouble.or(done.error) {
             Some(error) => Err(error),
-            None => Ok(look.deadline.into_iter().chain(wait).min().map_or(Outcome::Done, Outcome::After)),
+            None => Ok(observed.deadline.into_iter().chain(wait).min().map_or(Outcome::Done, Outcome::After)),
         }
     }
 }

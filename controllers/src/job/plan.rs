@@ -18,13 +18,13 @@ use super::facts::{
     is_suspended, is_terminating, is_tracked, uid, until, waits_for_end, wanted_index,
 };
 use super::indexes::Indexes;
-use super::policy::{self, Judgement};
+use super::policy::{self, FailureAction};
 use crate::limits;
 use crate::runtime::pods::{self, Ranked};
 
 /// The state of a Job, derived from its pods.
 #[derive(Debug)]
-pub(super) struct Look {
+pub(super) struct Observation {
     pub active: Vec<Arc<Pod>>,
     pub ready: i32,
     pub terminating: i32,
@@ -56,7 +56,7 @@ pub(super) enum Step {
     End(Vec<Arc<Pod>>),
 }
 
-pub(super) fn look(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], before: Backoff, now: Timestamp) -> Look {
+pub(super) fn observe(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], before: Backoff, now: Timestamp) -> Observation {
     let empty = JobStatus::default();
     let status = job.status.as_ref().unwrap_or(&empty);
     let uncounted = status.uncounted_terminated_pods.as_ref();
@@ -74,12 +74,12 @@ pub(super) fn look(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], before: Backoff
     };
     let successes = new(&counted_successes, &has_succeeded);
     let losses = new(&counted_failures, &|pod| has_failed(spec, pod));
-    let failed = losses.iter().filter(|pod| policy::judge(spec, pod) != Judgement::Ignore).count();
+    let failed = losses.iter().filter(|pod| policy::evaluate(spec, pod) != FailureAction::Ignore).count();
     let total = |counted: Option<i32>, uncounted: usize, new: usize| {
         counted.unwrap_or(0).saturating_add(i32::try_from(uncounted + new).unwrap_or(i32::MAX))
     };
     let active: Vec<Arc<Pod>> = pods.iter().filter(|pod| pods::is_active(pod)).cloned().collect();
-    let mut look = Look {
+    let mut observed = Observation {
         ready: number(active.iter().filter(|pod| pods::is_ready(pod))),
         terminating: number(pods.iter().filter(|pod| is_terminating(pod))),
         active,
@@ -91,14 +91,14 @@ pub(super) fn look(job: &Job, spec: &JobSpec, pods: &[Arc<Pod>], before: Backoff
         verdict: standing_verdict(status, now),
         deadline: None,
     };
-    if look.verdict.is_none() {
+    if observed.verdict.is_none() {
         let exhausted = total(status.failed, counted_failures.len(), failed) > spec.backoff_limit.unwrap_or(6);
-        (look.verdict, look.deadline) = failure(spec, status, pods, exhausted, now);
+        (observed.verdict, observed.deadline) = failure(spec, status, pods, exhausted, now);
     }
     if is_indexed(spec) {
-        look.see_indexes(spec, status, pods, now);
+        observed.see_indexes(spec, status, pods, now);
     }
-    look
+    observed
 }
 
 pub(super) fn number<T>(items: impl Iterator<Item = T>) -> i32 {
@@ -127,9 +127,9 @@ fn failure(
     now: Timestamp,
 ) -> (Option<JobCondition>, Option<Duration>) {
     let target = |reason: &str, message: &str| Some(condition("FailureTarget", "True", reason, message, now));
-    let mut judged = pods.iter().filter(|_| spec.pod_failure_policy.is_some()).filter(|pod| has_failed(spec, pod));
-    let fatal = judged.find_map(|pod| match policy::judge(spec, pod) {
-        Judgement::FailJob(why) => Some(why),
+    let mut evaluated = pods.iter().filter(|_| spec.pod_failure_policy.is_some()).filter(|pod| has_failed(spec, pod));
+    let fatal = evaluated.find_map(|pod| match policy::evaluate(spec, pod) {
+        FailureAction::FailJob(why) => Some(why),
         _ => None,
     });
     if let Some(why) = fatal {
@@ -160,7 +160,7 @@ fn restarts_too_often(spec: &JobSpec, pods: &[Arc<Pod>]) -> bool {
     restarts >= spec.backoff_limit.unwrap_or(6).max(1)
 }
 
-impl Look {
+impl Observation {
     fn see_indexes(&mut self, spec: &JobSpec, status: &JobStatus, pods: &[Arc<Pod>], now: Timestamp) {
         let completions = spec.completions.unwrap_or(0);
         let of = |holds: &dyn Fn(&Pod) -> bool| -> Indexes {
@@ -203,10 +203,10 @@ impl Look {
 /// True if `pod` failed and its index gets no other pod.
 fn is_lost(spec: &JobSpec, pod: &Pod, limit: i32) -> bool {
     has_failed(spec, pod)
-        && match policy::judge(spec, pod) {
-            Judgement::FailIndex => true,
-            Judgement::Ignore => false,
-            Judgement::Count | Judgement::FailJob(_) => failures(pod) >= limit,
+        && match policy::evaluate(spec, pod) {
+            FailureAction::FailIndex => true,
+            FailureAction::Ignore => false,
+            FailureAction::Count | FailureAction::FailJob(_) => failures(pod) >= limit,
         }
 }
 
@@ -224,51 +224,51 @@ fn unreplaced(spec: &JobSpec, pods: &[Arc<Pod>], active: &[Arc<Pod>], over: &Ind
     last
 }
 
-pub(super) fn step(job: &Job, spec: &JobSpec, look: &Look, pods: &[Arc<Pod>], now: Timestamp) -> Step {
-    if look.verdict.is_some() {
-        return Step::End(look.active.clone());
+pub(super) fn step(job: &Job, spec: &JobSpec, observed: &Observation, pods: &[Arc<Pod>], now: Timestamp) -> Step {
+    if observed.verdict.is_some() {
+        return Step::End(observed.active.clone());
     }
     if job.metadata.deletion_timestamp.is_some() {
         return Step::Nothing;
     }
     if is_suspended(spec) {
-        return Step::Remove(look.active.clone());
+        return Step::Remove(observed.active.clone());
     }
-    let (active, parallelism) = (number(look.active.iter()), spec.parallelism.unwrap_or(1));
+    let (active, parallelism) = (number(observed.active.iter()), spec.parallelism.unwrap_or(1));
     let wanted = match spec.completions {
         // After the first success the others may end, and no new ones begin.
-        None if look.succeeded > 0 => active,
+        None if observed.succeeded > 0 => active,
         None => parallelism,
-        Some(completions) => completions.saturating_sub(look.succeeded).min(parallelism).max(0),
+        Some(completions) => completions.saturating_sub(observed.succeeded).min(parallelism).max(0),
     };
-    let mut surplus = surplus(spec, &look.active, usize::try_from(active - wanted).unwrap_or(0), now);
+    let mut surplus = surplus(spec, &observed.active, usize::try_from(active - wanted).unwrap_or(0), now);
     if !surplus.is_empty() {
         surplus.truncate(limits::POD_BURST);
         return Step::Remove(surplus);
     }
-    let ending = if waits_for_end(spec) { look.terminating } else { 0 };
+    let ending = if waits_for_end(spec) { observed.terminating } else { 0 };
     let missing =
         usize::try_from(wanted.saturating_sub(active).saturating_sub(ending)).unwrap_or(0).min(limits::POD_BURST);
     if missing == 0 {
         return Step::Nothing;
     }
     if spec.backoff_limit_per_index.is_some() {
-        return after_failures_of_index(free_indexes(spec, look, pods, missing), look, now);
+        return after_failures_of_index(free_indexes(spec, observed, pods, missing), observed, now);
     }
-    let wait = look.backoff.remaining(now);
+    let wait = observed.backoff.remaining(now);
     if !wait.is_zero() {
         return Step::Wait(wait);
     }
     if !is_indexed(spec) {
         return Step::Create(vec![None; missing]);
     }
-    Step::Create(free_indexes(spec, look, pods, missing).into_iter().map(Some).collect())
+    Step::Create(free_indexes(spec, observed, pods, missing).into_iter().map(Some).collect())
 }
 
 /// Applies the backoff of each index separately.
-fn after_failures_of_index(indexes: Vec<i32>, look: &Look, now: Timestamp) -> Step {
+fn after_failures_of_index(indexes: Vec<i32>, observed: &Observation, now: Timestamp) -> Step {
     let wait = |index: &i32| {
-        look.unreplaced.get(index).map_or(Duration::ZERO, |pod| {
+        observed.unreplaced.get(index).map_or(Duration::ZERO, |pod| {
             let failures = failures(pod).saturating_add(ignored_failures(pod)).saturating_add(1);
             backoff::remaining(u32::try_from(failures).unwrap_or(0), ended_at(pod), now)
         })
@@ -280,11 +280,11 @@ fn after_failures_of_index(indexes: Vec<i32>, look: &Look, now: Timestamp) -> St
     }
 }
 
-fn free_indexes(spec: &JobSpec, look: &Look, pods: &[Arc<Pod>], count: usize) -> Vec<i32> {
+fn free_indexes(spec: &JobSpec, observed: &Observation, pods: &[Arc<Pod>], count: usize) -> Vec<i32> {
     let ending = pods.iter().filter(|pod| waits_for_end(spec) && is_terminating(pod));
-    let busy = look.active.iter().chain(ending).filter_map(|pod| index(pod)).collect();
-    let mut taken = look.succeeded_indexes.union(&busy);
-    if let Some(failed) = &look.failed_indexes {
+    let busy = observed.active.iter().chain(ending).filter_map(|pod| index(pod)).collect();
+    let mut taken = observed.succeeded_indexes.union(&busy);
+    if let Some(failed) = &observed.failed_indexes {
         taken = taken.union(failed);
     }
     taken.free(count, spec.completions.unwrap_or(0))

@@ -9,7 +9,7 @@ use super::indexes::Indexes;
 
 /// The action that the pod failure policy takes for a failed pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Judgement {
+pub(super) enum FailureAction {
     /// It counts towards the limits.
     Count,
     Ignore,
@@ -20,19 +20,19 @@ pub(super) enum Judgement {
 }
 
 /// Returns the action of the first rule that matches the failed `pod`.
-pub(super) fn judge(spec: &JobSpec, pod: &Pod) -> Judgement {
+pub(super) fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
     let rules = spec.pod_failure_policy.iter().flat_map(|policy| &policy.rules).enumerate();
-    let judged = rules.into_iter().find_map(|(at, rule)| {
+    let evaluated = rules.into_iter().find_map(|(at, rule)| {
         let why = matches(rule, pod)?;
         match &*rule.action {
-            "Ignore" => Some(Judgement::Ignore),
-            "FailIndex" => Some(Judgement::FailIndex),
-            "Count" => Some(Judgement::Count),
-            "FailJob" => Some(Judgement::FailJob(format!("{why} matching FailJob rule at index {at}"))),
+            "Ignore" => Some(FailureAction::Ignore),
+            "FailIndex" => Some(FailureAction::FailIndex),
+            "Count" => Some(FailureAction::Count),
+            "FailJob" => Some(FailureAction::FailJob(format!("{why} matching FailJob rule at index {at}"))),
             _ => None,
         }
     });
-    judged.unwrap_or(Judgement::Count)
+    evaluated.unwrap_or(FailureAction::Count)
 }
 
 /// How the rule matches, if it does.
@@ -124,14 +124,14 @@ mod tests {
             codes("FailJob", "NotIn", &[7]),
         ];
         let spec = spec(json!({"podFailurePolicy": {"rules": rules}}));
-        assert_eq!(judge(&spec, &pod(3, "Ready")), Judgement::Ignore);
-        assert_eq!(judge(&spec, &pod(7, "Stuck")), Judgement::FailIndex);
-        assert_eq!(judge(&spec, &pod(7, "Ready")), Judgement::Count);
-        assert_eq!(judge(&spec, &pod(0, "Ready")), Judgement::Count);
+        assert_eq!(evaluate(&spec, &pod(3, "Ready")), FailureAction::Ignore);
+        assert_eq!(evaluate(&spec, &pod(7, "Stuck")), FailureAction::FailIndex);
+        assert_eq!(evaluate(&spec, &pod(7, "Ready")), FailureAction::Count);
+        assert_eq!(evaluate(&spec, &pod(0, "Ready")), FailureAction::Count);
         let disrupted = "Pod ns/p has condition DisruptionTarget matching FailJob rule at index 3";
-        assert_eq!(judge(&spec, &pod(7, "DisruptionTarget")), Judgement::FailJob(disrupted.into()));
+        assert_eq!(evaluate(&spec, &pod(7, "DisruptionTarget")), FailureAction::FailJob(disrupted.into()));
         let failed = "Container main for pod ns/p failed with exit code 5 matching FailJob rule at index 4";
-        assert_eq!(judge(&spec, &pod(5, "Ready")), Judgement::FailJob(failed.into()));
+        assert_eq!(evaluate(&spec, &pod(5, "Ready")), FailureAction::FailJob(failed.into()));
     }
 
     #[test]

@@ -17,8 +17,8 @@ use super::facts::{
     condition, has_failed, has_succeeded, index, is_indexed, is_suspended, is_tracked, stamp, uid, wanted_index,
 };
 use super::indexes::Indexes;
-use super::plan::Look;
-use super::policy::{self, Judgement};
+use super::plan::Observation;
+use super::policy::{self, FailureAction};
 use crate::limits;
 
 /// The pod counts after a step was executed.
@@ -49,7 +49,7 @@ pub(super) fn settle(
     job: &Job,
     spec: &JobSpec,
     pods: &[Arc<Pod>],
-    look: &Look,
+    observed: &Observation,
     counts: Counts,
     may_end: bool,
     now: Timestamp,
@@ -59,9 +59,9 @@ pub(super) fn settle(
     if !is_suspended(spec) {
         status.start_time.get_or_insert_with(|| stamp(now));
     }
-    let mut verdict = look.verdict.clone().filter(|_| may_end);
-    if look.verdict.is_none() {
-        verdict = look.completion(spec, counts.active, now);
+    let mut verdict = observed.verdict.clone().filter(|_| may_end);
+    if observed.verdict.is_none() {
+        verdict = observed.completion(spec, counts.active, now);
         if verdict.is_none() && job.metadata.deletion_timestamp.is_none() {
             turned = suspend_or_resume(&mut status, is_suspended(spec), now);
         }
@@ -71,7 +71,7 @@ pub(super) fn settle(
     let held = pods.iter().filter(|pod| is_tracked(pod)).map(|pod| uid(&pod.metadata).to_owned()).collect();
     let mut settled = Settled { status, release: Vec::new(), turned, end: None, held };
     settled.sum_up();
-    let all = settled.account(job, spec, pods, look, verdict.as_ref());
+    let all = settled.account(job, spec, pods, observed, verdict.as_ref());
     settled.conclude(verdict, all, now);
     // A job that ends has begun, also one whose completions became fewer while it was suspended.
     if settled.end.is_some() && spec.completions != Some(0) {
@@ -102,7 +102,7 @@ impl Settled {
         job: &Job,
         spec: &JobSpec,
         pods: &[Arc<Pod>],
-        look: &Look,
+        observed: &Observation,
         verdict: Option<&JobCondition>,
     ) -> bool {
         let known = job.status.as_ref().and_then(|status| status.uncounted_terminated_pods.clone()).unwrap_or_default();
@@ -118,7 +118,7 @@ impl Settled {
         let lost = verdict.is_some_and(|verdict| verdict.type_ != "SuccessCriteriaMet");
         for pod in in_order(spec, pods).into_iter().filter(|pod| is_tracked(pod)) {
             let (uid, failed) = (uid(&pod.metadata), has_failed(spec, pod));
-            if !is_over(job, look, verdict, pod, failed) {
+            if !is_over(job, observed, verdict, pod, failed) {
                 continue;
             }
             self.release.push(Arc::clone(pod));
@@ -132,7 +132,7 @@ impl Settled {
             } else if (failed || lost)
                 && wanted
                 && !known_failures.contains(uid)
-                && policy::judge(spec, pod) != Judgement::Ignore
+                && policy::evaluate(spec, pod) != FailureAction::Ignore
             {
                 failures.push(uid.to_owned());
             }
@@ -142,9 +142,9 @@ impl Settled {
             }
         }
         if is_indexed(spec) {
-            self.status.succeeded = Some(look.succeeded_indexes.len());
-            self.status.completed_indexes = Some(look.succeeded_indexes.to_string());
-            self.status.failed_indexes = look.failed_indexes.as_ref().map(ToString::to_string);
+            self.status.succeeded = Some(observed.succeeded_indexes.len());
+            self.status.completed_indexes = Some(observed.succeeded_indexes.to_string());
+            self.status.failed_indexes = observed.failed_indexes.as_ref().map(ToString::to_string);
         }
         let uncounted = UncountedTerminatedPods { succeeded: Some(successes), failed: Some(failures) };
         self.status.uncounted_terminated_pods = Some(uncounted);
@@ -224,13 +224,13 @@ fn in_order<'a>(spec: &JobSpec, pods: &'a [Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
 }
 
 /// True if `pod` no longer needs its finalizer. The last failed pod of an index keeps it until it has a successor.
-fn is_over(job: &Job, look: &Look, verdict: Option<&JobCondition>, pod: &Pod, failed: bool) -> bool {
+fn is_over(job: &Job, observed: &Observation, verdict: Option<&JobCondition>, pod: &Pod, failed: bool) -> bool {
     if job.metadata.deletion_timestamp.is_some() || verdict.is_some() || has_succeeded(pod) {
         return true;
     }
     let stays = || {
         index(pod)
-            .and_then(|index| look.unreplaced.get(&index))
+            .and_then(|index| observed.unreplaced.get(&index))
             .is_some_and(|last| last.metadata.uid == pod.metadata.uid)
     };
     failed && !stays()

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSel
 use pintle_client::object::controller_reference;
 
 use super::facts::{FAILURES, IGNORED_FAILURES, INDEX, TRACKED, failures, ignored_failures};
-use super::policy::{self, Judgement};
+use super::policy::{self, FailureAction};
 use crate::runtime::pods;
 
 /// The environment variable that holds a pod's completion index.
@@ -35,7 +35,7 @@ pub(super) fn pod(job: &Job, spec: &JobSpec, index: Option<i32>, before: Option<
     }
     if let Some(pod) = &mut pod.spec {
         pod.hostname = Some(format!("{name}-{index}"));
-        pod.init_containers.iter_mut().flatten().chain(&mut pod.containers).for_each(tell_index);
+        pod.init_containers.iter_mut().flatten().chain(&mut pod.containers).for_each(add_index_variable);
     }
     pod
 }
@@ -43,8 +43,8 @@ pub(super) fn pod(job: &Job, spec: &JobSpec, index: Option<i32>, before: Option<
 /// The failures of an index after `before` failed too: those that count, and those that were ignored.
 fn inherited(spec: &JobSpec, before: &Pod) -> (i32, i32) {
     let (failures, ignored) = (failures(before), ignored_failures(before));
-    match policy::judge(spec, before) {
-        Judgement::Ignore => (failures, ignored.saturating_add(1)),
+    match policy::evaluate(spec, before) {
+        FailureAction::Ignore => (failures, ignored.saturating_add(1)),
         _ => (failures.saturating_add(1), ignored),
     }
 }
@@ -56,7 +56,7 @@ fn prefix(name: &str, index: i32) -> String {
     start + &end
 }
 
-fn tell_index(container: &mut Container) {
+fn add_index_variable(container: &mut Container) {
     let variables = container.env.get_or_insert_default();
     if variables.iter().any(|variable| variable.name == INDEX_VARIABLE) {
         return;

@@ -14,7 +14,7 @@ use pintle_client::object::reference;
 use serde_json::json;
 
 use super::facts::{TRACKED, is_tracked, uid};
-use super::plan::{Look, Step, number};
+use super::plan::{Observation, Step, number};
 use super::status::Counts;
 use super::{Jobs, gang, template};
 use crate::limits;
@@ -48,12 +48,13 @@ impl Jobs {
         key: &Key,
         job: &Job,
         spec: &JobSpec,
-        look: &Look,
+        observed: &Observation,
         step: Step,
         lead: &Lead,
     ) -> Done {
-        let counts = Counts { active: number(look.active.iter()), ready: look.ready, terminating: look.terminating };
-        let (group, trouble) = match self.keep_group(key, job, spec, look, &step, lead).await {
+        let counts =
+            Counts { active: number(observed.active.iter()), ready: observed.ready, terminating: observed.terminating };
+        let (group, trouble) = match self.reconcile_group(key, job, spec, observed, &step, lead).await {
             Ok(group) => (group, None),
             Err(error) => (None, Some(error)),
         };
@@ -61,7 +62,7 @@ impl Jobs {
             Step::Create(_) if trouble.is_some() => Done { counts, complete: true, error: None },
             Step::Nothing | Step::Wait(_) => Done { counts, complete: true, error: None },
             Step::Create(indexes) => {
-                let (created, error) = self.create(key, job, spec, look, indexes, group.as_ref(), lead).await;
+                let (created, error) = self.create(key, job, spec, observed, indexes, group.as_ref(), lead).await;
                 Done {
                     counts: Counts { active: counts.active.saturating_add(created), ..counts },
                     complete: true,
@@ -81,7 +82,7 @@ impl Jobs {
         key: &Key,
         job: &Job,
         spec: &JobSpec,
-        look: &Look,
+        observed: &Observation,
         indexes: Vec<Option<i32>>,
         group: Option<&PodGroup>,
         lead: &Lead,
@@ -91,7 +92,7 @@ impl Jobs {
         while !left.is_empty() && error.is_none() {
             let (now, later) = left.split_at(batch.min(left.len()));
             let results = join_all(now.iter().map(|index| {
-                let before = index.and_then(|index| look.unreplaced.get(&index)).map(|pod| &**pod);
+                let before = index.and_then(|index| observed.unreplaced.get(&index)).map(|pod| &**pod);
                 let mut pod = template::pod(job, spec, *index, before);
                 if let Some(group) = group {
                     gang::join(&mut pod, group);

@@ -24,7 +24,7 @@ use pintle_client::object::{reference, time_now};
 use pintle_client::{Key, Recorder, SharedReflector};
 use serde_json::json;
 
-use self::plan::Field;
+use self::plan::NodeAddresses;
 use self::pool::Pool;
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api};
@@ -96,11 +96,11 @@ impl LoadBalancers {
         slices
     }
 
-    fn field(&self) -> Field {
+    fn field(&self) -> NodeAddresses {
         let api = self.slices_of(&Key::new("default", "kubernetes"));
         let servers = api.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         let servers: BTreeSet<String> = servers.flat_map(|endpoint| endpoint.addresses.iter().cloned()).collect();
-        Field::of(self.nodes.list().iter().map(Arc::as_ref), &servers)
+        NodeAddresses::of(self.nodes.list().iter().map(Arc::as_ref), &servers)
     }
 }
 
@@ -135,7 +135,7 @@ impl Controller for LoadBalancers {
             let is_news = match event {
                 pintle_client::ObjectEvent::Updated { old, new } => {
                     let none = BTreeSet::new();
-                    Field::of([&**old], &none).workers != Field::of([&**new], &none).workers
+                    NodeAddresses::of([&**old], &none).workers != NodeAddresses::of([&**new], &none).workers
                 }
                 _ => true,
             };

@@ -12,6 +12,8 @@ use pintle_client::addresses::{families, of_node};
 use pintle_client::balancers::{ANNOUNCED, is_announced};
 
 use super::pool::Pool;
+#[doc(hidden)]
+pub use crate::compat::load_balancer_plan::*;
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 
@@ -20,14 +22,14 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 
 /// The nodes' addresses, which are the same for all Services.
 #[derive(Debug, Default)]
-pub struct Field {
+pub struct NodeAddresses {
     /// The addresses of the nodes that clients can be sent to, by node name.
     pub workers: BTreeMap<String, Vec<String>>,
     /// The addresses of all nodes, including unready ones.
     pub known: BTreeSet<String>,
 }
 
-impl Field {
+impl NodeAddresses {
     /// `servers` are addresses of the API: no Service is served there.
     pub fn of<'n>(nodes: impl IntoIterator<Item = &'n Node>, servers: &BTreeSet<String>) -> Self {
         let mut field = Self::default();
@@ -68,7 +70,7 @@ pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
 }
 
 /// True if a Service that is no longer a LoadBalancer still has addresses or the condition from this controller.
-pub fn is_left_over(service: &Service, field: &Field) -> bool {
+pub fn is_left_over(service: &Service, field: &NodeAddresses) -> bool {
     let is_balancer = service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
     !is_balancer && (is_announced(service) || (!ingress(service).is_empty() && !is_anothers(service, field)))
 }
@@ -107,7 +109,7 @@ pub fn has(service: &Service) -> Vec<String> {
 }
 
 /// True if another controller has given the Service its addresses.
-pub fn is_anothers(service: &Service, field: &Field) -> bool {
+pub fn is_anothers(service: &Service, field: &NodeAddresses) -> bool {
     let is_known = |ingress: &LoadBalancerIngress| ingress.ip.as_ref().is_some_and(|ip| field.known.contains(ip));
     !is_announced(service) && !ingress(service).iter().all(is_known)
 }
@@ -204,7 +206,7 @@ mod tests {
             node("w3", "True", json!({EXCLUDED: ""})),
             node("w4", "True", json!({})),
         ];
-        let field = Field::of(&nodes, &BTreeSet::from(["10.0.0.4".to_owned()]));
+        let field = NodeAddresses::of(&nodes, &BTreeSet::from(["10.0.0.4".to_owned()]));
         assert_eq!(field.addresses(None), ["10.0.0.1"]);
         assert_eq!(field.addresses(Some(&BTreeSet::from(["w2"]))), [""; 0]);
         let is_anothers = |ingress: Value| super::is_anothers(&service("web", 80, ingress), &field);
@@ -263,7 +265,7 @@ mod tests {
         let announced = conditions(&service, true, now());
         assert_eq!(announced.len(), 2);
         service.status.get_or_insert_default().conditions = Some(announced);
-        assert!(is_announced(&service) && !is_anothers(&service, &Field::default()));
+        assert!(is_announced(&service) && !is_anothers(&service, &NodeAddresses::default()));
         assert_eq!(conditions(&service, false, now()).len(), 1);
     }
 

@@ -40,9 +40,9 @@ pub(super) async fn empty(namespace: &str, kinds: &Kinds, lead: &Lead) -> Findin
 }
 
 /// A kind, its remaining objects, and the error if it could not be emptied.
-type Looked<'a> = (&'a ApiResource, Left, Option<ReconcileError>);
+type KindResult<'a> = (&'a ApiResource, Left, Option<ReconcileError>);
 
-async fn empty_group<'a>(namespace: &str, resources: &[&'a ApiResource], lead: &Lead) -> Vec<Looked<'a>> {
+async fn empty_group<'a>(namespace: &str, resources: &[&'a ApiResource], lead: &Lead) -> Vec<KindResult<'a>> {
     let mut looked = Vec::new();
     for resource in resources {
         let mut left = Left::default();
@@ -57,7 +57,7 @@ async fn empty_group<'a>(namespace: &str, resources: &[&'a ApiResource], lead: &
 }
 
 impl Findings {
-    fn note(&mut self, (resource, left, failure): Looked<'_>) {
+    fn note(&mut self, (resource, left, failure): KindResult<'_>) {
         self.failures.extend(failure.map(|error| Chain(&error).to_string()));
         for (finalizer, count) in left.finalizers {
             *self.finalizers.entry(finalizer).or_default() += count;

@@ -58,7 +58,7 @@ impl Namespaces {
     }
 
     /// Deletes the namespace's content, and returns what remains.
-    async fn look(&self, namespace: &str, lead: &Lead) -> Result<Findings, ReconcileError> {
+    async fn delete_content(&self, namespace: &str, lead: &Lead) -> Result<Findings, ReconcileError> {
         let began = clock::now();
         let recent = began.checked_sub(limits::KINDS_AGE).unwrap_or(began);
         let findings = content::empty(namespace, &*self.kinds(recent, lead).await?, lead).await;
@@ -94,11 +94,11 @@ impl Controller for Namespaces {
             return Ok(Outcome::Done);
         }
         let began = clock::now();
-        let findings = self.look(&key.name, lead).await?;
+        let findings = self.delete_content(&key.name, lead).await?;
         // A namespace that is removed at once needs no conditions.
         let others = finalizers.len() > 1 || namespace.metadata.finalizers.iter().flatten().next().is_some();
         if !findings.is_empty() || others {
-            tell(&namespace, &findings, lead).await?;
+            write_conditions(&namespace, &findings, lead).await?;
         }
         if let Some(trouble) = findings.trouble() {
             return Err(ReconcileError::Invalid(format!("the namespace cannot be emptied: {trouble}")));
@@ -121,7 +121,7 @@ impl Controller for Namespaces {
 }
 
 /// Writes the conditions that say what blocks the namespace's deletion.
-async fn tell(namespace: &Namespace, findings: &Findings, lead: &Lead) -> Result<(), ReconcileError> {
+async fn write_conditions(namespace: &Namespace, findings: &Findings, lead: &Lead) -> Result<(), ReconcileError> {
     let told = namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let news = findings.news(told, &time_now());
     if news.is_empty() {

@@ -116,7 +116,7 @@ impl Controller for NodeLifecycle {
         let lease = lease.as_ref().and_then(|lease| lease.spec.as_ref());
         let since = self.memory.lock().note(&key.name, mark(&node, lease), now);
         let (silent, grace) = (now.saturating_duration_since(since), plan::grace(self.grace, lease));
-        self.judge(&node, silent < grace, now);
+        self.record_health(&node, silent < grace, now);
         if silent >= grace {
             return self.lost(&node, lead).await;
         }
@@ -206,7 +206,7 @@ impl NodeLifecycle {
     }
 
     /// Records in the node's zone whether it is healthy, as far as this process has observed itself.
-    fn judge(&self, node: &Node, heard: bool, now: Instant) {
+    fn record_health(&self, node: &Node, heard: bool, now: Instant) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let healthy = plan::is_ready(node) && heard && self.memory.lock().has_heard(name);
         let woken = self.zones.lock().set(name, &zones::zone_of(node), healthy, now);

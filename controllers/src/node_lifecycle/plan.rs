@@ -47,7 +47,7 @@ pub fn grace(grace: Duration, lease: Option<&LeaseSpec>) -> Duration {
         Some(lease) => {
             let lasts =
                 lease.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or_default();
-            grace.max(Duration::from_secs(lasts).min(limits::LEASE_LASTS))
+            grace.max(Duration::from_secs(lasts).min(limits::MAX_LEASE_DURATION))
         }
     }
 }
@@ -203,7 +203,7 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 
 /// A node's last heartbeat.
 #[derive(Debug)]
-struct Heard {
+struct Heartbeat {
     /// Changes with each heartbeat.
     mark: String,
     since: Instant,
@@ -214,7 +214,7 @@ struct Heard {
 /// The time of each node's last heartbeat, and the start of each pod's toleration period, by this process's own clock.
 #[derive(Debug, Default)]
 pub struct Memory {
-    heard: BTreeMap<String, Heard>,
+    heard: BTreeMap<String, Heartbeat>,
     /// For each tainted node: its pods by uid, and when this process first saw them under the taints.
     leaving: BTreeMap<String, HashMap<String, Instant>>,
 }
@@ -222,10 +222,10 @@ pub struct Memory {
 impl Memory {
     /// Records the heartbeat fingerprint `mark` of node `name`, and returns when it last changed.
     pub fn note(&mut self, name: &str, mark: String, now: Instant) -> Instant {
-        let first = || Heard { mark: mark.clone(), since: now, alive: false };
+        let first = || Heartbeat { mark: mark.clone(), since: now, alive: false };
         let heard = self.heard.entry(name.to_owned()).or_insert_with(first);
         if heard.mark != mark {
-            *heard = Heard { mark, since: now, alive: true };
+            *heard = Heartbeat { mark, since: now, alive: true };
         }
         heard.since
     }
@@ -233,7 +233,7 @@ impl Memory {
     /// Records a heartbeat of `name` as it arrives. Returns true if no reconcile is needed: the node already had one in
     /// this term, less than `grace` ago.
     pub fn hear(&mut self, name: &str, mark: String, now: Instant, grace: Duration) -> bool {
-        let before = self.heard.insert(name.to_owned(), Heard { mark, since: now, alive: true });
+        let before = self.heard.insert(name.to_owned(), Heartbeat { mark, since: now, alive: true });
         before.is_some_and(|before| before.alive && now.saturating_duration_since(before.since) < grace)
     }
 

@@ -9,7 +9,7 @@ use pintle_client::claims::{claim_of, is_made_for};
 use pintle_client::object::controller_reference;
 use pintle_client::{Key, Recorder, SharedReflector};
 
-use super::plan::Told;
+use super::plan::PendingEvent;
 use super::record;
 use crate::runtime::{
     Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_already_exists, is_terminating,
@@ -45,7 +45,7 @@ impl EphemeralClaims {
         if known.is_some_and(|known| !is_made_for(&known, pod)) {
             let name = pod.metadata.name.as_deref().unwrap_or_default();
             let text = format!("PVC {key} was not created for pod {}/{name} (pod is not owner)", key.namespace);
-            record(&self.recorder, pod, Told::warning("EphemeralClaimConflict", text));
+            record(&self.recorder, pod, PendingEvent::warning("EphemeralClaimConflict", text));
         }
         Ok(())
     }

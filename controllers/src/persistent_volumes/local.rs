@@ -18,8 +18,8 @@ use pintle_client::object::reference;
 use pintle_client::{Key, Recorder, SharedReflector};
 use serde_json::{Value, json};
 
-use super::plan::{Told, unfilled};
-use super::{judged, patch, patch_status, record};
+use super::plan::{PendingEvent, unfilled};
+use super::{patch, patch_status, preconditions, record};
 use crate::limits;
 use crate::node_lifecycle::plan::is_ready;
 use crate::runtime::{
@@ -36,22 +36,27 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// An operation on a volume's directory.
 #[derive(Clone, Copy, Debug)]
-enum Ask {
+enum DirectoryOperation {
     Make,
     Remove,
 }
 
 /// Sends `operation` to the agent of `node`. The response to [`DirectoryOperation::Make`] has the directory's path.
-async fn ask(lead: &Lead, node: &str, volume: &str, ask: Ask) -> Result<Value, ReconcileError> {
-    let (method, what) = match ask {
-        Ask::Make => (http::Method::PUT, "make"),
-        Ask::Remove => (http::Method::DELETE, "remove"),
+async fn call_agent(
+    lead: &Lead,
+    node: &str,
+    volume: &str,
+    operation: DirectoryOperation,
+) -> Result<Value, ReconcileError> {
+    let (method, what) = match operation {
+        DirectoryOperation::Make => (http::Method::PUT, "make"),
+        DirectoryOperation::Remove => (http::Method::DELETE, "remove"),
     };
     let what = format!("have node {node} {what} the directory of volume {volume}");
     let uri = format!("/api/v1/nodes/{node}/proxy/volumes/{volume}");
     let request = http::Request::builder().method(method).uri(uri).body(Vec::new());
     let request = request.map_err(|error| ReconcileError::Invalid(format!("{what}: {error}")))?;
-    match clock::timeout(limits::VOLUME_ANSWER, lead.client.request::<Value>(request)).await {
+    match clock::timeout(limits::VOLUME_REQUEST_TIMEOUT, lead.client.request::<Value>(request)).await {
         Ok(answered) => answered.map_err(api(what)),
         Err(_) => Err(ReconcileError::Invalid(format!("{what}: it does not answer"))),
     }
@@ -76,7 +81,7 @@ impl Provisioner {
         let class = class_of_claim(claim);
         let failed = |why: &str| {
             let text = format!("failed to provision volume with StorageClass {class:?}: {why}");
-            record(&self.recorder, claim, Told::warning("ProvisioningFailed", text));
+            record(&self.recorder, claim, PendingEvent::warning("ProvisioningFailed", text));
         };
         // The binder assigns no such PVC to this provisioner, but an earlier release or a copied annotation may have.
         if let Some(event) = unfilled(claim) {
@@ -94,21 +99,23 @@ impl Provisioner {
         };
         let Some(node) = self.nodes.get(&Key::cluster(node)).filter(|node| is_ready(node)) else {
             // The scheduler chooses again.
-            let mut metadata = judged(&claim.metadata);
+            let mut metadata = preconditions(&claim.metadata);
             metadata["annotations"] = json!({claims::SELECTED_NODE: null});
             let (stored, change) = (super::claims_in(lead, claim), json!({"metadata": metadata}));
             return patch(&stored, &claim.metadata, "clear the selected node of claim", change).await.map(drop);
         };
         let node_name = node.metadata.name.as_deref().unwrap_or_default();
         let name = format!("pvc-{}", claim.metadata.uid.as_deref().unwrap_or_default());
-        let made = ask(lead, node_name, &name, Ask::Make).await.inspect_err(|error| failed(&told(error)))?;
+        let made = call_agent(lead, node_name, &name, DirectoryOperation::Make)
+            .await
+            .inspect_err(|error| failed(&error_message(error)))?;
         let volume = volume(claim, &class, &node, &name, made["path"].as_str().unwrap_or_default());
         let volume = serde_json::from_value(volume).map_err(|error| ReconcileError::Invalid(error.to_string()))?;
         match Api::<PersistentVolume>::all(lead.client.clone()).create(&PostParams::default(), &volume).await {
             Err(error) if !is_already_exists(&error) => Err(api(format!("create volume {name}"))(error)),
             _ => {
                 let text = format!("Successfully provisioned volume {name}");
-                record(&self.recorder, claim, Told::normal("ProvisioningSucceeded", text));
+                record(&self.recorder, claim, PendingEvent::normal("ProvisioningSucceeded", text));
                 Ok(())
             }
         }
@@ -116,7 +123,7 @@ impl Provisioner {
 }
 
 /// The message of the server or the agent, without added context.
-fn told(error: &ReconcileError) -> String {
+fn error_message(error: &ReconcileError) -> String {
     match error {
         ReconcileError::Api { source, .. } => message(source),
         other => other.to_string(),
@@ -197,7 +204,7 @@ async fn grow(claim: &PersistentVolumeClaim, lead: &Lead) -> Result<(), Reconcil
     let Some(volume) = volumes.get_opt(name).await.map_err(api(format!("read volume {name}")))? else { return Ok(()) };
     let capacity = json!({"storage": wanted.to_string()});
     if claims::size_of(&volume) < wanted {
-        let change = json!({"metadata": judged(&volume.metadata), "spec": {"capacity": capacity}});
+        let change = json!({"metadata": preconditions(&volume.metadata), "spec": {"capacity": capacity}});
         patch(&volumes, &volume.metadata, "grow volume", change).await?;
     }
     patch_status(&super::claims_in(lead, claim), &claim.metadata, json!({"capacity": capacity})).await
@@ -256,8 +263,8 @@ impl Controller for Remover {
         let node = claims::annotation(&volume.metadata, NODE).unwrap_or_default();
         // With its node the directory is gone, too.
         if is_for_once && self.nodes.get(&Key::cluster(node)).is_some() {
-            ask(lead, node, &key.name, Ask::Remove).await.inspect_err(|error| {
-                record(&self.recorder, &*volume, Told::warning("VolumeFailedDelete", told(error)));
+            call_agent(lead, node, &key.name, DirectoryOperation::Remove).await.inspect_err(|error| {
+                record(&self.recorder, &*volume, PendingEvent::warning("VolumeFailedDelete", error_message(error)));
             })?;
         }
         release(stored, &*volume, FINALIZER).await.map(|()| Outcome::Done)

@@ -23,7 +23,7 @@ use pintle_client::reflector::Reflected;
 use pintle_client::{Key, Recorder, SharedReflector};
 use serde_json::{Value, json};
 
-use self::plan::{ClaimStep, Scene, Told, VolumeStep};
+use self::plan::{ClaimStep, PendingEvent, Scene, VolumeStep};
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, pods};
 
@@ -64,8 +64,8 @@ impl Claims {
         })
     }
 
-    fn tell(&self, claim: &PersistentVolumeClaim, told: Told) {
-        record(&self.recorder, claim, told);
+    fn record_event(&self, claim: &PersistentVolumeClaim, event: PendingEvent) {
+        record(&self.recorder, claim, event);
     }
 }
 
@@ -73,10 +73,10 @@ fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
-fn record<K: kube::Resource<DynamicType = ()>>(recorder: &Recorder, about: &K, told: Told) {
-    match told.is_warning {
-        true => recorder.warning(reference(about), told.reason, told.message),
-        false => recorder.normal(reference(about), told.reason, told.message),
+fn record<K: kube::Resource<DynamicType = ()>>(recorder: &Recorder, about: &K, event: PendingEvent) {
+    match event.is_warning {
+        true => recorder.warning(reference(about), event.reason, event.message),
+        false => recorder.normal(reference(about), event.reason, event.message),
     }
 }
 
@@ -92,7 +92,7 @@ fn default_class(classes: &SharedReflector<StorageClass>) -> Option<String> {
 }
 
 /// The uid and resourceVersion that make a patch fail if the object has changed.
-fn judged(meta: &ObjectMeta) -> Value {
+fn preconditions(meta: &ObjectMeta) -> Value {
     json!({"uid": meta.uid, "resourceVersion": meta.resource_version})
 }
 
@@ -127,7 +127,7 @@ async fn bind(lead: &Lead, claim: &PersistentVolumeClaim, volume: &PersistentVol
     let spec = volume.spec.clone().unwrap_or_default();
     let kept = spec.claim_ref.as_ref().and_then(|reference| reference.uid.as_ref());
     if kept.is_none() || kept != claim.metadata.uid.as_ref() {
-        let mut metadata = judged(&volume.metadata);
+        let mut metadata = preconditions(&volume.metadata);
         if !claims::is_promised(volume, claim) {
             metadata["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
         }
@@ -136,7 +136,7 @@ async fn bind(lead: &Lead, claim: &PersistentVolumeClaim, volume: &PersistentVol
     }
     let stored = claims_in(lead, claim);
     if !claims::is_bound(claim) {
-        let mut metadata = judged(&claim.metadata);
+        let mut metadata = preconditions(&claim.metadata);
         metadata["annotations"] = json!({BIND_COMPLETED: "yes"});
         if claims::volume_name(claim).is_none() {
             metadata["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
@@ -186,8 +186,8 @@ impl Controller for Claims {
         let none = |phase| json!({"phase": phase, "accessModes": null, "capacity": null});
         match self.step(&claim) {
             ClaimStep::Bind(volume) => bind(lead, &claim, &volume).await?,
-            ClaimStep::Wait(told) => {
-                told.into_iter().for_each(|told| self.tell(&claim, told));
+            ClaimStep::Wait(event) => {
+                event.into_iter().for_each(|event| self.record_event(&claim, event));
                 if phase_of(&claim) != "Pending" {
                     patch_status(&stored, &claim.metadata, none("Pending")).await?;
                 }
@@ -195,18 +195,18 @@ impl Controller for Claims {
                     return Ok(Outcome::After(limits::EVENT_REFRESH));
                 }
             }
-            ClaimStep::Lose(told) if phase_of(&claim) != "Lost" => {
+            ClaimStep::Lose(event) if phase_of(&claim) != "Lost" => {
                 patch_status(&stored, &claim.metadata, none("Lost")).await?;
-                self.tell(&claim, told);
+                self.record_event(&claim, event);
             }
             ClaimStep::Lose(_) => (),
             ClaimStep::Classify(class) => {
-                let change = json!({"metadata": judged(&claim.metadata), "spec": {"storageClassName": class}});
+                let change = json!({"metadata": preconditions(&claim.metadata), "spec": {"storageClassName": class}});
                 patch(&stored, &claim.metadata, "give the default class to claim", change).await?;
             }
             ClaimStep::Provision(provisioner) => {
                 if claims::annotation(&claim.metadata, PROVISIONER[0]) != Some(&provisioner) {
-                    let mut metadata = judged(&claim.metadata);
+                    let mut metadata = preconditions(&claim.metadata);
                     metadata["annotations"] = PROVISIONER.iter().map(|name| (*name, provisioner.as_str())).collect();
                     patch(&stored, &claim.metadata, "name the provisioner of claim", json!({"metadata": metadata}))
                         .await?;
@@ -215,7 +215,7 @@ impl Controller for Claims {
                     let text = format!(
                         "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
                     );
-                    self.tell(&claim, Told::normal("ExternalProvisioning", text));
+                    self.record_event(&claim, PendingEvent::normal("ExternalProvisioning", text));
                 }
             }
         }
@@ -296,16 +296,16 @@ impl Controller for Volumes {
         match plan::volume(&volume, claim.as_ref()) {
             // Keep the phase Failed visible while others retry.
             VolumeStep::Phase("Released", _) if before == "Failed" => (),
-            VolumeStep::Phase(phase, told) if before != phase => {
-                let message = told.as_ref().map(|told| told.message.as_str());
+            VolumeStep::Phase(phase, event) if before != phase => {
+                let message = event.as_ref().map(|event| event.message.as_str());
                 let at = pods::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
                 let status = json!({"phase": phase, "message": message, "lastPhaseTransitionTime": at});
                 patch_status(&stored, &volume.metadata, status).await?;
-                told.into_iter().for_each(|told| record(&self.recorder, &*volume, told));
+                event.into_iter().for_each(|event| record(&self.recorder, &*volume, event));
             }
             VolumeStep::Phase(..) | VolumeStep::Nothing => (),
             VolumeStep::Unbind => {
-                let mut metadata = judged(&volume.metadata);
+                let mut metadata = preconditions(&volume.metadata);
                 // A `claimRef` that a user set stays; only its uid is cleared.
                 let spec = match claims::annotation(&volume.metadata, BOUND_BY_CONTROLLER) {
                     Some(_) => {

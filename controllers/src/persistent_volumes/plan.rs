@@ -5,19 +5,21 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::compat::persistent_volumes_plan::*;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use pintle_client::claims::{self, Search};
 
 /// An event to record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct PendingEvent {
     pub is_warning: bool,
     pub reason: &'static str,
     pub message: String,
 }
 
-impl Told {
+impl PendingEvent {
     pub fn normal(reason: &'static str, message: impl Into<String>) -> Self {
         Self { is_warning: false, reason, message: message.into() }
     }
@@ -44,9 +46,9 @@ pub enum ClaimStep {
     /// Write the missing parts of the binding to this PV.
     Bind(Arc<PersistentVolume>),
     /// It has no volume for now.
-    Wait(Option<Told>),
+    Wait(Option<PendingEvent>),
     /// Its volume is gone for good.
-    Lose(Told),
+    Lose(PendingEvent),
     /// Assign this default StorageClass.
     Classify(String),
     /// Request a volume from this provisioner.
@@ -69,19 +71,19 @@ pub fn claim(scene: &Scene<'_>) -> ClaimStep {
     }
     if volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some()) {
         let text = format!("volume {name:?} already bound to a different claim.");
-        return ClaimStep::Wait(Some(Told::warning("FailedBinding", text)));
+        return ClaimStep::Wait(Some(PendingEvent::warning("FailedBinding", text)));
     }
     match claims::misfit(&volume, scene.claim) {
         Some(why) => {
             let text = format!("Cannot bind to requested volume {name:?}: {why}");
-            ClaimStep::Wait(Some(Told::warning("VolumeMismatch", text)))
+            ClaimStep::Wait(Some(PendingEvent::warning("VolumeMismatch", text)))
         }
         None => ClaimStep::Bind(volume),
     }
 }
 
 fn bound(claim: &PersistentVolumeClaim, named: Option<&str>, volume: Option<Arc<PersistentVolume>>) -> ClaimStep {
-    let lose = |reason, message| ClaimStep::Lose(Told::warning(reason, message));
+    let lose = |reason, message| ClaimStep::Lose(PendingEvent::warning(reason, message));
     let Some(volume) = volume else {
         return match named {
             Some(_) => lose("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!"),
@@ -118,16 +120,21 @@ fn unbound(scene: &Scene<'_>) -> ClaimStep {
     }
     if waits && claims::annotation(&scene.claim.metadata, claims::SELECTED_NODE).is_none() {
         return ClaimStep::Wait(Some(match scene.consumers {
-            [] => Told::normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
-            [pod] => Told::normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
-            pods => Told::normal("WaitForPodScheduled", format!("waiting for pods {} to be scheduled", pods.join(","))),
+            [] => {
+                PendingEvent::normal("WaitForFirstConsumer", "waiting for first consumer to be created before binding")
+            }
+            [pod] => PendingEvent::normal("WaitForPodScheduled", format!("waiting for pod {pod} to be scheduled")),
+            pods => PendingEvent::normal(
+                "WaitForPodScheduled",
+                format!("waiting for pods {} to be scheduled", pods.join(",")),
+            ),
         }));
     }
-    let failed = |text| ClaimStep::Wait(Some(Told::warning("ProvisioningFailed", text)));
+    let failed = |text| ClaimStep::Wait(Some(PendingEvent::warning("ProvisioningFailed", text)));
     match (claims::class_of_claim(scene.claim), scene.class) {
         ("", _) => {
             let text = "no persistent volumes available for this claim and no storage class is set";
-            ClaimStep::Wait(Some(Told::normal("FailedBinding", text)))
+            ClaimStep::Wait(Some(PendingEvent::normal("FailedBinding", text)))
         }
         (name, None) => failed(format!("storageclass.storage.k8s.io {name:?} not found")),
         (_, Some(class)) if class.provisioner == claims::NO_PROVISIONER => {
@@ -138,19 +145,19 @@ fn unbound(scene: &Scene<'_>) -> ClaimStep {
 }
 
 /// The Event for a PVC whose data source pintle cannot copy; `None` if it has no data source.
-pub(super) fn unfilled(claim: &PersistentVolumeClaim) -> Option<Told> {
+pub(super) fn unfilled(claim: &PersistentVolumeClaim) -> Option<PendingEvent> {
     let (kind, name) = claims::data_source(claim)?;
     let text = format!(
         "pintle cannot fill a volume from the data source {kind} {name:?}: use a StorageClass whose CSI driver \
          supports it, or set spec.volumeName to a PersistentVolume that has the data"
     );
-    Some(Told::warning("ProvisioningFailed", text))
+    Some(PendingEvent::warning("ProvisioningFailed", text))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeStep {
     /// Set this phase, and record the Event if there is one.
-    Phase(&'static str, Option<Told>),
+    Phase(&'static str, Option<PendingEvent>),
     /// Unbind it: it was reserved for a PVC that has another PV.
     Unbind,
     Nothing,
@@ -183,7 +190,7 @@ fn policy(volume: &PersistentVolume) -> &str {
 
 /// The step for a released PV. Its provisioner or CSI driver deletes it; any other PV must be deleted by hand.
 fn released(volume: &PersistentVolume) -> VolumeStep {
-    let failed = |reason, text: &str| VolumeStep::Phase("Failed", Some(Told::warning(reason, text)));
+    let failed = |reason, text: &str| VolumeStep::Phase("Failed", Some(PendingEvent::warning(reason, text)));
     match policy(volume) {
         "Delete" if !is_provisioned(volume) && volume.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) => {
             let name = volume.metadata.name.as_deref().unwrap_or_default();

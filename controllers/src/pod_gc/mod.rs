@@ -47,11 +47,11 @@ impl PodGc {
             // Use the scheduled time, not the clock's. The quarantine is a whole number of periods, and a first scan
             // that woke slightly later than the last would extend it by one.
             let due = ticker.tick().await;
-            self.look(&mut quarantine, due, &lead).await;
+            self.scan(&mut quarantine, due, &lead).await;
         }
     }
 
-    async fn look(&self, quarantine: &mut Quarantine, now: Instant, lead: &Lead) {
+    async fn scan(&self, quarantine: &mut Quarantine, now: Instant, lead: &Lead) {
         let all = self.pods.list();
         let gone = self.gone_nodes(&all, quarantine, now, lead).await;
         let mut work: Vec<(Arc<Pod>, Option<&'static str>)> = Vec::new();

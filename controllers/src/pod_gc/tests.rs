@@ -53,8 +53,8 @@ impl World {
         self.gc.pods.apply(serde_json::from_value(value).expect("pod"));
     }
 
-    async fn look(&mut self) -> String {
-        self.gc.look(&mut self.quarantine, clock::now(), &self.lead).await;
+    async fn scan(&mut self) -> String {
+        self.gc.scan(&mut self.quarantine, clock::now(), &self.lead).await;
         let mut log = std::mem::take(&mut *self.log.lock());
         log.sort();
         log.join(", ")
@@ -68,12 +68,12 @@ async fn pods_of_a_node_that_is_gone_go_after_the_quarantine_if_the_api_confirms
     world.pod("a", Some("gone"), "Running", false);
     world.pod("b", Some("gone"), "Succeeded", false);
     world.pod("c", Some("slow"), "Running", false);
-    assert_eq!(world.look().await, "");
+    assert_eq!(world.scan().await, "");
     clock::sleep(Duration::from_secs(39)).await;
-    assert_eq!(world.look().await, "");
+    assert_eq!(world.scan().await, "");
     clock::sleep(Duration::from_secs(1)).await;
     // `b` has ended already: its phase stays. `c` is on a node only the cache does not know yet.
-    assert_eq!(world.look().await, "DELETE a, DELETE b, PATCH a/status");
+    assert_eq!(world.scan().await, "DELETE a, DELETE b, PATCH a/status");
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,5 +97,5 @@ async fn a_pod_that_ends_without_a_node_is_taken_away_at_once() {
     let mut world = World::new();
     world.pod("waiting", None, "Pending", false);
     world.pod("ending", None, "Pending", true);
-    assert_eq!(world.look().await, "DELETE ending");
+    assert_eq!(world.scan().await, "DELETE ending");
 }

@@ -30,7 +30,7 @@ use serde_json::json;
 use crate::limits;
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, ReconcileError, api, is_not_found, message};
 use pace::History;
-use plan::{Course, Judged, Report};
+use plan::{Course, MetricResults, Report};
 use reading::Reader;
 use replicas::{Tolerance, Workload};
 use target::Target;
@@ -96,14 +96,14 @@ impl Autoscalers {
     }
 
     /// Reads and evaluates the metrics of `autoscaler` for `target`.
-    async fn judge(
+    async fn evaluate(
         &self,
         key: &Key,
         autoscaler: &HorizontalPodAutoscaler,
         target: &Target,
         report: &mut Report,
         lead: &Lead,
-    ) -> Judged {
+    ) -> MetricResults {
         let (selector, pods) = self.own_pods(key, target.selector(), report)?;
         let reader = Reader { client: &lead.client, namespace: &key.namespace, selector: &selector };
         let metrics = plan::metrics(&autoscaler.spec);
@@ -115,8 +115,8 @@ impl Autoscalers {
             tolerance: Tolerance::of(&autoscaler.spec),
             now: time_now().0,
         };
-        let judged = metrics.iter().zip(readings);
-        Ok(judged.map(|(metric, reading)| metric::judge(metric, reading, &workload, &key.namespace)).collect())
+        let evaluated = metrics.iter().zip(readings);
+        Ok(evaluated.map(|(metric, reading)| metric::evaluate(metric, reading, &workload, &key.namespace)).collect())
     }
 
     async fn scale(&self, key: &Key, autoscaler: &HorizontalPodAutoscaler, report: &mut Report, lead: &Lead) {
@@ -129,14 +129,14 @@ impl Autoscalers {
         report.has_scale();
         let replicas = target.wanted();
         self.remember(key, autoscaler, replicas);
-        let judged = match plan::course(spec, replicas) {
-            Course::Metrics => self.judge(key, autoscaler, &target, report, lead).await,
+        let evaluated = match plan::course(spec, replicas) {
+            Course::Metrics => self.evaluate(key, autoscaler, &target, report, lead).await,
             Course::Rest | Course::Bound(..) => Ok(Vec::new()),
         };
         let resize = {
             let mut memory = self.memory.lock();
             let Some(own) = memory.get_mut(key) else { return };
-            plan::plan(spec, replicas, judged, &mut own.history, clock::now(), report)
+            plan::plan(spec, replicas, evaluated, &mut own.history, clock::now(), report)
         };
         let Some(resize) = resize else { return };
         match in_time(target.resize(resize.to)).await {
@@ -160,7 +160,7 @@ impl Autoscalers {
     }
 
     /// Records the events and writes the status, if it says anything new.
-    async fn tell(
+    async fn write_status(
         &self,
         key: &Key,
         autoscaler: &HorizontalPodAutoscaler,
@@ -198,8 +198,8 @@ impl Autoscalers {
 
 /// Applies the request timeout, so that a stalled server does not block the other HPAs.
 async fn in_time<T>(asked: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let answer = clock::timeout(limits::AUTOSCALER_ANSWER, asked).await;
-    answer.unwrap_or_else(|_| Err(format!("no answer within {} s", limits::AUTOSCALER_ANSWER.as_secs())))
+    let answer = clock::timeout(limits::AUTOSCALER_REQUEST_TIMEOUT, asked).await;
+    answer.unwrap_or_else(|_| Err(format!("no answer within {} s", limits::AUTOSCALER_REQUEST_TIMEOUT.as_secs())))
 }
 
 fn selects(selector: &Labels, pod: &Pod) -> bool {
@@ -236,7 +236,7 @@ impl Controller for Autoscalers {
         };
         let mut report = Report::new(&autoscaler, time_now().0);
         self.scale(key, &autoscaler, &mut report, lead).await;
-        if let Err(error) = self.tell(key, &autoscaler, report, lead).await {
+        if let Err(error) = self.write_status(key, &autoscaler, report, lead).await {
             tracing::debug!(autoscaler = %key, error = %pintle_base::error::Chain(&error), "status not written");
         }
         Ok(Outcome::After(limits::AUTOSCALER_PERIOD))

@@ -129,7 +129,7 @@ impl Reader<'_> {
             .into_iter()
             .filter_map(|item| {
                 let window = item.window_seconds.map_or(WINDOW, SignedDuration::from_secs);
-                let sample = Sample { value: thousandths(&item.value), at: time(item.timestamp), window };
+                let sample = Sample { value: milli(&item.value), at: time(item.timestamp), window };
                 Some((item.described_object.name?, sample))
             })
             .collect();
@@ -155,7 +155,7 @@ impl Reader<'_> {
             self.custom(metric, &resource, Some(&described.name)).await?
         };
         match &items[..] {
-            [item] => Ok(Reading::Values(vec![thousandths(&item.value)])),
+            [item] => Ok(Reading::Values(vec![milli(&item.value)])),
             _ => Err(format!(
                 "unable to fetch metrics from custom metrics API: the custom metrics API server returned {} results when \
                  we asked for exactly one",
@@ -202,7 +202,7 @@ impl Reader<'_> {
         if list.items.is_empty() {
             return Err("no metrics returned from external metrics API".to_owned());
         }
-        Ok(Reading::Values(list.items.iter().map(|item| thousandths(&item.value)).collect()))
+        Ok(Reading::Values(list.items.iter().map(|item| milli(&item.value)).collect()))
     }
 }
 
@@ -210,10 +210,10 @@ impl Reader<'_> {
 fn usage(containers: &[ContainerMetrics], resource: &str, container: Option<&str>) -> Option<i64> {
     let mut counted = containers.iter().filter(|one| container.is_none_or(|name| one.name == name)).peekable();
     counted.peek()?;
-    counted.try_fold(0i64, |sum, one| Some(sum.saturating_add(thousandths(one.usage.get(resource)?))))
+    counted.try_fold(0i64, |sum, one| Some(sum.saturating_add(milli(one.usage.get(resource)?))))
 }
 
-fn thousandths(value: &Value) -> i64 {
+fn milli(value: &Value) -> i64 {
     Quantity::from_value(value).map_or(0, |amount| amount.milli())
 }
 

@@ -34,15 +34,15 @@ impl Kinds {
             let name = group.metadata.and_then(|metadata| metadata.name).unwrap_or_default();
             // The preferred one first: a resource is taken in the first version that has it.
             for version in group.versions {
-                let place = GroupVersion::gv(&name, version.version.as_deref().unwrap_or_default());
-                let text = place.api_version();
-                if place.version.is_empty() || place.version.contains('/') || name.contains('/') {
+                let group_version = GroupVersion::gv(&name, version.version.as_deref().unwrap_or_default());
+                let text = group_version.api_version();
+                if group_version.version.is_empty() || group_version.version.contains('/') || name.contains('/') {
                     kinds.malformed.push(text);
                 } else if version.freshness.as_deref() == Some("Stale") {
                     let why = format!("stale GroupVersion discovery: {text}");
                     kinds.failed.insert(text, why);
                 } else {
-                    let found = version.resources.into_iter().map(|resource| read(&place, resource));
+                    let found = version.resources.into_iter().map(|resource| read(&group_version, resource));
                     let new = found.filter(|(found, _)| seen.insert((found.group.clone(), found.plural.clone())));
                     kinds.resources.extend(new);
                 }
@@ -52,11 +52,11 @@ impl Kinds {
     }
 }
 
-fn read(place: &GroupVersion, resource: APIResourceDiscovery) -> (ApiResource, ApiCapabilities) {
+fn read(group_version: &GroupVersion, resource: APIResourceDiscovery) -> (ApiResource, ApiCapabilities) {
     let api = ApiResource {
-        group: place.group.clone(),
-        version: place.version.clone(),
-        api_version: place.api_version(),
+        group: group_version.group.clone(),
+        version: group_version.version.clone(),
+        api_version: group_version.api_version(),
         kind: resource.response_kind.and_then(|response| response.kind).unwrap_or_default(),
         plural: resource.resource.unwrap_or_default(),
     };

@@ -86,7 +86,7 @@ fn condition(range: &ServiceCIDR, needed: bool) -> Option<Condition> {
     })
 }
 
-async fn tell(range: &ServiceCIDR, needed: bool, lead: &Lead) -> Result<(), ReconcileError> {
+async fn write_conditions(range: &ServiceCIDR, needed: bool, lead: &Lead) -> Result<(), ReconcileError> {
     let Some(condition) = condition(range, needed) else { return Ok(()) };
     let stored: Api<ServiceCIDR> = Api::all(lead.client.clone());
     let patch = json!({"metadata": {"uid": range.metadata.uid}, "status": {"conditions": [condition]}});
@@ -123,13 +123,13 @@ impl Controller for ServiceRanges {
                 // The event of this write triggers another reconcile.
                 return hold(Api::all(lead.client.clone()), &*range, FINALIZER).await.map(|()| Outcome::Done);
             }
-            return tell(&range, false, lead).await.map(|()| Outcome::Done);
+            return write_conditions(&range, false, lead).await.map(|()| Outcome::Done);
         };
         if !held {
             return Ok(Outcome::Done);
         }
         if is_needed(&range, &self.ranges.list(), &self.addresses.list()) {
-            return tell(&range, true, lead).await.map(|()| Outcome::Done);
+            return write_conditions(&range, true, lead).await.map(|()| Outcome::Done);
         }
         let left = limits::SERVICE_CIDR_GRACE.saturating_sub(pods::since(pods::now(), deleted.0));
         if !left.is_zero() {

@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use pintle_client::selector::InvalidOperator;
 use pintle_client::{Index, Key, LabelQuery, SharedReflector};
 
-use crate::history::{self, Book};
+use crate::history::{self, RevisionSource};
 use crate::limits;
 use crate::runtime::ownership::{Claim, claim, settle};
 use crate::runtime::{Context, Controller, Intake, Lead, Outcome, OwnedPods, PodOwner, ReconcileError, offer, pods};
@@ -73,9 +73,10 @@ impl StatefulSets {
     ) -> Result<(), ReconcileError> {
         let before = set.status.clone().unwrap_or_default();
         let revisions = self.history(set, lead).await?;
-        let book = Book { owner: set, template: &spec.template, hash_label: "controller.kubernetes.io/hash" };
+        let source =
+            RevisionSource { owner: set, template: &spec.template, hash_label: "controller.kubernetes.io/hash" };
         let mut collisions = before.collision_count.unwrap_or(0);
-        let update = history::current(&book, &revisions, &mut collisions, lead).await?;
+        let update = history::current(&source, &revisions, &mut collisions, lead).await?;
         let current = revisions.iter().find(|one| one.metadata.name == before.current_revision).unwrap_or(&update);
         let template = history::template_of(current)
             .ok_or_else(|| ReconcileError::Invalid("the current revision holds no pod template".to_owned()))?;

@@ -48,7 +48,7 @@ impl StatefulSets {
                     self.pods.forget_deletion(key, &step.pod);
                 }
                 if step.act != Act::Keep {
-                    self.tell(set, verb, name, Some(&error));
+                    self.record_event(set, verb, name, Some(&error));
                 }
                 return Err(error);
             }
@@ -60,7 +60,7 @@ impl StatefulSets {
             Act::Delete => self.pods.send_delete(key, &step.pod, lead).await,
         };
         match done {
-            Ok(()) => self.tell(set, verb, name, None),
+            Ok(()) => self.record_event(set, verb, name, None),
             Err(error) if step.act == Act::Delete && is_not_found(&error) => (),
             // Everything in the namespace is being deleted, this set too.
             Err(error) if is_terminating(&error) => (),
@@ -68,7 +68,7 @@ impl StatefulSets {
                 let known = is_already_exists(&error);
                 let error = api(format!("{} pod {name}", verb.to_lowercase()))(error);
                 if !known {
-                    self.tell(set, verb, name, Some(&error));
+                    self.record_event(set, verb, name, Some(&error));
                 }
                 return Err(error);
             }
@@ -129,7 +129,7 @@ impl StatefulSets {
     }
 
     /// Records upstream's Event for the result of an action on a pod.
-    fn tell(&self, set: &StatefulSet, verb: &str, pod: &str, error: Option<&ReconcileError>) {
+    fn record_event(&self, set: &StatefulSet, verb: &str, pod: &str, error: Option<&ReconcileError>) {
         let name = set.metadata.name.as_deref().unwrap_or_default();
         let done = format!("{verb} Pod {pod} in StatefulSet {name}");
         let cause = match error {

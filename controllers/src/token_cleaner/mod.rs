@@ -85,7 +85,7 @@ mod tests {
         cleaner.secrets.apply(secret("new", SECRET_TYPE, Some("2999-01-01T00:00:00Z")));
         let look = async |name: &str| cleaner.reconcile(&Key::new(NAMESPACE, name), &lead).await.expect("reconciled");
         assert_eq!(look("old").await, Outcome::Done);
-        assert_eq!(look("new").await, Outcome::After(crate::limits::TOKEN_LOOK));
+        assert_eq!(look("new").await, Outcome::After(crate::limits::TOKEN_RECHECK));
         assert_eq!(look("gone").await, Outcome::Done);
         assert_eq!(*log.lock(), ["DELETE /api/v1/namespaces/kube-system/secrets/old \"old-uid\""]);
     }

@@ -26,7 +26,7 @@ pub fn next(secret: &Secret, now: Timestamp) -> Next {
     let expiration = secret.data.as_ref().and_then(|data| data.get(EXPIRATION));
     match bootstrap::life(expiration.map_or(&[][..], |bytes| bytes.0.as_slice()), now) {
         Life::Endless => Next::Keep,
-        Life::Left(left) => Next::After(left.min(limits::TOKEN_LOOK)),
+        Life::Left(left) => Next::After(left.min(limits::TOKEN_RECHECK)),
         Life::Over => Next::Delete("expired"),
         // Authentication refuses it as well, so nobody can use it.
         Life::Unreadable => Next::Delete("its expiration is unreadable"),
@@ -63,7 +63,7 @@ mod tests {
     fn a_token_is_looked_at_when_it_ends_and_deleted_then() {
         let token = |end: &str| secret("t", SECRET_TYPE, Some(end));
         check(&token("2027-01-15T08:00:07Z"), Next::After(Duration::from_secs(7)));
-        check(&token("2029-01-15T08:00:00Z"), Next::After(limits::TOKEN_LOOK));
+        check(&token("2029-01-15T08:00:00Z"), Next::After(limits::TOKEN_RECHECK));
         check(&token("2027-01-15T08:00:00Z"), Next::Delete("expired"));
         check(&token("2020-01-15T08:00:00Z"), Next::Delete("expired"));
     }

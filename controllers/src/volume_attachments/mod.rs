@@ -45,7 +45,7 @@ fn volume_of(attachment: &VolumeAttachment) -> Option<Key> {
 }
 
 /// The node of a pod that may have its volumes mounted.
-fn place(pod: &Pod) -> Option<&str> {
+fn node_of(pod: &Pod) -> Option<&str> {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     let node = pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())?;
     (!matches!(phase, Some("Succeeded" | "Failed"))).then_some(node)
@@ -75,7 +75,7 @@ impl Attachments {
             return Vec::new();
         }
         let mut pods = self.pods.in_namespace(&claim.namespace);
-        pods.retain(|pod| place(pod).is_some() && claims_of(pod).contains_key(&claim));
+        pods.retain(|pod| node_of(pod).is_some() && claims_of(pod).contains_key(&claim));
         pods
     }
 
@@ -83,8 +83,8 @@ impl Attachments {
         self.drivers.get(&Key::cluster(driver)).is_none_or(|driver| driver.spec.attach_required != Some(false))
     }
 
-    fn tell(&self, pods: &[Arc<Pod>], node: &str, message: &str) {
-        for pod in pods.iter().filter(|pod| place(pod) == Some(node)) {
+    fn record_event(&self, pods: &[Arc<Pod>], node: &str, message: &str) {
+        for pod in pods.iter().filter(|pod| node_of(pod) == Some(node)) {
             self.recorder.warning(reference(&**pod), "FailedAttachVolume", message.to_owned());
         }
     }
@@ -135,7 +135,7 @@ impl Controller for Attachments {
         let mut users = Users::new();
         for pod in &pods {
             let name = pod.metadata.name.clone().unwrap_or_default();
-            users.entry(place(pod).unwrap_or_default().to_owned()).or_default().push(name);
+            users.entry(node_of(pod).unwrap_or_default().to_owned()).or_default().push(name);
         }
         let mut attachments = self.attachments.list();
         attachments.retain(|one| volume_of(one).as_ref() == Some(key));
@@ -151,7 +151,7 @@ impl Controller for Attachments {
             let error = failed.status.as_ref().and_then(|status| status.attach_error.as_ref()?.message.as_ref());
             if let Some(error) = error.filter(|_| users.contains_key(&failed.spec.node_name)) {
                 let message = format!("AttachVolume.Attach failed for volume \"{}\" : {error}", key.name);
-                self.tell(&pods, &failed.spec.node_name, &message);
+                self.record_event(&pods, &failed.spec.node_name, &message);
             }
         }
         let stored: Api<VolumeAttachment> = Api::all(lead.client.clone());
@@ -175,13 +175,13 @@ impl Controller for Attachments {
                     _ => (),
                 },
                 Step::Refuse { node, message } => {
-                    self.tell(&pods, &node, &message);
+                    self.record_event(&pods, &node, &message);
                     waits = true;
                 }
             }
         }
         // Requeue, because a node becomes lost by timeout and without an event.
-        Ok(if waits { Outcome::After(limits::ATTACHMENT_LOOK) } else { Outcome::Done })
+        Ok(if waits { Outcome::After(limits::ATTACHMENT_RECHECK) } else { Outcome::Done })
     }
 }
 

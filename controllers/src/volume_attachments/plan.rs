@@ -8,7 +8,7 @@ use k8s_openapi::api::storage::v1::VolumeAttachment;
 use pintle_client::attachments::{attachment_name, parse_unique_name};
 
 /// After a node has not been Ready for this long, its volumes are detached even if mounted. Upstream's value.
-const PATIENCE: Duration = Duration::from_secs(360);
+const FORCE_DETACH_AFTER: Duration = Duration::from_secs(360);
 /// The taint by which an administrator declares that a node is shut down and no longer writes to its volumes.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -55,7 +55,7 @@ fn keeps(node: Option<&Node>, attachment: &VolumeAttachment, now: i64) -> bool {
     let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
     let silent = conditions.find(|condition| condition.type_ == "Ready" && condition.status != "True");
     let silent = silent.and_then(|condition| condition.last_transition_time.as_ref());
-    let is_lost = silent.is_some_and(|since| now - since.0.as_second() > PATIENCE.as_secs().cast_signed())
+    let is_lost = silent.is_some_and(|since| now - since.0.as_second() > FORCE_DETACH_AFTER.as_secs().cast_signed())
         || taints.into_iter().any(|taint| taint.key == OUT_OF_SERVICE);
     uses && !is_lost
 }

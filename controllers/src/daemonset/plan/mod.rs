@@ -50,7 +50,7 @@ pub(super) struct Step {
 }
 
 /// A node with the pods that are on it or made for it, the oldest first.
-struct Place<'a> {
+struct NodePods<'a> {
     name: &'a str,
     fit: Fit,
     pods: Vec<&'a Arc<Pod>>,
@@ -60,7 +60,7 @@ struct Place<'a> {
 pub(super) struct View<'a> {
     input: &'a Input<'a>,
     generation: Option<String>,
-    places: Vec<Place<'a>>,
+    nodes: Vec<NodePods<'a>>,
     /// Pods made for nodes that are gone, which nobody can bind.
     lost: Vec<&'a Arc<Pod>>,
 }
@@ -68,12 +68,12 @@ pub(super) struct View<'a> {
 impl<'a> View<'a> {
     pub fn new(input: &'a Input<'a>) -> Self {
         let demand = Demand::of(&input.spec.template.spec.clone().unwrap_or_default());
-        let place = |node: &'a Arc<Node>| {
+        let empty = |node: &'a Arc<Node>| {
             let name = node.metadata.name.as_deref().unwrap_or_default();
-            Place { name, fit: demand.fit(node), pods: Vec::new() }
+            NodePods { name, fit: demand.fit(node), pods: Vec::new() }
         };
-        let mut places: Vec<Place<'a>> = input.nodes.iter().map(place).collect();
-        let at: HashMap<&str, usize> = places.iter().enumerate().map(|(at, place)| (place.name, at)).collect();
+        let mut nodes: Vec<NodePods<'a>> = input.nodes.iter().map(empty).collect();
+        let at: HashMap<&str, usize> = nodes.iter().enumerate().map(|(at, place)| (place.name, at)).collect();
         let mut lost = Vec::new();
         for pod in input.pods {
             // A pod that is finished and being deleted waits only for other controllers.
@@ -81,23 +81,23 @@ impl<'a> View<'a> {
                 continue;
             }
             match node_of(pod).map(|name| at.get(name)) {
-                Some(Some(at)) => places[*at].pods.push(pod),
+                Some(Some(at)) => nodes[*at].pods.push(pod),
                 Some(None) if !is_bound(pod) && !is_going(pod) => lost.push(pod),
                 _ => (),
             }
         }
-        for place in &mut places {
+        for place in &mut nodes {
             place.pods.sort_by_key(|pod| {
                 let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
                 (!is_bound(pod), created, pod.metadata.name.as_deref())
             });
         }
-        Self { input, generation: generation(input.set), places, lost }
+        Self { input, generation: generation(input.set), nodes, lost }
     }
 
     /// Plans the next step. `wait` returns the backoff of the failed pod on a node, and is called once for each.
     pub fn step(&self, wait: impl FnMut(&str) -> Option<Duration>) -> Step {
-        let mut step = self.place(wait);
+        let mut step = self.manage(wait);
         if step.create.is_empty() && step.delete.is_empty() && is_rolling(self.input.spec) {
             (step.create, step.delete) = self.roll();
         }
@@ -107,32 +107,32 @@ impl<'a> View<'a> {
     }
 
     /// Creates missing pods and deletes superfluous ones.
-    fn place(&self, mut wait: impl FnMut(&str) -> Option<Duration>) -> Step {
+    fn manage(&self, mut wait: impl FnMut(&str) -> Option<Duration>) -> Step {
         let surges = share(self.input.spec, 1).0 > 0;
         let mut step = Step { delete: self.lost.iter().map(|pod| Arc::clone(pod)).collect(), ..Step::default() };
-        for place in &self.places {
-            let staying = place.pods.iter().copied().filter(|pod| !is_going(pod));
-            if place.fit == Fit::Never {
+        for node in &self.nodes {
+            let staying = node.pods.iter().copied().filter(|pod| !is_going(pod));
+            if node.fit == Fit::Never {
                 step.delete.extend(staying.cloned());
                 continue;
             }
             let (mut running, mut waits) = (Vec::new(), false);
             for pod in staying {
                 match pods::phase(pod) {
-                    "Failed" => match wait(place.name) {
+                    "Failed" => match wait(node.name) {
                         Some(delay) => {
                             step.later = Some(step.later.map_or(delay, |later| later.min(delay)));
                             waits = true;
                         }
-                        None => step.replace(pod, place.name),
+                        None => step.replace(pod, node.name),
                     },
-                    "Succeeded" => step.replace(pod, place.name),
+                    "Succeeded" => step.replace(pod, node.name),
                     _ => running.push(pod),
                 }
             }
             // A terminating pod still occupies its node, unless surge allows two pods.
-            if place.fit == Fit::Runs && (place.pods.is_empty() || surges && running.is_empty() && !waits) {
-                step.create.push(place.name.to_owned());
+            if node.fit == Fit::Runs && (node.pods.is_empty() || surges && running.is_empty() && !waits) {
+                step.create.push(node.name.to_owned());
             }
             let superfluous =
                 if surges { self.beyond_surge(&running) } else { running.split_off(running.len().min(1)) };
@@ -165,9 +165,9 @@ impl<'a> View<'a> {
             ..DaemonSetStatus::default()
         };
         let (mut updated, mut available) = (0, 0);
-        for place in &self.places {
-            let first = place.pods.first();
-            if place.fit != Fit::Runs {
+        for node in &self.nodes {
+            let first = node.pods.first();
+            if node.fit != Fit::Runs {
                 status.number_misscheduled += i32::from(first.is_some());
                 continue;
             }

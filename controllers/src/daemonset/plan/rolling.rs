@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Fit, Place, View, is_going, share};
+use super::{Fit, NodePods, View, is_going, share};
 
 /// The one new and the one old pod that a node may have.
 #[derive(Default)]
@@ -16,21 +16,21 @@ struct Pair<'a> {
 impl<'a> View<'a> {
     /// The nodes to make new pods for beside the old ones, and the old pods to delete.
     pub(super) fn roll(&self) -> (Vec<String>, Vec<Arc<Pod>>) {
-        let wanted = self.places.iter().filter(|place| place.fit == Fit::Runs).count();
+        let wanted = self.nodes.iter().filter(|node| node.fit == Fit::Runs).count();
         let (surge, unavailable) = share(self.input.spec, i32::try_from(wanted).unwrap_or(i32::MAX));
         let size = |count: i32| usize::try_from(count).unwrap_or(0);
         if surge == 0 { (Vec::new(), self.replace(size(unavailable))) } else { self.surge(size(surge), wanted) }
     }
 
     /// Nodes that have a pod or want one, with their pods; `None` if there are more than two, which are sorted out before.
-    fn pairs(&self) -> impl Iterator<Item = (&Place<'a>, Option<Pair<'a>>)> {
-        let concerned = self.places.iter().filter(|place| place.fit == Fit::Runs || !place.pods.is_empty());
-        concerned.map(|place| (place, self.pair(place)))
+    fn pairs(&self) -> impl Iterator<Item = (&NodePods<'a>, Option<Pair<'a>>)> {
+        let concerned = self.nodes.iter().filter(|node| node.fit == Fit::Runs || !node.pods.is_empty());
+        concerned.map(|node| (node, self.pair(node)))
     }
 
-    fn pair(&self, place: &Place<'a>) -> Option<Pair<'a>> {
+    fn pair(&self, node: &NodePods<'a>) -> Option<Pair<'a>> {
         let mut pair = Pair::default();
-        for pod in place.pods.iter().copied().filter(|pod| !is_going(pod)) {
+        for pod in node.pods.iter().copied().filter(|pod| !is_going(pod)) {
             let slot = if self.is_updated(pod) { &mut pair.new } else { &mut pair.old };
             if slot.replace(pod).is_some() {
                 return None;
@@ -65,7 +65,7 @@ impl<'a> View<'a> {
         let (mut surging, mut available) = (0, 0);
         let (mut create, mut candidates) = (Vec::new(), Vec::new());
         let (mut delete, mut leaving) = (Vec::new(), Vec::new());
-        for (place, pair) in self.pairs() {
+        for (node, pair) in self.pairs() {
             let Some(pair) = pair else {
                 surging += 1;
                 continue;
@@ -73,11 +73,11 @@ impl<'a> View<'a> {
             let serves = pair.old.or(pair.new).is_some_and(|pod| self.is_available(pod));
             available += usize::from(serves);
             let Some(old) = pair.old else { continue };
-            match (pair.new, place.fit == Fit::Runs) {
+            match (pair.new, node.fit == Fit::Runs) {
                 (Some(new), _) if self.is_available(new) => delete.push(Arc::clone(old)),
                 (Some(_), _) => surging += 1,
-                (None, true) if serves => candidates.push(place.name.to_owned()),
-                (None, true) => create.push(place.name.to_owned()),
+                (None, true) if serves => candidates.push(node.name.to_owned()),
+                (None, true) => create.push(node.name.to_owned()),
                 (None, false) if serves => leaving.push(Arc::clone(old)),
                 (None, false) => delete.push(Arc::clone(old)),
             }

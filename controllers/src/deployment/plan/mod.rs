@@ -207,7 +207,7 @@ impl<'a> Draft<'a> {
         self.sets.push(Set { stored: None, set, delete: false });
         let at = self.sets.len() - 1;
         self.newest = Some(at);
-        let first = self.room_for_newest(at);
+        let first = self.max_newest_size(at);
         self.scale(at, first);
         self.note_revision(number);
         if status::progress_deadline(self.deployment).is_some() {
@@ -280,14 +280,14 @@ impl<'a> Draft<'a> {
         let mut conditions = self.conditions.clone();
         match status::progress_deadline(self.deployment) {
             None => status::remove_condition(&mut conditions, PROGRESSING),
-            Some(deadline) => self.judge_progress(&mut conditions, deadline),
+            Some(deadline) => self.update_progress(&mut conditions, deadline),
         }
         status::remove_condition(&mut conditions, status::REPLICA_FAILURE);
         conditions.extend(self.replica_failure());
         self.finish(conditions)
     }
 
-    fn judge_progress(&self, conditions: &mut Vec<DeploymentCondition>, deadline: Duration) {
+    fn update_progress(&self, conditions: &mut Vec<DeploymentCondition>, deadline: Duration) {
         let stored = self.deployment.status.clone().unwrap_or_default();
         let totals = self.totals();
         let was_complete = totals.replicas == totals.updated
@@ -340,7 +340,7 @@ impl<'a> Draft<'a> {
         let status = status::calculate(self.deployment, self.totals(), conditions, min_available, self.now);
         let conditions = status.conditions.as_deref().unwrap_or_default();
         let deadline = status::progress_deadline(self.deployment).filter(|_| !self.is_paused());
-        let later = deadline.and_then(|deadline| status::next_look(conditions, deadline, self.now));
+        let later = deadline.and_then(|deadline| status::next_check(conditions, deadline, self.now));
         let same = status::is_same(self.deployment.status.as_ref(), &status);
         let mut writes: Vec<Write> = self.sets.into_iter().filter_map(write_for).collect();
         writes.extend(self.revision.map(Write::Revision));

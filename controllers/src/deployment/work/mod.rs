@@ -76,12 +76,12 @@ impl Deployments {
                 write_status(current, next, lead).await?;
             }
         } else {
-            self.tell_failure(current, name, &error, lead).await?;
+            self.report_failure(current, name, &error, lead).await?;
         }
         Err(api(format!("create {name}"))(error))
     }
 
-    async fn tell_failure(
+    async fn report_failure(
         &self,
         current: &mut Deployment,
         name: &str,

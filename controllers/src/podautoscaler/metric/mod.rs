@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use pintle_api::quantity::{Format, Quantity as Amount};
 
-use super::replicas::{Found, Goal, Samples, Workload, by_average, by_pods, by_value, thousandths};
+use super::replicas::{Found, Goal, Samples, Workload, by_average, by_pods, by_value, milli};
 
 /// The values that a metrics API returned, in milli-units.
 #[derive(Clone, Debug, PartialEq)]
@@ -66,13 +66,13 @@ impl Refusal {
 }
 
 /// Evaluates the metric `spec` with the values in `reading`.
-pub fn judge(
+pub fn evaluate(
     spec: &MetricSpec,
     reading: Result<Reading, String>,
     workload: &Workload<'_>,
     namespace: &str,
 ) -> Result<Offer, Refusal> {
-    let judged = match spec.type_.as_str() {
+    let evaluated = match spec.type_.as_str() {
         "Object" => spec.object.as_ref().map(|source| object(source, reading, workload, namespace)),
         "Pods" => spec.pods.as_ref().map(|source| pods(source, reading, workload)),
         "Resource" => spec.resource.as_ref().map(|source| {
@@ -95,7 +95,7 @@ pub fn judge(
         "External" => spec.external.as_ref().map(|source| external(source, reading, workload, namespace)),
         _ => None,
     };
-    judged.unwrap_or_else(|| {
+    evaluated.unwrap_or_else(|| {
         let message = format!("unknown metric source type {:?}", spec.type_);
         Err(Refusal { reason: "InvalidMetricSourceType", summary: message.clone(), message })
     })
@@ -114,7 +114,7 @@ fn resource(
 ) -> Result<(i32, String, MetricValueStatus), String> {
     let of_container = if container.is_some() { "container " } else { "" };
     let (goal, what, metric) = match (&target.average_value, target.average_utilization) {
-        (Some(value), _) => (Goal::Usage(thousandths(value)), "usage", format!("{name} resource")),
+        (Some(value), _) => (Goal::Usage(milli(value)), "usage", format!("{name} resource")),
         (None, Some(percent)) => {
             let metric = format!("{name} {of_container}resource utilization (percentage of request)");
             (Goal::Utilization { percent, resource: name, container }, "utilization", metric)
@@ -143,7 +143,7 @@ fn pods(
     workload: &Workload<'_>,
 ) -> Result<Offer, Refusal> {
     let name = &source.metric.name;
-    let target = source.target.average_value.as_ref().map_or(0, thousandths);
+    let target = source.target.average_value.as_ref().map_or(0, milli);
     let samples = reading.map_err(|why| format!("unable to get metric {name}: {why}"));
     let found = samples.and_then(|reading| by_pods(workload, &reading.samples(), Goal::Usage(target), false));
     let found =
@@ -168,14 +168,14 @@ fn object(
         .map_err(|why| format!("unable to get metric {name}: {kind} on {namespace} {of}/{why}"));
     let (found, metric, current) = match (target.type_.as_str(), &target.value, &target.average_value) {
         ("Value", Some(value), _) => {
-            let found = usage.and_then(|usage| by_value(workload, usage, thousandths(value)));
+            let found = usage.and_then(|usage| by_value(workload, usage, milli(value)));
             let found = found.map_err(|message| Refusal::new(REASON, WHAT, message))?;
             (found, format!("{kind} metric {name}"), total(&found))
         }
         ("AverageValue", _, Some(value)) => {
             let what = format!("{WHAT}: failed to get {name} object metric");
             let usage = usage.map_err(|message| Refusal::new(REASON, &what, message))?;
-            let found = by_average(workload, usage, thousandths(value));
+            let found = by_average(workload, usage, milli(value));
             (found, external_name(&source.metric), average(&found))
         }
         _ => {
@@ -201,7 +201,7 @@ fn external(
     const REASON: &str = "FailedGetExternalMetric";
     let (name, target) = (&source.metric.name, &source.target);
     let what = format!("failed to get {name} external metric value");
-    let selector = told(source.metric.selector.as_ref());
+    let selector = go_string(source.metric.selector.as_ref());
     let usage = reading
         .map(|reading| reading.total())
         .map_err(|why| format!("unable to get external metric {namespace}/{name}/{selector}: {why}"));
@@ -209,12 +209,12 @@ fn external(
         (Some(value), _) => {
             let what = format!("{what}: failed to get {name} external metric");
             let usage = usage.map_err(|message| Refusal::new(REASON, &what, message))?;
-            let found = by_average(workload, usage, thousandths(value));
+            let found = by_average(workload, usage, milli(value));
             (found, average(&found))
         }
         (None, Some(value)) => {
             let what = format!("{what}: failed to get external metric {name}");
-            let found = usage.and_then(|usage| by_value(workload, usage, thousandths(value)));
+            let found = usage.and_then(|usage| by_value(workload, usage, milli(value)));
             let found = found.map_err(|message| Refusal::new(REASON, &what, message))?;
             (found, total(&found))
         }
@@ -228,8 +228,8 @@ fn external(
     Ok(Offer { replicas: found.replicas, metric: external_name(&source.metric), status })
 }
 
-fn quantity(thousandths: i64, format: Format) -> Quantity {
-    Quantity(Amount::from_milli(thousandths).written_as(format).to_string())
+fn quantity(milli: i64, format: Format) -> Quantity {
+    Quantity(Amount::from_milli(milli).written_as(format).to_string())
 }
 
 fn average(found: &Found) -> MetricValueStatus {
@@ -243,11 +243,11 @@ fn total(found: &Found) -> MetricValueStatus {
 }
 
 fn external_name(metric: &MetricIdentifier) -> String {
-    format!("external metric {}({})", metric.name, told(metric.selector.as_ref()))
+    format!("external metric {}({})", metric.name, go_string(metric.selector.as_ref()))
 }
 
 /// A selector as Go prints it.
-fn told(selector: Option<&LabelSelector>) -> String {
+fn go_string(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else { return "nil".to_owned() };
     let mut text = "&LabelSelector{MatchLabels:map[string]string{".to_owned();
     for (key, value) in selector.match_labels.iter().flatten() {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::super::replicas::{Sample, Tolerance};
 use super::*;
 
-fn judged(spec: Value, reading: Result<Reading, String>) -> Result<Offer, Refusal> {
+fn evaluated(spec: Value, reading: Result<Reading, String>) -> Result<Offer, Refusal> {
     let started = "2026-01-01T00:00:00Z";
     let pod = json!({"metadata": {"name": "a"},
         "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1", "memory": "100Mi"}}}]},
@@ -18,7 +18,7 @@ fn judged(spec: Value, reading: Result<Reading, String>) -> Result<Offer, Refusa
     let tolerance = Tolerance { down: 0.1, up: 0.1 };
     let now: Timestamp = "2026-01-02T00:00:00Z".parse().expect("time");
     let workload = Workload { wanted: 1, current: 1, pods: &pods, tolerance, now };
-    judge(&serde_json::from_value(spec).expect("metric"), reading, &workload, "ns")
+    evaluate(&serde_json::from_value(spec).expect("metric"), reading, &workload, "ns")
 }
 
 fn of_pod(value: i64) -> Result<Reading, String> {
@@ -30,7 +30,7 @@ fn of_pod(value: i64) -> Result<Reading, String> {
 /// Replicas, the metric's name and its value in the status.
 #[track_caller]
 fn offers(spec: Value, reading: Result<Reading, String>, want: (i32, &str, Value)) {
-    let offer = judged(spec.clone(), reading).expect("an offer");
+    let offer = evaluated(spec.clone(), reading).expect("an offer");
     let status = serde_json::to_value(&offer.status).expect("json");
     assert_eq!(status["type"], spec["type"]);
     let own = status.as_object().expect("object").iter().find(|(key, _)| *key != "type").expect("source").1;
@@ -39,7 +39,7 @@ fn offers(spec: Value, reading: Result<Reading, String>, want: (i32, &str, Value
 
 #[track_caller]
 fn refuses(spec: Value, reading: Result<Reading, String>, want: [&str; 3]) {
-    let refusal = judged(spec, reading).expect_err("refused");
+    let refusal = evaluated(spec, reading).expect_err("refused");
     assert_eq!([refusal.reason, refusal.message.as_str(), refusal.summary.as_str()], want);
 }
 

@@ -9,23 +9,23 @@ use pintle_base::clock::Instant;
 use crate::limits;
 
 /// Reason and message of a condition.
-pub type Told = (&'static str, &'static str);
+pub type Reason = (&'static str, &'static str);
 
-const READY: Told = ("ReadyForNewScale", "recommended size matches current size");
-const STEADY_UP: Told = (
+const READY: Reason = ("ReadyForNewScale", "recommended size matches current size");
+const STEADY_UP: Reason = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const STEADY_DOWN: Told = (
+const STEADY_DOWN: Reason = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
-const WITHIN: Told = ("DesiredWithinRange", "the desired count is within the acceptable range");
-const TOO_FEW: Told = ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
-const TOO_MANY: Told = ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
-const TOO_FAST_UP: Told =
+const WITHIN: Reason = ("DesiredWithinRange", "the desired count is within the acceptable range");
+const TOO_FEW: Reason = ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
+const TOO_MANY: Reason = ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
+const TOO_FAST_UP: Reason =
     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
-const TOO_FAST_DOWN: Told =
+const TOO_FAST_DOWN: Reason =
     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
 
 /// Without a `behavior`, replicas may double at once, and may always grow to `GROWTH_LEAST`.
@@ -54,10 +54,10 @@ pub struct Bounds {
 pub struct Paced {
     pub replicas: i32,
     /// The reason and message of the condition `AbleToScale`.
-    pub able: Told,
+    pub able: Reason,
     /// Whether the bounds or the policies changed it, and how.
     pub limited: bool,
-    pub limit: Told,
+    pub limit: Reason,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,7 +126,7 @@ impl History {
         bounds: Bounds,
         behavior: &HorizontalPodAutoscalerBehavior,
         now: Instant,
-    ) -> (i32, Told) {
+    ) -> (i32, Reason) {
         if wanted > bounds.current {
             let limit = self.reach(Way::Up, behavior.scale_up.as_ref(), bounds.current, now).max(bounds.current);
             let (most, why) = if bounds.max > limit { (limit, TOO_FAST_UP) } else { (bounds.max, TOO_MANY) };
@@ -180,7 +180,7 @@ fn recent(list: &[(Instant, i32)], window: Duration, now: Instant) -> impl Itera
 }
 
 /// Without policies: between the bounds, and not too fast, because metrics can be wrong.
-fn within(wanted: i32, bounds: Bounds) -> (i32, Told) {
+fn within(wanted: i32, bounds: Bounds) -> (i32, Reason) {
     let limit = bounds.current.saturating_mul(GROWTH).max(GROWTH_LEAST);
     let (most, why) = if bounds.max > limit { (limit, TOO_FAST_UP) } else { (bounds.max, TOO_MANY) };
     match wanted {

@@ -151,13 +151,13 @@ pub fn metrics(spec: &HorizontalPodAutoscalerSpec) -> Vec<MetricSpec> {
 }
 
 /// The result of each metric, or the reason why none can be read. Computed only for [`Course::Metrics`].
-pub type Judged = Result<Vec<Result<Offer, Refusal>>, String>;
+pub type MetricResults = Result<Vec<Result<Offer, Refusal>>, String>;
 
 /// Decides whether to resize a workload that has this many `replicas`.
 pub fn plan(
     spec: &HorizontalPodAutoscalerSpec,
     replicas: i32,
-    judged: Judged,
+    evaluated: MetricResults,
     history: &mut History,
     now: Instant,
     report: &mut Report,
@@ -175,7 +175,7 @@ pub fn plan(
         }
         Course::Metrics => {
             let mut statuses = Vec::new();
-            let best = judged.and_then(|judged| choose(judged, replicas, &mut statuses, report));
+            let best = evaluated.and_then(|evaluated| choose(evaluated, replicas, &mut statuses, report));
             let (wanted, metric) = match best {
                 Ok(best) => best,
                 Err(why) => {
@@ -206,14 +206,14 @@ pub fn plan(
 /// Returns the highest replica count that a metric proposes, and the metric's name. A failed metric only prevents
 /// scaling down; the others may still scale up.
 fn choose(
-    judged: Vec<Result<Offer, Refusal>>,
+    evaluated: Vec<Result<Offer, Refusal>>,
     replicas: i32,
     statuses: &mut Vec<MetricStatus>,
     report: &mut Report,
 ) -> Result<(i32, String), String> {
-    let (all, mut silent) = (judged.len(), 0);
+    let (all, mut silent) = (evaluated.len(), 0);
     let (mut best, mut first) = (None::<(i32, String)>, None);
-    for one in judged {
+    for one in evaluated {
         match one {
             Ok(offer) => {
                 statuses.push(offer.status);

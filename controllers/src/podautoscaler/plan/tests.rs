@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::*;
 
 /// The resize, each condition with its reason, and the reasons of Events, for an HPA from 2 to 10 replicas.
-fn settle(replicas: i32, judged: Judged) -> (Option<Resize>, String, Vec<&'static str>, Value) {
+fn settle(replicas: i32, evaluated: MetricResults) -> (Option<Resize>, String, Vec<&'static str>, Value) {
     let target = json!({"kind": "Deployment", "name": "web"});
     let autoscaler = json!({"metadata": {}, "spec": {"minReplicas": 2, "maxReplicas": 10, "scaleTargetRef": target},
         "status": {"desiredReplicas": 7}});
@@ -14,7 +14,7 @@ fn settle(replicas: i32, judged: Judged) -> (Option<Resize>, String, Vec<&'stati
     let mut report = Report::new(&autoscaler, Timestamp::UNIX_EPOCH);
     let now = clock::now();
     let mut history = History::new(1, now);
-    let resize = plan(&autoscaler.spec, replicas, judged, &mut history, now, &mut report);
+    let resize = plan(&autoscaler.spec, replicas, evaluated, &mut history, now, &mut report);
     let conditions = report.status.conditions.clone().unwrap_or_default();
     let told = conditions.iter().map(|condition| {
         format!("{}={}:{}", condition.type_, condition.status, condition.reason.as_deref().unwrap_or_default())
@@ -64,8 +64,8 @@ fn with_a_silent_metric_replicas_are_only_added() {
     assert_eq!((resize, notes), (to(6, "b above target"), vec!["FailedGetPodsMetric"]));
     assert!(told.starts_with("ScalingActive=True:ValidMetricFound"), "{told}");
     assert_eq!(status["currentMetrics"], json!([{"type": ""}, {"type": "Pods"}]), "each at the place of its metric");
-    for judged in [vec![refusal(), offer(3, "b")], vec![refusal(), refusal()]] {
-        let (resize, told, notes, status) = settle(4, Ok(judged));
+    for evaluated in [vec![refusal(), offer(3, "b")], vec![refusal(), refusal()]] {
+        let (resize, told, notes, status) = settle(4, Ok(evaluated));
         assert_eq!((resize, told.as_str()), (None, "ScalingActive=False:FailedGetPodsMetric"));
         assert_eq!(notes.last(), Some(&"FailedComputeMetricsReplicas"));
         assert_eq!((&status["currentReplicas"], &status["desiredReplicas"]), (&json!(4), &json!(7)));

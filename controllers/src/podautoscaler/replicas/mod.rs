@@ -88,7 +88,7 @@ pub(super) fn amount(quantity: &Quantity) -> Option<Amount> {
     quantity.0.parse().ok()
 }
 
-pub(super) fn thousandths(quantity: &Quantity) -> i64 {
+pub(super) fn milli(quantity: &Quantity) -> i64 {
     amount(quantity).map_or(0, |amount| amount.milli())
 }
 
@@ -218,7 +218,7 @@ enum Measure<'a> {
 }
 
 /// The measured usage and its ratio to the target.
-struct Seen {
+struct Measured {
     ratio: f64,
     usage: i64,
     percent: Option<i32>,
@@ -238,13 +238,13 @@ impl<'a> Measure<'a> {
         })
     }
 
-    fn take(&self, values: &Values<'_>) -> Result<Seen, String> {
+    fn take(&self, values: &Values<'_>) -> Result<Measured, String> {
         let average = |sum: i64, count: usize| sum / i64::try_from(count.max(1)).unwrap_or(i64::MAX);
         match self {
             Self::Usage(target) => {
                 let usage =
                     average(values.values().fold(0, |sum: i64, value| sum.saturating_add(*value)), values.len());
-                Ok(Seen { ratio: usage as f64 / *target as f64, usage, percent: None })
+                Ok(Measured { ratio: usage as f64 / *target as f64, usage, percent: None })
             }
             Self::Utilization { percent: target, requests } => {
                 let (mut used, mut asked, mut count) = (0i64, 0i64, 0);
@@ -256,7 +256,7 @@ impl<'a> Measure<'a> {
                 }
                 let percent = i32::try_from(used.saturating_mul(100) / asked).unwrap_or(i32::MAX);
                 let ratio = f64::from(percent) / f64::from(*target);
-                Ok(Seen { ratio, usage: average(used, count), percent: Some(percent) })
+                Ok(Measured { ratio, usage: average(used, count), percent: Some(percent) })
             }
         }
     }
@@ -299,7 +299,7 @@ fn request(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, St
 fn of_container(container: &Container, resource: &str, pod: &str) -> Result<i64, String> {
     let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     let missing = || format!("missing request for {resource} in container {} of Pod {pod}", container.name);
-    requests.and_then(|list| list.get(resource)).map(thousandths).ok_or_else(missing)
+    requests.and_then(|list| list.get(resource)).map(milli).ok_or_else(missing)
 }
 
 #[cfg(test)]

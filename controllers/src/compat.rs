@@ -1,0 +1,55 @@
+//! Names of earlier releases, kept so that code written against them compiles.
+
+use std::collections::BTreeSet;
+
+use crate::garbage_collector::graph::{Graph, Verdict};
+
+impl Graph {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `evaluate`")]
+    pub fn judge(&self, uid: &str, absent: &BTreeSet<String>) -> Verdict {
+        self.evaluate(uid, absent)
+    }
+}
+
+pub mod limits {
+    use std::time::Duration;
+
+    #[deprecated(note = "renamed to `GC_SYNC_TIMEOUT`")]
+    pub const KINDS_PATIENCE: Duration = crate::limits::GC_SYNC_TIMEOUT;
+    #[deprecated(note = "renamed to `TOKEN_RECHECK`")]
+    pub const TOKEN_LOOK: Duration = crate::limits::TOKEN_RECHECK;
+    #[deprecated(note = "renamed to `MAX_LEASE_DURATION`")]
+    pub const LEASE_LASTS: Duration = crate::limits::MAX_LEASE_DURATION;
+    #[deprecated(note = "renamed to `AUTOSCALER_REQUEST_TIMEOUT`")]
+    pub const AUTOSCALER_ANSWER: Duration = crate::limits::AUTOSCALER_REQUEST_TIMEOUT;
+    #[deprecated(note = "renamed to `VOLUME_REQUEST_TIMEOUT`")]
+    pub const VOLUME_ANSWER: Duration = crate::limits::VOLUME_REQUEST_TIMEOUT;
+    #[deprecated(note = "renamed to `ATTACHMENT_RECHECK`")]
+    pub const ATTACHMENT_LOOK: Duration = crate::limits::ATTACHMENT_RECHECK;
+    #[deprecated(note = "renamed to `GATEWAY_CRD_POLL`")]
+    pub const DEFINITIONS_LOOK: Duration = crate::limits::GATEWAY_CRD_POLL;
+    #[deprecated(note = "renamed to `GATEWAYS_RESYNC`")]
+    pub const GATEWAYS_LOOK: Duration = crate::limits::GATEWAYS_RESYNC;
+    #[deprecated(note = "renamed to `ACME_RECHECK`")]
+    pub const ACME_LOOK: Duration = crate::limits::ACME_RECHECK;
+    #[deprecated(note = "renamed to `ACME_RESPONSE_BYTES`")]
+    pub const ACME_ANSWER: usize = crate::limits::ACME_RESPONSE_BYTES;
+}
+
+pub mod ingresses {
+    #[deprecated(note = "renamed to `IngressService`")]
+    pub type Entrance = crate::ingresses::IngressService;
+    #[deprecated(note = "renamed to `IngressEndpoints`")]
+    pub type Doors = crate::ingresses::IngressEndpoints;
+}
+
+pub mod load_balancer_plan {
+    #[deprecated(note = "renamed to `NodeAddresses`")]
+    pub type Field = crate::load_balancer::plan::NodeAddresses;
+}
+
+pub mod persistent_volumes_plan {
+    #[deprecated(note = "renamed to `PendingEvent`")]
+    pub type Told = crate::persistent_volumes::plan::PendingEvent;
+}
