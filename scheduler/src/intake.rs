@@ -30,13 +30,13 @@ pub(crate) struct Inner {
 
 impl Inner {
     /// Clears the nomination of `pod`, and wakes the pods that were rejected because of it.
-    pub fn break_promise(&mut self, pod: &PodInfo, now: Instant) {
-        let Some(node) = self.cache.nomination(&pod.uid).map(|promise| promise.node.clone()) else { return };
+    pub fn denominate_and_wake(&mut self, pod: &PodInfo, now: Instant) {
+        let Some(node) = self.cache.nomination(&pod.uid).map(|nomination| nomination.node.clone()) else { return };
         self.cache.denominate(&pod.uid);
-        self.tell(ClusterEvent::POD_GONE, &node, Some(pod), now);
+        self.notify_queue(ClusterEvent::POD_GONE, &node, Some(pod), now);
     }
 
-    fn tell(&mut self, event: ClusterEvent, node: &str, pod: Option<&PodInfo>, now: Instant) {
+    fn notify_queue(&mut self, event: ClusterEvent, node: &str, pod: Option<&PodInfo>, now: Instant) {
         if !event.is_empty() {
             self.queue.on_change(&Change { event, node: self.cache.node(node).map(|node| &**node), pod }, now);
         }
@@ -105,7 +105,7 @@ fn on_node(shared: &Shared, event: &ObjectEvent<Node>) {
             ObjectEvent::Deleted(_) => inner.cache.remove_node(name),
             ObjectEvent::Added(_) | ObjectEvent::Updated { .. } => inner.cache.set_node(node),
         }
-        inner.tell(change, name, None, clock::now());
+        inner.notify_queue(change, name, None, clock::now());
     });
 }
 
@@ -179,7 +179,7 @@ fn on_pod(shared: &Shared, event: &ObjectEvent<Pod>) {
             inner.queue.remove(uid);
             let was_bound = inner.cache.set_pod(&info).filter(|before| before.node().is_some());
             let change = was_bound.map_or(ClusterEvent::POD_ADDED, |before| pod_change(&before, &info));
-            inner.tell(change, info.node().unwrap_or_default(), Some(&info), now);
+            inner.notify_queue(change, info.node().unwrap_or_default(), Some(&info), now);
         }
         Some(info) => {
             // Skip an assumed pod: its binding is in progress, and the next event will carry the node.
@@ -192,11 +192,11 @@ fn on_pod(shared: &Shared, event: &ObjectEvent<Pod>) {
         }
         None => {
             inner.queue.remove(uid);
-            if let Some(promised) = inner.cache.nomination(uid).map(|promise| Arc::clone(&promise.pod)) {
-                inner.break_promise(&promised, now);
+            if let Some(nominee) = inner.cache.nomination(uid).map(|nomination| Arc::clone(&nomination.pod)) {
+                inner.denominate_and_wake(&nominee, now);
             }
             if let Some(gone) = inner.cache.remove_pod(uid) {
-                inner.tell(ClusterEvent::POD_GONE, gone.node().unwrap_or_default(), Some(&gone), now);
+                inner.notify_queue(ClusterEvent::POD_GONE, gone.node().unwrap_or_default(), Some(&gone), now);
             }
         }
     });

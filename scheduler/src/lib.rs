@@ -6,6 +6,7 @@
 //! Invariants: the queue and cache are warm on every server, but only the leader schedules, and every binding carries
 //! its term (I9). A pod is assumed on its node before the next cycle starts, so nodes are not overcommitted.
 
+mod compat;
 pub mod config;
 pub mod cycle;
 mod driver;

@@ -1,5 +1,7 @@
 //! Bounds of this crate, each with its reason (I11).
 
+#[doc(hidden)]
+pub use crate::compat::limits::*;
 use std::time::Duration;
 
 /// Initial and maximum backoff of an unschedulable pod, as upstream: it is retried soon, but not at every change of the
@@ -52,7 +54,7 @@ pub const VOLUME_WAIT: Duration = Duration::from_secs(3);
 
 /// Changed nominations that are tracked individually for the next snapshot. Beyond this, copying all of them is as
 /// fast.
-pub const NOTED_PROMISES: usize = 1024;
+pub const TRACKED_NOMINATIONS: usize = 1024;
 
 /// Topology keys for which the domains of all nodes are cached. Clusters use a handful, but pods may name any.
 pub const TOPOLOGIES: usize = 64;

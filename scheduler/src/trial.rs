@@ -66,12 +66,12 @@ impl Trial {
     ///
     /// # Errors
     /// The PreFilter plugin that rejects the pod, and its reason.
-    pub fn judge(&mut self, mut pod: Pod) -> Result<Vec<Verdict>, (&'static str, Rejection)> {
+    pub fn evaluate(&mut self, mut pod: Pod) -> Result<Vec<Verdict>, (&'static str, Rejection)> {
         pod.spec.iter_mut().for_each(|spec| spec.node_name = None);
         let pod = alone(pod);
         self.remove(&pod.uid);
         self.cache.refresh(&mut self.snapshot);
-        cycle::judge(self.profiles.of(&pod), &self.snapshot, &pod)
+        cycle::evaluate(self.profiles.of(&pod), &self.snapshot, &pod)
     }
 
     /// Takes the pod with this uid from its node.

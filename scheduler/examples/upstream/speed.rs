@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, watch};
 use crate::{Failure, objects};
 
 /// A scheduler that binds nothing for this long is stuck. It is longer than the longest backoff.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Capacity of the write queue per measured pod: more than a preempting pod causes, so that no response waits.
 const WRITES_PER_POD: usize = 20;
 const DECISIONS: &str = "scheduler_decision_seconds";
@@ -56,7 +56,7 @@ enum Write {
     Delete,
 }
 
-type Answer = Response<StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
+type ApiResponse = Response<StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
 
 /// Prints pods a second, and the 99th percentile of a decision in seconds.
 pub fn run(input: impl BufRead) -> Result<(), Failure> {
@@ -69,7 +69,7 @@ pub fn run(input: impl BufRead) -> Result<(), Failure> {
 async fn measure(workload: Workload) -> Result<(f64, f64), Failure> {
     let count = workload.measured.len();
     let (writes, written) = mpsc::channel(WRITES_PER_POD * (count + 1));
-    let clients = Clients::in_process(tower::service_fn(move |request| answer(request, writes.clone())));
+    let clients = Clients::in_process(tower::service_fn(move |request| respond(request, writes.clone())));
     let group = task::Group::new("speed");
     let reflectors = Reflectors::for_controllers(clients.unfenced(), &group);
     let (leadership, gate) = watch::channel(Leadership::default());
@@ -77,11 +77,11 @@ async fn measure(workload: Workload) -> Result<(f64, f64), Failure> {
 
     let sources = Sources::new(&reflectors);
     objects::ask_for_all(&sources);
-    clock::timeout(PATIENCE, reflectors.ready()).await.map_err(|_| "the reflectors got no lists")?;
+    clock::timeout(TIMEOUT, reflectors.ready()).await.map_err(|_| "the reflectors got no lists")?;
     objects::apply(&sources, workload.set_up)?;
     let pods = reflectors.of::<Pod>();
     let (bindings, mut bound) = mpsc::channel(count + 1);
-    group.spawn_until_stopped("pods", keep_pods(written, pods.clone(), bindings));
+    group.spawn_until_stopped("pods", apply_writes(written, pods.clone(), bindings));
     leadership.send_replace(Leadership { leading: true, term: 1 });
     place(vec![workload.first], &pods, &mut bound).await?;
 
@@ -96,7 +96,7 @@ async fn place(new: Vec<Pod>, pods: &SharedReflector<Pod>, bound: &mut mpsc::Rec
     let count = new.len();
     new.into_iter().for_each(|pod| pods.apply(pod));
     for _ in 0..count {
-        if !clock::timeout(PATIENCE, bound.recv()).await.ok().flatten().ok_or("pods are left unbound")? {
+        if !clock::timeout(TIMEOUT, bound.recv()).await.ok().flatten().ok_or("pods are left unbound")? {
             return Err("a pod is bound twice".into());
         }
     }
@@ -104,7 +104,7 @@ async fn place(new: Vec<Pod>, pods: &SharedReflector<Pod>, bound: &mut mpsc::Rec
 }
 
 /// Accepts every write. Those to pods take effect; others, such as events, are discarded.
-async fn answer(request: Request<Body>, writes: mpsc::Sender<(Key, Write)>) -> Result<Answer, Failure> {
+async fn respond(request: Request<Body>, writes: mpsc::Sender<(Key, Write)>) -> Result<ApiResponse, Failure> {
     let (head, body) = request.into_parts();
     let text = |text: &'static str| stream::iter([Ok(Frame::data(Bytes::from_static(text.as_bytes())))]);
     let reply = |stream: BoxStream<'static, _>| Ok(Response::new(StreamBody::new(stream)));
@@ -129,7 +129,7 @@ async fn answer(request: Request<Body>, writes: mpsc::Sender<(Key, Write)>) -> R
 }
 
 /// Applies writes to the pods. For each binding, sends to `bindings` whether it was the pod's first.
-async fn keep_pods(
+async fn apply_writes(
     mut written: mpsc::Receiver<(Key, Write)>,
     pods: SharedReflector<Pod>,
     bindings: mpsc::Sender<bool>,

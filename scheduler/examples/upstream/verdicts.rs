@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use pintle_scheduler::cycle::{Cycle, judge};
+use pintle_scheduler::cycle::{Cycle, evaluate};
 use pintle_scheduler::framework::{self, CycleState, Profile};
 use pintle_scheduler::state::{PodInfo, Snapshot};
 use serde::Deserialize;
@@ -44,7 +44,7 @@ impl Verdicts {
     /// Computes the verdicts of pintle's plugins.
     pub fn of(profile: &Profile, snapshot: &Snapshot, pod: &PodInfo) -> Self {
         let mut found = Self::default();
-        let verdicts = judge(profile, snapshot, pod).map_err(|why| found.outright = Some(Rejection::new(why)));
+        let verdicts = evaluate(profile, snapshot, pod).map_err(|why| found.outright = Some(Rejection::new(why)));
         for verdict in verdicts.unwrap_or_default() {
             let node = verdict.node.name.clone();
             match verdict.outcome {

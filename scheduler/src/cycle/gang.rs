@@ -7,8 +7,10 @@
 use std::sync::Arc;
 
 use super::{Cycle, Misfit, Placement, reserve, unreserve};
+#[doc(hidden)]
+pub use crate::compat::gang::*;
 use crate::framework::{Advice, CycleState, Preemption, Profile};
-use crate::state::{PodInfo, Snapshot, Thought};
+use crate::state::{PodInfo, Simulation, Snapshot};
 
 /// A pod to place, with the extenders' results for it.
 pub struct Member {
@@ -17,7 +19,7 @@ pub struct Member {
 }
 
 /// A member's placement and cycle state.
-pub struct Seat {
+pub struct Assignment {
     pub pod: Arc<PodInfo>,
     pub placement: Placement,
     pub state: CycleState,
@@ -25,7 +27,7 @@ pub struct Seat {
 
 pub enum Outcome {
     /// These members have a node, and their Reserve plugins have run.
-    Placed(Vec<Seat>),
+    Placed(Vec<Assignment>),
     /// The gang fits after preemption. There is one entry for each needed member, some without victims. Nothing is
     /// reserved.
     AfterPreemption(Vec<(Arc<PodInfo>, Preemption)>, Refusal),
@@ -60,17 +62,20 @@ pub fn place(
     needed: usize,
 ) -> Outcome {
     let mut attempt = Try { cycle, profile, members, needed };
-    let give_back =
-        |seats: &[Seat]| seats.iter().for_each(|seat| unreserve(profile, &seat.state, &seat.pod, &seat.placement.node));
-    let (seats, refusal) = snapshot.in_thought(|thought| attempt.as_it_is(thought));
-    let Some(refusal) = refusal.filter(|_| seats.len() < needed) else { return Outcome::Placed(seats) };
-    give_back(&seats);
-    let refusal = Refusal { fitted: seats.len(), ..refusal };
+    let give_back = |assignments: &[Assignment]| {
+        assignments
+            .iter()
+            .for_each(|assignment| unreserve(profile, &assignment.state, &assignment.pod, &assignment.placement.node))
+    };
+    let (assignments, refusal) = snapshot.simulate(|simulation| attempt.as_it_is(simulation));
+    let Some(refusal) = refusal.filter(|_| assignments.len() < needed) else { return Outcome::Placed(assignments) };
+    give_back(&assignments);
+    let refusal = Refusal { fitted: assignments.len(), ..refusal };
     if refusal.misfit.preemption.is_none() || refusal.is_awaiting_room {
         return Outcome::Refused(refusal);
     }
-    let (ways, seats) = snapshot.in_thought(|thought| attempt.with_preemption(thought));
-    give_back(&seats);
+    let (ways, assignments) = snapshot.simulate(|simulation| attempt.with_preemption(simulation));
+    give_back(&assignments);
     if ways.len() < needed { Outcome::Refused(refusal) } else { Outcome::AfterPreemption(ways, refusal) }
 }
 
@@ -80,59 +85,66 @@ impl Try<'_> {
         placed < self.needed && placed + self.members.len() - next >= self.needed
     }
 
-    fn seat(&mut self, thought: &mut Thought<'_>, member: &Member) -> Result<Seat, (Box<Misfit>, CycleState)> {
-        let (pod, mut state, snapshot) = (&member.pod, CycleState::default(), thought.snapshot());
+    fn assign(
+        &mut self,
+        simulation: &mut Simulation<'_>,
+        member: &Member,
+    ) -> Result<Assignment, (Box<Misfit>, CycleState)> {
+        let (pod, mut state, snapshot) = (&member.pod, CycleState::default(), simulation.snapshot());
         let chosen = self.cycle.schedule_advised(self.profile, snapshot, pod, &mut state, member.advice.as_ref());
         match chosen.and_then(|placement| reserve(self.profile, &mut state, pod, &placement.node).map(|()| placement)) {
             Ok(placement) => {
-                thought.put(pod, &placement.node, &[]);
-                Ok(Seat { pod: Arc::clone(pod), placement, state })
+                simulation.put(pod, &placement.node, &[]);
+                Ok(Assignment { pod: Arc::clone(pod), placement, state })
             }
             Err(misfit) => Err((misfit, state)),
         }
     }
 
-    fn as_it_is(&mut self, thought: &mut Thought<'_>) -> (Vec<Seat>, Option<Refusal>) {
-        let (mut seats, mut first) = (Vec::new(), None::<Refusal>);
+    fn as_it_is(&mut self, simulation: &mut Simulation<'_>) -> (Vec<Assignment>, Option<Refusal>) {
+        let (mut assignments, mut first) = (Vec::new(), None::<Refusal>);
         for (at, member) in self.members.iter().enumerate() {
-            if !self.is_open(seats.len(), at) {
+            if !self.is_open(assignments.len(), at) {
                 break;
             }
-            match self.seat(thought, member) {
-                Ok(seat) => seats.push(seat),
+            match self.assign(simulation, member) {
+                Ok(assignment) => assignments.push(assignment),
                 Err((misfit, state)) => {
-                    let is_promised = thought.snapshot().nominations.get(&member.pod.uid).is_some();
-                    let awaits = is_promised && !misfit.hopeless && misfit.preemption.is_none();
+                    let is_nominated = simulation.snapshot().nominations.get(&member.pod.uid).is_some();
+                    let awaits = is_nominated && !misfit.hopeless && misfit.preemption.is_none();
                     let pod = Arc::clone(&member.pod);
                     let refusal = Refusal { fitted: 0, pod, misfit: *misfit, state, is_awaiting_room: false };
                     first.get_or_insert(refusal).is_awaiting_room |= awaits;
                 }
             }
         }
-        (seats, first)
+        (assignments, first)
     }
 
-    fn with_preemption(&mut self, thought: &mut Thought<'_>) -> (Vec<(Arc<PodInfo>, Preemption)>, Vec<Seat>) {
-        let (mut ways, mut seats) = (Vec::new(), Vec::new());
+    fn with_preemption(
+        &mut self,
+        simulation: &mut Simulation<'_>,
+    ) -> (Vec<(Arc<PodInfo>, Preemption)>, Vec<Assignment>) {
+        let (mut ways, mut assignments) = (Vec::new(), Vec::new());
         for (at, member) in self.members.iter().enumerate() {
             if !self.is_open(ways.len(), at) {
                 break;
             }
             let pod = &member.pod;
-            let way = match self.seat(thought, member) {
-                Ok(seat) => {
-                    let node = seat.placement.node.clone();
-                    seats.push(seat);
+            let way = match self.assign(simulation, member) {
+                Ok(assignment) => {
+                    let node = assignment.placement.node.clone();
+                    assignments.push(assignment);
                     Some(Preemption { node, ..Preemption::default() })
                 }
                 Err((misfit, _)) => {
                     let spares_gang = |way: &Preemption| way.victims.iter().all(|victim| victim.group() != pod.group());
                     let way = misfit.preemption.filter(spares_gang).map(|way| Preemption { others: Vec::new(), ..way });
-                    way.inspect(|way| thought.put(pod, &way.node, &way.victims))
+                    way.inspect(|way| simulation.put(pod, &way.node, &way.victims))
                 }
             };
             ways.extend(way.map(|way| (Arc::clone(pod), way)));
         }
-        (ways, seats)
+        (ways, assignments)
     }
 }

@@ -4,16 +4,18 @@
 //! PostFilter if none fits, otherwise PreScore → Score → the best node, with ties broken at random.
 
 pub mod gang;
-mod verdict;
 mod rating;
+mod verdict;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-pub use self::verdict::{Verdict, judge};
 use self::rating::Rating;
+pub use self::verdict::{Verdict, evaluate};
+#[doc(hidden)]
+pub use crate::compat::cycle::*;
 use crate::framework::{Advice, Attempt, CycleState, EXTENDER, Filters, Preemption, Profile, Rejection};
 use crate::limits;
 use crate::state::{NodeInfo, PodInfo, Snapshot};
@@ -124,7 +126,7 @@ impl Cycle {
             Err((plugin, rejection)) => {
                 misfit.rejected_by.insert(plugin);
                 misfit.outright = Some(rejection.reasons.join(", "));
-                make_room(profile, snapshot, pod, state, &[], &mut misfit);
+                run_post_filters(profile, snapshot, pod, state, &[], &mut misfit);
                 return Err(Box::new(misfit));
             }
         };
@@ -133,10 +135,10 @@ impl Cycle {
             0 => {
                 misfit.reasons = found.reasons.into_iter().map(|(reason, count)| (reason.into(), count)).collect();
                 misfit.rejected_by = found.rejected_by.into_iter().collect();
-                make_room(profile, snapshot, pod, state, &found.crowded, &mut misfit);
+                run_post_filters(profile, snapshot, pod, state, &found.crowded, &mut misfit);
                 return Err(Box::new(misfit));
             }
-            1 if found.is_promised => (0, "room was made there".to_owned()),
+            1 if found.is_nominated => (0, "room was made there".to_owned()),
             1 => (0, "the only node that fits".to_owned()),
             _ => {
                 let mut rating = Rating::of(profile, snapshot, pod, state, feasible);
@@ -178,12 +180,12 @@ impl Cycle {
     ) -> Result<Found, (&'static str, Rejection)> {
         let only = pre_filter(profile, snapshot, pod, state)?;
         let search = Search { filters: profile.filters(state, pod), snapshot, pod, state, advice };
-        let promised = snapshot.nominations.get(&pod.uid).map(|nomination| &nomination.node);
-        let promised = promised.filter(|node| only.as_ref().is_none_or(|only| only.names.contains(*node)));
-        if let Some(at) = promised.and_then(|node| snapshot.place_of(node)) {
+        let nominated = snapshot.nominations.get(&pod.uid).map(|nomination| &nomination.node);
+        let nominated = nominated.filter(|node| only.as_ref().is_none_or(|only| only.names.contains(*node)));
+        if let Some(at) = nominated.and_then(|node| snapshot.index_of(node)) {
             let found = search.run([at].into_iter(), 1);
             if !found.feasible.is_empty() {
-                return Ok(Found { is_promised: true, ..found });
+                return Ok(Found { is_nominated: true, ..found });
             }
         }
         let count = snapshot.nodes.len();
@@ -193,7 +195,7 @@ impl Cycle {
             self.start = start + found.evaluated;
             return Ok(found);
         };
-        let named: Vec<usize> = only.names.iter().filter_map(|name| snapshot.place_of(name)).collect();
+        let named: Vec<usize> = only.names.iter().filter_map(|name| snapshot.index_of(name)).collect();
         let mut found = search.run(named.iter().copied(), self.wanted(profile.percentage, named.len()));
         if named.len() < count {
             found.evaluated += count - named.len();
@@ -214,9 +216,9 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Filters the nodes at `indices` until `wanted` of them are feasible.
-    fn run(&self, places: impl Iterator<Item = usize>, wanted: usize) -> Found {
+    fn run(&self, indices: impl Iterator<Item = usize>, wanted: usize) -> Found {
         let mut found = Found::default();
-        for at in places {
+        for at in indices {
             found.evaluated += 1;
             let node = &self.snapshot.nodes[at];
             let Err((plugin, rejection)) = self.fits(node) else {
@@ -254,7 +256,7 @@ struct Found {
     /// Fitting nodes in the order they were found.
     feasible: Vec<Arc<NodeInfo>>,
     /// The only feasible node is the pod's nominated node.
-    is_promised: bool,
+    is_nominated: bool,
     /// Snapshot indices of rejected nodes on which preemption might help.
     crowded: Vec<usize>,
     /// The number of nodes evaluated.
@@ -299,7 +301,7 @@ pub fn unreserve(profile: &Profile, state: &CycleState, pod: &PodInfo, node: &st
 }
 
 /// Runs the PostFilter plugins until one finds a preemption.
-fn make_room(
+fn run_post_filters(
     profile: &Profile,
     snapshot: &Snapshot,
     pod: &PodInfo,

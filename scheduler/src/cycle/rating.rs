@@ -50,15 +50,15 @@ impl Rating {
 
     /// The node with the highest sum, ties at random, and why it is that one.
     pub fn choose(&self, nodes: &[Arc<NodeInfo>]) -> (usize, String) {
-        let places = || 0..self.totals.len();
+        let indices = || 0..self.totals.len();
         let highest = self.totals.iter().copied().max().unwrap_or(0);
-        let equal: Vec<usize> = places().filter(|at| self.totals[*at] == highest).collect();
+        let equal: Vec<usize> = indices().filter(|at| self.totals[*at] == highest).collect();
         let best = equal[usize::try_from(rng::below(equal.len() as u64)).unwrap_or(0)];
         let mut why = format!("best of {} nodes that fit, with {highest} points", nodes.len());
         if equal.len() > 1 {
             let _ = write!(why, ", by lot among {}", equal.len());
         }
-        if let Some(next) = places().filter(|at| self.totals[*at] < highest).max_by_key(|at| self.totals[*at]) {
+        if let Some(next) = indices().filter(|at| self.totals[*at] < highest).max_by_key(|at| self.totals[*at]) {
             let both = self.points(next).zip(self.points(best)).filter(|(next, best)| next.1 != best.1);
             let apart = both.map(|((plugin, next), (_, best))| format!("{plugin} {:+}", next.saturating_sub(best)));
             let _ = write!(why, "; next is {} ({})", nodes[next].name, apart.collect::<Vec<_>>().join(", "));

@@ -26,7 +26,11 @@ impl Verdict {
 ///
 /// # Errors
 /// The PreFilter plugin that rejects the pod, and its reason.
-pub fn judge(profile: &Profile, snapshot: &Snapshot, pod: &PodInfo) -> Result<Vec<Verdict>, (&'static str, Rejection)> {
+pub fn evaluate(
+    profile: &Profile,
+    snapshot: &Snapshot,
+    pod: &PodInfo,
+) -> Result<Vec<Verdict>, (&'static str, Rejection)> {
     let mut state = CycleState::default();
     let only = pre_filter(profile, snapshot, pod, &mut state)?;
     let filters = profile.filters(&state, pod);

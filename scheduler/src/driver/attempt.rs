@@ -11,9 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use super::bind::for_all;
-use super::lanes::{Answer, Lanes};
+use super::lanes::{LaneResult, Lanes};
 use super::{Term, Unit};
-use crate::cycle::gang::{self, Member, Refusal, Seat};
+use crate::cycle::gang::{self, Assignment, Member, Refusal};
 use crate::cycle::{self, Cycle, Misfit, NOT_SHOWN};
 use crate::framework::{CycleState, Gang};
 use crate::limits;
@@ -26,7 +26,7 @@ pub(super) struct Attempts {
     term: Term,
     cycle: Cycle,
     snapshot: Snapshot,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// The end of the backoff of each gang whose attempt failed.
     resting: Map<Key, Instant>,
     pub lanes: Lanes,
@@ -39,8 +39,8 @@ impl Attempts {
         // last.
         let mut snapshot = Snapshot::default();
         term.shared.inner.lock().cache.refresh_fully(&mut snapshot);
-        let (cycle, room) = (Cycle::new(percentage), Arc::new(Semaphore::new(limits::BINDINGS)));
-        Self { term, cycle, snapshot, room, resting: Map::default(), lanes: Lanes::default(), tasks: JoinSet::new() }
+        let (cycle, permits) = (Cycle::new(percentage), Arc::new(Semaphore::new(limits::BINDINGS)));
+        Self { term, cycle, snapshot, permits, resting: Map::default(), lanes: Lanes::default(), tasks: JoinSet::new() }
     }
 
     fn refresh(&mut self) {
@@ -59,13 +59,13 @@ impl Attempts {
                 self.snapshot.pods.groups().filter_map(|group| profiles.iter().find_map(|profile| profile.gang(group)));
             let (started, term): (Vec<Gang>, _) =
                 (gangs.filter(|gang| self.needed(gang) == 0).collect(), self.term.clone());
-            self.tasks.spawn(async move { _ = for_all(&started, |gang| term.tell_group(gang, Ok(()))).await });
+            self.tasks.spawn(async move { _ = for_all(&started, |gang| term.report_group(gang, Ok(()))).await });
         }
     }
 
     /// Starts an attempt for a popped pod, together with the rest of its gang.
     pub async fn begin(&mut self, pod: Arc<PodInfo>) {
-        let Ok(permit) = Arc::clone(&self.room).acquire_owned().await else { return };
+        let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else { return };
         let profile = Arc::clone(self.term.shared.profiles.of(&pod));
         let gang = pod.group().and_then(|group| profile.gang(&group));
         let mut unit = Unit { profile, members: vec![Member { pod, advice: None }], gang };
@@ -90,7 +90,7 @@ impl Attempts {
         let extender = unit.profile.extender.as_ref();
         match extender.and_then(|extender| unit.members.iter().filter_map(|member| extender.lane(&member.pod)).min()) {
             None => self.decide(unit, permit),
-            Some(lane) => self.lanes.enter(lane, unit).into_iter().for_each(|unit| self.ask(lane, unit)),
+            Some(lane) => self.lanes.enter(lane, unit).into_iter().for_each(|unit| self.call(lane, unit)),
         }
     }
 
@@ -99,11 +99,11 @@ impl Attempts {
         gang.least.saturating_sub(self.snapshot.pods.members_of(&gang.key))
     }
 
-    fn ask(&mut self, lane: usize, mut unit: Unit) {
+    fn call(&mut self, lane: usize, mut unit: Unit) {
         self.refresh();
         let shortlist = |member: &Member| self.cycle.shortlist(&unit.profile, &self.snapshot, &member.pod);
         let (lists, client): (Vec<_>, _) = (unit.members.iter().map(shortlist).collect(), self.term.client.clone());
-        self.lanes.ask(lane, async move {
+        self.lanes.call(lane, async move {
             let (extender, mut result) = (unit.profile.extender.clone(), Ok(()));
             for (member, nodes) in unit.members.iter_mut().zip(lists) {
                 let Some(extender) = extender.as_ref().filter(|one| one.lane(&member.pod).is_some()) else { continue };
@@ -122,19 +122,19 @@ impl Attempts {
     }
 
     /// Continues a unit for which the extenders have responded, and sends the lane's next unit.
-    pub async fn advised(&mut self, lane: usize, (unit, result): Answer) {
-        let Ok(permit) = Arc::clone(&self.room).acquire_owned().await else { return };
+    pub async fn advised(&mut self, lane: usize, (unit, result): LaneResult) {
+        let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await else { return };
         match result {
             Ok(()) => self.decide(unit, permit),
             Err(message) => self.spawn(permit, |term| async move {
                 metrics::attempted(&unit.profile, Outcome::Error, std::time::Duration::ZERO);
                 for Member { pod, .. } in &unit.members {
                     term.put_back_after_error(pod);
-                    term.tell(pod, "SchedulerError", message.clone(), None).await;
+                    term.report(pod, "SchedulerError", message.clone(), None).await;
                 }
             }),
         }
-        self.lanes.next(lane).into_iter().for_each(|unit| self.ask(lane, unit));
+        self.lanes.next(lane).into_iter().for_each(|unit| self.call(lane, unit));
     }
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(
@@ -175,8 +175,8 @@ impl Attempts {
             Ok(placement) => {
                 tracing::debug!(pod = %pod.key, node = placement.node, feasible = placement.feasible, "node chosen");
                 self.term.shared.inner.lock().cache.assume(&pod, &placement.node);
-                let seats = vec![Seat { pod, placement, state }];
-                self.spawn(permit, |term| async move { _ = term.bind(&profile, seats, started).await });
+                let assignments = vec![Assignment { pod, placement, state }];
+                self.spawn(permit, |term| async move { _ = term.bind(&profile, assignments, started).await });
             }
             Err(mut misfit) => {
                 tracing::debug!(pod = %pod.key, %misfit, "no node fits");
@@ -184,7 +184,7 @@ impl Attempts {
                 // Feasible nodes exist that the extenders did not see, so do not preempt.
                 match misfit.preemption.take().filter(|_| !misfit.reasons.contains_key(NOT_SHOWN)) {
                     Some(way) => {
-                        let ways = self.term.promise(vec![(pod, way)]);
+                        let ways = self.term.nominate(vec![(pod, way)]);
                         self.spawn(permit, |term| async move {
                             term.preempt(&profile, ways, &misfit, misfit.to_string()).await
                         });
@@ -192,7 +192,7 @@ impl Attempts {
                     // Keep the pod in flight until its condition is written, or the next attempt's condition could be
                     // written first.
                     None => self.spawn(permit, |term| async move {
-                        term.tell(&pod, "Unschedulable", misfit.to_string(), misfit.hopeless.then_some(None)).await;
+                        term.report(&pod, "Unschedulable", misfit.to_string(), misfit.hopeless.then_some(None)).await;
                         if term.refuse(&pod, &misfit) {
                             term.follow_up(&profile, &state, &pod).await;
                         }
@@ -217,26 +217,28 @@ impl Attempts {
             let message = format!("{needs}, and not that many are waiting yet.");
             let misfit = Misfit { rejected_by: [gangs::NAME].into(), hopeless: true, ..Misfit::default() };
             pods.retain(|pod| self.term.refuse(pod, &misfit));
-            return self.spawn(permit, |term| async move { term.tell_all(&pods, &message, true).await });
+            return self.spawn(permit, |term| async move { term.report_all(&pods, &message, true).await });
         }
         let outcome = gang::place(&mut self.cycle, &profile, &mut self.snapshot, &members, needed);
         let took = started.elapsed();
         metrics::chosen(took / u32::try_from(members.len()).unwrap_or(u32::MAX));
         let (ways, refusal) = match outcome {
-            gang::Outcome::Placed(seats) => {
+            gang::Outcome::Placed(assignments) => {
                 self.term.shared.with(|inner| {
-                    seats.iter().for_each(|seat| inner.cache.assume(&seat.pod, &seat.placement.node));
+                    assignments
+                        .iter()
+                        .for_each(|assignment| inner.cache.assume(&assignment.pod, &assignment.placement.node));
                     // Members beyond `minCount` are scheduled individually.
                     pods.retain(|pod| !inner.cache.is_placed(&pod.uid));
                     pods.iter().for_each(|pod| inner.queue.put_back(&pod.uid));
                 });
                 return self.spawn(permit, |term| async move {
-                    if term.bind(&profile, seats, started).await {
-                        term.tell_group(&gang, Ok(())).await;
+                    if term.bind(&profile, assignments, started).await {
+                        term.report_group(&gang, Ok(())).await;
                     }
                 });
             }
-            gang::Outcome::AfterPreemption(ways, refusal) => (self.term.promise(ways), refusal),
+            gang::Outcome::AfterPreemption(ways, refusal) => (self.term.nominate(ways), refusal),
             gang::Outcome::Refused(refusal) => (Vec::new(), refusal),
         };
         self.resting.insert(gang.key.clone(), clock::now() + took * limits::GANG_REST);
@@ -248,12 +250,12 @@ impl Attempts {
         );
         misfit.hopeless = !is_awaiting_room;
         misfit.rejected_by.insert(gangs::NAME);
-        let promised: Set<&str> = ways.iter().map(|(pod, _)| pod.uid.as_str()).collect();
-        pods.retain(|pod| !promised.contains(pod.uid.as_str()) && self.term.refuse(pod, &misfit));
+        let nominated: Set<&str> = ways.iter().map(|(pod, _)| pod.uid.as_str()).collect();
+        pods.retain(|pod| !nominated.contains(pod.uid.as_str()) && self.term.refuse(pod, &misfit));
         self.spawn(permit, |term| async move {
             term.preempt(&profile, ways, &misfit, message.clone()).await;
-            term.tell_all(&pods, &message, misfit.hopeless).await;
-            term.tell_group(&gang, Err(message)).await;
+            term.report_all(&pods, &message, misfit.hopeless).await;
+            term.report_group(&gang, Err(message)).await;
             term.follow_up(&profile, &state, &pod).await;
         });
     }

@@ -9,7 +9,7 @@ use pintle_base::error::Chain;
 use pintle_client::object::reference;
 
 use super::Term;
-use crate::cycle::gang::Seat;
+use crate::cycle::gang::Assignment;
 use crate::cycle::unreserve;
 use crate::framework::{BindError, Change, ClusterEvent, Permission, Permit, Profile, Reasons};
 use crate::limits;
@@ -22,17 +22,17 @@ pub(super) async fn for_all<'a, T, F: Future>(items: &'a [T], work: impl Fn(&'a 
 
 impl Term {
     /// Binds one pod, or the pods of a gang. True if all are bound.
-    pub(super) async fn bind(&self, profile: &Profile, seats: Vec<Seat>, started: Instant) -> bool {
-        let prepared = for_all(&seats, |seat| self.prepare(profile, seat)).await;
+    pub(super) async fn bind(&self, profile: &Profile, assignments: Vec<Assignment>, started: Instant) -> bool {
+        let prepared = for_all(&assignments, |assignment| self.prepare(profile, assignment)).await;
         let failed = prepared.into_iter().find_map(Result::err);
-        let settle = async |seat: &Seat| {
+        let settle = async |assignment: &Assignment| {
             let bound = match &failed {
-                None => self.write(profile, seat).await.map_err(Some),
+                None => self.write(profile, assignment).await.map_err(Some),
                 Some(_) => Err(None),
             };
             match bound.as_ref().err().and_then(|own| own.as_ref().or(failed.as_ref())) {
-                None => self.confirm(profile, seat),
-                Some(error) => self.give_up(profile, seat, error).await,
+                None => self.confirm(profile, assignment),
+                Some(error) => self.give_up(profile, assignment, error).await,
             }
             metrics::attempted(
                 profile,
@@ -41,30 +41,30 @@ impl Term {
             );
             bound.is_ok()
         };
-        !for_all(&seats, &settle).await.contains(&false)
+        !for_all(&assignments, &settle).await.contains(&false)
     }
 
-    async fn prepare(&self, profile: &Profile, seat: &Seat) -> Result<(), BindError> {
+    async fn prepare(&self, profile: &Profile, assignment: &Assignment) -> Result<(), BindError> {
         for plugin in &profile.permit {
             let refused = |reasons: Reasons| BindError::Refused { plugin: plugin.name(), reasons: reasons.join(", ") };
-            permitted(&**plugin, seat).await.map_err(refused)?;
+            permitted(&**plugin, assignment).await.map_err(refused)?;
         }
         for plugin in &profile.pre_bind {
-            plugin.pre_bind(&self.client, &seat.state, &seat.pod, &seat.placement.node).await?;
+            plugin.pre_bind(&self.client, &assignment.state, &assignment.pod, &assignment.placement.node).await?;
         }
         Ok(())
     }
 
-    async fn write(&self, profile: &Profile, seat: &Seat) -> Result<(), BindError> {
+    async fn write(&self, profile: &Profile, assignment: &Assignment) -> Result<(), BindError> {
         for plugin in &profile.bind {
-            if plugin.bind(&self.client, &seat.state, &seat.pod, &seat.placement.node).await? {
+            if plugin.bind(&self.client, &assignment.state, &assignment.pod, &assignment.placement.node).await? {
                 return Ok(());
             }
         }
         Err(BindError::Refused { plugin: "Bind", reasons: "no plugin binds this pod".to_owned() })
     }
 
-    fn confirm(&self, profile: &Profile, Seat { pod, placement, .. }: &Seat) {
+    fn confirm(&self, profile: &Profile, Assignment { pod, placement, .. }: &Assignment) {
         let attempts = {
             let mut inner = self.shared.inner.lock();
             inner.cache.bound(&pod.uid);
@@ -79,7 +79,7 @@ impl Term {
     /// Handles a binding that failed, as far as is known: frees the node and retries after a backoff.
     ///
     /// If the pod was bound after all, the watch reports it, and the API refuses to bind it a second time.
-    async fn give_up(&self, profile: &Profile, Seat { pod, placement, state }: &Seat, error: &BindError) {
+    async fn give_up(&self, profile: &Profile, Assignment { pod, placement, state }: &Assignment, error: &BindError) {
         let node = placement.node.as_str();
         unreserve(profile, state, pod, node);
         self.shared.with(|inner| {
@@ -103,17 +103,17 @@ impl Term {
             _ => {
                 tracing::warn!(pod = %pod.key, node, error = %Chain(error), "pod not bound, will retry");
                 let message = Chain(error).to_string();
-                self.tell(pod, "SchedulerError", message, None).await;
+                self.report(pod, "SchedulerError", message, None).await;
             }
         }
     }
 }
 
 /// Polls a Permit plugin until it allows, denies or times out.
-async fn permitted(plugin: &dyn Permit, seat: &Seat) -> Result<(), Reasons> {
+async fn permitted(plugin: &dyn Permit, assignment: &Assignment) -> Result<(), Reasons> {
     let started = clock::now();
     loop {
-        match plugin.permit(&seat.state, &seat.pod, &seat.placement.node) {
+        match plugin.permit(&assignment.state, &assignment.pod, &assignment.placement.node) {
             Permission::Granted => return Ok(()),
             Permission::Denied(rejection) => return Err(rejection.reasons),
             Permission::Wait(limit) if started.elapsed() >= limit => return Err(["timed out waiting".into()].into()),

@@ -10,14 +10,14 @@ use futures::stream::FuturesUnordered;
 use super::Unit;
 
 /// A unit with the extenders' results filled in, or the error message for its pods.
-pub(super) type Answer = (Unit, Result<(), String>);
+pub(super) type LaneResult = (Unit, Result<(), String>);
 
 #[derive(Default)]
 pub(super) struct Lanes {
     /// Has an entry for each lane with a call in progress, holding the units that wait behind it, highest priority
     /// first.
     waiting: BTreeMap<usize, VecDeque<Unit>>,
-    asked: FuturesUnordered<BoxFuture<'static, (usize, Answer)>>,
+    calls: FuturesUnordered<BoxFuture<'static, (usize, LaneResult)>>,
 }
 
 impl Lanes {
@@ -29,14 +29,14 @@ impl Lanes {
         None
     }
 
-    pub fn ask(&mut self, lane: usize, answer: impl Future<Output = Answer> + Send + 'static) {
+    pub fn call(&mut self, lane: usize, result: impl Future<Output = LaneResult> + Send + 'static) {
         self.waiting.entry(lane).or_default();
-        self.asked.push(Box::pin(async move { (lane, answer.await) }));
+        self.calls.push(Box::pin(async move { (lane, result.await) }));
     }
 
     /// Waits for the next finished call. Returns `None` immediately if none is in progress. Cancel safe.
-    pub async fn answered(&mut self) -> Option<(usize, Answer)> {
-        self.asked.next().await
+    pub async fn next_result(&mut self) -> Option<(usize, LaneResult)> {
+        self.calls.next().await
     }
 
     /// Returns the lane's next unit after a call has finished.

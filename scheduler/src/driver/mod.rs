@@ -102,7 +102,7 @@ impl Driver {
                     attempts.tidy();
                 }
                 Some(ended) = attempts.tasks.join_next() => rethrow(ended),
-                Some((lane, answer)) = attempts.lanes.answered() => attempts.advised(lane, answer).await,
+                Some((lane, result)) = attempts.lanes.next_result() => attempts.advised(lane, result).await,
                 pod = self.next() => {
                     attempts.begin(pod).await;
                     // Yield, so that a long run of pods does not monopolize the thread.

@@ -29,7 +29,7 @@ type Ways = Vec<(Arc<PodInfo>, Preemption)>;
 impl Term {
     /// Records the nominations before the next cycle. If one of the pods was deleted meanwhile, none is nominated and
     /// nothing is preempted.
-    pub(super) fn promise(&self, ways: Ways) -> Ways {
+    pub(super) fn nominate(&self, ways: Ways) -> Ways {
         self.shared.with(|inner| {
             if ways.iter().any(|(pod, _)| inner.queue.is_gone(&pod.uid)) {
                 ways.iter().for_each(|(pod, _)| inner.queue.put_back(&pod.uid));
@@ -52,14 +52,14 @@ impl Term {
         let (ways, mut failed) = match self.agreed(profile, ways).await {
             Ok(ways) => (ways, false),
             Err(refusal) => {
-                self.tell_all(&pods, &format!("{message} preemption: {refusal}"), true).await;
+                self.report_all(&pods, &format!("{message} preemption: {refusal}"), true).await;
                 (Vec::new(), true)
             }
         };
-        failed |= for_all(&ways, |(pod, way)| self.make_room(pod, way, &message)).await.contains(&false);
+        failed |= for_all(&ways, |(pod, way)| self.evict_victims(pod, way, &message)).await.contains(&false);
         let displaced = ways.iter().flat_map(|(_, way)| &way.displaced);
         let void: Vec<_> = displaced.chain(pods.iter().filter(|_| failed)).collect();
-        for_all(&void, |pod| self.promise_nothing(pod)).await;
+        for_all(&void, |pod| self.clear_nomination(pod)).await;
         self.shared.with(|inner| {
             let (now, plugins) = (clock::now(), misfit.rejected_by.iter().copied().collect::<Vec<_>>());
             for pod in &pods {
@@ -86,17 +86,17 @@ impl Term {
             }
             agreed.push((pod, way));
         }
-        Ok(if is_asked { self.promise(agreed) } else { agreed })
+        Ok(if is_asked { self.nominate(agreed) } else { agreed })
     }
 
     /// Nominates the node and evicts the victims. Returns false if an eviction failed.
-    async fn make_room(&self, pod: &PodInfo, way: &Preemption, message: &str) -> bool {
+    async fn evict_victims(&self, pod: &PodInfo, way: &Preemption, message: &str) -> bool {
         let node = way.node.as_str();
         if !way.victims.is_empty() {
             tracing::info!(pod = %pod.key, node, victims = way.victims.len(), "preempts");
             metrics::preempted(way.victims.len());
         }
-        self.tell(pod, "Unschedulable", message.to_owned(), Some(Some(node))).await;
+        self.report(pod, "Unschedulable", message.to_owned(), Some(Some(node))).await;
         let gone = join_all(way.victims.iter().map(|victim| self.evict(pod, victim, node))).await;
         let failed = gone.into_iter().find_map(Result::err);
         failed
@@ -124,8 +124,8 @@ impl Term {
         Ok(())
     }
 
-    async fn promise_nothing(&self, pod: &PodInfo) {
-        self.shared.with(|inner| inner.break_promise(pod, clock::now()));
+    async fn clear_nomination(&self, pod: &PodInfo) {
+        self.shared.with(|inner| inner.denominate_and_wake(pod, clock::now()));
         let patch = json!({"metadata": {"uid": pod.uid}, "status": {"nominatedNodeName": null}});
         if let Err(error) = Object::of::<Pod>(&self.client, &pod.key).patch_status(&Patch::Strategic(&patch)).await {
             tracing::debug!(pod = %pod.key, error = %Chain(&error), "cannot clear nominatedNodeName");

@@ -31,7 +31,7 @@ impl Term {
                 inner.queue.put_back_unschedulable(&pod.uid, &plugins, now);
             }
             if is_gone || misfit.hopeless {
-                inner.break_promise(pod, now);
+                inner.denominate_and_wake(pod, now);
             }
             !is_gone
         })
@@ -48,17 +48,18 @@ impl Term {
     }
 
     /// As [`set_condition`](Self::set_condition), with an event.
-    pub(super) async fn tell(&self, pod: &PodInfo, reason: &str, message: String, promise: Option<Option<&str>>) {
+    pub(super) async fn report(&self, pod: &PodInfo, reason: &str, message: String, nomination: Option<Option<&str>>) {
         self.recorder(pod).warning(reference(&*pod.pod), "FailedScheduling", message.clone());
-        self.set_condition(pod, reason, message, promise).await;
+        self.set_condition(pod, reason, message, nomination).await;
     }
 
-    pub(super) async fn tell_all(&self, pods: &[Arc<PodInfo>], message: &str, voids_promises: bool) {
-        for_all(pods, |pod| self.tell(pod, "Unschedulable", message.to_owned(), voids_promises.then_some(None))).await;
+    pub(super) async fn report_all(&self, pods: &[Arc<PodInfo>], message: &str, clears_nominations: bool) {
+        for_all(pods, |pod| self.report(pod, "Unschedulable", message.to_owned(), clears_nominations.then_some(None)))
+            .await;
     }
 
     /// Sets the PodGroup's condition: its gang is scheduled, or the reason why not.
-    pub(super) async fn tell_group(&self, Gang { key, group, .. }: &Gang, outcome: Result<(), String>) {
+    pub(super) async fn report_group(&self, Gang { key, group, .. }: &Gang, outcome: Result<(), String>) {
         let (status, reason, message) = match outcome {
             Ok(()) => ("True", "Scheduled", "enough of its pods have a node".to_owned()),
             Err(message) => ("False", "Unschedulable", message),
@@ -88,20 +89,20 @@ impl Term {
         pod: &PodInfo,
         reason: &str,
         message: String,
-        promise: Option<Option<&str>>,
+        nomination: Option<Option<&str>>,
     ) {
         let condition = scheduled_condition(&pod.pod, reason, message);
         let shown = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
-        let promise = promise.filter(|promise| *promise != shown);
-        if condition.is_none() && promise.is_none() {
+        let nomination = nomination.filter(|nomination| *nomination != shown);
+        if condition.is_none() && nomination.is_none() {
             return;
         }
         let mut status = json!({});
         if let Some(condition) = condition {
             status["conditions"] = json!([condition]);
         }
-        if let Some(promise) = promise {
-            status["nominatedNodeName"] = json!(promise);
+        if let Some(nomination) = nomination {
+            status["nominatedNodeName"] = json!(nomination);
         }
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
         if let Err(error) = Object::of::<Pod>(&self.client, &pod.key).patch_status(&Patch::Strategic(&patch)).await {

@@ -60,10 +60,10 @@ pub(super) fn read(list: &Value) -> Result<Option<Vec<Hook>>, String> {
     let (mut hooks, mut managed) = (Vec::new(), BTreeSet::new());
     for (at, entry) in list.iter().enumerate() {
         let entry: Entry = arguments(entry).map_err(|error| format!("extenders[{at}]: {error}"))?;
-        for (place, Resource { name, .. }) in entry.managed_resources.iter().enumerate() {
+        for (index, Resource { name, .. }) in entry.managed_resources.iter().enumerate() {
             let twice = (!managed.insert(name.clone())).then(|| "duplicate extender managed resource name".to_owned());
             if let Some(why) = why_not_extended(name).or(twice) {
-                return Err(format!("extenders[{at}].managedResources[{place}].name: Invalid value: {name:?}: {why}"));
+                return Err(format!("extenders[{at}].managedResources[{index}].name: Invalid value: {name:?}: {why}"));
             }
         }
         hooks.extend(entry.hook().map_err(|error| format!("extenders[{at}].{error}"))?);

@@ -31,7 +31,7 @@ use super::tls::Tls;
 pub(super) const PAUSE: Duration = Duration::from_secs(10);
 
 /// Maximum size of a response, plus [`ECHO`] times the size of its request: it may repeat all nodes, with indentation.
-pub(super) const ANSWER_BYTES: usize = 4 << 20;
+pub(super) const RESPONSE_BYTES: usize = 4 << 20;
 const ECHO: usize = 4;
 
 /// Most idle connections. Filters need one per lane; bindings come in bursts.
@@ -158,39 +158,41 @@ impl Endpoint {
     pub async fn post(
         &self,
         verb: &Verb,
-        question: impl FnOnce() -> serde_json::Result<Vec<u8>>,
+        body: impl FnOnce() -> serde_json::Result<Vec<u8>>,
     ) -> Result<String, String> {
         let late = || format!("no answer within {:?}", self.timeout);
         if !verb.admits(self.timeout) {
             return Err(late());
         }
-        let question = question().map_err(|error| format!("the question cannot be written: {error}"))?;
-        let outcome = clock::timeout(self.timeout, self.exchange(verb, question.into())).await;
+        let body = body().map_err(|error| format!("the question cannot be written: {error}"))?;
+        let outcome = clock::timeout(self.timeout, self.exchange(verb, body.into())).await;
         let paused_until = outcome.is_err().then(|| clock::now() + PAUSE);
         let outcome = outcome.unwrap_or_else(|_| Err(late()));
         let was = std::mem::replace(&mut *verb.health.lock(), Health { is_failing: outcome.is_err(), paused_until });
         match (&outcome, was.is_failing) {
-            (Err(error), false) => tracing::warn!(extender = self.name(), verb = verb.name, error, "extender call failed"),
+            (Err(error), false) => {
+                tracing::warn!(extender = self.name(), verb = verb.name, error, "extender call failed")
+            }
             (Ok(_), true) => tracing::info!(extender = self.name(), verb = verb.name, "extender has recovered"),
             _ => (),
         }
         outcome
     }
 
-    async fn exchange(&self, verb: &Verb, question: Bytes) -> Result<String, String> {
+    async fn exchange(&self, verb: &Verb, body: Bytes) -> Result<String, String> {
         let mut kept = self.take_idle();
         loop {
             let (link, may_repeat) = match kept.take() {
                 Some(link) => (link, verb.is_repeatable),
                 None => (self.connect().await?, false),
             };
-            let most = question.len().saturating_mul(ECHO).saturating_add(ANSWER_BYTES);
-            match link.send(self.request(verb, question.clone()), most).await {
-                Ok((answer, link)) => {
+            let most = body.len().saturating_mul(ECHO).saturating_add(RESPONSE_BYTES);
+            match link.send(self.request(verb, body.clone()), most).await {
+                Ok((response_body, link)) => {
                     let mut idle = self.idle.lock();
                     let link = link.filter(|_| idle.len() < IDLE);
                     idle.extend(link.map(|link| (clock::now(), link)));
-                    return Ok(answer);
+                    return Ok(response_body);
                 }
                 Err(Failure::Broken(_)) if may_repeat => (),
                 Err(Failure::Broken(error)) => return Err(broken(&error)),
@@ -214,8 +216,8 @@ impl Endpoint {
         Link::over(tls.connector.connect(tls.name.clone(), stream).await.map_err(|error| refused(&error))?).await
     }
 
-    fn request(&self, verb: &Verb, question: Bytes) -> Request<Full<Bytes>> {
-        let mut request = Request::new(Full::new(question));
+    fn request(&self, verb: &Verb, body: Bytes) -> Request<Full<Bytes>> {
+        let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = verb.path.clone().into();
         let headers = request.headers_mut();
@@ -254,12 +256,12 @@ impl Link {
     /// Returns the response body, and the connection if it is still open.
     async fn send(self, request: Request<Full<Bytes>>, most: usize) -> Result<(String, Option<Self>), Failure> {
         let Self { mut sender, driver } = self;
-        let (answer, driver) = match select(pin!(converse(&mut sender, request, most)), driver).await {
-            Either::Left((answer, driver)) => (answer?, Some(driver)),
+        let (response_body, driver) = match select(pin!(converse(&mut sender, request, most)), driver).await {
+            Either::Left((response_body, driver)) => (response_body?, Some(driver)),
             // The connection ended, but data received before that is still to be read.
             Either::Right(((), rest)) => (rest.await?, None),
         };
-        Ok((answer, driver.map(|driver| Self { sender, driver })))
+        Ok((response_body, driver.map(|driver| Self { sender, driver })))
     }
 }
 
@@ -273,16 +275,16 @@ async fn converse(
     if response.status() != StatusCode::OK {
         return Err(Failure::Status(response.status()));
     }
-    let mut answer = Vec::new();
+    let mut response_body = Vec::new();
     while let Some(frame) = response.body_mut().frame().await {
         let data = frame.map_err(Failure::Broken)?.into_data().unwrap_or_default();
-        if answer.len() + data.len() > most {
+        if response_body.len() + data.len() > most {
             return Err(Failure::TooLarge);
         }
-        answer.extend_from_slice(&data);
+        response_body.extend_from_slice(&data);
     }
     // Go tolerates invalid UTF-8.
-    Ok(String::from_utf8(answer).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+    Ok(String::from_utf8(response_body).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 
 fn broken(error: &hyper::Error) -> String {

@@ -78,16 +78,16 @@ impl Extenders {
         self.hooks.iter().filter_map(move |hook| Some((hook, verb(hook).filter(|_| hook.is_interested(pod))?)))
     }
 
-    async fn ask(&self, hook: &Hook, verb: &Verb, pod: Option<&Pod>, nodes: &[String]) -> Result<String, String> {
+    async fn call(&self, hook: &Hook, verb: &Verb, pod: Option<&Pod>, nodes: &[String]) -> Result<String, String> {
         let pod = pod.ok_or(UNREAD)?;
-        let question = || {
+        let body = || {
             if hook.takes_names {
                 return wire::about_names(pod, nodes);
             }
             let whole: Vec<_> = nodes.iter().filter_map(|name| self.nodes.get(&Key::cluster(name))).collect();
             wire::about_nodes(pod, &whole)
         };
-        hook.endpoint.post(verb, question).await
+        hook.endpoint.post(verb, body).await
     }
 
     async fn filter_and_score(
@@ -102,9 +102,9 @@ impl Extenders {
             if nodes.is_empty() {
                 break;
             }
-            let answer = self.ask(hook, verb, whole.as_ref(), &nodes).await;
+            let response = self.call(hook, verb, whole.as_ref(), &nodes).await;
             let rejected =
-                answer.and_then(|answer| wire::rejected(&answer, &nodes, hook.takes_names, hook.endpoint.name()));
+                response.and_then(|response| wire::rejected(&response, &nodes, hook.takes_names, hook.endpoint.name()));
             advice.extend(hook.settle(verb, rejected)?.into_iter().flatten().map(|(node, why)| (node, Err(why))));
             nodes.retain(|node| !advice.contains_key(node));
         }
@@ -123,9 +123,10 @@ impl Extenders {
 
     /// The points that one extender adds to each of `nodes`; empty if the call fails.
     async fn points(&self, hook: &Hook, verb: &Verb, pod: Option<&Pod>, nodes: &[String]) -> Vec<i64> {
-        let scores = self.ask(hook, verb, pod, nodes).await.and_then(|answer| wire::scores(&answer, nodes));
-        let scores =
-            scores.inspect_err(|error| tracing::debug!(extender = hook.endpoint.name(), error, "ignoring the extender's scores"));
+        let scores = self.call(hook, verb, pod, nodes).await.and_then(|response| wire::scores(&response, nodes));
+        let scores = scores.inspect_err(|error| {
+            tracing::debug!(extender = hook.endpoint.name(), error, "ignoring the extender's scores")
+        });
         let weigh = |score: i64| score.saturating_mul(hook.weight).saturating_mul(MAX_SCORE / BEST);
         scores.into_iter().flatten().map(|score| weigh(score).clamp(-POINTS_MAX, POINTS_MAX)).collect()
     }
@@ -137,16 +138,16 @@ impl Extenders {
         mut ways: Vec<Preemption>,
     ) -> Result<Preemption, String> {
         let whole = read_whole(client, pod).await;
-        let judges: Vec<_> = self.with(|hook| hook.preempt.as_ref(), pod).collect();
-        let wanted = if judges.iter().all(|(hook, _)| hook.takes_names) { &[][..] } else { &ways };
+        let reviewers: Vec<_> = self.with(|hook| hook.preempt.as_ref(), pod).collect();
+        let wanted = if reviewers.iter().all(|(hook, _)| hook.takes_names) { &[][..] } else { &ways };
         let victims = read_victims(client, wanted).await;
-        for (hook, verb) in judges {
+        for (hook, verb) in reviewers {
             let victims = (!hook.takes_names).then_some(&victims);
-            let answer = match &whole {
+            let response = match &whole {
                 Some(pod) => hook.endpoint.post(verb, || wire::about_victims(pod, &ways, victims)).await,
                 None => Err(UNREAD.to_owned()),
             };
-            let agreed = answer.and_then(|answer| wire::agreed(&answer, &ways, hook.is_ignorable));
+            let agreed = response.and_then(|response| wire::agreed(&response, &ways, hook.is_ignorable));
             ways = hook.settle(verb, agreed)?.unwrap_or(ways);
             if ways.is_empty() {
                 return Err(format!("extender {} agrees to no way to make room", hook.endpoint.name()));
@@ -210,8 +211,8 @@ impl Bind for Extenders {
         let binder = self.with(|hook| hook.bind.as_ref(), pod).next();
         async move {
             let Some((hook, verb)) = binder else { return Ok(false) };
-            let answer = hook.endpoint.post(verb, || wire::about_binding(pod, node)).await;
-            let bound = hook.settle(verb, answer.and_then(|answer| wire::bound(&answer)));
+            let response = hook.endpoint.post(verb, || wire::about_binding(pod, node)).await;
+            let bound = hook.settle(verb, response.and_then(|response| wire::bound(&response)));
             bound.map(|bound| bound.is_some()).map_err(|reasons| BindError::Refused { plugin: EXTENDER, reasons })
         }
         .boxed()

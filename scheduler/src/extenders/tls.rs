@@ -99,15 +99,15 @@ fn system(provider: &Arc<CryptoProvider>) -> Option<Arc<dyn ServerCertVerifier>>
 #[derive(Debug)]
 struct Bundle {
     named: Vec<CertificateDer<'static>>,
-    judge: Arc<WebPkiServerVerifier>,
+    inner: Arc<WebPkiServerVerifier>,
 }
 
 impl Bundle {
     fn verifier(pem: &[u8], provider: &Arc<CryptoProvider>) -> Option<Arc<dyn ServerCertVerifier>> {
         let (named, mut roots) = (certificates(pem), RootCertStore::empty());
         roots.add_parsable_certificates(named.iter().cloned());
-        let judge = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build().ok()?;
-        Some(Arc::new(Self { named, judge }))
+        let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build().ok()?;
+        Some(Arc::new(Self { named, inner }))
     }
 }
 
@@ -120,14 +120,14 @@ impl ServerCertVerifier for Bundle {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.judge.verify_server_cert(leaf, rest, name, ocsp, now) {
+        match self.inner.verify_server_cert(leaf, rest, name, ocsp, now) {
             // rustls has no variant for this refusal. It comes after the check of the dates, and before that of the name.
             Err(Error::InvalidCertificate(CertificateError::Other(why)))
                 if format!("{why:?}").contains("CaUsedAsEndEntity") && self.named.iter().any(|own| own == leaf) =>
             {
                 verify_server_name(&ParsedCertificate::try_from(leaf)?, name).map(|()| ServerCertVerified::assertion())
             }
-            judged => judged,
+            verified => verified,
         }
     }
 
@@ -137,7 +137,7 @@ impl ServerCertVerifier for Bundle {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge.verify_tls12_signature(message, certificate, signed)
+        self.inner.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -146,10 +146,10 @@ impl ServerCertVerifier for Bundle {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge.verify_tls13_signature(message, certificate, signed)
+        self.inner.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.judge.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }

@@ -23,7 +23,7 @@ pub(super) const MESSAGES: usize = 8;
 const FOREIGN_NODE: &str = "the answer names a node that was not offered";
 const FOREIGN_VICTIM: &str = "the answer names a victim that was not offered";
 
-type Question = serde_json::Result<Vec<u8>>;
+type RequestBody = serde_json::Result<Vec<u8>>;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -55,16 +55,16 @@ struct Victims<P> {
     violations: usize,
 }
 
-pub(super) fn about_names(pod: &Pod, names: &[String]) -> Question {
+pub(super) fn about_names(pod: &Pod, names: &[String]) -> RequestBody {
     serde_json::to_vec(&Args { pod, nodes: None, node_names: Some(names) })
 }
 
-pub(super) fn about_nodes(pod: &Pod, items: &[Arc<Node>]) -> Question {
+pub(super) fn about_nodes(pod: &Pod, items: &[Arc<Node>]) -> RequestBody {
     serde_json::to_vec(&Args { pod, nodes: Some(NodeList { metadata: json!({}), items }), node_names: None })
 }
 
 /// Without `whole`, victims are named by uid. One that `whole` lacks is sent as the cache has it.
-pub(super) fn about_victims(pod: &Pod, ways: &[Preemption], whole: Option<&Map<String, Pod>>) -> Question {
+pub(super) fn about_victims(pod: &Pod, ways: &[Preemption], whole: Option<&Map<String, Pod>>) -> RequestBody {
     serde_json::to_vec(&PreemptionArgs {
         pod,
         node_name_to_victims: whole.map(|whole| by_node(ways, |victim| whole.get(&victim.uid).unwrap_or(&victim.pod))),
@@ -77,7 +77,7 @@ fn by_node<'a, P>(ways: &'a [Preemption], show: impl Fn(&'a PodInfo) -> P) -> BT
     ways.iter().map(|way| (way.node.as_str(), Victims { pods: pods(way), violations: way.violations })).collect()
 }
 
-pub(super) fn about_binding(pod: &PodInfo, node: &str) -> Question {
+pub(super) fn about_binding(pod: &PodInfo, node: &str) -> RequestBody {
     let (name, namespace) = (&pod.key.name, &pod.key.namespace);
     serde_json::to_vec(&json!({"PodName": name, "PodNamespace": namespace, "PodUID": pod.uid, "Node": node}))
 }
@@ -86,26 +86,26 @@ pub(super) fn about_binding(pod: &PodInfo, node: &str) -> Question {
 ///
 /// As upstream, a kept node stays even if it is also listed as failed, and an unmentioned node is unresolvable.
 pub(super) fn rejected(
-    answer: &str,
+    response: &str,
     offered: &[String],
     takes_names: bool,
     extender: &str,
 ) -> Result<Vec<(String, Rejection)>, String> {
     let fields = ["Nodes", "NodeNames", "FailedNodes", "FailedAndUnresolvableNodes", "Error"];
-    let [nodes, names, failed, hopeless, error] = Json::parse(answer)?.fields(fields)?;
+    let [nodes, names, failed, hopeless, error] = Json::parse(response)?.fields(fields)?;
     succeeded(error)?;
-    let places = places(offered);
+    let indices = indices(offered);
     let mut verdicts = vec![Some((String::new(), true)); offered.len()];
     for (messages, unresolvable) in [(failed, false), (hopeless, true)] {
         messages.members(|node, message| {
-            if let Some(at) = places.get(node) {
+            if let Some(at) = indices.get(node) {
                 verdicts[*at] = Some((line(&message.read::<String>()?), unresolvable));
             }
             Ok(())
         })?;
     }
     let mut keep = |name: Json<'_>| {
-        verdicts[*places.get(name.read::<String>()?.as_str()).ok_or(FOREIGN_NODE)?] = None;
+        verdicts[*indices.get(name.read::<String>()?.as_str()).ok_or(FOREIGN_NODE)?] = None;
         Ok(())
     };
     if takes_names && !names.is_null() {
@@ -124,11 +124,11 @@ pub(super) fn rejected(
 }
 
 /// The score of each of `offered`. As upstream, other hosts are passed over, and the scores of one host add up.
-pub(super) fn scores(answer: &str, offered: &[String]) -> Result<Vec<i64>, String> {
-    let (places, mut scores) = (places(offered), vec![0i64; offered.len()]);
-    Json::parse(answer)?.items(|item| {
+pub(super) fn scores(response: &str, offered: &[String]) -> Result<Vec<i64>, String> {
+    let (indices, mut scores) = (indices(offered), vec![0i64; offered.len()]);
+    Json::parse(response)?.items(|item| {
         let [host, score] = item.fields(["Host", "Score"])?;
-        if let Some(at) = places.get(host.read::<String>()?.as_str()) {
+        if let Some(at) = indices.get(host.read::<String>()?.as_str()) {
             scores[*at] = scores[*at].saturating_add(score.read()?);
         }
         Ok(())
@@ -139,11 +139,11 @@ pub(super) fn scores(answer: &str, offered: &[String]) -> Result<Vec<i64>, Strin
 /// Returns the candidates that the response keeps, in their order, with the victims that it keeps.
 ///
 /// As upstream, a node without victims is an error, unless the extender is ignorable: then it is only left out.
-pub(super) fn agreed(answer: &str, ways: &[Preemption], is_ignorable: bool) -> Result<Vec<Preemption>, String> {
-    let places: Map<&str, usize> = ways.iter().enumerate().map(|(at, way)| (way.node.as_str(), at)).collect();
+pub(super) fn agreed(response: &str, ways: &[Preemption], is_ignorable: bool) -> Result<Vec<Preemption>, String> {
+    let indices: Map<&str, usize> = ways.iter().enumerate().map(|(at, way)| (way.node.as_str(), at)).collect();
     let mut said = vec![None; ways.len()];
-    Json::parse(answer)?.fields(["NodeNameToMetaVictims"])?[0].members(|node, victims| {
-        said[*places.get(node).ok_or(FOREIGN_NODE)?] = Some(victims);
+    Json::parse(response)?.fields(["NodeNameToMetaVictims"])?[0].members(|node, victims| {
+        said[*indices.get(node).ok_or(FOREIGN_NODE)?] = Some(victims);
         Ok(())
     })?;
     let mut agreed = Vec::new();
@@ -175,8 +175,8 @@ fn narrowed(way: &Preemption, victims: Json<'_>) -> Result<Preemption, &'static 
     })
 }
 
-pub(super) fn bound(answer: &str) -> Result<(), String> {
-    succeeded(Json::parse(answer)?.fields(["Error"])?[0])
+pub(super) fn bound(response: &str) -> Result<(), String> {
+    succeeded(Json::parse(response)?.fields(["Error"])?[0])
 }
 
 fn succeeded(error: Json<'_>) -> Result<(), String> {
@@ -184,7 +184,7 @@ fn succeeded(error: Json<'_>) -> Result<(), String> {
     if error.is_empty() { Ok(()) } else { Err(line(&error)) }
 }
 
-fn places(nodes: &[String]) -> Map<&str, usize> {
+fn indices(nodes: &[String]) -> Map<&str, usize> {
     nodes.iter().enumerate().map(|(at, node)| (node.as_str(), at)).collect()
 }
 

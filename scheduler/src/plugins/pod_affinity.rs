@@ -13,7 +13,7 @@ use crate::framework::{
     Change, ClusterEvent, CycleState, Filter, Plugin, Points, PreFilter, PreScore, Rejection, Score, Sources, arguments,
 };
 use crate::limits::MAX_SCORE;
-use crate::state::{AffinityTerm, Counts, Kind, NodeInfo, PodInfo, Snapshot, Topology, Wish};
+use crate::state::{AffinityTerm, Counts, Kind, NodeInfo, PodInfo, Snapshot, TermKind, Topology};
 
 /// The InterPodAffinity plugin. Its fields are its `args`.
 #[derive(Deserialize)]
@@ -106,9 +106,9 @@ fn concerned(term: &AffinityTerm, snapshot: &Snapshot, mut each: impl FnMut((&st
 
 /// A number for each domain of some topologies. Copies share the numbers, which are made before any copy is.
 #[derive(Clone, Default)]
-struct Places(Vec<(String, Arc<Topology>, Arc<Vec<i64>>)>);
+struct DomainCounts(Vec<(String, Arc<Topology>, Arc<Vec<i64>>)>);
 
-impl Places {
+impl DomainCounts {
     /// Adds `weight` for each pod in `counts` to its domain of `key`. Returns how many pods are in a domain.
     fn add(&mut self, key: &str, snapshot: &Snapshot, counts: &Counts, weight: i64) -> i64 {
         let at = self.0.iter().position(|(known, ..)| known == key).unwrap_or_else(|| {
@@ -144,13 +144,13 @@ impl Places {
 #[derive(Clone, Default)]
 struct Relations {
     /// Pods that match all of the pod's required affinity terms, counted for each topology key.
-    attract: Places,
+    attract: DomainCounts,
     /// The sum of all numbers in `attract`.
     attracting: i64,
     /// Pods that match one of its required anti-affinity terms.
-    avoid: Places,
+    avoid: DomainCounts,
     /// Pods whose required anti-affinity matches this pod.
-    forbidden: Places,
+    forbidden: DomainCounts,
     /// The changes that simulated additions and removals made to these three counts. They concern one node, the only
     /// one that is then filtered.
     moved: [i64; 3],
@@ -186,8 +186,8 @@ impl PreFilter for InterPodAffinity {
         for term in &pod.anti_affinity {
             concerned(term, snapshot, |_, counts| _ = found.avoid.add(&term.topology_key, snapshot, counts, 1));
         }
-        for (wish, term, counts) in snapshot.pods.wishes_about(pod) {
-            if wish == Wish::Apart && covers(term, &pod.key.namespace, namespaces) {
+        for (term_kind, term, counts) in snapshot.pods.terms_matching(pod) {
+            if term_kind == TermKind::Apart && covers(term, &pod.key.namespace, namespaces) {
                 found.forbidden.add(&term.topology_key, snapshot, counts, 1);
             }
         }
@@ -237,24 +237,24 @@ impl Filter for InterPodAffinity {
 
 /// Cycle state: the score of each topology domain.
 #[derive(Clone)]
-struct Worth(Places);
+struct Worth(DomainCounts);
 
 impl PreScore for InterPodAffinity {
     fn pre_score(&self, state: &mut CycleState, pod: &PodInfo, snapshot: &Snapshot, _: &[Arc<NodeInfo>]) {
         if self.ignore_preferred_terms_of_existing_pods && pod.preferred_pods.is_empty() {
             return;
         }
-        let mut worth = Places::default();
+        let mut worth = DomainCounts::default();
         for one in &pod.preferred_pods {
             concerned(&one.term, snapshot, |_, counts| {
                 _ = worth.add(&one.term.topology_key, snapshot, counts, one.weight)
             });
         }
-        for (wish, term, counts) in snapshot.pods.wishes_about(pod) {
-            let weight = match wish {
-                Wish::Near => self.hard_pod_affinity_weight,
-                Wish::Apart => 0,
-                Wish::Rather(weight) => weight,
+        for (term_kind, term, counts) in snapshot.pods.terms_matching(pod) {
+            let weight = match term_kind {
+                TermKind::Near => self.hard_pod_affinity_weight,
+                TermKind::Apart => 0,
+                TermKind::Rather(weight) => weight,
             };
             if weight != 0 && covers(term, &pod.key.namespace, &snapshot.namespaces) {
                 worth.add(&term.topology_key, snapshot, counts, weight);

@@ -171,7 +171,7 @@ fn may_preempt(pod: &PodInfo, snapshot: &Snapshot, candidates: &[usize]) -> Resu
         return Err("not eligible due to preemptionPolicy=Never.");
     }
     let Some(nomination) = snapshot.nominations.get(&pod.uid) else { return Ok(()) };
-    let Some(at) = snapshot.place_of(&nomination.node) else { return Ok(()) };
+    let Some(at) = snapshot.index_of(&nomination.node) else { return Ok(()) };
     // If preemption can no longer help on the nominated node, look for another one.
     let going = |other: &PodInfo| {
         nomination.victims.contains(&other.uid) || (other.priority < pod.priority && is_preempted(other))
@@ -229,15 +229,15 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Finds about `enough` candidates among the nodes at `indices`, and the reasons why the others do not qualify.
-    fn run(&mut self, places: &[usize], enough: usize) -> (Vec<Candidate<'a>>, Misfit) {
+    fn run(&mut self, indices: &[usize], enough: usize) -> (Vec<Candidate<'a>>, Misfit) {
         let nodes = self.snapshot.nodes.len();
         let mut reasons: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
-        if nodes > places.len() {
-            reasons.insert("Preemption is not helpful for scheduling".into(), nodes - places.len());
+        if nodes > indices.len() {
+            reasons.insert("Preemption is not helpful for scheduling".into(), nodes - indices.len());
         }
-        let start = usize::try_from(rng::below(places.len() as u64)).unwrap_or(0);
+        let start = usize::try_from(rng::below(indices.len() as u64)).unwrap_or(0);
         let (mut found, mut within_budgets) = (Vec::new(), false);
-        for at in places[start..].iter().chain(&places[..start]) {
+        for at in indices[start..].iter().chain(&indices[..start]) {
             match self.dry_run(&self.snapshot.nodes[*at]) {
                 Ok(candidate) => {
                     within_budgets |= candidate.violations == 0;
@@ -295,7 +295,7 @@ impl<'a> Search<'a> {
     fn by_budget(&mut self, pods: Vec<&'a Arc<PodInfo>>) -> Vec<(&'a Arc<PodInfo>, bool)> {
         let Some(Budgets { of, .. }) = self.budgets else { return pods.into_iter().map(|pod| (pod, false)).collect() };
         let mut spent: Map<(&str, usize), i64> = Map::default();
-        let mut judge = |pod: &'a Arc<PodInfo>| {
+        let mut violates = |pod: &'a Arc<PodInfo>| {
             let namespace = pod.key.namespace.as_str();
             let budgets = self.known.entry(namespace).or_insert_with(|| of(namespace));
             let mut overdraws = false;
@@ -315,9 +315,9 @@ impl<'a> Search<'a> {
             }
             overdraws
         };
-        let mut judged: Vec<_> = pods.into_iter().map(|pod| (pod, judge(pod))).collect();
-        judged.sort_by_key(|(_, overdraws)| !overdraws);
-        judged
+        let mut ordered: Vec<_> = pods.into_iter().map(|pod| (pod, violates(pod))).collect();
+        ordered.sort_by_key(|(_, overdraws)| !overdraws);
+        ordered
     }
 }
 

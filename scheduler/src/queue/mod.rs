@@ -54,7 +54,7 @@ impl Waiting {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum SubQueue {
     Active,
     Backoff,
     Unschedulable,
@@ -63,7 +63,7 @@ enum Place {
 
 struct Entry {
     waiting: Waiting,
-    place: Place,
+    sub_queue: SubQueue,
     /// Its sequence number in the ordered sub-queues.
     order: u64,
 }
@@ -130,13 +130,13 @@ impl Queue {
         let mut waiting = entry.waiting;
         let changed = asks_otherwise(&waiting.pod, &pod);
         waiting.pod = pod;
-        match entry.place {
-            Place::Active => self.activate(waiting),
-            Place::Backoff => self.back_off(waiting),
+        match entry.sub_queue {
+            SubQueue::Active => self.activate(waiting),
+            SubQueue::Backoff => self.back_off(waiting),
             // Only a change of its requirements can help, not one of its own status.
-            Place::Unschedulable if changed => self.wake(waiting, now),
-            Place::Unschedulable => self.put(waiting, Place::Unschedulable),
-            Place::Gated => self.enqueue(waiting),
+            SubQueue::Unschedulable if changed => self.wake(waiting, now),
+            SubQueue::Unschedulable => self.put(waiting, SubQueue::Unschedulable),
+            SubQueue::Gated => self.enqueue(waiting),
         }
     }
 
@@ -220,7 +220,7 @@ impl Queue {
         if flight.changed || waiting.helped_by.kinds().any(|kind| self.changes[kind] > flight.popped) {
             self.back_off(waiting)
         } else {
-            self.put(waiting, Place::Unschedulable)
+            self.put(waiting, SubQueue::Unschedulable)
         }
     }
 
@@ -255,7 +255,7 @@ impl Queue {
 
     /// Wakes an unschedulable pod, whatever it waits for.
     pub fn retry(&mut self, uid: &str, now: Instant) {
-        if self.entries.get(uid).is_some_and(|entry| entry.place == Place::Unschedulable)
+        if self.entries.get(uid).is_some_and(|entry| entry.sub_queue == SubQueue::Unschedulable)
             && let Some(entry) = self.take(uid)
         {
             self.wake(entry.waiting, now);
@@ -287,8 +287,8 @@ impl Queue {
 
     /// The numbers of active, backoff, unschedulable and gated pods.
     pub fn counts(&self) -> [usize; 4] {
-        let of = |place| self.entries.values().filter(|entry| entry.place == place).count();
-        [of(Place::Active), of(Place::Backoff), of(Place::Unschedulable), of(Place::Gated)]
+        let of = |sub_queue| self.entries.values().filter(|entry| entry.sub_queue == sub_queue).count();
+        [of(SubQueue::Active), of(SubQueue::Backoff), of(SubQueue::Unschedulable), of(SubQueue::Gated)]
     }
 
     /// Wakes unschedulable pods, in the order they became so.
@@ -304,7 +304,7 @@ impl Queue {
     fn enqueue(&mut self, waiting: Waiting) {
         let gated =
             self.profiles.of(&waiting.pod).pre_enqueue.iter().any(|plugin| plugin.pre_enqueue(&waiting.pod).is_err());
-        if gated { self.put(waiting, Place::Gated) } else { self.activate(waiting) }
+        if gated { self.put(waiting, SubQueue::Gated) } else { self.activate(waiting) }
     }
 
     fn wake(&mut self, waiting: Waiting, now: Instant) {
@@ -318,7 +318,7 @@ impl Queue {
     fn activate(&mut self, mut waiting: Waiting) {
         waiting.rank = self.profiles.all()[0].queue_sort.rank(&waiting.pod);
         let uid = waiting.pod.uid.clone();
-        self.put(waiting, Place::Active);
+        self.put(waiting, SubQueue::Active);
         let at = self.position(&uid);
         self.active.insert(at, uid);
     }
@@ -326,25 +326,25 @@ impl Queue {
     fn back_off(&mut self, waiting: Waiting) {
         let (uid, due) = (waiting.pod.uid.clone(), waiting.backoff_ends(self.pauses));
         let kind = usize::from(waiting.after_error);
-        self.put(waiting, Place::Backoff);
+        self.put(waiting, SubQueue::Backoff);
         self.backoff[kind].insert((due, self.sequence), uid);
     }
 
-    fn put(&mut self, waiting: Waiting, place: Place) {
+    fn put(&mut self, waiting: Waiting, sub_queue: SubQueue) {
         self.sequence += 1;
         let order = self.sequence;
-        if place == Place::Unschedulable {
+        if sub_queue == SubQueue::Unschedulable {
             let alike = self.unschedulable.entry(waiting.helped_by).or_default();
             alike.insert(order, waiting.pod.uid.clone());
         }
-        if let Some(group) = waiting.pod.group().filter(|_| place != Place::Gated) {
+        if let Some(group) = waiting.pod.group().filter(|_| sub_queue != SubQueue::Gated) {
             self.groups.entry(group).or_default().insert(waiting.pod.uid.clone());
         }
-        self.entries.insert(waiting.pod.uid.clone(), Entry { waiting, place, order });
+        self.entries.insert(waiting.pod.uid.clone(), Entry { waiting, sub_queue, order });
     }
 
     fn take(&mut self, uid: &str) -> Option<Entry> {
-        if self.entries.get(uid)?.place == Place::Active {
+        if self.entries.get(uid)?.sub_queue == SubQueue::Active {
             let at = if self.active.front().is_some_and(|first| first == uid) { 0 } else { self.position(uid) };
             debug_assert!(self.active.get(at).is_some_and(|found| found == uid), "active pods are sorted");
             self.active.remove(at);
@@ -355,12 +355,12 @@ impl Queue {
         {
             self.groups.remove(&group);
         }
-        match entry.place {
-            Place::Backoff => {
+        match entry.sub_queue {
+            SubQueue::Backoff => {
                 let due = entry.waiting.backoff_ends(self.pauses);
                 self.backoff[usize::from(entry.waiting.after_error)].remove(&(due, entry.order));
             }
-            Place::Unschedulable => {
+            SubQueue::Unschedulable => {
                 if let Some(alike) = self.unschedulable.get_mut(&entry.waiting.helped_by) {
                     alike.remove(&entry.order);
                     if alike.is_empty() {
@@ -368,7 +368,7 @@ impl Queue {
                     }
                 }
             }
-            Place::Active | Place::Gated => (),
+            SubQueue::Active | SubQueue::Gated => (),
         }
         Some(entry)
     }

@@ -169,7 +169,7 @@ impl Cache {
 
     /// Marks a nomination as changed. The set is bounded, because a server that does not lead takes no snapshots.
     fn renominate(&mut self, uid: &str) {
-        self.renominated.take_if(|uids| uids.len() >= limits::NOTED_PROMISES);
+        self.renominated.take_if(|uids| uids.len() >= limits::TRACKED_NOMINATIONS);
         self.renominated.iter_mut().for_each(|uids| _ = uids.insert(uid.to_owned()));
     }
 

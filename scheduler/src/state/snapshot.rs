@@ -18,7 +18,7 @@ pub struct Snapshot {
     by_id: Vec<Option<Arc<NodeInfo>>>,
     by_name: Map<String, NodeId>,
     /// Where each node is in `nodes`, by id.
-    places: Vec<usize>,
+    indices: Vec<usize>,
     /// Made when a plugin first asks for the key.
     topologies: Mutex<Map<String, Arc<Topology>>>,
     pub pods: PodIndex,
@@ -63,8 +63,8 @@ impl Snapshot {
     }
 
     /// The index in [`nodes`](Self::nodes) of the node called `name`.
-    pub fn place_of(&self, name: &str) -> Option<usize> {
-        self.places.get(*self.by_name.get(name)? as usize).copied()
+    pub fn index_of(&self, name: &str) -> Option<usize> {
+        self.indices.get(*self.by_name.get(name)? as usize).copied()
     }
 
     /// The domains of the label `key`.
@@ -98,12 +98,12 @@ impl Snapshot {
     }
 
     /// Runs `run`, which may move pods, and then undoes all its changes.
-    pub fn in_thought<T>(&mut self, think: impl FnOnce(&mut Thought<'_>) -> T) -> T {
-        let mut thought = Thought { snapshot: self, nodes: Map::default(), promises: Vec::new() };
-        let result = think(&mut thought);
-        let Thought { nodes, promises, .. } = thought;
+    pub fn simulate<T>(&mut self, run: impl FnOnce(&mut Simulation<'_>) -> T) -> T {
+        let mut simulation = Simulation { snapshot: self, nodes: Map::default(), nominations: Vec::new() };
+        let result = run(&mut simulation);
+        let Simulation { nodes, nominations, .. } = simulation;
         nodes.into_iter().for_each(|(id, node)| self.set(id, Some(node)));
-        promises.into_iter().for_each(|promise| self.nominations.set(promise));
+        nominations.into_iter().for_each(|nomination| self.nominations.set(nomination));
         result
     }
 
@@ -128,7 +128,7 @@ impl Snapshot {
             if !Arc::ptr_eq(&old.labels, &new.labels) && old.labels != new.labels {
                 self.topologies.get_mut().clear();
             }
-            self.nodes[self.places[at]] = Arc::clone(new);
+            self.nodes[self.indices[at]] = Arc::clone(new);
             return;
         }
         self.topologies.get_mut().clear();
@@ -141,21 +141,21 @@ impl Snapshot {
 
     pub(super) fn order(&mut self, ids: Vec<NodeId>) {
         self.nodes = ids.into_iter().filter_map(|id| self.by_id(id).cloned()).collect();
-        self.places.resize(self.by_id.len(), 0);
-        for (place, node) in self.nodes.iter().enumerate() {
-            self.places[node.id as usize] = place;
+        self.indices.resize(self.by_id.len(), 0);
+        for (index, node) in self.nodes.iter().enumerate() {
+            self.indices[node.id as usize] = index;
         }
     }
 }
 
 /// A temporarily modified snapshot, with the state needed to restore it.
-pub struct Thought<'a> {
+pub struct Simulation<'a> {
     snapshot: &'a mut Snapshot,
     nodes: Map<NodeId, Arc<NodeInfo>>,
-    promises: Vec<Nomination>,
+    nominations: Vec<Nomination>,
 }
 
-impl Thought<'_> {
+impl Simulation<'_> {
     pub fn snapshot(&self) -> &Snapshot {
         self.snapshot
     }
@@ -164,7 +164,7 @@ impl Thought<'_> {
     pub fn put(&mut self, pod: &Arc<PodInfo>, node: &str, victims: &[Arc<PodInfo>]) {
         let Some(before) = self.snapshot.get(node) else { return };
         self.nodes.entry(before.id).or_insert_with(|| Arc::clone(before));
-        self.promises.extend(self.snapshot.nominations.get(&pod.uid).cloned());
+        self.nominations.extend(self.snapshot.nominations.get(&pod.uid).cloned());
         self.snapshot.nominations.remove(&pod.uid);
         self.snapshot.change(node, |info| {
             victims.iter().for_each(|victim| info.take(victim));

@@ -106,7 +106,7 @@ async fn an_extender_without_a_cache_gets_and_gives_whole_nodes() {
 #[tokio::test]
 async fn a_bad_answer_fails_the_pod_unless_the_extender_is_ignorable() {
     let foreign = "the answer names a node that was not offered";
-    let endless = Reply::Keep(format!("HTTP/1.1 200 OK\r\n\r\n{}", " ".repeat(endpoint::ANSWER_BYTES + 10_000)));
+    let endless = Reply::Keep(format!("HTTP/1.1 200 OK\r\n\r\n{}", " ".repeat(endpoint::RESPONSE_BYTES + 10_000)));
     for (reply, want) in [
         (ok(json!({"NodeNames": ["a", "z"]})), foreign),
         (ok(json!({"Nodes": {"items": [{"metadata": {"name": "z"}}]}})), foreign),

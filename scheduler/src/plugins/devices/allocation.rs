@@ -10,9 +10,9 @@ use k8s_openapi::api::resource::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
 use pintle_base::{clock, rng};
 
+use super::inventory::{Inventory, Item, results};
+use super::requirements::{Choice, Requirements};
 use super::search::Pick;
-use super::inventory::{Item, Stock, results};
-use super::requirements::{Choice, Wants};
 
 /// The state of the binding conditions of a claim's devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,15 +25,15 @@ pub enum Readiness {
 
 /// The allocation of the claim at `claim` in `wants`.
 pub fn allocation(
-    stock: &Stock,
-    wants: &Wants,
+    inventory: &Inventory,
+    wants: &Requirements,
     claim: usize,
     picks: &[Pick],
     node: &str,
 ) -> Result<AllocationResult, String> {
     let own = picks.iter().filter(|pick| wants.requests[pick.request].claim == claim);
     let picked: Vec<(&Choice, &Item)> = own
-        .map(|pick| (&wants.requests[pick.request].choices[pick.choice], &stock.shelves[pick.shelf].items[pick.at]))
+        .map(|pick| (&wants.requests[pick.request].choices[pick.choice], &inventory.groups[pick.group].items[pick.at]))
         .collect();
     let mut choices: Vec<&Choice> = picked.iter().map(|(choice, _)| *choice).collect();
     choices.dedup_by(|a, b| std::ptr::eq(*a, *b));

@@ -19,11 +19,11 @@ use super::selector::Failure;
 use crate::state::{Map, NodeId, NodeInfo, NodeQuery, Set};
 
 #[derive(Default)]
-pub struct Stock {
+pub struct Inventory {
     pub pools: Vec<Pool>,
-    pub shelves: Vec<Shelf>,
+    pub groups: Vec<DeviceGroup>,
     spare_pools: Vec<usize>,
-    spare_shelves: Vec<usize>,
+    spare_groups: Vec<usize>,
     by_name: Map<(String, String), usize>,
     /// The device groups that are local to each node.
     by_node: Map<String, Vec<usize>>,
@@ -46,9 +46,9 @@ pub struct Pool {
     pub uses: Map<String, Use>,
     /// The remaining amount of each shared counter.
     pub counters: Vec<Quantity>,
-    shelves: Vec<usize>,
+    groups: Vec<usize>,
     /// The group of each device, and its index there.
-    places: Map<String, (usize, usize)>,
+    positions: Map<String, (usize, usize)>,
     /// Some device has binding conditions: such pools are tried last.
     is_slow: bool,
 }
@@ -63,7 +63,7 @@ pub struct Use {
 
 /// Up to 64 adjacent devices of a slice that the same nodes can reach. Subsets are `u64` bit sets.
 #[derive(Default)]
-pub struct Shelf {
+pub struct DeviceGroup {
     /// The bit set of all its devices. Empty if the pool is incomplete or invalid.
     pub all: u64,
     pub taken: u64,
@@ -71,7 +71,7 @@ pub struct Shelf {
     /// The devices without taints, counters and shares.
     pub plain: u64,
     pub flaw: Option<Flaw>,
-    pub answers: RefCell<SmallVec<[Answers; 1]>>,
+    pub cached: RefCell<SmallVec<[SelectorResults; 1]>>,
     pub pool: usize,
     pub items: Vec<Item>,
     /// Its position among the groups of its pool.
@@ -86,8 +86,8 @@ pub enum Flaw {
 }
 
 /// The cached results of one selector list for the devices of a group.
-pub struct Answers {
-    pub sieve: u64,
+pub struct SelectorResults {
+    pub selector_list: u64,
     pub passed: u64,
     pub refused: u64,
     /// The last device for which it failed with an error.
@@ -109,14 +109,14 @@ struct View {
     version: u64,
     /// Compared by address: a node that changed has a new `Arc`.
     labels: Option<Arc<BTreeMap<String, String>>>,
-    shelves: SmallVec<[usize; 2]>,
+    groups: SmallVec<[usize; 2]>,
     name: String,
 }
 
 /// `nodeName`, `nodeSelector` and `allNodes`.
 pub type Reach<'a> = (Option<&'a str>, Option<&'a NodeSelector>, bool);
 
-impl Stock {
+impl Inventory {
     pub fn add_slice(&mut self, slice: &Arc<ResourceSlice>) {
         let pool = self.pool(&slice.spec.driver, &slice.spec.pool.name);
         self.pools[pool].slices.insert(slice.metadata.name.clone().unwrap_or_default(), Arc::clone(slice));
@@ -130,7 +130,7 @@ impl Stock {
     }
 
     /// Counts the devices of `allocation` as taken (`by` is 1) or released (-1). Admin access takes nothing.
-    pub fn book(&mut self, allocation: &AllocationResult, by: i64) {
+    pub fn count_allocation(&mut self, allocation: &AllocationResult, by: i64) {
         for result in results(allocation).iter().filter(|result| result.admin_access != Some(true)) {
             let number = self.pool(&result.driver, &result.pool);
             let pool = &mut self.pools[number];
@@ -141,11 +141,11 @@ impl Stock {
             if !is_used {
                 pool.uses.remove(&result.device);
             }
-            if let Some(&(shelf, at)) = pool.places.get(&result.device) {
-                let shelf = &mut self.shelves[shelf];
-                shelf.taken = shelf.taken & !(1 << at) | u64::from(is_taken) << at;
+            if let Some(&(group, at)) = pool.positions.get(&result.device) {
+                let group = &mut self.groups[group];
+                group.taken = group.taken & !(1 << at) | u64::from(is_taken) << at;
                 if was_used != is_used {
-                    shelf.items[at].draw(&mut pool.counters, by);
+                    group.items[at].draw(&mut pool.counters, by);
                 }
             }
             self.drop_if_empty(number);
@@ -153,7 +153,7 @@ impl Stock {
     }
 
     /// Brings [`view`](Self::view) of `node` up to date.
-    pub fn look_from(&mut self, node: &NodeInfo) {
+    pub fn refresh_view(&mut self, node: &NodeInfo) {
         while let Some(pool) = self.stale.pop_first() {
             self.lay_out(pool);
         }
@@ -166,21 +166,21 @@ impl Stock {
             return;
         }
         let reaches = |query: &Option<NodeQuery>| query.as_ref().is_none_or(|it| it.matches(&node.name, &node.labels));
-        let roaming = self.roaming.iter().filter(|(_, query)| reaches(query)).map(|(shelf, _)| shelf);
-        let mut shelves: SmallVec<_> =
+        let roaming = self.roaming.iter().filter(|(_, query)| reaches(query)).map(|(group, _)| group);
+        let mut groups: SmallVec<_> =
             self.by_node.get(&node.name).into_iter().flatten().chain(roaming).copied().collect();
-        shelves.sort_unstable_by_key(|shelf: &usize| {
-            let shelf = &self.shelves[*shelf];
-            (self.pools[shelf.pool].is_slow, &self.pools[shelf.pool].name, shelf.order)
+        groups.sort_unstable_by_key(|group: &usize| {
+            let group = &self.groups[*group];
+            (self.pools[group.pool].is_slow, &self.pools[group.pool].name, group.order)
         });
         let view = &mut self.views[id];
-        (view.version, view.labels, view.shelves) = (self.version, Some(Arc::clone(&node.labels)), shelves);
+        (view.version, view.labels, view.groups) = (self.version, Some(Arc::clone(&node.labels)), groups);
         view.name.clone_from(&node.name);
     }
 
     /// The groups that a node can reach. Call [`refresh_view`](Self::refresh_view) first.
     pub fn view(&self, node: NodeId) -> &[usize] {
-        &self.views[node as usize].shelves
+        &self.views[node as usize].groups
     }
 
     /// Returns the name and labels that node `id` had when its view was last refreshed, if it is called `name`.
@@ -216,7 +216,7 @@ impl Stock {
     /// Rebuilds the device groups of a pool from its slices.
     fn lay_out(&mut self, number: usize) {
         self.version += 1;
-        std::mem::take(&mut self.pools[number].shelves).into_iter().for_each(|shelf| self.remove_shelf(shelf));
+        std::mem::take(&mut self.pools[number].groups).into_iter().for_each(|group| self.remove_group(group));
         let pool = &mut self.pools[number];
         let newest = pool.slices.values().map(|slice| slice.spec.pool.generation).max();
         let current = pool.slices.values().filter(|slice| Some(slice.spec.pool.generation) == newest);
@@ -226,7 +226,7 @@ impl Stock {
         let (counters, items) = read.unwrap_or_default();
         pool.is_slow = items.iter().any(|item| item.device().binding_conditions.iter().flatten().next().is_some());
         pool.counters = counters;
-        pool.places.clear();
+        pool.positions.clear();
         let mut items = items.into_iter();
         for slice in &slices {
             let runs = devices(slice).chunk_by(|a, b| reach(slice, Some(a)) == reach(slice, Some(b)));
@@ -234,33 +234,36 @@ impl Stock {
             let bare = (devices(slice).is_empty() && flaw.is_some()).then_some(&[][..]);
             for run in runs.flat_map(|run| run.chunks(u64::BITS as usize)).chain(bare) {
                 let items = items.by_ref().take(run.len()).collect();
-                self.add_shelf(Shelf { flaw, pool: number, items, ..Shelf::default() }, reach(slice, run.first()));
+                self.add_group(
+                    DeviceGroup { flaw, pool: number, items, ..DeviceGroup::default() },
+                    reach(slice, run.first()),
+                );
             }
         }
     }
 
-    fn add_shelf(&mut self, shelf: Shelf, reach: Reach<'_>) {
-        let number = put(&mut self.shelves, &mut self.spare_shelves, shelf);
-        let shelf = &mut self.shelves[number];
-        let pool = &mut self.pools[shelf.pool];
-        shelf.order = pool.shelves.len();
-        pool.shelves.push(number);
-        for (at, item) in shelf.items.iter().enumerate() {
+    fn add_group(&mut self, group: DeviceGroup, reach: Reach<'_>) {
+        let number = put(&mut self.groups, &mut self.spare_groups, group);
+        let group = &mut self.groups[number];
+        let pool = &mut self.pools[group.pool];
+        group.order = pool.groups.len();
+        pool.groups.push(number);
+        for (at, item) in group.items.iter().enumerate() {
             let device = item.device();
             let is_shareable = device.allow_multiple_allocations == Some(true);
             let is_tainted = device.taints.iter().flatten().next().is_some();
-            shelf.all |= 1 << at;
-            shelf.shareable |= u64::from(is_shareable) << at;
-            shelf.plain |= u64::from(!is_shareable && !is_tainted && item.counters.is_empty()) << at;
-            pool.places.insert(device.name.clone(), (number, at));
+            group.all |= 1 << at;
+            group.shareable |= u64::from(is_shareable) << at;
+            group.plain |= u64::from(!is_shareable && !is_tainted && item.counters.is_empty()) << at;
+            pool.positions.insert(device.name.clone(), (number, at));
             if let Some(used) = pool.uses.get(&device.name) {
-                shelf.taken |= u64::from(used.whole > 0) << at;
+                group.taken |= u64::from(used.whole > 0) << at;
                 item.draw(&mut pool.counters, 1);
             }
         }
         match reach {
             (Some(node), ..) => {
-                shelf.node = Some(node.to_owned());
+                group.node = Some(node.to_owned());
                 self.by_node.entry(node.to_owned()).or_default().push(number);
             }
             (None, _, true) => drop(self.roaming.insert(number, None)),
@@ -271,13 +274,13 @@ impl Stock {
         }
     }
 
-    fn remove_shelf(&mut self, number: usize) {
-        self.spare_shelves.push(number);
+    fn remove_group(&mut self, number: usize) {
+        self.spare_groups.push(number);
         self.roaming.remove(&number);
-        let Some(node) = std::mem::take(&mut self.shelves[number]).node else { return };
-        let Some(shelves) = self.by_node.get_mut(&node) else { return };
-        shelves.retain(|shelf| *shelf != number);
-        if shelves.is_empty() {
+        let Some(node) = std::mem::take(&mut self.groups[number]).node else { return };
+        let Some(groups) = self.by_node.get_mut(&node) else { return };
+        groups.retain(|group| *group != number);
+        if groups.is_empty() {
             self.by_node.remove(&node);
         }
     }

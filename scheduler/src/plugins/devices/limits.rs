@@ -24,11 +24,11 @@ pub const POD_DEVICES: usize = 256;
 pub const POD_SELECTOR_BYTES: usize = 1024 * 1024;
 
 /// Most selector lists that stay compiled, and their total text size. A cluster has a few for each kind of workload.
-pub const SIEVES: usize = 1024;
-pub const SIEVE_BYTES: usize = 4 * 1024 * 1024;
+pub const SELECTOR_LISTS: usize = 1024;
+pub const SELECTOR_CACHE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Most selector lists whose results one device group caches, at 32 bytes each.
-pub const ANSWERS: usize = 64;
+pub const CACHED_RESULTS: usize = 64;
 
 /// About how long a step of the search takes. It turns `filterTimeout` into steps.
 pub const STEP_NANOS: u128 = 30;

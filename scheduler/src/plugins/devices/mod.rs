@@ -9,13 +9,13 @@
 
 mod allocation;
 mod capacity;
-mod tracker;
+mod inventory;
 mod limits;
+mod requirements;
 mod search;
 mod selector;
 mod steps;
-mod inventory;
-mod requirements;
+mod tracker;
 mod write;
 
 use std::collections::BTreeSet;
@@ -34,11 +34,11 @@ use pintle_client::{Key, ObjectEvent, SharedReflector};
 use serde_json::Value;
 
 use self::allocation::{Readiness, allocation, allocation_of, consumers_of, readiness};
-use self::tracker::{Entry, Ledger};
+use self::inventory::{Flaw, Inventory, results};
+use self::requirements::Requirements;
 use self::search::{Picks, search};
 use self::steps::{Steps, Stop};
-use self::inventory::{Flaw, Stock, results};
-use self::requirements::Wants;
+use self::tracker::{ClaimTracker, Entry};
 use self::write::Held;
 use crate::framework::{
     Attempt, BindError, Change, ClusterEvent, CycleState, Filter, Plugin, Points, PostFilter, PreBind, PreFilter,
@@ -52,7 +52,7 @@ const NO_DEVICES: &str = "cannot allocate all claims";
 const TIMED_OUT: &str = "timed out trying to allocate devices";
 
 pub struct DynamicResources {
-    ledger: Arc<Mutex<Ledger>>,
+    tracker: Arc<Mutex<ClaimTracker>>,
     classes: SharedReflector<DeviceClass>,
     namespaces: SharedReflector<Namespace>,
     waker: Waker,
@@ -70,7 +70,7 @@ struct Arguments {
 /// Cycle state: the pod's ResourceClaims. Copies of the state share it, and with it the step budget.
 struct Claims {
     allocated: Vec<Allocated>,
-    wants: Wants,
+    wants: Requirements,
     findings: Mutex<Findings>,
 }
 
@@ -126,7 +126,7 @@ impl DynamicResources {
             namespaces,
             filter_timeout: filter_timeout.map_err(|why| format!("filterTimeout: {why}"))?,
             binding_timeout: binding_timeout.map_err(|why| format!("bindingTimeout: {why}"))?,
-            ledger: sources.shared(|| follow(sources)),
+            tracker: sources.shared(|| follow(sources)),
             classes: sources.of(),
             waker: sources.waker(),
         });
@@ -145,11 +145,11 @@ impl DynamicResources {
         if references(pod).len() > limits::POD_DEVICES {
             return Err(format!("the pod has more than {} resource claims", limits::POD_DEVICES));
         }
-        let mut ledger = self.ledger.lock();
-        ledger.sweep(clock::now());
+        let mut tracker = self.tracker.lock();
+        tracker.sweep(clock::now());
         let (mut allocated, mut open, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
         for reference in references(pod) {
-            let Some(entry) = entry_of(&ledger, pod, reference)? else { continue };
+            let Some(entry) = entry_of(&tracker, pod, reference)? else { continue };
             if !names.insert(&entry.claim().metadata.name) {
                 continue;
             }
@@ -169,7 +169,7 @@ impl DynamicResources {
             failure: None,
             is_spent: false,
         };
-        let wants = Wants::read(open, &self.classes, &mut ledger.sieves)?;
+        let wants = Requirements::read(open, &self.classes, &mut tracker.selector_cache)?;
         Ok(Claims { allocated, wants, findings: Mutex::new(findings) })
     }
 }
@@ -196,15 +196,15 @@ impl Allocated {
 
 impl Findings {
     /// Searches the current inventory for devices on `node` that satisfy `wants`.
-    fn find(&mut self, stock: &mut Stock, wants: &Wants, node: &NodeInfo) -> Result<Picks, Rejection> {
+    fn find(&mut self, inventory: &mut Inventory, wants: &Requirements, node: &NodeInfo) -> Result<Picks, Rejection> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        stock.look_from(node);
-        let view = stock.view(node.id);
-        match search(stock, view, wants, &mut self.steps) {
+        inventory.refresh_view(node);
+        let view = inventory.view(node.id);
+        match search(inventory, view, wants, &mut self.steps) {
             Ok(Some(picks)) => Ok(picks),
-            Ok(None) if view.iter().any(|shelf| stock.shelves[*shelf].flaw == Some(Flaw::Invalid)) => {
+            Ok(None) if view.iter().any(|group| inventory.groups[*group].flaw == Some(Flaw::Invalid)) => {
                 Err(Rejection::unresolvable("invalid resource pools were encountered"))
             }
             Ok(None) => Err(Rejection::unresolvable(NO_DEVICES)),
@@ -229,14 +229,14 @@ impl Plugin for DynamicResources {
     /// A pod whose binding failed releases devices without any claim event, so `POD_GONE` can help. It does not help a
     /// pod that already has its devices: two pods that wait for binding conditions would wake each other forever.
     fn is_helped(&self, pod: &PodInfo, change: &Change<'_>) -> bool {
-        let lacks_devices = |ledger: &Ledger| {
-            let mut entries = references(pod).iter().filter_map(|one| entry_of(ledger, pod, one).ok().flatten());
+        let lacks_devices = |tracker: &ClaimTracker| {
+            let mut entries = references(pod).iter().filter_map(|one| entry_of(tracker, pod, one).ok().flatten());
             entries.any(|entry| allocation_of(entry.claim()).is_none())
         };
         // Use `try_lock`, so that the queue never waits for a search.
         change.event != ClusterEvent::POD_GONE
             || (change.pod.is_none_or(|gone| gone.uid != pod.uid && !references(gone).is_empty())
-                && self.ledger.try_lock().is_none_or(|ledger| lacks_devices(&ledger)))
+                && self.tracker.try_lock().is_none_or(|tracker| lacks_devices(&tracker)))
     }
 }
 
@@ -290,7 +290,7 @@ impl Filter for DynamicResources {
         if claims.wants.claims.is_empty() {
             return Ok(());
         }
-        let mut picks = findings.find(&mut self.ledger.lock().stock, &claims.wants, node)?;
+        let mut picks = findings.find(&mut self.tracker.lock().inventory, &claims.wants, node)?;
         picks.dedup_by_key(|pick| pick.request);
         let listed = picks.iter().filter(|pick| claims.wants.requests[pick.request].is_list);
         let id = node.id as usize;
@@ -333,7 +333,7 @@ impl PostFilter for DynamicResources {
                 self.waker.wake(ClusterEvent::DEVICES);
             }
             let Some(claim) = given_up.map(|at| &claims.allocated[at].claim) else { return };
-            match write::give_up(client, &self.ledger, claim, &pod.uid).await {
+            match write::give_up(client, &self.tracker, claim, &pod.uid).await {
                 Ok(()) => (),
                 Err(kube::Error::Api(status)) if status.code == 409 => self.waker.wake(ClusterEvent::DEVICES),
                 Err(error) => {
@@ -365,10 +365,10 @@ impl Reserve for DynamicResources {
     fn reserve(&self, state: &mut CycleState, pod: &PodInfo, node: &str) -> Result<(), Rejection> {
         let Some(claims) = state.get::<Arc<Claims>>().cloned() else { return Ok(()) };
         let (mut findings, wants) = (claims.findings.lock(), &claims.wants);
-        let mut ledger = self.ledger.lock();
-        let judged = claims.allocated.iter().map(|one| (&one.claim, Some(&one.nodes)));
-        for (claim, nodes) in judged.chain(wants.claims.iter().map(|claim| (claim, None))) {
-            let entry = ledger.same(claim).filter(|entry| entry.allocation().map(|now| &now.node_selector) == nodes);
+        let mut tracker = self.tracker.lock();
+        let evaluated = claims.allocated.iter().map(|one| (&one.claim, Some(&one.nodes)));
+        for (claim, nodes) in evaluated.chain(wants.claims.iter().map(|claim| (claim, None))) {
+            let entry = tracker.same(claim).filter(|entry| entry.allocation().map(|now| &now.node_selector) == nodes);
             match entry {
                 None => return Err(rejection(format!("claim {} changed in the meantime", Key::of(&claim.metadata)))),
                 Some(entry) if !entry.has_room_for(&pod.uid) => return Err(Rejection::unresolvable(IN_USE)),
@@ -378,21 +378,21 @@ impl Reserve for DynamicResources {
         let mut new = Vec::new();
         if !wants.claims.is_empty() {
             let mut fitting = (0..).zip(&findings.scores).filter(|(_, score)| score.is_some());
-            let info = fitting.find_map(|(id, _): (NodeId, _)| ledger.stock.recall(id, node));
+            let info = fitting.find_map(|(id, _): (NodeId, _)| tracker.inventory.recall(id, node));
             let info = info.ok_or_else(|| Rejection::unresolvable("claim allocation not found for node"))?;
             findings.steps = Steps::new(self.filter_timeout);
-            let picks = findings.find(&mut ledger.stock, wants, &info)?;
-            let made = (0..wants.claims.len()).map(|claim| allocation(&ledger.stock, wants, claim, &picks, node));
+            let picks = findings.find(&mut tracker.inventory, wants, &info)?;
+            let made = (0..wants.claims.len()).map(|claim| allocation(&tracker.inventory, wants, claim, &picks, node));
             new = made.collect::<Result<_, _>>().map_err(rejection)?;
         }
         let (alive, mut held) = (Arc::new(()), Vec::new());
         for one in &claims.allocated {
             held.push(Held { claim: Arc::clone(&one.claim), nodes: one.nodes.clone() });
-            ledger.hold(&one.claim, &pod.uid, &alive, None);
+            tracker.hold(&one.claim, &pod.uid, &alive, None);
         }
         for (claim, allocation) in wants.claims.iter().zip(new) {
             held.push(Held { claim: Arc::clone(claim), nodes: allocation.node_selector.clone() });
-            ledger.hold(claim, &pod.uid, &alive, Some(allocation));
+            tracker.hold(claim, &pod.uid, &alive, Some(allocation));
         }
         state.put(Reserved { held: held.into(), _alive: alive });
         Ok(())
@@ -400,8 +400,8 @@ impl Reserve for DynamicResources {
 
     fn unreserve(&self, state: &CycleState, pod: &PodInfo, _node: &str) {
         let Some(reserved) = state.get::<Reserved>() else { return };
-        let mut ledger = self.ledger.lock();
-        reserved.held.iter().for_each(|held| ledger.let_go(&held.claim, &pod.uid));
+        let mut tracker = self.tracker.lock();
+        reserved.held.iter().for_each(|held| tracker.release(&held.claim, &pod.uid));
     }
 }
 
@@ -417,7 +417,7 @@ impl PreBind for DynamicResources {
             let Some(reserved) = state.get::<Reserved>() else { return Ok(()) };
             let mut worst = Readiness::Ready;
             for held in reserved.held.iter() {
-                let claim = write::reserve(client, &self.ledger, held, pod, node).await?;
+                let claim = write::reserve(client, &self.tracker, held, pod, node).await?;
                 worst = worst.max(readiness(&claim, self.binding_timeout));
             }
             match worst {
@@ -437,25 +437,25 @@ impl PreBind for DynamicResources {
 }
 
 /// Creates a [`ClaimTracker`] that follows the cluster, and wakes the pods that a change may help.
-fn follow(sources: &Sources) -> Arc<Mutex<Ledger>> {
-    let ledger: Arc<Mutex<Ledger>> = Arc::default();
-    let (kept, waker) = (Arc::clone(&ledger), sources.waker());
+fn follow(sources: &Sources) -> Arc<Mutex<ClaimTracker>> {
+    let tracker: Arc<Mutex<ClaimTracker>> = Arc::default();
+    let (kept, waker) = (Arc::clone(&tracker), sources.waker());
     sources.of::<ResourceClaim>().on_event(move |event| {
         let helps = kept.lock().observe(event);
         if helps {
             waker.wake(ClusterEvent::DEVICES);
         }
     });
-    let (kept, waker) = (Arc::clone(&ledger), sources.waker());
+    let (kept, waker) = (Arc::clone(&tracker), sources.waker());
     sources.of::<ResourceSlice>().on_event(move |event| {
         match event {
-            ObjectEvent::Added(new) => kept.lock().stock.add_slice(new),
-            ObjectEvent::Deleted(old) => kept.lock().stock.remove_slice(old),
+            ObjectEvent::Added(new) => kept.lock().inventory.add_slice(new),
+            ObjectEvent::Deleted(old) => kept.lock().inventory.remove_slice(old),
             ObjectEvent::Updated { old, new } if old.spec == new.spec => return,
             ObjectEvent::Updated { old, new } => {
-                let stock = &mut kept.lock().stock;
-                stock.remove_slice(old);
-                stock.add_slice(new);
+                let inventory = &mut kept.lock().inventory;
+                inventory.remove_slice(old);
+                inventory.add_slice(new);
             }
         }
         waker.wake(ClusterEvent::DEVICES);
@@ -468,7 +468,7 @@ fn follow(sources: &Sources) -> Arc<Mutex<Ledger>> {
             waker.wake(ClusterEvent::DEVICES);
         }
     });
-    ledger
+    tracker
 }
 
 fn references(pod: &PodInfo) -> &[PodResourceClaim] {
@@ -481,7 +481,11 @@ fn made_for(pod: &Pod) -> &[PodResourceClaimStatus] {
 }
 
 /// The claim that `reference` stands for; `None` if the pod's status says that none is needed.
-fn entry_of<'a>(ledger: &'a Ledger, pod: &PodInfo, reference: &PodResourceClaim) -> Result<Option<&'a Entry>, String> {
+fn entry_of<'a>(
+    tracker: &'a ClaimTracker,
+    pod: &PodInfo,
+    reference: &PodResourceClaim,
+) -> Result<Option<&'a Entry>, String> {
     let name = match (&reference.resource_claim_name, &reference.resource_claim_template_name) {
         (Some(name), _) => name,
         (None, Some(_)) => match made_for(&pod.pod).iter().find(|made| made.name == reference.name) {
@@ -498,7 +502,7 @@ fn entry_of<'a>(ledger: &'a Ledger, pod: &PodInfo, reference: &PodResourceClaim)
         }
     };
     let key = Key::new(&pod.key.namespace, name);
-    let entry = ledger.get(&key).ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?;
+    let entry = tracker.get(&key).ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?;
     let meta = &entry.claim().metadata;
     if meta.deletion_timestamp.is_some() {
         return Err(format!("resourceclaim {name:?} is being deleted"));
@@ -510,8 +514,8 @@ fn entry_of<'a>(ledger: &'a Ledger, pod: &PodInfo, reference: &PodResourceClaim)
 }
 
 /// The score for the entry at `index` of a `firstAvailable` list.
-fn score_of(place: usize) -> i64 {
-    limits::CHOICES.saturating_sub(place) as i64
+fn score_of(index: usize) -> i64 {
+    limits::CHOICES.saturating_sub(index) as i64
 }
 
 fn duration(text: &str, least: Duration, rule: &str) -> Result<Duration, String> {

@@ -13,11 +13,11 @@ use pintle_client::{Key, SharedReflector};
 
 use super::capacity::amount;
 use super::limits;
-use super::selector::{Failure, Sieve, Sieves};
+use super::selector::{Failure, SelectorCache, SelectorList};
 use crate::state::Map;
 
 #[derive(Default)]
-pub struct Wants {
+pub struct Requirements {
     pub claims: Vec<Arc<ResourceClaim>>,
     /// The requests of all claims, in order.
     pub requests: Vec<Request>,
@@ -39,7 +39,7 @@ pub struct Choice {
     /// `request`, or `request/subrequest`.
     pub name: String,
     pub class: Arc<DeviceClass>,
-    pub sieve: Arc<Sieve>,
+    pub selector_list: Arc<SelectorList>,
     /// The number of devices; `None` for `allocationMode: All`.
     pub count: Option<usize>,
     pub is_admin: bool,
@@ -55,7 +55,7 @@ pub struct Constraint {
     pub is_distinct: bool,
 }
 
-impl Wants {
+impl Requirements {
     /// Reads the requirements of `claims`.
     ///
     /// # Errors
@@ -63,11 +63,11 @@ impl Wants {
     pub fn read(
         claims: Vec<Arc<ResourceClaim>>,
         classes: &SharedReflector<DeviceClass>,
-        sieves: &mut Sieves,
+        selector_cache: &mut SelectorCache,
     ) -> Result<Self, String> {
         let mut wants = Self::default();
         for claim in claims {
-            wants.add_claim(&claim, classes, sieves)?;
+            wants.add_claim(&claim, classes, selector_cache)?;
             wants.claims.push(claim);
         }
         if wants.requests.iter().map(Request::least).sum::<usize>() > limits::POD_DEVICES {
@@ -75,8 +75,8 @@ impl Wants {
         }
         let mut later: Map<u64, usize> = Map::default();
         for request in wants.requests.iter_mut().rev() {
-            if let [Choice { count: Some(count), is_admin: false, sieve, .. }] = &request.choices[..] {
-                let sum = later.entry(sieve.id).or_default();
+            if let [Choice { count: Some(count), is_admin: false, selector_list, .. }] = &request.choices[..] {
+                let sum = later.entry(selector_list.id).or_default();
                 request.rivals = *sum;
                 *sum += count;
             }
@@ -89,10 +89,10 @@ impl Wants {
     }
 
     /// Names the selector that failed by its class or its claim.
-    pub fn blame(&self, claim: usize, choice: &Choice, Failure { place, text }: &Failure) -> String {
-        match place.checked_sub(choice.class.spec.selectors.as_ref().map_or(0, Vec::len)) {
-            Some(place) => format!("claim {}: selector #{place}: {text}", self.name_of(claim)),
-            None => format!("class {}: selector #{place}: {text}", Key::of(&choice.class.metadata)),
+    pub fn blame(&self, claim: usize, choice: &Choice, Failure { index, text }: &Failure) -> String {
+        match index.checked_sub(choice.class.spec.selectors.as_ref().map_or(0, Vec::len)) {
+            Some(index) => format!("claim {}: selector #{index}: {text}", self.name_of(claim)),
+            None => format!("class {}: selector #{index}: {text}", Key::of(&choice.class.metadata)),
         }
     }
 
@@ -100,7 +100,7 @@ impl Wants {
         &mut self,
         claim: &ResourceClaim,
         classes: &SharedReflector<DeviceClass>,
-        sieves: &mut Sieves,
+        selector_cache: &mut SelectorCache,
     ) -> Result<(), String> {
         let Some(devices) = &claim.spec.devices else { return Ok(()) };
         let (key, first) = (Key::of(&claim.metadata), self.requests.len());
@@ -116,7 +116,7 @@ impl Wants {
                     format!("request {}: device class {} does not exist", asked.name, asked.device_class_name)
                 })?;
                 let is_admin = request.exactly.as_ref().is_some_and(|exactly| exactly.admin_access == Some(true));
-                let choice = self.choice(&asked, class, is_admin, sieves);
+                let choice = self.choice(&asked, class, is_admin, selector_cache);
                 choices.push(choice.map_err(|why| format!("claim {key}, request {}: {why}", asked.name))?);
             }
             self.requests.push(Request {
@@ -158,7 +158,7 @@ impl Wants {
         asked: &DeviceSubRequest,
         class: Arc<DeviceClass>,
         is_admin: bool,
-        sieves: &mut Sieves,
+        selector_cache: &mut SelectorCache,
     ) -> Result<Choice, String> {
         let mut expressions =
             expressions_of(class.spec.selectors.as_deref()).map_err(|why| format!("its class: {why}"))?;
@@ -182,7 +182,7 @@ impl Wants {
             name: asked.name.clone(),
             capacity: capacity.collect::<Result<_, String>>()?,
             tolerations: asked.tolerations.clone().unwrap_or_default(),
-            sieve: sieves.of(expressions),
+            selector_list: selector_cache.of(expressions),
             constraints: Vec::new(),
             class,
             count,

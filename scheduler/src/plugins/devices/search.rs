@@ -9,17 +9,17 @@ use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceTaint, Devic
 use pintle_api::quantity::Quantity;
 use smallvec::SmallVec;
 
+use super::inventory::{DeviceGroup, Flaw, Inventory, Item, SelectorResults};
 use super::limits;
+use super::requirements::{Choice, Requirements, too_many};
 use super::steps::{Steps, Stop};
-use super::inventory::{Answers, Flaw, Item, Shelf, Stock};
-use super::requirements::{Choice, Wants, too_many};
 
 /// A device for a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Pick {
     pub request: usize,
     pub choice: usize,
-    pub shelf: usize,
+    pub group: usize,
     /// The device's index in its group.
     pub at: usize,
 }
@@ -28,10 +28,15 @@ pub type Picks = SmallVec<[Pick; 4]>;
 
 /// Finds devices for `wants` in the groups of `view`, in the order of the requests. Returns `None` if there is no
 /// solution.
-pub fn search(stock: &Stock, view: &[usize], wants: &Wants, steps: &mut Steps) -> Result<Option<Picks>, Stop> {
+pub fn search(
+    inventory: &Inventory,
+    view: &[usize],
+    wants: &Requirements,
+    steps: &mut Steps,
+) -> Result<Option<Picks>, Stop> {
     steps.next_node();
     let mut search = Search {
-        stock,
+        inventory,
         view,
         wants,
         steps,
@@ -44,9 +49,9 @@ pub fn search(stock: &Stock, view: &[usize], wants: &Wants, steps: &mut Steps) -
 }
 
 struct Search<'a> {
-    stock: &'a Stock,
+    inventory: &'a Inventory,
     view: &'a [usize],
-    wants: &'a Wants,
+    wants: &'a Requirements,
     steps: &'a mut Steps,
     picks: Picks,
     /// The picked devices' values for each constraint's attribute.
@@ -91,17 +96,17 @@ impl<'a> Search<'a> {
         if count == 0 {
             return self.meet(way.0 + 1);
         }
-        for place in from.0..self.view.len() {
-            let shelf = self.view[place];
-            let mut left = self.open(way, shelf)?.0 & if place == from.0 { from.1 } else { u64::MAX };
+        for index in from.0..self.view.len() {
+            let group = self.view[index];
+            let mut left = self.open(way, group)?.0 & if index == from.0 { from.1 } else { u64::MAX };
             while left != 0 {
-                let pick = Pick { request: way.0, choice: way.1, shelf, at: left.trailing_zeros() as usize };
+                let pick = Pick { request: way.0, choice: way.1, group, at: left.trailing_zeros() as usize };
                 left &= left - 1;
                 let mark = self.mark();
                 if self.passes(pick)?
                     && self.add(pick)?
-                    && !self.is_short(way, count - 1, (place, left), false)?
-                    && self.take_some(way, count - 1, (place, left))?
+                    && !self.is_short(way, count - 1, (index, left), false)?
+                    && self.take_some(way, count - 1, (index, left))?
                 {
                     return Ok(true);
                 }
@@ -120,7 +125,7 @@ impl<'a> Search<'a> {
         let mark = self.mark();
         let mut is_met = !all.is_empty() && self.has_room(way.0, all.len());
         for pick in all {
-            is_met = is_met && self.open(way, pick.shelf)?.0 & 1 << pick.at != 0 && self.add(pick)?;
+            is_met = is_met && self.open(way, pick.group)?.0 & 1 << pick.at != 0 && self.add(pick)?;
         }
         if is_met && self.meet(way.0 + 1)? {
             return Ok(true);
@@ -133,9 +138,9 @@ impl<'a> Search<'a> {
     fn selected(&mut self, way: Way) -> Result<Vec<Pick>, Stop> {
         let mut all = Vec::new();
         for &number in self.view {
-            let shelf = &self.stock.shelves[number];
-            if let Some(flaw) = shelf.flaw {
-                let (driver, pool) = &self.stock.pools[shelf.pool].name;
+            let group = &self.inventory.groups[number];
+            if let Some(flaw) = group.flaw {
+                let (driver, pool) = &self.inventory.pools[group.pool].name;
                 let state = if flaw == Flaw::Incomplete { "being updated" } else { "invalid" };
                 return Err(self.failed(
                     way,
@@ -143,9 +148,9 @@ impl<'a> Search<'a> {
                 ));
             }
             self.steps.take(1)?;
-            let mut left = shelf.all & !known(shelf, self.choice(way)).1;
+            let mut left = group.all & !known(group, self.choice(way)).1;
             while left != 0 {
-                let pick = Pick { request: way.0, choice: way.1, shelf: number, at: left.trailing_zeros() as usize };
+                let pick = Pick { request: way.0, choice: way.1, group: number, at: left.trailing_zeros() as usize };
                 left &= left - 1;
                 let mark = self.mark();
                 if self.passes(pick)? && self.take_capacity(pick)? {
@@ -160,17 +165,17 @@ impl<'a> Search<'a> {
     /// Returns two bit sets for a group: the devices that are free for a choice and not known to fail its selectors,
     /// and those known to pass them.
     fn open(&mut self, way: Way, number: usize) -> Result<(u64, u64), Stop> {
-        let (shelf, choice) = (&self.stock.shelves[number], self.choice(way));
+        let (group, choice) = (&self.inventory.groups[number], self.choice(way));
         self.steps.take(1 + self.picks.len() / 8)?;
         let claim = |request: usize| self.wants.requests[request].claim;
         // Admin access is granted even if the device is in use, but only once per claim.
-        let is_rival = |pick: &&Pick| pick.shelf == number && (!choice.is_admin || claim(pick.request) == claim(way.0));
+        let is_rival = |pick: &&Pick| pick.group == number && (!choice.is_admin || claim(pick.request) == claim(way.0));
         let picked = self.picks.iter().filter(is_rival).fold(0, |picked, pick| picked | 1 << pick.at);
-        let free = shelf.all & !(picked & !shelf.shareable) & if choice.is_admin { u64::MAX } else { !shelf.taken };
+        let free = group.all & !(picked & !group.shareable) & if choice.is_admin { u64::MAX } else { !group.taken };
         if free == 0 {
             return Ok((0, 0));
         }
-        let (passed, refused) = known(shelf, choice);
+        let (passed, refused) = known(group, choice);
         Ok((free & !refused, passed))
     }
 
@@ -182,11 +187,11 @@ impl<'a> Search<'a> {
             return Ok(false);
         }
         let mut found = 0;
-        for place in from.0..self.view.len() {
-            let (open, passed) = self.open(way, self.view[place])?;
-            let open = open & if place == from.0 { from.1 } else { u64::MAX };
+        for index in from.0..self.view.len() {
+            let (open, passed) = self.open(way, self.view[index])?;
+            let open = open & if index == from.0 { from.1 } else { u64::MAX };
             found += open.count_ones() as usize;
-            let is_shared = may_share && open & self.stock.shelves[self.view[place]].shareable != 0;
+            let is_shared = may_share && open & self.inventory.groups[self.view[index]].shareable != 0;
             // A device that was not evaluated yet may end the search with a selector error.
             if found >= count || open & !passed != 0 || is_shared {
                 return Ok(false);
@@ -203,32 +208,38 @@ impl<'a> Search<'a> {
 
     /// Whether the device passes the selectors. The result is cached per device.
     fn passes(&mut self, pick: Pick) -> Result<bool, Stop> {
-        let (shelf, choice) = (&self.stock.shelves[pick.shelf], self.choice((pick.request, pick.choice)));
+        let (group, choice) = (&self.inventory.groups[pick.group], self.choice((pick.request, pick.choice)));
         self.steps.take(1)?;
-        let (bit, (passed, refused)) = (1 << pick.at, known(shelf, choice));
+        let (bit, (passed, refused)) = (1 << pick.at, known(group, choice));
         if (passed | refused) & bit != 0 {
             return Ok(passed & bit != 0);
         }
-        let mut all = shelf.answers.borrow_mut();
-        let place = all.iter().position(|answers| answers.sieve == choice.sieve.id).unwrap_or_else(|| {
-            if all.len() >= limits::ANSWERS {
-                all.remove(0);
-            }
-            all.push(Answers { sieve: choice.sieve.id, passed: 0, refused: 0, failure: None });
-            all.len() - 1
-        });
-        let (answers, item) = (&mut all[place], &shelf.items[pick.at]);
-        let answer = match answers.failure.as_deref() {
+        let mut all = group.cached.borrow_mut();
+        let index =
+            all.iter().position(|cached| cached.selector_list == choice.selector_list.id).unwrap_or_else(|| {
+                if all.len() >= limits::CACHED_RESULTS {
+                    all.remove(0);
+                }
+                all.push(SelectorResults {
+                    selector_list: choice.selector_list.id,
+                    passed: 0,
+                    refused: 0,
+                    failure: None,
+                });
+                all.len() - 1
+            });
+        let (cached, item) = (&mut all[index], &group.items[pick.at]);
+        let result = match cached.failure.as_deref() {
             Some((at, failure)) if *at == pick.at => Err(failure.clone()),
-            _ => choice.sieve.passes(&item.slice.spec.driver, item.device(), self.steps)?,
+            _ => choice.selector_list.passes(&item.slice.spec.driver, item.device(), self.steps)?,
         };
         self.steps.has_learned = true;
-        match &answer {
-            Ok(true) => answers.passed |= bit,
-            Ok(false) => answers.refused |= bit,
-            Err(failure) => answers.failure = Some(Box::new((pick.at, failure.clone()))),
+        match &result {
+            Ok(true) => cached.passed |= bit,
+            Ok(false) => cached.refused |= bit,
+            Err(failure) => cached.failure = Some(Box::new((pick.at, failure.clone()))),
         }
-        answer.map_err(|failure| {
+        result.map_err(|failure| {
             Stop::Failed(self.wants.blame(self.wants.requests[pick.request].claim, choice, &failure))
         })
     }
@@ -236,8 +247,8 @@ impl<'a> Search<'a> {
     /// Picks the device if its taints, counters, capacity and the constraints allow it. Otherwise the caller must
     /// backtrack.
     fn add(&mut self, pick: Pick) -> Result<bool, Stop> {
-        let (shelf, way) = (&self.stock.shelves[pick.shelf], (pick.request, pick.choice));
-        let is_plain = shelf.plain & 1 << pick.at != 0;
+        let (group, way) = (&self.inventory.groups[pick.group], (pick.request, pick.choice));
+        let is_plain = group.plain & 1 << pick.at != 0;
         if !(self.take_capacity(pick)? && (is_plain || self.is_tolerated(pick)? && self.draw_counters(pick)?)) {
             return Ok(false);
         }
@@ -245,7 +256,7 @@ impl<'a> Search<'a> {
             if self.choice(way).count.is_some() {
                 return Ok(false);
             }
-            let ((driver, pool), name) = (&self.stock.pools[shelf.pool].name, &self.item(pick).device().name);
+            let ((driver, pool), name) = (&self.inventory.pools[group.pool].name, &self.item(pick).device().name);
             let why =
                 format!("cannot add device {driver}/{pool}/{name} because a claim constraint would not be satisfied");
             return Err(self.failed(way, &why));
@@ -263,41 +274,41 @@ impl<'a> Search<'a> {
     }
 
     fn draw_counters(&mut self, pick: Pick) -> Result<bool, Stop> {
-        let (shelf, item) = (&self.stock.shelves[pick.shelf], self.item(pick));
-        let pool = &self.stock.pools[shelf.pool];
+        let (group, item) = (&self.inventory.groups[pick.group], self.item(pick));
+        let pool = &self.inventory.pools[group.pool];
         // A shared device consumes its counters only once.
-        let is_picked = || self.picks.iter().any(|other| (other.shelf, other.at) == (pick.shelf, pick.at));
-        if shelf.shareable & 1 << pick.at != 0 && (pool.uses.contains_key(&item.device().name) || is_picked()) {
+        let is_picked = || self.picks.iter().any(|other| (other.group, other.at) == (pick.group, pick.at));
+        if group.shareable & 1 << pick.at != 0 && (pool.uses.contains_key(&item.device().name) || is_picked()) {
             return Ok(true);
         }
         for &(counter, part) in &item.counters {
             self.steps.take(1 + self.drawn.len() / 8)?;
-            if sum(&self.drawn, (shelf.pool, counter)).plus(part) > pool.counters[counter] {
+            if sum(&self.drawn, (group.pool, counter)).plus(part) > pool.counters[counter] {
                 return Ok(false);
             }
-            self.drawn.push(((shelf.pool, counter), part));
+            self.drawn.push(((group.pool, counter), part));
         }
         Ok(true)
     }
 
     fn take_capacity(&mut self, pick: Pick) -> Result<bool, Stop> {
-        let (shelf, asked) = (&self.stock.shelves[pick.shelf], &self.choice((pick.request, pick.choice)).capacity);
-        if asked.is_empty() && shelf.shareable & 1 << pick.at == 0 {
+        let (group, asked) = (&self.inventory.groups[pick.group], &self.choice((pick.request, pick.choice)).capacity);
+        if asked.is_empty() && group.shareable & 1 << pick.at == 0 {
             return Ok(true);
         }
         let item = self.item(pick);
-        let used = self.stock.pools[shelf.pool].uses.get(&item.device().name);
+        let used = self.inventory.pools[group.pool].uses.get(&item.device().name);
         let mut named = 0;
         for (at, capacity) in item.capacities.iter().enumerate() {
             self.steps.take(3 + self.shares.len() / 8)?;
-            let (key, wanted) = ((pick.shelf, pick.at, at), asked.get(&capacity.name).copied());
+            let (key, wanted) = ((pick.group, pick.at, at), asked.get(&capacity.name).copied());
             named += usize::from(wanted.is_some());
             let Some(part) = capacity.taken_for(wanted) else { return Ok(false) };
             let before = used.and_then(|used| used.consumed.get(&capacity.name)).copied().unwrap_or_default();
             if before.plus(sum(&self.shares, key)).plus(part) > capacity.value {
                 return Ok(false);
             }
-            if shelf.shareable & 1 << pick.at != 0 {
+            if group.shareable & 1 << pick.at != 0 {
                 self.shares.push((key, part));
             }
         }
@@ -336,7 +347,7 @@ impl<'a> Search<'a> {
     }
 
     fn item(&self, pick: Pick) -> &'a Item {
-        &self.stock.shelves[pick.shelf].items[pick.at]
+        &self.inventory.groups[pick.group].items[pick.at]
     }
 
     fn failed(&self, way: Way, why: &str) -> Stop {
@@ -346,14 +357,14 @@ impl<'a> Search<'a> {
 }
 
 /// The devices that are known to pass the choice's selectors, and those known to fail them.
-fn known(shelf: &Shelf, choice: &Choice) -> (u64, u64) {
-    if choice.sieve.is_empty() {
+fn known(group: &DeviceGroup, choice: &Choice) -> (u64, u64) {
+    if choice.selector_list.is_empty() {
         return (u64::MAX, 0);
     }
-    let all = shelf.answers.borrow();
+    let all = group.cached.borrow();
     all.iter()
-        .find(|answers| answers.sieve == choice.sieve.id)
-        .map_or((0, 0), |answers| (answers.passed, answers.refused))
+        .find(|cached| cached.selector_list == choice.selector_list.id)
+        .map_or((0, 0), |cached| (cached.passed, cached.refused))
 }
 
 fn sum<K: PartialEq>(parts: &[(K, Quantity)], key: K) -> Quantity {

@@ -33,7 +33,7 @@ static SEMVER: LazyLock<Program> = LazyLock::new(|| {
 
 /// The selectors of a class and then those of a request. A device must pass all.
 #[derive(Debug)]
-pub struct Sieve {
+pub struct SelectorList {
     pub id: u64,
     selectors: Vec<(String, OnceLock<Result<Program, String>>)>,
 }
@@ -41,37 +41,37 @@ pub struct Sieve {
 /// The error of the selector at `index` in its list.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    pub place: usize,
+    pub index: usize,
     pub text: String,
 }
 
 /// The selector lists in use, by their expressions.
 #[derive(Default)]
-pub struct Sieves {
-    known: Map<Vec<String>, Arc<Sieve>>,
+pub struct SelectorCache {
+    known: Map<Vec<String>, Arc<SelectorList>>,
     bytes: usize,
     made: u64,
 }
 
-impl Sieves {
-    pub fn of(&mut self, expressions: Vec<String>) -> Arc<Sieve> {
-        if let Some(sieve) = self.known.get(&expressions) {
-            return Arc::clone(sieve);
+impl SelectorCache {
+    pub fn of(&mut self, expressions: Vec<String>) -> Arc<SelectorList> {
+        if let Some(selector_list) = self.known.get(&expressions) {
+            return Arc::clone(selector_list);
         }
-        if self.known.len() >= limits::SIEVES || self.bytes >= limits::SIEVE_BYTES {
+        if self.known.len() >= limits::SELECTOR_LISTS || self.bytes >= limits::SELECTOR_CACHE_BYTES {
             self.known.clear();
             self.bytes = 0;
         }
         self.made += 1;
         self.bytes += expressions.iter().map(String::len).sum::<usize>();
         let selectors = expressions.iter().map(|text| (text.clone(), OnceLock::new())).collect();
-        let sieve = Arc::new(Sieve { id: self.made, selectors });
-        self.known.insert(expressions, Arc::clone(&sieve));
-        sieve
+        let selector_list = Arc::new(SelectorList { id: self.made, selectors });
+        self.known.insert(expressions, Arc::clone(&selector_list));
+        selector_list
     }
 }
 
-impl Sieve {
+impl SelectorList {
     pub fn is_empty(&self) -> bool {
         self.selectors.is_empty()
     }
@@ -81,12 +81,12 @@ impl Sieve {
         let shown = device.attributes.iter().flatten().count() + device.capacity.iter().flatten().count();
         steps.take_for_selector(limits::EVALUATION_STEPS + shown as i64 * limits::ATTRIBUTE_STEPS)?;
         let variables = value_of(driver, device).map(|device| Variables::new().value("device", device));
-        for (place, (text, program)) in self.selectors.iter().enumerate() {
+        for (index, (text, program)) in self.selectors.iter().enumerate() {
             let is_new = program.get().is_none();
             steps.take_for_selector(if is_new { text.len() as i64 * limits::COMPILE_STEPS } else { 1 })?;
             steps.has_learned |= is_new;
             let (began, mut budget) = (clock::now(), Budget::new(EXPRESSION_COST_MAX));
-            let answer = match (program.get_or_init(|| compile(text)), &variables) {
+            let result = match (program.get_or_init(|| compile(text)), &variables) {
                 (Err(why), _) => Err(format!("CEL compile error: {why}")),
                 (_, Err(why)) => Err(format!("CEL runtime error: {why}")),
                 (Ok(program), Ok(variables)) => {
@@ -94,8 +94,8 @@ impl Sieve {
                 }
             };
             steps.owe((EXPRESSION_COST_MAX - budget.left) as i64 * limits::COST_STEPS, began.elapsed());
-            if answer != Ok(true) {
-                return Ok(answer.map_err(|text| Failure { place, text: super::shortened(text) }));
+            if result != Ok(true) {
+                return Ok(result.map_err(|text| Failure { index, text: super::shortened(text) }));
             }
         }
         Ok(Ok(true))
@@ -112,7 +112,7 @@ fn compile(text: &str) -> Result<Program, String> {
 
 fn evaluate<'a>(program: &'a Program, variables: &Variables<'a>, budget: &mut Budget) -> Result<bool, String> {
     match program.evaluate(variables, budget) {
-        Ok(Value::Bool(answer)) => Ok(answer),
+        Ok(Value::Bool(result)) => Ok(result),
         Ok(other) => Err(format!("CEL result of type {} could not be converted to bool", other.type_of())),
         Err(EvaluationError::OutOfBudget) => Err(EvaluationError::TooCostly.to_string()),
         Err(error) => Err(error.to_string()),

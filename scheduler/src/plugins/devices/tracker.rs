@@ -15,15 +15,15 @@ use pintle_client::object::resource_version;
 use pintle_client::{Key, ObjectEvent};
 
 use super::allocation::{allocation_of, consumers_of};
+use super::inventory::Inventory;
 use super::limits;
-use super::selector::Sieves;
-use super::inventory::Stock;
+use super::selector::SelectorCache;
 use crate::state::{Map, Set};
 
 #[derive(Default)]
-pub struct Ledger {
-    pub stock: Stock,
-    pub sieves: Sieves,
+pub struct ClaimTracker {
+    pub inventory: Inventory,
+    pub selector_cache: SelectorCache,
     claims: Map<Key, Entry>,
     /// The claims with an in-flight allocation or a holder.
     busy: BTreeSet<Key>,
@@ -34,15 +34,15 @@ pub struct Entry {
     /// The version in the reflector.
     seen: Arc<ResourceClaim>,
     /// A newer version, from a response of the API server.
-    answered: Option<Arc<ResourceClaim>>,
-    flight: Option<Flight>,
+    written: Option<Arc<ResourceClaim>>,
+    flight: Option<InFlightAllocation>,
     /// The pods between Reserve and the end of their binding, by uid. The pointer dies with the pod's cycle state.
     holders: Map<String, Weak<()>>,
     /// Held while the claim is written, so that its pods do not conflict with each other.
     pub turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-struct Flight {
+struct InFlightAllocation {
     allocation: Arc<AllocationResult>,
     /// The resourceVersion against which it was last written, and how many of those writes may still succeed.
     sent: (u64, usize),
@@ -51,7 +51,7 @@ struct Flight {
 
 impl Entry {
     pub fn claim(&self) -> &Arc<ResourceClaim> {
-        self.answered.as_ref().unwrap_or(&self.seen)
+        self.written.as_ref().unwrap_or(&self.seen)
     }
 
     pub fn flight(&self) -> Option<&Arc<AllocationResult>> {
@@ -78,14 +78,14 @@ impl Entry {
         all.contains(pod) || all.len() < limits::CONSUMERS
     }
 
-    fn book(&self, stock: &mut Stock, by: i64) {
+    fn count_allocation(&self, inventory: &mut Inventory, by: i64) {
         let all = allocation_of(self.claim()).into_iter().chain(self.flight().map(Arc::as_ref));
-        all.for_each(|allocation| stock.book(allocation, by));
+        all.for_each(|allocation| inventory.count_allocation(allocation, by));
     }
 
     fn end_flight_if_over(&mut self) {
         let (version, is_allocated) = (resource_version(&self.claim().metadata), allocation_of(self.claim()).is_some());
-        self.flight.take_if(|Flight { sent: (to, open), .. }| {
+        self.flight.take_if(|InFlightAllocation { sent: (to, open), .. }| {
             // A write has a resourceVersion precondition, so it cannot succeed once there is a newer version.
             let may_arrive = *open > 0 && version <= *to;
             !may_arrive && (is_allocated || self.holders.is_empty())
@@ -93,7 +93,7 @@ impl Entry {
     }
 }
 
-impl Ledger {
+impl ClaimTracker {
     pub fn get(&self, key: &Key) -> Option<&Entry> {
         self.claims.get(key)
     }
@@ -108,13 +108,13 @@ impl Ledger {
         let (claim, key) = (event.object(), Key::of(&event.object().metadata));
         let ObjectEvent::Updated { old, .. } = event else {
             self.busy.remove(&key);
-            let gone = self.claims.remove(&key).inspect(|entry| entry.book(&mut self.stock, -1));
+            let gone = self.claims.remove(&key).inspect(|entry| entry.count_allocation(&mut self.inventory, -1));
             if event.is_deleted() {
                 return gone.is_some_and(|entry| entry.allocation().is_some());
             }
             let seen = Arc::clone(claim);
-            let entry = Entry { seen, answered: None, flight: None, holders: Map::default(), turn: Arc::default() };
-            entry.book(&mut self.stock, 1);
+            let entry = Entry { seen, written: None, flight: None, holders: Map::default(), turn: Arc::default() };
+            entry.count_allocation(&mut self.inventory, 1);
             self.claims.insert(key, entry);
             return true;
         };
@@ -123,7 +123,7 @@ impl Ledger {
             let version = resource_version(&claim.metadata);
             // Versions go back when the store was restored from a backup.
             let is_restored = version <= resource_version(&entry.seen.metadata);
-            entry.answered.take_if(|answered| is_restored || version >= resource_version(&answered.metadata));
+            entry.written.take_if(|written| is_restored || version >= resource_version(&written.metadata));
             entry.seen = Arc::clone(claim);
         });
         let reported = |claim: &'_ ResourceClaim| claim.status.as_ref().and_then(|status| status.devices.clone());
@@ -139,7 +139,7 @@ impl Ledger {
     pub fn note(&mut self, claim: &Arc<ResourceClaim>) {
         self.change(claim, |entry| {
             if resource_version(&claim.metadata) > resource_version(&entry.claim().metadata) {
-                entry.answered = Some(Arc::clone(claim));
+                entry.written = Some(Arc::clone(claim));
             }
         });
     }
@@ -149,12 +149,13 @@ impl Ledger {
         self.change(claim, |entry| {
             entry.holders.insert(pod.to_owned(), Arc::downgrade(alive));
             if let Some(new) = new {
-                entry.flight = Some(Flight { allocation: Arc::new(new), sent: (0, 0), touched: clock::now() });
+                entry.flight =
+                    Some(InFlightAllocation { allocation: Arc::new(new), sent: (0, 0), touched: clock::now() });
             }
         });
     }
 
-    pub fn let_go(&mut self, claim: &ResourceClaim, pod: &str) {
+    pub fn release(&mut self, claim: &ResourceClaim, pod: &str) {
         self.change(claim, |entry| drop(entry.holders.remove(pod)));
     }
 
@@ -190,7 +191,7 @@ impl Ledger {
         }
     }
 
-    fn change_flight(&mut self, claim: &ResourceClaim, change: impl FnOnce(&mut Flight)) {
+    fn change_flight(&mut self, claim: &ResourceClaim, change: impl FnOnce(&mut InFlightAllocation)) {
         self.change(claim, |entry| entry.flight.as_mut().map_or((), change));
     }
 
@@ -200,10 +201,10 @@ impl Ledger {
         else {
             return;
         };
-        entry.book(&mut self.stock, -1);
+        entry.count_allocation(&mut self.inventory, -1);
         change(entry);
         entry.end_flight_if_over();
-        entry.book(&mut self.stock, 1);
+        entry.count_allocation(&mut self.inventory, 1);
         if entry.flight.is_some() || !entry.holders.is_empty() {
             self.busy.insert(key);
         } else {

@@ -14,7 +14,7 @@ use pintle_client::object::time_now;
 use serde_json::{Value, json};
 
 use super::allocation::{allocation_of, consumers_of};
-use super::tracker::Ledger;
+use super::tracker::ClaimTracker;
 use super::{IN_USE, NAME, limits};
 use crate::framework::BindError;
 use crate::requests::Object;
@@ -37,7 +37,7 @@ enum Write {
 /// Stores the claim's allocation if it is in flight, and the pod as a consumer. Returns the claim as it is then.
 pub async fn reserve(
     client: &kube::Client,
-    ledger: &Mutex<Ledger>,
+    tracker: &Mutex<ClaimTracker>,
     held: &Held,
     pod: &PodInfo,
     node: &str,
@@ -46,20 +46,20 @@ pub async fn reserve(
     let stored = Object::of::<ResourceClaim>(client, &key);
     let refused = |reasons| BindError::Refused { plugin: NAME, reasons };
     let failed = |error| BindError::Api { pod: pod.key.to_string(), node: node.to_owned(), source: Box::new(error) };
-    let turn = ledger.lock().same(&held.claim).map(|entry| Arc::clone(&entry.turn)).unwrap_or_default();
+    let turn = tracker.lock().same(&held.claim).map(|entry| Arc::clone(&entry.turn)).unwrap_or_default();
     let _turn = turn.lock().await;
     for _ in 0..limits::WRITES {
-        let write = next(&mut ledger.lock(), held, pod)?;
-        let answer = match &write {
+        let write = next(&mut tracker.lock(), held, pod)?;
+        let result = match &write {
             Write::Finalizer(patch) => stored.patch(&Patch::Merge(patch)).await,
             Write::Allocation(patch) | Write::Reservation(patch) => stored.patch_status(&Patch::Merge(patch)).await,
         };
-        let answer = answer.and_then(|response| response.decode::<ResourceClaim>());
-        let code = if let Err(kube::Error::Api(status)) = &answer { status.code } else { 0 };
+        let result = result.and_then(|response| response.decode::<ResourceClaim>());
+        let code = if let Err(kube::Error::Api(status)) = &result { status.code } else { 0 };
         if matches!(write, Write::Allocation(_)) && (400..500).contains(&code) && code != 408 {
-            ledger.lock().refused(&held.claim);
+            tracker.lock().refused(&held.claim);
         }
-        let (claim, is_done) = match answer {
+        let (claim, is_done) = match result {
             Ok(claim) => (claim, !matches!(write, Write::Finalizer(_))),
             Err(_) if code == 409 => (stored.get().await.map_err(|error| if_gone(error, &key, failed))?, false),
             Err(error) => return Err(if_gone(error, &key, failed)),
@@ -68,7 +68,7 @@ pub async fn reserve(
             return Err(refused(deleted(&key)));
         }
         let claim = Arc::new(claim);
-        ledger.lock().note(&claim);
+        tracker.lock().note(&claim);
         if is_done {
             return Ok(claim);
         }
@@ -80,13 +80,13 @@ pub async fn reserve(
 /// if the claim has changed since it was evaluated, or is held again.
 pub async fn give_up(
     client: &kube::Client,
-    ledger: &Mutex<Ledger>,
+    tracker: &Mutex<ClaimTracker>,
     claim: &ResourceClaim,
     pod: &str,
 ) -> kube::Result<()> {
-    let Some(turn) = ledger.lock().same(claim).map(|entry| Arc::clone(&entry.turn)) else { return Ok(()) };
+    let Some(turn) = tracker.lock().same(claim).map(|entry| Arc::clone(&entry.turn)) else { return Ok(()) };
     let _turn = turn.lock().await;
-    if ledger.lock().same(claim).is_none_or(|entry| entry.holders().next().is_some()) {
+    if tracker.lock().same(claim).is_none_or(|entry| entry.holders().next().is_some()) {
         return Ok(());
     }
     let others: Vec<_> = consumers_of(claim).iter().filter(|one| one.uid != pod).collect();
@@ -96,17 +96,17 @@ pub async fn give_up(
     };
     let key = Key::of(&claim.metadata);
     let patch = json!({"metadata": version_of(claim), "status": status});
-    let answer = Object::of::<ResourceClaim>(client, &key).patch_status(&Patch::Merge(&patch)).await?.decode()?;
-    ledger.lock().note(&Arc::new(answer));
+    let result = Object::of::<ResourceClaim>(client, &key).patch_status(&Patch::Merge(&patch)).await?.decode()?;
+    tracker.lock().note(&Arc::new(result));
     Ok(())
 }
 
 /// Returns the next write for the claim. A reservation that seems to exist is written again, because only a write
 /// proves that the known version is current.
-fn next(ledger: &mut Ledger, held: &Held, pod: &PodInfo) -> Result<Write, BindError> {
+fn next(tracker: &mut ClaimTracker, held: &Held, pod: &PodInfo) -> Result<Write, BindError> {
     let key = Key::of(&held.claim.metadata);
     let refused = |reasons| Err(BindError::Refused { plugin: NAME, reasons });
-    let entry = ledger.same(&held.claim).filter(|entry| entry.claim().metadata.deletion_timestamp.is_none());
+    let entry = tracker.same(&held.claim).filter(|entry| entry.claim().metadata.deletion_timestamp.is_none());
     let Some(entry) = entry else { return refused(deleted(&key)) };
     let Some(allocation) = entry.allocation() else {
         return refused(format!("claim {key} got deallocated elsewhere in the meantime"));
@@ -132,7 +132,7 @@ fn next(ledger: &mut Ledger, held: &Held, pod: &PodInfo) -> Result<Write, BindEr
         return Ok(Write::Finalizer(json!({"metadata": metadata})));
     }
     let allocation = AllocationResult { allocation_timestamp: Some(time_now()), ..allocation.clone() };
-    ledger.sending(&claim);
+    tracker.sending(&claim);
     Ok(Write::Allocation(json!({"metadata": metadata, "status": {"allocation": allocation, "reservedFor": consumers}})))
 }
 

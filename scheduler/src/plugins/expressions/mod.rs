@@ -121,14 +121,14 @@ impl Phase {
     ///
     /// A node that was begun is finished: in the middle of a preemption dry run, a rejection would make a victim of
     /// every remaining pod.
-    fn on<T>(&self, nodes: &Nodes, node: &NodeInfo, judge: impl FnOnce(&NodeView<'_>, &mut u64) -> T) -> Option<T> {
+    fn on<T>(&self, nodes: &Nodes, node: &NodeInfo, evaluate: impl FnOnce(&NodeView<'_>, &mut u64) -> T) -> Option<T> {
         let mut spent = self.spent.lock();
         if spent.is_all() && spent.node != Some(node.id) {
             spent.node = None;
             return None;
         }
         let start = clock::now();
-        let verdict = judge(&nodes.view(node), &mut spent.cost);
+        let verdict = evaluate(&nodes.view(node), &mut spent.cost);
         spent.time += clock::now() - start;
         spent.node = Some(node.id);
         Some(verdict)

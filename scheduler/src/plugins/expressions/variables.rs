@@ -47,9 +47,9 @@ enum Get {
 /// The fields of a node, each with the changes that alter it.
 const NODE: [(&str, Get, &[ClusterEvent]); 14] = [
     ("node.name", Get::Name, &[]),
-    ("node.labels", Get::Json(texts, |node| &node.seen().labels_json), &[ClusterEvent::NODE_LABELS]),
+    ("node.labels", Get::Json(texts, |node| &node.cached().labels_json), &[ClusterEvent::NODE_LABELS]),
     (ANNOTATIONS, Get::Json(texts, |node| node.annotations()), &[ClusterEvent::NODE_NOTES]),
-    ("node.taints", Get::Json(taints, |node| &node.seen().taints_json), &[ClusterEvent::NODE_TAINTS]),
+    ("node.taints", Get::Json(taints, |node| &node.cached().taints_json), &[ClusterEvent::NODE_TAINTS]),
     ("node.pods", Get::Int(|node| i64::try_from(node.pods.len()).unwrap_or(i64::MAX)), PODS),
     ("node.allocatable.cpu", Get::Int(|node| node.allocatable.milli_cpu), ROOM),
     ("node.allocatable.memory", Get::Int(|node| node.allocatable.memory), ROOM),
@@ -160,12 +160,12 @@ impl PodView {
 /// Node data that is cached between cycles.
 pub(super) struct Nodes {
     /// By node id.
-    seen: Mutex<Vec<Option<Arc<Seen>>>>,
+    cached: Mutex<Vec<Option<Arc<CachedNode>>>>,
     /// Stays empty if no expression reads annotations.
     annotations: Annotations,
 }
 
-struct Seen {
+struct CachedNode {
     /// Held, so that no other labels can get their address.
     labels: Arc<BTreeMap<String, String>>,
     labels_json: Json,
@@ -177,22 +177,23 @@ impl Nodes {
     pub fn new<'a>(reads: impl Iterator<Item = &'a Reads>, sources: &Sources) -> Self {
         let wanted = reads.flat_map(|reads| &reads.node).any(|at| NODE[*at].0 == ANNOTATIONS);
         let annotations = if wanted { sources.shared(|| Annotations::follow(sources)) } else { Annotations::default() };
-        Self { seen: Mutex::default(), annotations }
+        Self { cached: Mutex::default(), annotations }
     }
 
     pub fn view<'a>(&'a self, info: &'a NodeInfo) -> NodeView<'a> {
-        NodeView { nodes: self, info, seen: OnceCell::new(), annotations: OnceCell::new() }
+        NodeView { nodes: self, info, cached: OnceCell::new(), annotations: OnceCell::new() }
     }
 
-    fn seen(&self, node: &NodeInfo) -> Arc<Seen> {
-        let (mut all, at) = (self.seen.lock(), node.id as usize);
-        let is_current = |seen: &&Arc<Seen>| Arc::ptr_eq(&seen.labels, &node.labels) && seen.taints == node.taints;
-        if let Some(seen) = all.get(at).and_then(Option::as_ref).filter(is_current) {
-            return Arc::clone(seen);
+    fn cached(&self, node: &NodeInfo) -> Arc<CachedNode> {
+        let (mut all, at) = (self.cached.lock(), node.id as usize);
+        let is_current =
+            |cached: &&Arc<CachedNode>| Arc::ptr_eq(&cached.labels, &node.labels) && cached.taints == node.taints;
+        if let Some(cached) = all.get(at).and_then(Option::as_ref).filter(is_current) {
+            return Arc::clone(cached);
         }
         let taint =
             |one: &Taint| json!({"key": one.key, "value": one.value.as_deref().unwrap_or(""), "effect": one.effect});
-        let seen = Arc::new(Seen {
+        let cached = Arc::new(CachedNode {
             labels: Arc::clone(&node.labels),
             labels_json: object(Some(&node.labels)),
             taints: node.taints.clone(),
@@ -201,9 +202,9 @@ impl Nodes {
         if at < REMEMBERED {
             let length = all.len().max(at + 1);
             all.resize(length, None);
-            all[at] = Some(Arc::clone(&seen));
+            all[at] = Some(Arc::clone(&cached));
         }
-        seen
+        cached
     }
 }
 
@@ -211,13 +212,13 @@ impl Nodes {
 pub(super) struct NodeView<'a> {
     nodes: &'a Nodes,
     info: &'a NodeInfo,
-    seen: OnceCell<Arc<Seen>>,
+    cached: OnceCell<Arc<CachedNode>>,
     annotations: OnceCell<Option<Arc<Json>>>,
 }
 
 impl NodeView<'_> {
-    fn seen(&self) -> &Seen {
-        self.seen.get_or_init(|| self.nodes.seen(self.info))
+    fn cached(&self) -> &CachedNode {
+        self.cached.get_or_init(|| self.nodes.cached(self.info))
     }
 
     /// Returns null, on which expressions fail, for a node that the event handler has not seen yet: it must not look

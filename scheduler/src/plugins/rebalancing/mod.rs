@@ -32,7 +32,7 @@ use crate::requests::Object;
 use crate::state::{PodInfo, Snapshot};
 
 /// Timeout of the requests for one move, during which the snapshot grows stale.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -114,10 +114,10 @@ impl Rebalancing {
                     return String::new();
                 }
             };
-            match clock::timeout(PATIENCE, self.evict(client, &found)).await {
+            match clock::timeout(MOVE_TIMEOUT, self.evict(client, &found)).await {
                 Ok(Ok(false)) => (),
                 Ok(Ok(true)) => {
-                    self.tell(recorder, &found);
+                    self.record_move(recorder, &found);
                     round.carry(&found);
                     left -= 1;
                 }
@@ -159,7 +159,7 @@ impl Rebalancing {
         }
     }
 
-    fn tell(&self, recorder: &Recorder, Move { pod, from, to, why, .. }: &Move) {
+    fn record_move(&self, recorder: &Recorder, Move { pod, from, to, why, .. }: &Move) {
         let (reason, verb) =
             if self.dry_run { ("WouldRebalance", "Would be evicted") } else { ("Rebalanced", "Evicted") };
         tracing::info!(pod = %pod.key, from, to, dry_run = self.dry_run, "rebalances");

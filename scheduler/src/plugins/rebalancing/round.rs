@@ -9,7 +9,7 @@ use std::time::Duration;
 use pintle_base::clock;
 
 use super::{Rules, as_if_new, movable};
-use crate::cycle::{Verdict, judge};
+use crate::cycle::{Verdict, evaluate};
 use crate::framework::Profile;
 use crate::state::{Map, NodeInfo, PodInfo, Snapshot};
 
@@ -106,7 +106,7 @@ impl Round {
         }
         let copy = Arc::new(as_if_new(&pod, from));
         self.snapshot.lift_pod(&placed.uid, from);
-        let verdicts = judge(&self.profile, &self.snapshot, &copy);
+        let verdicts = evaluate(&self.profile, &self.snapshot, &copy);
         self.snapshot.put_pod(placed, from);
         let (to, why) = better(&verdicts.ok()?, from, self.rules.min_gain)?;
         Some(Move { pod: copy, from: from.to_owned(), to, why, workload: owner.uid.clone() })

@@ -81,7 +81,7 @@ impl Storage {
     }
 
     /// The CSIStorageCapacity objects of a class, or `None` if its driver does not report capacity.
-    fn room(&self, class: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>> {
+    fn capacities_of(&self, class: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>> {
         let driver = self.drivers.get(&Key::cluster(class.provisioner.clone()))?;
         driver.spec.storage_capacity.filter(|tells| *tells)?;
         let mut capacities = self.capacities.list();
@@ -130,7 +130,7 @@ struct Open {
     claim: Arc<PersistentVolumeClaim>,
     class: Arc<StorageClass>,
     /// See [`Storage::capacities_of`].
-    room: Option<Arc<Vec<Arc<CSIStorageCapacity>>>>,
+    capacities: Option<Arc<Vec<Arc<CSIStorageCapacity>>>>,
 }
 
 /// Each unbound PVC with its chosen PV, or `None` if one is to be provisioned.
@@ -204,8 +204,8 @@ impl VolumeBinding {
             let class = self.storage.classes.get(&Key::cluster(claims::class_of_claim(&claim)));
             match class.filter(|class| claims::waits_for_consumer(class) && volume.is_empty()) {
                 Some(class) => {
-                    let room = self.storage.room(&class).map(Arc::new);
-                    wanted.open.push(Open { claim, class, room });
+                    let capacities = self.storage.capacities_of(&class).map(Arc::new);
+                    wanted.open.push(Open { claim, class, capacities });
                 }
                 None => return Err(refused("pod has unbound immediate PersistentVolumeClaims".into())),
             }
@@ -240,7 +240,7 @@ const NONE_TO_BIND: &str = "node(s) didn't find available persistent volumes to 
 /// Chooses PVs for the unbound PVCs on the node `place`, or returns the reason why one of them cannot get any there.
 fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
     let (mut taken, mut chosen) = (BTreeSet::new(), Vec::new());
-    for Open { claim, class, room } in &wanted.open {
+    for Open { claim, class, capacities } in &wanted.open {
         let selected = claims::annotation(&claim.metadata, claims::SELECTED_NODE);
         if selected.is_some_and(|selected| selected != place.name) {
             return Err(NONE_TO_BIND); // its volume is being provisioned on another node
@@ -251,8 +251,12 @@ fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
             return Err(NONE_TO_BIND);
         }
         // A volume that is already being provisioned here has consumed its capacity.
-        let needs_room = found.is_none() && selected.is_none();
-        if needs_room && room.as_ref().is_some_and(|room| !room.iter().any(|one| has_room(one, claim, place))) {
+        let needs_capacity = found.is_none() && selected.is_none();
+        if needs_capacity
+            && capacities
+                .as_ref()
+                .is_some_and(|capacities| !capacities.iter().any(|one| has_capacity(one, claim, place)))
+        {
             return Err("node(s) did not have enough free storage");
         }
         taken.extend(found.map(|volume| name_of(volume).to_owned()));
@@ -262,7 +266,7 @@ fn choose(wanted: &Wanted, place: Place<'_>) -> Result<Choice, &'static str> {
 }
 
 /// Whether a new volume for the claim fits into `capacity`, and could be used at `place`.
-fn has_room(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim, place: Place<'_>) -> bool {
+fn has_capacity(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim, place: Place<'_>) -> bool {
     let most = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
     let most = most.and_then(|most| most.0.parse::<Quantity>().ok());
     let topology = capacity.node_topology.as_ref().map(|topology| LabelQuery::compile(Some(topology)));
@@ -372,8 +376,8 @@ impl PreBind for VolumeBinding {
             };
             // A volume that an earlier attempt requested may take long or never come, so the pod does not block others
             // by waiting again.
-            let patience = if is_news { limits::VOLUME_WAIT } else { std::time::Duration::ZERO };
-            if clock::timeout(patience, all).await.is_err() {
+            let wait = if is_news { limits::VOLUME_WAIT } else { std::time::Duration::ZERO };
+            if clock::timeout(wait, all).await.is_err() {
                 let reasons = "waiting for the volumes of the pod's claims".to_owned();
                 return Err(BindError::Unready { plugin: NAME, reasons });
             }

@@ -19,14 +19,14 @@ pub type Counts = Map<NodeId, i32>;
 
 /// The type of a pod's affinity term: required affinity, required anti-affinity, or preferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Wish {
+pub enum TermKind {
     Near,
     Apart,
     /// Positive weights attract, negative ones repel.
     Rather(i64),
 }
 
-impl Wish {
+impl TermKind {
     /// All affinity and anti-affinity terms of `pod`.
     pub fn of(pod: &PodInfo) -> impl Iterator<Item = (Self, &AffinityTerm)> {
         let near = pod.affinity.iter().map(|term| (Self::Near, term));
@@ -37,9 +37,9 @@ impl Wish {
 
 #[derive(Default)]
 pub struct PodIndex {
-    namespaces: Map<String, Shelf>,
+    namespaces: Map<String, NamespaceIndex>,
     /// Affinity terms, under the hash of each label of which their selector requires one, or under `None`.
-    wishes: Map<Option<u64>, Map<(Wish, AffinityTerm), Counts>>,
+    terms: Map<Option<u64>, Map<(TermKind, AffinityTerm), Counts>>,
     claims: Map<Key, Counts>,
     groups: Map<Key, Counts>,
     hasher: foldhash::fast::RandomState,
@@ -47,7 +47,7 @@ pub struct PodIndex {
 
 /// The pods of one namespace.
 #[derive(Default)]
-struct Shelf {
+struct NamespaceIndex {
     kinds: Map<Kind, Counts>,
     /// Keyed by the hash of a label's key and value. A hash collision only costs an extra match.
     by_label: Map<u64, Set<Kind>>,
@@ -70,19 +70,19 @@ impl Hash for Kind {
 impl PodIndex {
     /// Calls `each` for the kinds of pods in `namespace` that `selector` matches, with where they are.
     pub fn matching(&self, namespace: &str, selector: &LabelQuery, mut each: impl FnMut(&Kind, &Counts)) {
-        let Some(shelf) = self.namespaces.get(namespace) else { return };
+        let Some(index) = self.namespaces.get(namespace) else { return };
         let mut look = |kind: &Kind, counts| {
             if selector.matches(Some(&kind.labels)) {
                 each(kind, counts);
             }
         };
         let having = |(key, values)| {
-            let sets = self.labels(key, values).into_iter().filter_map(|label| shelf.by_label.get(&label));
+            let sets = self.labels(key, values).into_iter().filter_map(|label| index.by_label.get(&label));
             sets.collect::<Vec<_>>()
         };
         match selector.demands().map(having).min_by_key(|sets| sets.iter().map(|set| set.len()).sum::<usize>()) {
-            Some(sets) => sets.into_iter().flatten().for_each(|kind| look(kind, &shelf.kinds[kind])),
-            None => shelf.kinds.iter().for_each(|(kind, counts)| look(kind, counts)),
+            Some(sets) => sets.into_iter().flatten().for_each(|kind| look(kind, &index.kinds[kind])),
+            None => index.kinds.iter().for_each(|(kind, counts)| look(kind, counts)),
         }
     }
 
@@ -92,13 +92,16 @@ impl PodIndex {
     }
 
     /// The affinity terms whose selector matches the labels of `pod`, each with the nodes of the pods that have it.
-    pub fn wishes_about<'a>(&'a self, pod: &'a PodInfo) -> impl Iterator<Item = (Wish, &'a AffinityTerm, &'a Counts)> {
-        let labels = pod.labels().filter(|_| !self.wishes.is_empty()).into_iter().flatten();
-        let shelves = labels.map(|(key, value)| Some(self.label(key, value))).chain([None]);
-        let wishes = shelves.filter_map(|label| self.wishes.get(&label)).flatten();
-        wishes
+    pub fn terms_matching<'a>(
+        &'a self,
+        pod: &'a PodInfo,
+    ) -> impl Iterator<Item = (TermKind, &'a AffinityTerm, &'a Counts)> {
+        let labels = pod.labels().filter(|_| !self.terms.is_empty()).into_iter().flatten();
+        let label_hashes = labels.map(|(key, value)| Some(self.label(key, value))).chain([None]);
+        let terms = label_hashes.filter_map(|label| self.terms.get(&label)).flatten();
+        terms
             .filter(|((_, term), _)| term.selector.matches(pod.labels()))
-            .map(|((wish, term), counts)| (*wish, term, counts))
+            .map(|((term_kind, term), counts)| (*term_kind, term, counts))
     }
 
     /// The nodes of the pods that use a PVC.
@@ -124,7 +127,7 @@ impl PodIndex {
         for (pods, others, by) in [(after, before, 1), (before, after, -1)] {
             for pod in pods.iter().filter(|pod| !others.iter().any(|other| Arc::ptr_eq(pod, other))) {
                 self.count_labels(pod, node, by);
-                self.count_wishes(pod, node, by);
+                self.count_terms(pod, node, by);
                 pod.group().filter(|_| !pod.is_terminating()).inspect(|key| _ = count(&mut self.groups, key, node, by));
                 pod.claims.iter().for_each(|claim| _ = count(&mut self.claims, claim, node, by));
             }
@@ -136,35 +139,35 @@ impl PodIndex {
         let kind = Kind { hash: self.hasher.hash_one(&labels), is_terminating: pod.is_terminating(), labels };
         let namespace = &pod.key.namespace;
         if !self.namespaces.contains_key(namespace) {
-            self.namespaces.insert(namespace.clone(), Shelf::default());
+            self.namespaces.insert(namespace.clone(), NamespaceIndex::default());
         }
-        let Some(shelf) = self.namespaces.get_mut(namespace) else { return };
-        if !count(&mut shelf.kinds, &kind, node, by) {
+        let Some(index) = self.namespaces.get_mut(namespace) else { return };
+        if !count(&mut index.kinds, &kind, node, by) {
             return;
         }
         for (key, value) in pod.labels().into_iter().flatten() {
             let label = self.hasher.hash_one((key.as_str(), value.as_str()));
-            let kinds = shelf.by_label.entry(label).or_default();
+            let kinds = index.by_label.entry(label).or_default();
             let _ = if by > 0 { kinds.insert(kind.clone()) } else { kinds.remove(&kind) };
             if kinds.is_empty() {
-                shelf.by_label.remove(&label);
+                index.by_label.remove(&label);
             }
         }
-        if shelf.kinds.is_empty() {
+        if index.kinds.is_empty() {
             self.namespaces.remove(namespace);
         }
     }
 
-    fn count_wishes(&mut self, pod: &PodInfo, node: NodeId, by: i32) {
-        for (wish, term) in Wish::of(pod) {
+    fn count_terms(&mut self, pod: &PodInfo, node: NodeId, by: i32) {
+        for (term_kind, term) in TermKind::of(pod) {
             let demanded = term.selector.demands().next().map(|(key, values)| self.labels(key, values));
             let labels = demanded.map_or(vec![None], |labels| labels.into_iter().map(Some).collect());
-            let wish = (wish, term.clone());
+            let term_kind = (term_kind, term.clone());
             for label in labels {
-                let wishes = self.wishes.entry(label).or_default();
-                count(wishes, &wish, node, by);
-                if wishes.is_empty() {
-                    self.wishes.remove(&label);
+                let terms = self.terms.entry(label).or_default();
+                count(terms, &term_kind, node, by);
+                if terms.is_empty() {
+                    self.terms.remove(&label);
                 }
             }
         }

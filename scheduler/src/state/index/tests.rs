@@ -49,16 +49,16 @@ fn check(snapshot: &Snapshot) {
     snapshot.pods.matching("x", &query, |_, counts| add(&mut pods, counts));
     assert_eq!(pods, by_hand(snapshot, |pod| usize::from(pod.key.namespace == "x" && query.matches(pod.labels()))));
     let new = pod(99);
-    snapshot.pods.wishes_about(&new).for_each(|(_, _, counts)| add(&mut wishes, counts));
+    snapshot.pods.terms_matching(&new).for_each(|(_, _, counts)| add(&mut wishes, counts));
     assert_eq!(
         wishes,
-        by_hand(snapshot, |pod| Wish::of(pod).filter(|(_, term)| term.selector.matches(new.labels())).count())
+        by_hand(snapshot, |pod| TermKind::of(pod).filter(|(_, term)| term.selector.matches(new.labels())).count())
     );
     snapshot.pods.users_of(&new.claims[0]).into_iter().for_each(|counts| add(&mut users, counts));
     assert_eq!(users, by_hand(snapshot, |pod| usize::from(pod.claims == new.claims)));
     let zones = snapshot.topology("zone");
     for (place, a) in snapshot.nodes.iter().enumerate() {
-        assert_eq!(snapshot.place_of(&a.name), Some(place));
+        assert_eq!(snapshot.index_of(&a.name), Some(place));
         for b in &snapshot.nodes {
             assert_eq!(zones.domain(a.id) == zones.domain(b.id), a.labels.get("zone") == b.labels.get("zone"));
         }
@@ -90,5 +90,5 @@ fn the_index_says_what_a_look_at_every_pod_finds() {
     (0..12).for_each(|uid: u64| _ = cache.remove_pod(&uid.to_string()));
     cache.refresh(&mut snapshot);
     let index = &snapshot.pods;
-    assert!(index.namespaces.is_empty() && index.wishes.is_empty() && index.claims.is_empty());
+    assert!(index.namespaces.is_empty() && index.terms.is_empty() && index.claims.is_empty());
 }

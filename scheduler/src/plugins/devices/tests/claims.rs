@@ -81,10 +81,10 @@ fn a_device_in_flight_is_taken_for_all_profiles_until_its_last_pod_lets_go() {
 fn a_device_comes_back_from_a_cycle_that_was_dropped() {
     let world = scarce();
     let reserved = world.reserve(&pod("p", &["a"]));
-    world.ledger().lock().sweep(clock::now() + limits::FLIGHT_TIME);
+    world.tracker().lock().sweep(clock::now() + limits::FLIGHT_TIME);
     assert!(!is_free(&world));
     drop(reserved);
-    world.ledger().lock().sweep(clock::now() + limits::FLIGHT_TIME * 2);
+    world.tracker().lock().sweep(clock::now() + limits::FLIGHT_TIME * 2);
     assert!(is_free(&world));
 }
 

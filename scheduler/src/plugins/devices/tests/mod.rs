@@ -125,7 +125,7 @@ impl World {
         self.stored.lock().claims[name].clone()
     }
 
-    fn ledger(&self) -> Arc<Mutex<Ledger>> {
+    fn tracker(&self) -> Arc<Mutex<ClaimTracker>> {
         self.sources.shared(|| unreachable!("the plugin has made it"))
     }
 
@@ -163,7 +163,7 @@ impl World {
     }
 
     fn allocation(&self, claim: &str) -> Value {
-        json!(self.ledger().lock().get(&Key::new("ns", claim)).and_then(Entry::allocation))
+        json!(self.tracker().lock().get(&Key::new("ns", claim)).and_then(Entry::allocation))
     }
 
     /// Makes a claim and a pod for it, and reserves: `node request=device...`, or the reason.
