@@ -1,6 +1,6 @@
 //! Removes the pods of an agent that has stopped for good: sandboxes, cgroups, logs and mounts.
 //!
-//! Always holds: no file in the data directory is deleted, so every volume keeps its data; sandboxes that somebody else
+//! Invariants: no file in the data directory is deleted, so every volume keeps its data; sandboxes that somebody else
 //! created in the same runtime stay; an interrupted run can be repeated.
 
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
-//! A containerd of one worker: its directories, its configuration, its process.
+//! Configures and starts a node's own containerd.
 //!
-//! Several workers of one machine each have their own (root, state, socket, CNI directory), inside their own network
-//! namespace. Containers outlive it: shims hold them, so a restart of containerd or of the agent stops no pod (I10).
+//! Several nodes on one machine each have their own (root, state, socket, CNI directory), inside their own network
+//! namespace. Shims keep containers running, so a restart of containerd or of the agent stops no pod (I10).
 
 use std::fs;
 use std::io;
@@ -29,7 +29,7 @@ fn first_with_cni_plugins(dirs: impl IntoIterator<Item = PathBuf>) -> Option<Pat
     dirs.into_iter().find(|dir| ["bridge", "host-local", "loopback"].iter().all(|plugin| dir.join(plugin).is_file()))
 }
 
-/// Where a worker's containerd lives. All paths are absolute.
+/// The paths of a node's containerd. All are absolute.
 #[derive(Clone, Debug)]
 pub struct Layout {
     /// Images and snapshots; large, kept over restarts.
@@ -43,7 +43,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The usual places below a worker's data and run directories.
+    /// Returns the default layout below a node's data and run directories.
     pub fn below(data: &Path, run: &Path) -> Self {
         Self {
             root: data.join("containerd"),
@@ -62,7 +62,7 @@ impl Layout {
         self.root.join("config.toml")
     }
 
-    /// Settings of image registries: a link to the machine's, until somebody puts a directory there.
+    /// The registry host configuration: a symlink to the host's, unless an administrator puts a directory there.
     fn mirrors(&self) -> PathBuf {
         self.root.join("certs.d")
     }
@@ -164,7 +164,7 @@ pub enum ContainerdError {
     Start(#[source] io::Error),
     #[error("containerd ended with {status} while starting; its log is {}", log.display())]
     Ended { status: String, log: PathBuf },
-    #[error("containerd did not answer within {limit:?}; its log is {}", log.display())]
+    #[error("containerd did not respond within {limit:?}; its log is {}", log.display())]
     NotReady {
         limit: Duration,
         log: PathBuf,
@@ -192,10 +192,10 @@ pub fn start(layout: &Layout) -> Result<Child, ContainerdError> {
         .map_err(ContainerdError::Start)
 }
 
-/// Waits until the CRI of a started containerd answers.
+/// Waits until a started containerd responds to CRI calls.
 ///
 /// # Errors
-/// [`ContainerdError`] if the process ends or `limit` passes.
+/// [`ContainerdError`] if the process exits or `limit` passes.
 pub async fn ready(layout: &Layout, child: &mut Child, limit: Duration) -> Result<(), ContainerdError> {
     let deadline = clock::now() + limit;
     let runtime = CriRuntime::new(&layout.socket());
@@ -214,7 +214,7 @@ pub async fn ready(layout: &Layout, child: &mut Child, limit: Duration) -> Resul
     }
 }
 
-/// Stops and removes every pod of the containerd at `socket`: what a worker does before it leaves for good.
+/// Stops and removes every pod of the containerd at `socket`, before a node is removed for good.
 ///
 /// # Errors
 /// The first [`RuntimeError`]; the remaining pods are still tried.

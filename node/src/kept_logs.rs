@@ -1,6 +1,6 @@
-//! The node's part of the kept logs: what containers write is copied into a spool, from which each server collects it.
+//! The node's part of log retention: copies container logs into a spool, from which each server collects them.
 //!
-//! Always holds: a log is read to its end before it is removed, unless that takes seconds; no pod waits longer for it.
+//! Invariant: a log is read to its end before it is removed, unless that takes several seconds; no pod waits longer.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,10 +21,10 @@ pub struct KeptLogs {
 }
 
 impl KeptLogs {
-    /// Follows the files below `logs`, into at most `bytes` below `data_dir`.
+    /// Tails the files below `logs` into a spool of at most `bytes` below `data_dir`.
     ///
     /// # Errors
-    /// That of the file system.
+    /// Any I/O error.
     pub async fn start(logs: &Path, data_dir: &Path, bytes: u64, pods: SharedReflector<Pod>) -> io::Result<Self> {
         let (logs, directory) = (logs.to_owned(), data_dir.join("log-spool"));
         let describe = move |namespace: &str, name: &str, uid: &str| {
@@ -38,25 +38,25 @@ impl KeptLogs {
         spawn_blocking(start).await?
     }
 
-    /// What follows `cursor`, encoded.
+    /// Returns the encoded page of the spool after `cursor`.
     ///
     /// # Errors
-    /// That of the file system.
+    /// Any I/O error.
     pub async fn page(&self, cursor: String) -> io::Result<Vec<u8>> {
         let spool = Arc::clone(&self.spool);
         spawn_blocking(move || spool.read(&cursor)).await?
     }
 
-    /// Reads the rest of a container's log, or of those in a pod's directory.
+    /// Reads the rest of a container's log, or of all logs in a pod's directory.
     pub async fn catch_up(&self, leaving: PathBuf) {
         let (follower, path) = (Arc::clone(&self.follower), leaving.clone());
         if !spawn_blocking(move || follower.catch_up(&path)).await.unwrap_or(false) {
-            tracing::warn!(log = %leaving.display(), "the end of a log may not be kept");
+            tracing::warn!(log = %leaving.display(), "the end of a container log may not be retained");
         }
     }
 }
 
-/// The workload of a pod, as far as the pod tells it. Servers know whether a Job is a CronJob's.
+/// Derives workload labels from the pod alone. Servers add whether a Job belongs to a CronJob.
 fn labels(name: &str, pod: Option<&Pod>) -> Labels {
     let label = |key: &str| pod?.metadata.labels.as_ref()?.get(key).map(String::as_str);
     let owner = pod.and_then(|pod| controller_of(&pod.metadata)).filter(|owner| owner.kind != "Node");

@@ -1,10 +1,13 @@
-//! The node agent: the pods of this machine, their runtime, volumes, probes, service traffic and cluster DNS.
+//! The node agent, pintle's kubelet and kube-proxy: pods, their runtime, volumes, probes, Service traffic and cluster
+//! DNS.
 //!
-//! Flow: [`join`] (certificate) → [`agent`] → one connection to a server → watches (pods, services, nodes) → [`pods`] (one
-//! worker each) → [`runtime`] → statuses back; beside it [`streams`] (logs, exec), [`network`], [`proxy`], [`balancers`], [Ingresses](pintle_dataplane::ingress), [`policies`] and [`dns`], storage
-//! drivers ([`csi`]), plugins with [`devices`], and the [`checkpoint`] of what is known.
-//! Always holds: the agent connects outwards only; running pods and service traffic need no server, also when the
-//! agent starts without one (I10); stopping or losing the agent stops no container: the next one adopts what it finds.
+//! Flow: [`join`] (certificate) → [`agent`] → one connection to a server → watches (pods, services, nodes) → [`pods`]
+//! (one pod worker each) → [`runtime`] → status updates. Alongside run [`streams`] (logs, exec), [`network`],
+//! [`proxy`], [`balancers`], [Ingresses](pintle_dataplane::ingress), [`policies`], [`dns`], [`csi`] drivers,
+//! [`devices`] plugins, and the [`checkpoint`] of cached state.
+//!
+//! Invariants: the agent only connects outwards; running pods and Service traffic need no server, even if the agent
+//! starts without one (I10); stopping or losing the agent stops no container, and the next agent adopts what it finds.
 
 mod agent;
 pub mod balancers;
@@ -75,10 +78,10 @@ pub enum AgentError {
     },
 }
 
-/// Runs an agent until `group` is told to stop. Containers stay.
+/// Runs an agent until `group` stops. Containers keep running.
 ///
 /// # Errors
-/// [`AgentError`] if it cannot begin; once it runs, nothing ends it but `group`.
+/// [`AgentError`] if it cannot start. Once it runs, only `group` ends it.
 pub async fn run(options: AgentOptions, group: &Group) -> Result<(), AgentError> {
     run_with(options, AgentSettings::default(), group).await
 }
@@ -121,11 +124,11 @@ async fn run_on(
     Ok(())
 }
 
-/// Makes the data directory, for its owner only: pods' files are below it with modes that suit the users of containers.
-/// The runtime binds them as root; inside a container nobody passes through here.
+/// Creates the data directory with mode 0700, because the pod files below it have modes that suit container users. The
+/// runtime bind-mounts them as root, so containers never traverse this directory.
 fn make_data_dir(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent)?; // not ours: its mode is not, either
+        fs::create_dir_all(parent)?; // the parent is not ours, so it keeps the default mode
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let found = fs::metadata(path)?;
@@ -134,13 +137,13 @@ fn make_data_dir(path: &Path) -> io::Result<()> {
     }
     // A sticky directory (/tmp) is shared on purpose: closing it would break the machine.
     if found.uid() != nix::unistd::Uid::effective().as_raw() || found.mode() & 0o1000 != 0 {
-        tracing::warn!(path = %path.display(), "others may look into the data directory, which is not only this agent's");
+        tracing::warn!(path = %path.display(), "the data directory is shared, so it stays accessible to other users");
         return Ok(());
     }
     fs::set_permissions(path, fs::Permissions::from_mode(0o700))
 }
 
-/// Servers may come up after the agent: what can pass by itself is tried again.
+/// Retries transient errors, because servers may come up after the agent.
 async fn join_patiently(options: &AgentOptions, group: &Group) -> Result<Identity, AgentError> {
     static JOINS: Semaphore = Semaphore::const_new(limits::JOINS);
     let _turn = JOINS.acquire().await;

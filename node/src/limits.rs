@@ -4,49 +4,49 @@ use std::time::Duration;
 
 pub use pintle_dataplane::limits::*;
 
-/// How often a session tells the server that the node lives, unless the cluster is large.
+/// Heartbeat interval of a node's session, unless the cluster is large.
 pub const SESSION_BEAT: Duration = Duration::from_secs(1);
-/// Nodes of one process that join at once. Thousands of simulated ones would wait for each other until all give up.
+/// Nodes of one process that join concurrently. Without a limit, thousands of simulated nodes would all time out.
 pub const JOINS: usize = 32;
-/// Pods one agent runs at once unless told otherwise; upstream's default, and a /24 holds 254 addresses.
+/// Default maximum of pods per node: upstream's default, and a /24 holds 254 addresses.
 pub const MAX_PODS: usize = 110;
-/// Containers of one pod the agent looks at. Larger specs are refused by the API server long before.
+/// Containers per pod that the agent handles. The API server rejects oversized specs long before.
 pub const CONTAINERS_PER_POD: usize = 256;
 /// Statuses waiting to be sent. One per pod (latest wins), so this only bounds a flood of pods.
 pub const STATUS_WAITING: usize = 4096;
-/// Status patches under way at once: enough to hide latency, few enough not to flood a server after an outage.
+/// Concurrent status patches: enough to hide latency, few enough not to flood a server after an outage.
 pub const STATUS_IN_FLIGHT: usize = 8;
 /// Sandboxes and containers being created at once. runc is CPU-bound; more in parallel only delays all.
 pub const STARTS_IN_FLIGHT: usize = 8;
 /// Events waiting to be written; beyond it the newest is dropped: events are hints, never state.
 pub const EVENTS_WAITING: usize = 256;
-/// Distinct events remembered to count repeats instead of writing new objects.
+/// Has no effect.
 pub const EVENTS_REMEMBERED: usize = 1024;
-/// Largest gRPC answer taken from the container runtime. A full list of 500 pods is below 2 MiB.
+/// Largest gRPC response accepted from the container runtime. A full list of 500 pods is below 2 MiB.
 pub const RUNTIME_MESSAGE: usize = 16 << 20;
 /// Deadline of an ordinary runtime call.
 pub const RUNTIME_CALL: Duration = Duration::from_secs(30);
 /// Deadline of sandbox creation and removal, which run CNI plugins.
 pub const RUNTIME_SANDBOX_CALL: Duration = Duration::from_secs(120);
-/// Time a container has between its stop signal and SIGKILL when hooks and others have used up the grace: upstream's, so that
-/// it can at least close its files.
+/// Minimum time between a container's stop signal and SIGKILL, even if hooks have used up the grace period. Upstream's
+/// value; it lets the process close its files.
 pub const STOP_GRACE_MIN: Duration = Duration::from_secs(2);
-/// Deadline of a hook after a container's start. Upstream has none; one that hangs for a day does not end any more.
+/// Timeout of a postStart hook. Upstream has none, but a hook that hangs for a day will never finish.
 pub const POST_START: Duration = Duration::from_secs(24 * 3600);
-/// Bytes of the node's /etc/hosts that pods on its network are given.
+/// Bytes of the node's /etc/hosts that are copied for hostNetwork pods.
 pub const HOSTS_FILE: u64 = 1 << 20;
 /// Deadline for the import of an image from a file.
 pub const IMAGE_IMPORT: Duration = Duration::from_secs(600);
-/// How often all containers are listed to notice what happened without us. Upstream's period.
+/// Interval at which all containers are relisted to notice state changes. The period of the kubelet's PLEG.
 pub const RELIST: Duration = Duration::from_secs(1);
-/// How often a container runtime that stays silent is told of: often enough to be the last thing in a log somebody looks
-/// at, rare enough to leave the rest of it there.
+/// Interval between log lines about an unresponsive runtime: often enough to be at the end of the log, rarely enough
+/// not to drown the rest.
 pub const SILENCE_TOLD: Duration = Duration::from_secs(60);
-/// A pod worker looks at its pod at least this often, whatever happens.
+/// A pod worker syncs its pod at least this often.
 pub const RESYNC: Duration = Duration::from_secs(60);
-/// A simulated node looks at itself and its pods this many times less often when it has no reason: thousands share a processor.
+/// Factor by which a simulated node stretches its periodic syncs, because thousands share one CPU.
 pub const SIMULATED_CALM: u32 = 15;
-/// How often a pod is asked for again whose new size did not fit.
+/// Retry interval of a deferred in-place resize.
 pub const RESIZE_RETRY: Duration = Duration::from_secs(10);
 /// Crash-loop and image-pull backoff.
 pub const BACKOFF_FIRST: Duration = Duration::from_secs(10);
@@ -66,16 +66,16 @@ pub const PROBE_BODY: usize = 10 << 10;
 pub const PROBE_OUTPUT: usize = 1024;
 /// Redirects an HTTP probe follows.
 pub const PROBE_REDIRECTS: usize = 10;
-/// ConfigMaps and Secrets remembered per agent, so that restarts do not need a server (I10).
+/// ConfigMaps and Secrets cached per agent, so that restarts do not need a server (I10).
 pub const REFERENCES_REMEMBERED: usize = 2048;
-/// Time a server has to answer when an earlier answer could be used instead (I10).
+/// Timeout of a read from a server when a cached value could be used instead (I10).
 pub const REFERENCE_WAIT: Duration = Duration::from_secs(2);
-/// After a wait in vain, earlier answers are used without asking for this long.
+/// After such a timeout, cached values are used for this long without contacting a server.
 pub const REFERENCE_SILENCE: Duration = Duration::from_secs(10);
 /// Bytes of one projected volume; ConfigMap and Secret are bounded at 1 MiB each by the API server.
 pub const PROJECTED_BYTES: usize = 16 << 20;
-/// Size of the file system in memory that holds a volume with secrets: while files are swapped two generations of
-/// [`PROJECTED_BYTES`] are there, each file rounded up to pages. Only what is written is used.
+/// Size of the tmpfs of a volume with secrets. During an update it holds two generations of [`PROJECTED_BYTES`], each
+/// file rounded up to pages. Only written pages use memory.
 pub const SECRET_VOLUME_BYTES: usize = 4 * PROJECTED_BYTES;
 /// Log, exec and port-forward streams one agent serves at once.
 pub const STREAMS: usize = 256;
@@ -85,33 +85,33 @@ pub const STREAM_FRAMES: usize = 32;
 pub const FRAME_BYTES: usize = 32 << 10;
 /// Longest log line that is kept whole; longer ones are passed on in pieces.
 pub const LOG_LINE: usize = 1 << 20;
-/// A container log is rotated past this size (upstream's default) ...
+/// Size at which a container log is rotated (upstream's default).
 pub const LOG_ROTATE_BYTES: u64 = 10 << 20;
-/// ... and this many rotated files are kept beside it.
+/// Rotated files kept per container log.
 pub const LOG_FILES: usize = 4;
 /// Largest SPDY frame taken from the runtime's streaming server.
 pub const SPDY_FRAME: usize = 1 << 20;
-/// How often the kernel's table is compared with what was loaded: the longest time service traffic stands still after
-/// somebody flushed it, and cheap enough to do always (two short runs of nft) ...
+/// Interval at which the kernel's table is compared with the loaded rules. It bounds the outage of Service traffic
+/// after a flush, and costs only two short runs of nft.
 pub const PROXY_VERIFY: Duration = Duration::from_secs(3);
-/// ... as one part in this many of the time, where the table is so large that listing it takes long ...
+/// If the table is slow to list, verification takes at most 1/N of the time.
 pub const PROXY_VERIFY_SHARE: u32 = 20;
-/// ... but never less often than this.
+/// Maximum interval between two verifications.
 pub const PROXY_VERIFY_MAX: Duration = Duration::from_secs(60);
-/// Bytes of a listing that are compared: some 50,000 chains. A larger table is only known to be there.
+/// Bytes of a table listing that are compared: about 50,000 chains. A larger table is only checked for existence.
 pub const PROXY_LISTING: u64 = 16 << 20;
-/// Bytes of a listing of UDP connections that are looked at after a start: some 100,000 of them. Others time out.
+/// Bytes of the UDP conntrack listing that are examined after a start: about 100,000 entries. The rest time out.
 pub const PROXY_CONNECTIONS: u64 = 16 << 20;
-/// Workers that may take over the address of a load balancer, one after the other: each watches those before it.
+/// Candidate nodes for a load balancer address, in failover order. Each pings those before it.
 pub const BALANCER_CANDIDATES: usize = 4;
-/// How often another worker is asked whether it lives, and after which silence it does not: long enough for three answers to get lost, and short
-/// enough that clients do not notice.
+/// Interval between pings to another node.
 pub const PING: Duration = Duration::from_millis(200);
-/// See [`PING`].
+/// Silence after which a pinged node counts as dead: long enough for three lost replies, short enough that clients do
+/// not notice.
 pub const PING_SILENCE: Duration = Duration::from_secs(1);
-/// Longest time that a new pod waits for the rules of its network policies; then its start fails, and is tried again.
+/// Longest wait of a new pod for its NetworkPolicy rules; then its start fails and is retried.
 pub const POLICY_WAIT: Duration = Duration::from_secs(10);
-/// How often the kernel's routes to the pods of other nodes are compared with those that should be there.
+/// Interval at which the kernel's routes to other nodes' pods are compared with the desired ones.
 pub const ROUTES_VERIFY: Duration = Duration::from_secs(5);
 /// How often sysctls and the machine's firewall are checked: the longest outage of pods after `ufw enable`.
 pub(crate) const NETWORK_VERIFY: Duration = Duration::from_secs(3);
@@ -123,73 +123,74 @@ pub(crate) const NETWORK_GRACE: Duration = Duration::from_secs(10);
 pub(crate) const HOST_PORTS_WAIT: Duration = Duration::from_secs(10);
 /// Characters of a program's error output that go into a Node condition.
 pub(crate) const CONDITION_OUTPUT: usize = 300;
-/// Load balancers asking for the endpoints of one Service at once; others wait in the queue of the socket.
+/// Concurrent connections to one Service's health check node port; others wait in the listen backlog.
 pub const HEALTH_CONNECTIONS: usize = 16;
-/// Time such a question may take.
+/// Timeout of such a connection.
 pub const HEALTH_CONNECTION: Duration = Duration::from_secs(5);
-/// Largest file of a checkpoint: 10,000 endpoint slices have some 20 MiB. More is not kept.
+/// Maximum size of a checkpoint file; a larger one is not saved. 10,000 EndpointSlices take about 20 MiB.
 pub const CHECKPOINT_FILE: usize = 64 << 20;
-/// Changes are collected this long before a file of the checkpoint is written: what is lost with the agent is this much.
+/// Changes are batched this long before a checkpoint file is written. A crash of the agent loses this much.
 pub const CHECKPOINT_PAUSE: Duration = Duration::from_secs(2);
-/// Bytes per second one file may cost the disk on average; large files are written less often.
+/// Average write rate per checkpoint file, in bytes per second; large files are written less often.
 pub const CHECKPOINT_RATE: u64 = 1 << 20;
 /// Longest pause after a file could not be written (a full disk).
 pub const CHECKPOINT_RETRY_MAX: Duration = Duration::from_secs(60);
-/// Time for the API to show this node's object, before the agent refuses a pod by its own copy.
+/// Timeout for reading the Node from the API before the agent rejects a pod based on its cached copy.
 pub const NODE_ASKED: Duration = Duration::from_secs(5);
 /// Deadline of one helper program (nft, ip, conntrack, ctr).
 pub const PROGRAM: Duration = Duration::from_secs(60);
-/// How often the node looks at what it has left of memory and disk, and for how long it calls itself short of something afterwards. A kubelet's figures.
+/// Interval at which eviction signals (memory, disk) are checked. The kubelet's default.
 pub const PRESSURE_LOOK: Duration = Duration::from_secs(10);
-/// See [`PRESSURE_LOOK`].
+/// How long a pressure condition stays set after the pressure ends. The kubelet's default transition period.
 pub const PRESSURE_HOLD: Duration = Duration::from_secs(300);
-/// Files of pods are counted for one part in this many of the time.
+/// Measuring the disk usage of pods takes at most 1/N of the time.
 pub const PRESSURE_SHARE: u32 = 20;
-/// Directories within one another that are counted. Each costs an open file meanwhile.
+/// Maximum directory depth when measuring disk usage. Each level holds a file descriptor.
 pub const SPACE_DEPTH: usize = 128;
-/// Time for a pod that was sent away to be gone, before the next one has to go.
+/// Longest wait for an evicted pod to stop before the next one is evicted.
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
-/// Seconds of grace that such a pod has: the node needs what it takes at once.
+/// Grace period of an evicted pod, in seconds. The node needs its resources at once.
 pub const EVICTION_GRACE: i64 = 1;
-/// Time, after the pods of a machine that stops, for their last statuses to reach a server.
+/// Time during node shutdown for the final pod statuses to reach a server.
 pub const SHUTDOWN_TOLD: Duration = Duration::from_secs(1);
-/// How often unused images are looked for while there is enough disk, and how long one is left alone after it came or was used.
+/// Interval of image garbage collection while there is no disk pressure.
 pub const IMAGES_LOOK: Duration = Duration::from_secs(300);
-/// See [`IMAGES_LOOK`].
+/// Minimum time since an image was pulled or used before it may be garbage collected.
 pub const IMAGE_AGE: Duration = Duration::from_secs(120);
-/// Age at which the use of processor and memory is looked at again, as often as a kubelet does.
+/// Age at which CPU and memory usage is sampled again, as in the kubelet.
 pub const USAGE_AGE: Duration = Duration::from_secs(10);
-/// Longest time over which it is averaged: what was long ago says nothing of now.
+/// Longest window over which usage is averaged; older samples say nothing about current usage.
 pub const USAGE_WINDOW: Duration = Duration::from_secs(120);
-/// Connections to the kubelet's port at once, and answers of the API about who may ask there that are remembered.
+/// Concurrent connections to the kubelet port, and the size of its authorization cache.
 pub const KUBELET_CONNECTIONS: usize = 64;
-/// How often the manifests of static pods are looked at.
+/// Interval at which static pod manifests are read.
 pub const MANIFESTS_LOOK: Duration = Duration::from_secs(10);
-/// Time for file systems to say how full they are. Servers wait 4 s for the whole answer, of which the first sample takes one.
+/// Timeout for collecting volume stats. Servers wait 4 s for the whole response, of which the first sample takes one.
 pub const VOLUMES_LOOK: Duration = Duration::from_secs(2);
-/// Time for a file server to answer a mount. `mount` itself tries for two minutes; the pod tries again anyway.
+/// Timeout of a network mount. `mount` itself would try for two minutes, and the pod retries anyway.
 pub const MOUNT: Duration = Duration::from_secs(30);
-/// How often the node looks for plugins that are new, or gone.
+/// Interval at which the plugin registration directory is scanned.
 pub const PLUGINS_LOOK: Duration = Duration::from_secs(1);
-/// Plugins that are looked at: a node has a handful.
+/// Maximum number of plugins. A node has a handful.
 pub const PLUGINS: usize = 256;
-/// Time for a plugin to say what it is.
+/// Timeout of a plugin's registration handshake.
 pub const PLUGIN_GREETING: Duration = Duration::from_secs(10);
-/// Deadline of a call that mounts a volume, or takes it back. A kubelet's.
+/// Timeout of a CSI call that mounts or unmounts a volume. The kubelet's value.
 pub const DRIVER_CALL: Duration = Duration::from_secs(120);
-/// How often it is looked whether a driver is to be asked for the number of volumes. The shortest period that the API takes.
+/// Interval for checking whether a CSI driver's volume limit is due for a refresh. The shortest period that the API
+/// accepts.
 pub const DRIVER_ROOM_LOOK: Duration = Duration::from_secs(10);
-/// How long a pod waits for the news that its volume is attached, before it looks for itself again.
+/// How long a pod waits for a notification that its volume is attached, before it checks again.
 pub const ATTACHMENT_WAIT: Duration = Duration::from_secs(5);
-/// Time after which a pod is told that it waits for such a call.
+/// Time after which a pod reports that it is waiting for a CSI call.
 pub const DRIVER_SLOW: Duration = Duration::from_secs(10);
-/// Devices of one plugin that are looked at.
+/// Maximum number of devices per plugin.
 pub const DEVICES: usize = 4096;
-/// Deadline of a plugin's answer about devices that a container is to get. A kubelet's.
+/// Timeout of a device plugin call for a container. The kubelet's value.
 pub const DEVICE_CALL: Duration = Duration::from_secs(30);
-/// Time for a server to hear that a volume is in use, before it is mounted all the same.
+/// Longest wait for `volumesInUse` to reach a server; the volume is then mounted anyway.
 pub const IN_USE_TOLD: Duration = Duration::from_secs(5);
-/// Largest JSON body taken while joining.
+/// Has no effect.
 pub const JOIN_BODY: usize = 1 << 20;
 /// Longest wait for a certificate to be signed.
 pub const JOIN_CERTIFICATE: Duration = Duration::from_secs(120);
@@ -198,7 +199,8 @@ pub const IMAGES_REPORTED: usize = 50;
 /// Entries and bytes of an image that we build.
 pub const IMAGE_ENTRIES: usize = 100_000;
 
-/// Addresses of load balancers that are announced at once, each of IPv4 by a small process. All of a dead worker have to move within a second.
+/// Load balancer addresses announced concurrently; each IPv4 address takes a small process. All addresses of a dead
+/// node must move within a second.
 pub const ANNOUNCEMENTS: usize = 64;
 
 /// Timeout of reading a Secret or ConfigMap that is not cached. Callers retry; a stuck read must not block their others.

@@ -1,7 +1,9 @@
-//! Pods whose manifests lie in a directory of this machine (static pods).
+//! Static pods: pods whose manifests are in a directory of this node.
 //!
-//! Each becomes a pod of the API that is bound to this node, a mirror pod, and runs as all others do from there. Always holds: the API's pods
-//! follow the files, whoever deletes one; a file that cannot be read ends no pod, only one that is gone does.
+//! Each manifest becomes a mirror pod bound to this node, which then runs like any other pod.
+//!
+//! Invariants: mirror pods follow the files, and are recreated if deleted; only removing a file stops its pod, and an
+//! unreadable file does not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,22 +24,22 @@ use sha2::{Digest, Sha256};
 use crate::limits;
 use crate::shutdown::Shutdown;
 
-/// Says that the pod is one, and which state of its manifest it has.
+/// Annotation that marks a mirror pod and holds the hash of its manifest.
 const MIRROR: &str = "kubernetes.io/config.mirror";
-/// Reasons of pods that did not end by themselves.
+/// Status reasons of pods that the node terminated.
 const ENDED_BY_NODE: [&str; 2] = ["Evicted", "Terminated"];
-/// The name of its file.
+/// Annotation with the manifest's file name.
 const FILE: &str = "pintle.io/manifest";
 
-/// What the directory says.
+/// The desired state, as read from the directory.
 #[derive(Debug, Default)]
 struct Wanted {
     pods: BTreeMap<Key, Pod>,
-    /// Files that are there, and say no pod.
+    /// Files that do not contain a valid pod, each with its error.
     broken: BTreeMap<String, String>,
 }
 
-/// Keeps the mirror pods equal to the files in `directory`, until the machine stops. Runs until dropped.
+/// Syncs the mirror pods with the files in `directory`, until node shutdown begins. Runs until dropped.
 pub async fn run(
     directory: PathBuf,
     client: kube::Client,
@@ -53,7 +55,7 @@ pub async fn run(
             let (place, of) = (directory.clone(), Arc::clone(&own));
             let wanted = tokio::task::spawn_blocking(move || read(&place, &of)).await.unwrap_or_default();
             for (file, error) in wanted.broken.iter().filter(|(file, error)| told.get(*file) != Some(*error)) {
-                tracing::warn!(file, error, "a manifest in the directory of static pods cannot be used");
+                tracing::warn!(file, error, "cannot use a static pod manifest");
             }
             bring(&client, &pods.list(), &wanted).await;
             told = wanted.broken;
@@ -89,7 +91,7 @@ fn read(directory: &Path, node: &Node) -> Wanted {
     wanted
 }
 
-/// The pod of a manifest as the API is to have it. The name is that of a kubelet, which is the only one on its node.
+/// Builds the mirror pod of a manifest. As with the kubelet, the node name is appended to make its name unique.
 fn mirror(text: &str, file: &str, node: &Node) -> Result<Pod, String> {
     let tree: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
     if tree["kind"] != "Pod" {
@@ -107,7 +109,7 @@ fn mirror(text: &str, file: &str, node: &Node) -> Result<Pod, String> {
     pod.status = None;
     let spec = pod.spec.as_mut().ok_or("it has no spec")?;
     spec.node_name = Some(own);
-    // It stays where it is, whatever is wrong with the node.
+    // A static pod is never evicted by a taint.
     let anything =
         Toleration { operator: Some("Exists".into()), effect: Some("NoExecute".into()), ..Toleration::default() };
     spec.tolerations.get_or_insert_default().push(anything);
@@ -127,7 +129,8 @@ fn annotation<'p>(pod: &'p Pod, name: &str) -> Option<&'p String> {
     pod.metadata.annotations.as_ref()?.get(name)
 }
 
-/// An ended one is made anew, as a kubelet would start it again: where its containers are to run always, and where the node ended it.
+/// Whether a terminated mirror pod is recreated, as the kubelet would restart it: if its restart policy is `Always`, or
+/// the node terminated it.
 fn is_to_run_again(pod: &Pod) -> bool {
     let always =
         pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()).is_none_or(|policy| policy == "Always");
@@ -135,7 +138,7 @@ fn is_to_run_again(pod: &Pod) -> bool {
     crate::pods::is_over(pod) && (always || reason.is_some_and(|reason| ENDED_BY_NODE.contains(&reason)))
 }
 
-/// The mirror pods that are not as their files say, or have none.
+/// Returns the mirror pods to delete: their manifest changed or is gone, or they must run again.
 fn outdated<'p>(pods: &'p [Arc<Pod>], wanted: &Wanted) -> Vec<&'p Pod> {
     let is_outdated = |pod: &&Pod| {
         let Some(file) = annotation(pod, FILE).filter(|_| annotation(pod, MIRROR).is_some()) else { return false };
@@ -154,7 +157,7 @@ async fn bring(client: &kube::Client, pods: &[Arc<Pod>], wanted: &Wanted) {
         let preconditions = Some(Preconditions { uid: pod.metadata.uid.clone(), resource_version: None });
         let gone = of(&key).delete(&key.name, &DeleteParams { preconditions, ..DeleteParams::default() }).await;
         if let Err(error) = gone {
-            tracing::warn!(error = %Chain(&error), pod = %key, "a static pod without its manifest still runs, will retry");
+            tracing::warn!(error = %Chain(&error), pod = %key, "cannot delete an outdated mirror pod, will retry");
         }
     }
     let there: BTreeSet<Key> = pods.iter().map(|pod| Key::of(&pod.metadata)).collect();
@@ -162,8 +165,8 @@ async fn bring(client: &kube::Client, pods: &[Arc<Pod>], wanted: &Wanted) {
         match of(key).create(&PostParams::default(), pod).await {
             // The cache is behind.
             Err(kube::Error::Api(status)) if status.code == 409 => (),
-            Err(error) => tracing::warn!(error = %Chain(&error), pod = %key, "a static pod is not run, will retry"),
-            Ok(_) => tracing::info!(pod = %key, "a static pod runs"),
+            Err(error) => tracing::warn!(error = %Chain(&error), pod = %key, "cannot create a mirror pod, will retry"),
+            Ok(_) => tracing::info!(pod = %key, "created a mirror pod"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What an agent is told when it starts. Paths and addresses are the caller's decision; everything else has a default.
+//! The agent's configuration. The caller chooses paths and addresses; everything else has a default.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -11,7 +11,7 @@ use crate::pods::admission::Allowed;
 use crate::shutdown::{Periods, Shutdown};
 use crate::{checkpoint, limits, pressure};
 
-/// How the cluster's servers are known to be the right ones at the first contact.
+/// How the servers are authenticated on first contact.
 #[derive(Clone, Debug)]
 pub enum Trust {
     /// PEM file with the cluster's CA.
@@ -20,47 +20,47 @@ pub enum Trust {
     CaHash(String),
 }
 
-/// What runs containers.
+/// The container runtime to use.
 #[derive(Clone, Debug)]
 pub enum RuntimeChoice {
     /// CRI v1 at this Unix socket.
     Cri { socket: PathBuf },
-    /// No containers, the same books.
+    /// Tracks container state without running containers.
     Simulated,
 }
 
-/// Where agents serve Ingresses unless told otherwise: below the ports of Services and of clients.
+/// Default port for Ingresses: below the NodePort and ephemeral port ranges.
 pub const INGRESS_PORT: u16 = 10_244;
 
-/// Pods of one worker unless told otherwise.
+/// Default maximum of pods per node.
 pub const MAX_PODS: u16 = limits::MAX_PODS as u16;
 
-/// The bridge that pods hang on.
+/// Default name of the pod bridge.
 pub const BRIDGE: &str = "pintle0";
 
 /// Name resolution and service traffic on this node.
 #[derive(Clone, Debug)]
 pub struct NetworkOptions {
-    /// Where the CNI configuration goes; containerd reads it there.
+    /// Directory for the CNI configuration, which containerd reads.
     pub cni_conf_dir: PathBuf,
-    /// Bridge the pods hang on.
+    /// Name of the pod bridge.
     pub bridge: String,
-    /// All pods' addresses; with dual stack two networks with a comma between.
+    /// The CIDR of all pods; with dual stack, two CIDRs separated by a comma.
     pub cluster_cidr: String,
-    /// All Services' ClusterIPs: no Service takes one of them over by its `externalIPs`.
+    /// The CIDR of all ClusterIPs. No Service can take one of them over through `externalIPs`.
     pub service_cidr: String,
     /// Whether this agent programs services into the kernel.
     pub proxy: bool,
-    /// Whether this agent answers cluster DNS on [`AgentOptions::cluster_dns`], at this port.
+    /// Whether this agent serves cluster DNS on [`AgentOptions::cluster_dns`], at `dns_port`.
     pub dns: bool,
     pub dns_port: u16,
     /// Domains outside the cluster that have resolvers of their own.
     pub stub_domains: BTreeMap<String, Vec<SocketAddr>>,
-    /// Whether this agent makes the pods' network. Otherwise another plugin does, with routes and policies.
+    /// Whether this agent sets up the pod network. Otherwise another CNI plugin does, including routes and policies.
     pub own: bool,
-    /// Whether this agent knows all nodes, and adds routes to their pods.
+    /// Whether this agent watches all nodes, and adds routes to their pods.
     pub routes: bool,
-    /// Whether packets to the pods of other nodes go through a tunnel also where there is no router in between.
+    /// Whether traffic to other nodes' pods is tunnelled even if no router is in between.
     pub always_tunnel: bool,
     /// Whether this agent enforces network policies.
     pub policies: bool,
@@ -96,17 +96,17 @@ pub struct AgentSettings {
     pub pod_pids_limit: Option<u64>,
 }
 
-/// Everything an agent is told.
+/// The configuration of an agent.
 #[derive(Clone, Debug)]
 pub struct AgentOptions {
     pub node_name: String,
     /// Certificates, pod volumes, logs and checkpoint of this node. One agent per directory.
     pub data_dir: PathBuf,
-    /// Whether what is known is written down for an agent that starts without a server. A simulated runtime forgets its
-    /// containers with its process: 500 of them need not keep one disk busy.
+    /// Whether cached state is saved, so that the agent can restart without a server. Off for a simulated runtime,
+    /// which loses its containers with the process: 500 such agents need not keep one disk busy.
     pub checkpoint: bool,
-    /// Where the secrets of running pods outlive the agent, but not the machine: used only if it is on a file system in
-    /// memory. None: they are kept in the process alone.
+    /// Directory in which the secrets of running pods survive an agent restart, but not a reboot. Used only if it is on
+    /// a memory-backed file system. With `None`, secrets stay in process memory.
     pub run_dir: Option<PathBuf>,
     /// API servers, `host:port` each.
     pub servers: Vec<String>,
@@ -121,9 +121,10 @@ pub struct AgentOptions {
     pub node_ipv6: Option<IpAddr>,
     pub labels: BTreeMap<String, String>,
     pub taints: Vec<Taint>,
-    /// Whether a cloud controller manager completes the Node. Pods wait for it, and the addresses that it names stay.
+    /// Whether an external cloud controller manager initialises the Node. Pods wait for it, and the addresses it sets
+    /// are preserved.
     pub external_cloud: bool,
-    /// What the cloud calls this machine.
+    /// The Node's `spec.providerID`.
     pub provider_id: Option<String>,
     pub runtime: RuntimeChoice,
     pub network: NetworkOptions,
@@ -131,33 +132,33 @@ pub struct AgentOptions {
     pub cluster_domain: String,
     /// resolv.conf of the machine, for pods that want it and for names outside the cluster.
     pub resolv_conf: PathBuf,
-    /// How often the node's Lease is renewed, and how long it holds, while no session with a server says otherwise.
+    /// Renew interval and duration of the node's Lease, unless a session with a server overrides them.
     pub lease_renew: Duration,
     pub lease_duration: Duration,
     pub max_pods: usize,
     /// Amounts reported in place of the machine's own: `cpu`, `memory`. For several agents on one machine.
     pub capacity: BTreeMap<String, String>,
-    /// What the machine keeps for itself: `cpu`, `memory`, `ephemeral-storage`.
+    /// Resources reserved for the system: `cpu`, `memory`, `ephemeral-storage`.
     pub reserved: BTreeMap<String, String>,
-    /// When the node removes images and sends pods away.
+    /// Thresholds for image garbage collection and node-pressure eviction.
     pub pressure: pressure::Settings,
     /// Parent of all pods' cgroups.
     pub cgroup_root: String,
-    /// Where the runtime writes the logs of containers. The names below it hold the pods' uids: agents may share it.
+    /// Directory for container logs. The names below it contain pod uids, so agents may share it.
     pub log_dir: PathBuf,
-    /// Where collectors find a link to each of these logs.
+    /// Directory of symlinks to these logs, for log collectors.
     pub log_links: Option<PathBuf>,
-    /// Bytes for the lines of these logs that wait for the servers; 0 if none are kept.
+    /// Size of the spool of log lines that wait for the servers; 0 disables log retention.
     pub log_spool_bytes: u64,
-    /// What happens to pods when the machine is shut down.
+    /// Graceful node shutdown.
     pub shutdown: Shutdown,
-    /// Directory with manifests of pods that this node runs by itself.
+    /// Directory with the manifests of static pods.
     pub static_pods: Option<PathBuf>,
-    /// Where tools find what a kubelet shows; `None`: nowhere.
+    /// Port of the kubelet API for monitoring tools; `None` disables it.
     pub kubelet_port: Option<u16>,
-    /// Kernel settings that pods may change beside the safe ones.
+    /// Unsafe sysctls that pods may set.
     pub sysctls: Allowed,
-    /// Whether containers without a seccomp profile get that of the runtime, and not none.
+    /// Whether containers without a seccomp profile get `RuntimeDefault` instead of `Unconfined`.
     pub seccomp_default: bool,
 }
 
@@ -165,7 +166,7 @@ impl AgentOptions {
     pub fn new(node_name: impl Into<String>, data_dir: PathBuf, node_ip: IpAddr, runtime: RuntimeChoice) -> Self {
         let real = matches!(runtime, RuntimeChoice::Cri { .. });
         let mut network = NetworkOptions::new(data_dir.join("cni"));
-        // Simulated containers send no packets: nobody would ask.
+        // Simulated containers send no packets, so they need no networking.
         (network.proxy, network.dns, network.routes, network.policies) = (real, real, real, real);
         network.ingress_port = network.ingress_port.filter(|_| real);
         Self {

@@ -1,4 +1,4 @@
-//! Runs a helper program of the machine (nft, ip, ctr, conntrack) to its end, with a deadline and bounded output.
+//! Runs a host binary (nft, ip, ctr, conntrack) to completion, with a timeout and bounded output.
 
 use std::io;
 use std::process::Stdio;
@@ -11,10 +11,10 @@ use tokio::process::Command;
 
 use crate::limits;
 
-/// Output kept of one run; what goes beyond is read and dropped.
+/// Bytes of output captured per run; the rest is read and dropped.
 const OUTPUT: u64 = 1 << 20;
 
-/// Why a helper program did not do its work.
+/// Why running a host binary failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
     #[error("start {program} (is it installed?)")]

@@ -1,7 +1,9 @@
-//! Ends the pods of a machine that is shut down, those that the cluster needs to live last, so that programs can save what they have.
+//! Graceful node shutdown: terminates pods, critical ones last, so that they can save their state.
 //!
-//! Flow: the process hears that the machine stops → [`Shutdown::prepare`] → the agent sends its pods away, as it does when memory is short → the process
-//! ends. Always holds: it takes no longer than the administrator allows; without an allowance pods end with the machine.
+//! Flow: the process learns that the machine is shutting down → [`Shutdown::prepare`] → the agent evicts its pods, as
+//! under memory pressure → the process exits.
+//!
+//! Invariant: it takes no longer than the configured grace period. Without one, pods stop with the machine.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,11 +19,11 @@ use crate::pods::resources::CRITICAL;
 use crate::pods::{Context, is_over};
 use crate::pressure::Eviction;
 
-/// How long pods have to end.
+/// The shutdown grace periods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Periods {
     pub all: Duration,
-    /// The part of it that is left for critical pods, after the others.
+    /// The part of `all` reserved for critical pods, which terminate last.
     pub critical: Duration,
 }
 
@@ -29,11 +31,11 @@ pub struct Periods {
 enum Stage {
     Up,
     Asked,
-    /// Nothing runs any more, or the time is over.
+    /// All pods have stopped, or the grace period is over.
     Ready,
 }
 
-/// What the process and its agent tell each other about the machine's end. Cheap to clone; clones are the same.
+/// Coordinates node shutdown between the process and its agent. Cheap to clone; clones share the state.
 #[derive(Clone, Debug)]
 pub struct Shutdown {
     stage: Arc<watch::Sender<Stage>>,
@@ -45,7 +47,7 @@ impl Shutdown {
         Self { stage: Arc::new(watch::Sender::new(Stage::Up)), periods }
     }
 
-    /// Has the pods ended, and returns when they are, or when their time is over.
+    /// Requests the termination of all pods, and returns when they have stopped or the grace period is over.
     pub async fn prepare(&self) {
         self.stage.send_replace(Stage::Asked);
         let mut stage = self.stage.subscribe();
@@ -57,15 +59,15 @@ impl Shutdown {
         *self.stage.borrow() != Stage::Up
     }
 
-    /// Waits for the machine's end, and sends the pods away then. Runs until dropped.
+    /// Waits for node shutdown, then terminates the pods. Runs until dropped.
     pub async fn run(self, context: Arc<Context>, pods: SharedReflector<Pod>) {
         let mut stage = self.stage.subscribe();
         let _ = stage.wait_for(|at| *at == Stage::Asked).await;
         let Periods { all, critical } = self.periods;
-        tracing::warn!(?all, "the machine stops, and so do its pods");
+        tracing::warn!(?all, "the node is shutting down; terminating its pods");
         end(&context, &pods, |pod| priority(pod) < CRITICAL, all.saturating_sub(critical)).await;
         end(&context, &pods, |_| true, critical).await;
-        // For the last statuses to reach a server.
+        // Let the final statuses reach a server.
         clock::sleep(limits::SHUTDOWN_TOLD / 2).await;
         self.stage.send_replace(Stage::Ready);
         std::future::pending::<()>().await;
@@ -76,7 +78,7 @@ fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
-/// Ends the pods that are `meant`, also those that come meanwhile, within `time`.
+/// Terminates the selected pods within `time`, including those that arrive meanwhile.
 async fn end(context: &Context, pods: &SharedReflector<Pod>, meant: impl Fn(&Pod) -> bool, time: Duration) {
     let until = clock::now() + time;
     let mut asked = BTreeSet::new();

@@ -1,9 +1,11 @@
-//! Notes on the Node how long tasks stall for processor, memory and disk, and which workloads use most of each. The scheduler's
-//! plugin Interference reads the note.
+//! Publishes CPU, memory and I/O pressure (PSI) as a Node annotation, with the workloads that use most of each. The
+//! scheduler's Interference plugin reads it.
 //!
-//! Flow: the kernel's stall times → only under pressure, the counters of each pod's cgroup → [`Note`] → the Node's annotation.
-//! Always holds: the Node is written at most once in [`PAUSE`], and only if the note differs; a calm node, and one whose kernel
-//! counts no stalls, has no note.
+//! Flow: the kernel's PSI → under pressure only, the counters of each pod's cgroup → [`Report`] → the Node's
+//! annotation.
+//!
+//! Invariants: the Node is written at most once per [`PAUSE`], and only on a change; a node without pressure or without
+//! PSI has no annotation.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,24 +29,24 @@ use crate::runtime::CgroupDriver;
 /// Such as `cpu=40:UID,UID io=10`: per resource the pressure in percent, and the controllers of the pods that use most.
 const ANNOTATION: &str = "pintle.io/pressure";
 
-/// Between two looks: every write of a Node goes to all who watch nodes.
+/// Sampling interval. It is long because every Node write goes to all watchers of nodes.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// Between the first two readings of the counters, when pressure begins.
+/// Time between the first two counter readings when pressure begins.
 const FIRST_WINDOW: Duration = Duration::from_secs(10);
 
-/// The pressures that a note tells: few, so that it seldom changes.
+/// The pressure levels that are reported: few, so that the annotation seldom changes.
 const STEPS: [u64; 5] = [10, 20, 40, 60, 80];
 
 /// Workloads that are named for one resource; the scheduler reads no more.
 const NAMED: usize = 4;
 
 struct Resource {
-    /// In the note, and in the names of the kernel's files.
+    /// The name in the annotation and in the kernel's file names.
     name: &'static str,
-    /// Its counter only grows, and use is growth per second.
+    /// Whether the counter is cumulative, so that usage is its growth per second.
     is_rate: bool,
-    /// A pod that uses less is not the cause, though it be the largest on its node.
+    /// Minimum usage for a pod to be named, even if it is the largest on its node.
     least: u64,
 }
 
@@ -58,7 +60,7 @@ const RESOURCES: [Resource; 3] = [
 /// One number for each of [`RESOURCES`].
 type Amounts = [u64; 3];
 
-/// Keeps the note of the node `name` true. Runs until dropped.
+/// Keeps the pressure annotation of the Node `name` up to date. Runs until dropped.
 pub async fn run(
     client: kube::Client,
     name: String,
@@ -77,17 +79,17 @@ pub async fn run(
         }
         let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: wanted}}}));
         if let Err(error) = api.patch(&name, &PatchParams::default(), &patch).await {
-            tracing::debug!(error = %Chain(&error), "pressure not noted, will retry");
+            tracing::debug!(error = %Chain(&error), "cannot update the pressure annotation, will retry");
         }
     }
 }
 
-/// What lives from one look to the next.
+/// State carried from one sample to the next.
 struct Meter {
     kernel: Arc<Kernel>,
     pods: SharedReflector<Pod>,
     note: Note,
-    /// Of the last look, if there was pressure.
+    /// The previous reading, if there was pressure.
     earlier: Option<Reading>,
 }
 
@@ -96,7 +98,7 @@ impl Meter {
         Self { kernel: Arc::new(kernel), pods, note: Note::default(), earlier: None }
     }
 
-    /// The annotation as it should be now.
+    /// Takes a sample and returns the desired annotation.
     async fn look(&mut self) -> Option<String> {
         self.note.press(self.read(Kernel::pressures).await);
         let earlier = self.earlier.take();
@@ -142,7 +144,7 @@ struct Taken {
 }
 
 impl Reading {
-    /// What each pod uses that is in both readings.
+    /// Returns the usage of each pod that is in both readings.
     fn uses_since(&self, earlier: &Self) -> Vec<Taken> {
         let seconds = self.at.saturating_duration_since(earlier.at).as_secs().max(1);
         let uses = self.pods.iter().filter_map(|(uid, now)| {
@@ -157,7 +159,7 @@ impl Reading {
     }
 }
 
-/// What is told of each of [`RESOURCES`]. Pure.
+/// The contents of the annotation, for each of [`RESOURCES`]. No I/O.
 #[derive(Default)]
 struct Note {
     /// One of [`STEPS`], or 0.
@@ -166,7 +168,8 @@ struct Note {
 }
 
 impl Note {
-    /// A step is taken when the pressure reaches it, and left when the pressure is a quarter below it.
+    /// Updates the levels with hysteresis: a level is entered when the pressure reaches it, and left a quarter below
+    /// it.
     fn press(&mut self, pressures: Amounts) {
         for ((step, named), pressure) in self.steps.iter_mut().zip(&mut self.named).zip(pressures) {
             let holds = |next: &u64| pressure >= if *next <= *step { next - next / 4 } else { *next };
@@ -181,7 +184,8 @@ impl Note {
         self.steps == Amounts::default()
     }
 
-    /// Names the workloads with a pod that uses half as much as the largest. One that is named counts double, so that equals do not take turns.
+    /// Names the workloads with a pod that uses at least half as much as the largest. A workload that is already named
+    /// counts double, to avoid flapping between equals.
     fn name(&mut self, uses: &[Taken]) {
         for (at, resource) in RESOURCES.iter().enumerate().filter(|(at, _)| self.steps[*at] > 0) {
             let enough = (uses.iter().map(|pod| pod.amounts[at]).max().unwrap_or(0) / 2).max(resource.least);
@@ -210,15 +214,16 @@ impl Note {
     }
 }
 
-/// The kernel's files. What cannot be read counts as 0.
+/// Reads PSI and cgroup files. Unreadable values count as 0.
 struct Kernel {
-    /// `/` but in tests.
+    /// `/`, except in tests.
     root: PathBuf,
     cgroup_root: String,
 }
 
 impl Kernel {
-    /// Percent of the last minute in which some task stalled: of the pods where cgroup v2 tells that, else of the machine.
+    /// Returns the percentage of the last minute in which some task stalled: for the pods on cgroup v2, otherwise for
+    /// the host.
     fn pressures(&self) -> Amounts {
         RESOURCES.map(|Resource { name, .. }| {
             // After a change of the cgroup driver there are pods under both.
@@ -262,7 +267,7 @@ impl Kernel {
     }
 }
 
-/// Whole percent of `some avg60` in a file of stall times.
+/// Parses `some avg60` from a PSI file, in whole percent.
 fn stalled(text: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix("some "))?;
     line.split(' ').find_map(|field| field.strip_prefix("avg60="))?.split('.').next()?.parse().ok()
@@ -274,7 +279,7 @@ fn sum(text: &str, key: &str) -> u64 {
     parts.filter_map(|part| part.strip_prefix(key)?.parse().ok()).fold(0, u64::saturating_add)
 }
 
-/// Whoever makes a pod writes its owner's uid, and could write a note with it.
+/// A pod's author chooses the owner uid, and could otherwise inject text into the annotation.
 fn is_uid(text: &str) -> bool {
     (1..=40).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }

@@ -1,7 +1,8 @@
-//! Which endpoints of a service port packets on this node may go to. Pure.
+//! Selects the endpoints of a Service port that traffic on this node may go to. No I/O.
 //!
-//! Rule: kube-proxy's. Ready endpoints serve; where none is ready, those that still serve while they end. Hints of the
-//! control plane keep traffic in the node or its zone if every ready endpoint has one and some endpoint is for here.
+//! The rules are kube-proxy's. Ready endpoints are used; if there are none, terminating endpoints that are still
+//! serving. Topology hints keep traffic on the node or in its zone if every ready endpoint has a hint and at least one
+//! hint names this node or zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -48,7 +49,7 @@ pub struct Back {
     pub port: u16,
 }
 
-/// The slices of endpoints, by the namespace and name of their Service and by family.
+/// EndpointSlices, indexed by the namespace and name of their Service and by IP family.
 pub struct Slices<'a>(BTreeMap<(&'a str, &'a str, Family), Vec<&'a EndpointSlice>>);
 
 impl<'a> Slices<'a> {
@@ -64,12 +65,12 @@ impl<'a> Slices<'a> {
         Self(all)
     }
 
-    /// Those of IPv4.
+    /// Returns the IPv4 slices of a Service.
     pub fn named<'b>(&'b self, namespace: &'b str, name: &'b str) -> &'b [&'a EndpointSlice] {
         self.0.get(&(namespace, name, Family::V4)).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Those of the Service's first family, in which each of its pods is once.
+    /// Returns the slices of the Service's primary IP family, which list each of its pods once.
     pub fn behind<'b>(&'b self, service: &'b Service) -> &'b [&'a EndpointSlice] {
         self.of_family(service, families(service)[0])
     }
@@ -84,11 +85,11 @@ impl<'a> Slices<'a> {
 /// The endpoints of one service port as this node may use them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Reachable {
-    /// For clients that may be sent to any node.
+    /// The endpoints for traffic policy `Cluster`.
     pub cluster: Vec<Back>,
-    /// For clients that must stay on this node.
+    /// The endpoints for traffic policy `Local`.
     pub local: Vec<Back>,
-    /// All that answer, whoever may be sent to them: their connections stay.
+    /// All serving endpoints, selected or not. Existing connections to them are kept.
     pub serving: Vec<Back>,
 }
 
@@ -166,7 +167,7 @@ fn seen<'a>(port: &ServicePort, slices: &[&'a EndpointSlice]) -> BTreeMap<Back, 
     found
 }
 
-/// Endpoints that are kept for clients in one place.
+/// A topology hint: the node or zone whose clients an endpoint is meant for.
 #[derive(Clone, Copy)]
 enum Near<'a> {
     Node(&'a str),
@@ -182,7 +183,7 @@ impl Near<'_> {
     }
 }
 
-/// The narrowest place whose clients have endpoints of their own. `None`: hints are missing or leave this node out.
+/// Returns the narrowest hint that applies to this node, or `None` if hints are missing or leave this node out.
 fn preference<'a>(ready: &[&Seen<'_>], node: &'a str, zone: &'a str) -> Option<Near<'a>> {
     let hinted = |near: Near<'_>| {
         let all = ready.iter().all(|seen| match near {
@@ -194,7 +195,7 @@ fn preference<'a>(ready: &[&Seen<'_>], node: &'a str, zone: &'a str) -> Option<N
     [Near::Node(node), Near::Zone(zone)].into_iter().find(|near| hinted(*near))
 }
 
-/// How many pods of this node serve, whatever their ports.
+/// Counts the ready endpoints on this node, regardless of port.
 pub fn ready_here(slices: &[&EndpointSlice], node: &str) -> usize {
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let here = endpoints.filter(|endpoint| endpoint.node_name.as_deref() == Some(node) && Seen(endpoint).is_ready());

@@ -1,7 +1,8 @@
 //! The traffic that an agent serves in its own process: [`ingress`] requests and cluster [`dns`].
 //!
-//! A crate of its own, because Cargo optimises by crate: this one for speed, the rest of the agent for size.
-//! Always holds: no request or query needs a server; all are answered from the agent's caches (I10).
+//! This is a separate crate because Cargo optimises per crate: this one for speed, the rest of the agent for size.
+//!
+//! Invariant: no request or query needs a server; all are served from the agent's caches (I10).
 
 pub mod dns;
 pub mod endpoints;
@@ -13,9 +14,9 @@ use pintle_base::clock;
 use pintle_client::SharedReflector;
 use pintle_client::reflector::Reflected;
 
-/// Resolves once `reflector` may be acted on: a server has confirmed it, or had its time to.
+/// Resolves once it is safe to act on `reflector`: a server has confirmed its contents, or the wait for that timed out.
 pub async fn settled<K: Reflected>(reflector: &SharedReflector<K>) {
     reflector.known().await;
-    // Nobody answered: what is known is the best there is.
+    // If no server responds, the cached state is the best available.
     let _ = clock::timeout(limits::CONFIRM_WAIT, reflector.ready()).await;
 }

@@ -1,6 +1,6 @@
 //! TLS for the ports that an agent opens, and for its connections to pods.
 //!
-//! Always holds: keys reach no log.
+//! Invariant: keys are never logged.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
 
-/// A certificate and its key.
+/// Pairs a certificate chain with its key.
 ///
 /// # Errors
-/// A text if they do not fit together, or cannot be used.
+/// A message if they do not match or cannot be used.
 pub(crate) fn certified(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -22,10 +22,10 @@ pub(crate) fn certified(
     CertifiedKey::from_der(chain, key, &provider::default_provider()).map_err(|error| error.to_string())
 }
 
-/// A certificate of our own for these hosts, which nobody trusts. Its common name is for people who look at it.
+/// Generates a self-signed certificate for `hosts`. The common name is only informational.
 ///
 /// # Errors
-/// A text if it cannot be made.
+/// A message if generation fails.
 pub fn own(hosts: Vec<String>, common_name: &str) -> Result<Arc<CertifiedKey>, String> {
     let make = || {
         let key = rcgen::KeyPair::generate()?;
@@ -38,7 +38,7 @@ pub fn own(hosts: Vec<String>, common_name: &str) -> Result<Arc<CertifiedKey>, S
     certified(vec![certificate.der().clone()], key).map(Arc::new)
 }
 
-/// Shows every client the same certificate.
+/// Returns a resolver that presents the same certificate to every client.
 pub fn single(certificate: Arc<CertifiedKey>) -> Arc<dyn ResolvesServerCert> {
     Arc::new(Same(certificate))
 }
@@ -52,10 +52,10 @@ impl ResolvesServerCert for Same {
     }
 }
 
-/// Takes connections with TLS. `protocols` are what is spoken inside, the best first.
+/// Builds a TLS acceptor. `protocols` is the ALPN list, in order of preference.
 ///
 /// # Errors
-/// A text if TLS cannot be set up.
+/// A message if TLS cannot be set up.
 pub fn acceptor(certificates: Arc<dyn ResolvesServerCert>, protocols: &[&str]) -> Result<TlsAcceptor, String> {
     let config = rustls::ServerConfig::builder_with_provider(Arc::new(provider::default_provider()));
     let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
@@ -65,7 +65,8 @@ pub fn acceptor(certificates: Arc<dyn ResolvesServerCert>, protocols: &[&str]) -
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// TLS with pods, whose certificates are anybody's: they are asked by address, under which nobody certifies them.
+/// Builds a client config that skips certificate verification. Pods are reached by IP address, which their certificates
+/// do not cover.
 pub fn unchecked() -> Result<Arc<rustls::ClientConfig>, rustls::Error> {
     let provider = Arc::new(provider::default_provider());
     let anybody = AnyServer::verifier(&provider);

@@ -1,7 +1,7 @@
-//! Keeps the node's credentials current: its certificate on schedule, and everything when a key rotation requests it.
+//! Renews the node's credentials: its certificate on schedule, and all of them when a key rotation requests it.
 //!
-//! The request on the Node only says when. The CA bundle comes from a server, so that the right to annotate Nodes is not
-//! the right to choose whom they trust.
+//! The annotation on the Node only triggers renewal. The CA bundle comes from a server, so that permission to annotate
+//! Nodes does not grant control over whom they trust.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::options::AgentOptions;
 use crate::pods::Context;
 use crate::pods::tokens::TokenError;
 
-/// Other nodes change often in a large cluster.
+/// Debounce, because other nodes change often in a large cluster.
 const SETTLE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,9 @@
-//! An agent that has an identity: its tasks, started in the order in which they need one another.
+//! Starts the tasks of an agent that has joined, in dependency order.
 //!
-//! Flow: checkpoint → reflectors, seeded → watches, which correct them → pod range → network → pods; beside it the node's
-//! registration, which nothing waits for. Always holds: with a checkpoint no step waits for a server (I10).
+//! Flow: checkpoint → seeded reflectors → watches, which correct them → pod CIDR → network → pods. Node registration
+//! runs alongside, and nothing waits for it.
+//!
+//! Invariant: with a checkpoint, no step waits for a server (I10).
 
 mod credentials;
 mod networking;
@@ -49,7 +51,7 @@ use crate::{cgroups, checkpoint, csi, devices, manifests, stalls, streams, volum
 #[derive(Clone)]
 pub struct Chosen {
     pub runtime: Arc<dyn Runtime>,
-    /// The same runtime, if it is the simulated one: it needs to be told its addresses.
+    /// The same runtime, if it is simulated, because that one must be given its pod CIDR.
     pub simulated: Option<Arc<SimulatedRuntime>>,
 }
 
@@ -66,15 +68,15 @@ impl Chosen {
     }
 }
 
-/// What the agent sees of the cluster.
+/// The agent's caches of cluster objects.
 struct Views {
     pods: SharedReflector<Pod>,
     services: SharedReflector<Service>,
     slices: SharedReflector<EndpointSlice>,
     nodes: SharedReflector<Node>,
-    /// Empty on a node that enforces none.
+    /// Empty on a node that enforces no NetworkPolicies.
     policies: SharedReflector<NetworkPolicy>,
-    /// With their classes; `None` on a node that serves none.
+    /// Ingresses and IngressClasses; `None` on a node that serves no Ingresses.
     ingresses: Option<(SharedReflector<Ingress>, SharedReflector<IngressClass>)>,
 }
 
@@ -90,7 +92,7 @@ pub struct Agent {
     checkpoint: Checkpoint,
     /// How often the node's Lease is renewed; sessions set it.
     pace: watch::Sender<Pace>,
-    /// What the node has too little of.
+    /// The node's pressure conditions.
     pressed: watch::Sender<Pressed>,
     readiness: Readiness,
     drivers: Arc<Drivers>,
@@ -156,7 +158,7 @@ impl Agent {
         self.follow_range(&views.nodes, network).await;
     }
 
-    /// Returns where the pods' context goes, once there is one.
+    /// Starts credential renewal. Returns the sender through which it receives the pods' context later.
     fn start_credentials(&self, views: &Views) -> watch::Sender<Option<Arc<Context>>> {
         let (sender, context) = watch::channel(None);
         let credentials = Credentials {
@@ -172,7 +174,7 @@ impl Agent {
         sender
     }
 
-    /// The node's object, status and Lease.
+    /// Starts the tasks that maintain the Node, its status and its Lease.
     fn start_node(&self, nodes: &SharedReflector<Node>) {
         let (name, is_late) = (self.options.node_name.clone(), Arc::default());
         let failover = servers::leave_without_quorum(self.connection.clone(), Arc::clone(&is_late));
@@ -194,10 +196,10 @@ impl Agent {
         self.group.spawn_until_stopped("heartbeat", heartbeat.run());
     }
 
-    /// Caches that begin with what an earlier agent knew, and are written down from the first confirmed list on.
+    /// Starts the caches. They are seeded from the checkpoint, and are checkpointed from their first confirmed list on.
     fn views(&self, restored: &mut Restored) -> Views {
         let (options, own) = (&self.options, self.options.node_name.clone());
-        // All nodes where routes are needed: 500 simulated agents must not watch 500 nodes each.
+        // Watch all nodes only if routes need them: 500 simulated agents must not watch 500 nodes each.
         let all = self.runtime().is_real() && options.network.routes;
         let node = if all { Selection::all() } else { Selection::fields(format!("metadata.name={own}")) };
         let here = Selection::fields(format!("spec.nodeName={own}"));
@@ -217,7 +219,7 @@ impl Agent {
             let slices = self.view(kind::SLICES, Selection::all(), restored.slices.take(), |_| true);
             return Views { pods, services, slices, nodes, policies, ingresses };
         }
-        // Empty and complete: nobody here has a use for them.
+        // Nothing on this node uses them, so mark them as synced and empty.
         let (services, slices) = (SharedReflector::detached(), SharedReflector::detached());
         services.replace(Vec::new());
         slices.replace(Vec::new());
@@ -233,7 +235,7 @@ impl Agent {
     ) -> SharedReflector<K> {
         let view = SharedReflector::detached();
         if let Some(objects) = seed {
-            tracing::info!(kind, count = objects.len(), "begins with what an earlier agent knew");
+            tracing::info!(kind, count = objects.len(), "cache restored from the checkpoint");
             view.seed(objects);
         }
         view.follow(self.client.clone(), selection, &self.group);
@@ -241,7 +243,7 @@ impl Agent {
         view
     }
 
-    /// Storage drivers run in pods, and are found when they announce themselves.
+    /// Starts CSI and device plugin support. Plugins run in pods, and are discovered when they register.
     fn start_plugins(&self, nodes: &SharedReflector<Node>) {
         if !self.runtime().is_real() {
             return;
@@ -330,7 +332,7 @@ impl Agent {
         let (services, dispatch) =
             (views.services.clone(), Dispatch::new(Arc::clone(&context), pods.clone(), self.group.clone()));
         self.group.spawn_until_stopped("pods", async move {
-            // Service variables need the services: a pod started without them would miss them for ever.
+            // A pod started before the Services are known would lack its Service environment variables for ever.
             checkpoint::settled(&services).await;
             keeping.await;
             dispatch.run().await;
@@ -377,7 +379,7 @@ impl Agent {
     }
 }
 
-/// Begins to keep logs, once the pods are known that they are of.
+/// Starts log retention once the pods that the logs belong to are known.
 async fn keep_logs(options: Arc<AgentOptions>, context: Arc<Context>, pods: SharedReflector<Pod>) {
     if options.log_spool_bytes == 0 {
         return;
@@ -385,12 +387,12 @@ async fn keep_logs(options: Arc<AgentOptions>, context: Arc<Context>, pods: Shar
     pods.known().await;
     match KeptLogs::start(&options.log_dir, &options.data_dir, options.log_spool_bytes, pods).await {
         Ok(kept) => drop(context.kept_logs.set(kept)),
-        Err(error) => tracing::error!(%error, "logs of containers are not kept until the agent is started again"),
+        Err(error) => tracing::error!(%error, "container logs are not retained until the agent restarts"),
     }
 }
 
-/// The resolvers of the machine as pods can use them. Where systemd-resolved has put itself in between, only the machine
-/// reaches it; the ones that it asks stand in a file of its own.
+/// Returns the host's resolvers in a form that pods can use. The stub of systemd-resolved is reachable only from the
+/// host, so its upstream resolvers are read from its own file instead.
 fn host_resolver(path: &Path) -> HostResolver {
     resolver_of(path, Path::new("/run/systemd/resolve/resolv.conf"))
 }

@@ -79,7 +79,7 @@ impl Agent {
         }
     }
 
-    /// Makes the pod network use `cidr`.
+    /// Configures the pod network for `cidr`.
     async fn take_range(&self, cidr: &str, network: &Network) {
         let is_dual = |ranges| Family::V6.part(ranges).is_some();
         let cidr = match (is_dual(cidr), is_dual(&self.options.network.cluster_cidr)) {
@@ -104,17 +104,17 @@ impl Agent {
         network.settings.send_modify(|settings| cidr.clone_into(&mut settings.pod_cidr));
     }
 
-    /// Takes every other range the node is given later. Runs until the agent stops.
+    /// Applies later changes of the node's pod CIDR. Runs until the agent stops.
     pub(super) async fn follow_range(&self, nodes: &SharedReflector<Node>, mut network: Network) {
         loop {
             let cidr = network::pod_cidr(nodes, &self.options.node_name, &network.cidr).await;
-            tracing::warn!(before = network.cidr, now = cidr, "the node was given another pod range");
+            tracing::warn!(before = network.cidr, now = cidr, "the node's pod CIDR changed");
             self.take_range(&cidr, &network).await;
             network.cidr = cidr;
         }
     }
 
-    /// Starts the tasks that keep the machine fit for pod traffic. Called before any pod is started or stopped.
+    /// Starts the tasks that keep the host configured for pod traffic. Called before any pod is started or stopped.
     async fn start_machine_tasks(&self) {
         if !self.runtime().is_real() {
             return;
@@ -156,7 +156,7 @@ impl Agent {
             let proxy =
                 proxy::run_reporting(views.services.clone(), views.slices.clone(), settings, self.readiness.clone());
             self.group.spawn_until_stopped("proxy", proxy);
-            // All nodes are known only where routes are made.
+            // Load balancers need all nodes, which are watched only if routes are enabled.
             if self.options.network.routes {
                 let views = balancers::Views {
                     services: views.services.clone(),
@@ -175,7 +175,7 @@ impl Agent {
     }
 
     pub(super) fn start_ingress(&self, views: &Views, context: &Arc<Context>, network: &Network) {
-        // The service proxy leads clients here.
+        // Clients reach this port through the service proxy.
         let port = self.options.network.ingress_port.filter(|_| self.options.network.proxy);
         if let (Some((ingresses, classes)), Some(port)) = (views.ingresses.clone(), port) {
             let (services, slices) = (views.services.clone(), views.slices.clone());
@@ -220,7 +220,7 @@ fn address_of(server: &str) -> Option<IpAddr> {
     server.parse::<SocketAddr>().ok().map(|server| server.ip())
 }
 
-/// The machine's resolvers that can be asked from here: not ourselves, and none that only the machine's own loopback has.
+/// Returns the host's resolvers that are usable as upstreams: neither the cluster DNS address nor loopback.
 fn upstreams(host: &HostResolver, options: &AgentOptions) -> Vec<SocketAddr> {
     let addresses = host.servers.iter().filter_map(|server| server.parse::<std::net::IpAddr>().ok());
     let usable =

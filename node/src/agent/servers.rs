@@ -1,7 +1,8 @@
 //! Keeps the agent's list of servers current, from the endpoints of the Service `kubernetes`. These are part of the
-//! checkpoint, so an agent also restarts after all its configured servers were replaced. Leaves a server that has no quorum.
+//! checkpoint, so an agent also restarts after all its configured servers were replaced. Leaves a server that has no
+//! quorum.
 //!
-//! Always holds: configured addresses stay in the list.
+//! Invariant: configured addresses stay in the list.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,11 +24,11 @@ use crate::options::AgentOptions;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before an unreachable server is probed again.
 const PROBE_RETRY: Duration = Duration::from_secs(30);
-/// Other Services' slices change often in a large cluster.
+/// Debounce, because other Services' slices change often in a large cluster.
 const SETTLE: Duration = Duration::from_millis(250);
 /// Longer than a server waits for its store before it fails the check.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two moves. If no server has a quorum, thousands of agents must not keep reconnecting.
+/// Backoff between two failovers. If no server has a quorum, thousands of agents must not keep reconnecting.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
@@ -82,7 +83,7 @@ pub(super) async fn leave_without_quorum(connection: Connection, is_late: Arc<No
     }
 }
 
-/// Those of `listed` that are `known` or accept a connection.
+/// Returns the addresses of `listed` that are `known` or accept a connection.
 async fn reachable(listed: &BTreeSet<SocketAddr>, known: &BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
     let probe = async |address: &SocketAddr| {
         let accepts = async || matches!(clock::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)));

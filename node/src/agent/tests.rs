@@ -1,4 +1,4 @@
-//! The whole agent program on a simulated runtime, with a checkpoint and no server anywhere.
+//! Tests of the whole agent on a simulated runtime, with a checkpoint and no server.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -84,7 +84,7 @@ impl World {
         clock::timeout(DEADLINE, wait).await.unwrap_or_else(|_| panic!("{uid} never runs"))
     }
 
-    /// Asks the agent's name server until it gives another answer than a failure.
+    /// Queries the agent's DNS server until the response is not a failure.
     async fn resolve(&self, name: &str) -> (ResponseCode, Vec<Ipv4Addr>) {
         let mut query = Message::new(7, MessageType::Query, OpCode::Query);
         query.add_query(Query::query(Name::from_ascii(name).expect("name"), RecordType::A));
@@ -165,7 +165,7 @@ async fn a_damaged_checkpoint_is_no_reason_not_to_start() {
         std::fs::write(&path, &bytes[..bytes.len() / 2]).expect("cut");
     }
     let agent = world.start();
-    // Without a pod range it waits for a server; it neither ends nor acts.
+    // Without a pod CIDR the agent waits for a server; it neither exits nor acts.
     let ended = clock::timeout(limits::CONFIRM_WAIT * 2, agent.stopping()).await;
     assert!(ended.is_err() && agent.panicked().is_none());
     assert!(world.runtime.sandboxes(None).await.expect("list").is_empty());

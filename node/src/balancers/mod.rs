@@ -1,8 +1,11 @@
-//! Announces addresses of load balancers on the network of the workers, each from one of them.
+//! Announces LoadBalancer addresses on the nodes' network, each from one node (layer 2 mode, as in MetalLB).
 //!
-//! Flow: Services, Nodes and [`ping`] → [`plan`] (whose addresses are mine) → an interface of our own, whose addresses the kernel answers for
-//! on every network → word to the [`neighbours`]. What arrives there the service proxy sends on, on every worker alike. Always holds: no
-//! server is asked, so an address moves also when all of them are dead; other ports of the address stay closed.
+//! Flow: Services, Nodes and [`ping`] → [`plan`] (this node's addresses) → a dedicated interface, whose addresses the
+//! kernel serves on every network → an announcement to the [`neighbours`]. The service proxy forwards the traffic, in
+//! the same way on every node.
+//!
+//! Invariants: failover needs no server, so it works while all servers are down; other ports of the address stay
+//! closed.
 
 mod neighbours;
 mod ping;
@@ -34,7 +37,7 @@ use plan::Worker;
 pub(crate) const INTERFACE: &str = "pintle-lb";
 pub(crate) const TABLE: &str = "pintle-balancers";
 
-/// What decides.
+/// The caches from which address ownership is computed.
 pub struct Views {
     pub services: SharedReflector<Service>,
     pub slices: SharedReflector<EndpointSlice>,
@@ -42,7 +45,7 @@ pub struct Views {
     pub nodes: SharedReflector<Node>,
 }
 
-/// Announces what falls to the worker `own`, on the networks of its `addresses`. Runs until dropped.
+/// Announces the addresses that the node `own` holds, on the networks of its `addresses`. Runs until dropped.
 pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
     tokio::join!(
         checkpoint::settled(&views.services),
@@ -53,7 +56,7 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
     let (dead, mut deaths) = watch::channel(BTreeSet::new());
     let announcing = async {
         let mut changes = (views.services.changes(), views.slices.changes(), views.nodes.changes());
-        // What the interface has; `None` if that is not known.
+        // The addresses on the interface; `None` if unknown.
         let mut held: Option<BTreeSet<IpAddr>> = None;
         let mut verify = clock::ticker(limits::ROUTES_VERIFY);
         loop {
@@ -85,7 +88,7 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
                 () = changes.2.changed() => (),
                 true = async { deaths.changed().await.is_ok() } => (),
                 _ = verify.tick(), if held.iter().flatten().next().is_some() => {
-                    // An interface that has been down has forgotten which IPv6 addresses it answers for.
+                    // An interface that has been down has lost its IPv6 neighbour proxy entries.
                     if held.iter().flatten().any(IpAddr::is_ipv6) || !is_closed(Family::V4).await {
                         held = None;
                     }
@@ -95,28 +98,30 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
     };
     let pinging = async {
         if let Err(error) = ping::run(pinged, &dead).await {
-            tracing::error!(%error, "other workers cannot be watched: addresses of load balancers do not move when one dies");
+            tracing::error!(%error, "cannot ping other nodes: load balancer addresses will not fail over");
         }
         std::future::pending::<()>().await;
     };
     tokio::join!(announcing, pinging);
 }
 
-/// Brings and announces each family by itself: a failure in one must not leave moved addresses of the other unannounced.
+/// Syncs and announces each family separately: a failure in one must not leave moved addresses of the other
+/// unannounced.
 async fn bring_all(wanted: &BTreeSet<IpAddr>, nodes: &[IpAddr]) -> Result<(), ProgramError> {
     let (mut new, mut outcome) = (Vec::new(), Ok(()));
     for node in nodes {
         let wanted = wanted.iter().copied().filter(|address| Family::of(*address) == Family::of(*node)).collect();
         outcome = outcome.and(bring(&wanted, *node).await.map(|brought| new.extend(brought)));
     }
-    // Announcements run side by side, because arping waits for an answer that never comes.
+    // Announcements run concurrently, because arping waits for a reply that never comes.
     futures::stream::iter(new)
         .for_each_concurrent(limits::ANNOUNCEMENTS, |(interface, address)| neighbours::tell(interface, address))
         .await;
     outcome
 }
 
-/// Makes the interface have exactly these addresses of the family of `node`. Returns the new ones, each with the interface to its neighbours.
+/// Sets the interface's addresses in the family of `node` to exactly `wanted`. Returns the new ones, each with the
+/// interface to announce it on.
 async fn bring(wanted: &BTreeSet<IpAddr>, node: IpAddr) -> Result<Vec<(String, IpAddr)>, ProgramError> {
     let family = Family::of(node);
     let present =
@@ -133,7 +138,7 @@ async fn bring(wanted: &BTreeSet<IpAddr>, node: IpAddr) -> Result<Vec<(String, I
         ip(&["link", "set", INTERFACE, "up"]).await?;
     }
     let present = present.unwrap_or_default();
-    // Closed first, so that nobody gets in between.
+    // Load the filter first, so that a new address is never open.
     nft::load(closed(family, wanted)).await?;
     let outer = interface_of(node).await?.map(|interface| interface.name);
     if let Some(outer) = outer.as_ref().filter(|_| family == Family::V6) {
@@ -141,18 +146,18 @@ async fn bring(wanted: &BTreeSet<IpAddr>, node: IpAddr) -> Result<Vec<(String, I
     }
     for address in present.difference(wanted) {
         ip(&["address", "delete", &IpNet::from(*address).to_string(), "dev", INTERFACE]).await?;
-        tracing::info!(%address, "another worker has the address of a load balancer");
+        tracing::info!(%address, "released a load balancer address");
     }
     // An IPv6 address is in use at once, and is never the source of this machine's own connections.
     let flags: &[&str] = family.choose(&[], &["nodad", "preferred_lft", "0"]);
     for address in wanted.difference(&present) {
         ip(&[&["address", "add", &IpNet::from(*address).to_string(), "dev", INTERFACE], flags].concat()).await?;
-        tracing::info!(%address, "this worker has the address of a load balancer");
+        tracing::info!(%address, "acquired a load balancer address");
     }
     Ok(wanted.difference(&present).filter_map(|address| Some((outer.clone()?, *address))).collect())
 }
 
-/// Lets nothing reach the machine itself at these addresses but requests whether they are there.
+/// Renders the rules that drop everything but ICMP to the host at these addresses.
 fn closed(family: Family, held: &BTreeSet<IpAddr>) -> String {
     let table = nft::Table(family, TABLE);
     if held.is_empty() {
@@ -163,7 +168,7 @@ fn closed(family: Family, held: &BTreeSet<IpAddr>) -> String {
     let mut text = table.emptied();
     text += &format!("add set {table} held {{ type {} ; }}\n", nft::address_type(family));
     text += &format!("add element {table} held {{ {} }}\n", held.join(", "));
-    // After the service proxy has refused what has no endpoints.
+    // Runs after the service proxy has rejected traffic to Services without endpoints.
     text += &format!("add chain {table} input {{ type filter hook input priority filter + 10 ; }}\n");
     text + &format!("add rule {table} input {ip} daddr @held meta l4proto != {icmp} drop\n")
 }

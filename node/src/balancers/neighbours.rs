@@ -1,6 +1,7 @@
-//! Lets the machines of the workers' network know that an address is here: by ARP, and for IPv6 by neighbour discovery (RFC 4861).
+//! Advertises load balancer addresses to the node's neighbours: by ARP, and for IPv6 by neighbour discovery (RFC 4861).
 //!
-//! Always holds: the kernel answers who asks, also while no agent runs. The agent only speaks unasked, once, when an address has moved.
+//! Invariant: the kernel replies to requests, even while no agent runs. The agent only sends one unsolicited
+//! announcement when an address has moved.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,11 +20,11 @@ const ADVERTISEMENT: [u8; 8] = [136, 0, 0, 0, 0x20, 0, 0, 0];
 /// The option "link-layer address of the target", eight bytes long.
 const HARDWARE: [u8; 2] = [2, 1];
 
-/// Has `interface` answer for the IPv6 addresses that are `wanted`, and no more for others of `before`. Unlike with ARP, the kernel does not do that for
-/// addresses of other interfaces by itself.
+/// Enables proxy NDP on `interface` for the `wanted` addresses, and disables it for the rest of `before`. Unlike with
+/// ARP, the kernel does not reply for addresses of other interfaces by itself.
 pub async fn answer(interface: &str, wanted: &BTreeSet<IpAddr>, before: &BTreeSet<IpAddr>) -> Result<(), ProgramError> {
     for address in before.difference(wanted) {
-        // The interface may have forgotten it.
+        // The entry may already be gone.
         let _ = ip(&["neighbour", "delete", "proxy", &address.to_string(), "dev", interface]).await;
     }
     if wanted.is_empty() {
@@ -38,7 +39,7 @@ pub async fn answer(interface: &str, wanted: &BTreeSet<IpAddr>, before: &BTreeSe
     program::run("ip", &["-batch", "-"], Some(lines), limits::PROGRAM).await.map(drop)
 }
 
-/// Neighbours remember for a minute who had an address: they are told who has it now.
+/// Announces that this node holds `address`, because neighbours cache the previous holder for a minute.
 pub async fn tell(interface: String, address: IpAddr) {
     let told = match address {
         IpAddr::V4(_) => {
@@ -50,7 +51,7 @@ pub async fn tell(interface: String, address: IpAddr) {
             )
             .await
             {
-                // Nobody answers an announcement, which some versions call a failure.
+                // A gratuitous ARP gets no reply, which some versions of arping report as a failure.
                 Ok(_) | Err(ProgramError::Failed { .. }) => Ok(()),
                 Err(error) => Err(io::Error::other(error)),
             }
@@ -58,7 +59,7 @@ pub async fn tell(interface: String, address: IpAddr) {
         IpAddr::V6(address) => advertise(&interface, address),
     };
     if let Err(error) = told {
-        tracing::warn!(error = %Chain(&error), %address, "neighbours are not told that an address has moved here");
+        tracing::warn!(error = %Chain(&error), %address, "cannot announce a load balancer address to neighbours");
     }
 }
 
@@ -69,7 +70,7 @@ pub fn advertise(interface: &str, address: Ipv6Addr) -> io::Result<()> {
     let hardware = hardware.ok_or_else(|| io::Error::other("the interface has no hardware address"))?;
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let socket = socket(AddressFamily::Inet6, SockType::Raw, flags, SockProtocol::IcmpV6)?;
-    // Neighbours believe only what cannot have passed a router.
+    // Neighbours accept only a hop limit of 255, which proves that no router was passed.
     setsockopt(&socket, sockopt::Ipv6MulticastHops, &255)?;
     let packet = [&ADVERTISEMENT[..], &address.octets(), &HARDWARE, &hardware].concat();
     let to = SocketAddrV6::new(ALL_NODES, 0, 0, nix::net::if_::if_nametoindex(interface)?);

@@ -1,4 +1,4 @@
-//! Notices within a second that another worker is dead, without a server: its kernel does not answer an echo request.
+//! Detects the failure of another node within a second and without a server, by ICMP echo.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,24 +14,24 @@ use crate::limits;
 const ECHO_REQUEST: u8 = 8;
 const ECHO_REPLY: u8 = 0;
 
-/// Sends requests to all `targets` and tells which of them are dead. Runs until dropped.
+/// Pings all `targets` and publishes the unresponsive ones in `dead`. Runs until dropped.
 ///
 /// # Errors
-/// If there is no socket for it: that needs root.
+/// If the raw socket cannot be opened, which needs root.
 pub async fn run(
     mut targets: watch::Receiver<BTreeSet<Ipv4Addr>>,
     dead: &watch::Sender<BTreeSet<Ipv4Addr>>,
 ) -> io::Result<()> {
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
     let socket = socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp)?;
-    // Whole packets to and from addresses, as with UDP: only what they hold differs.
+    // A raw socket is a datagram socket, so the UDP wrapper works for it.
     let socket = UdpSocket::from_std(std::net::UdpSocket::from(socket))?;
     let id = u16::try_from(std::process::id() & 0xffff).unwrap_or(0);
     let mut heard: BTreeMap<Ipv4Addr, Instant> = BTreeMap::new();
     let mut beat = clock::ticker(limits::PING);
     loop {
         let wanted = targets.borrow_and_update().clone();
-        // Whoever is new has its time to answer.
+        // A new target gets the full timeout to reply.
         heard.retain(|address, _| wanted.contains(address));
         for address in &wanted {
             heard.entry(*address).or_insert_with(clock::now);
@@ -46,7 +46,7 @@ pub async fn run(
         tokio::select! {
             _ = beat.tick() => {
                 for address in &wanted {
-                    // One that cannot be sent is one that is not answered.
+                    // A failed send counts as a missing reply.
                     let _ = socket.try_send_to(&request(id), SocketAddr::from((*address, 0)));
                 }
                 let now = clock::now();
@@ -68,7 +68,7 @@ pub async fn run(
     }
 }
 
-/// Who answered one of our requests.
+/// Waits for a reply to one of our requests, and returns its sender.
 async fn receive(socket: &UdpSocket, id: u16) -> io::Result<Ipv4Addr> {
     let mut buffer = [0; 256];
     loop {
@@ -84,14 +84,14 @@ async fn receive(socket: &UdpSocket, id: u16) -> io::Result<Ipv4Addr> {
 /// An echo request without content.
 fn request(id: u16) -> [u8; 8] {
     let [high, low] = id.to_be_bytes();
-    // The sum of all 16-bit words with their complement is all ones.
+    // The Internet checksum: the one's complement of the sum of all 16-bit words.
     let sum = (u32::from(ECHO_REQUEST) << 8) + u32::from(id);
     let sum = !u16::try_from((sum & 0xffff) + (sum >> 16)).unwrap_or(u16::MAX);
     let [first, second] = sum.to_be_bytes();
     [ECHO_REQUEST, 0, first, second, high, low, 0, 0]
 }
 
-/// Whether an IPv4 packet answers [`request`].
+/// Whether an IPv4 packet is a reply to [`request`].
 fn is_reply(packet: &[u8], id: u16) -> bool {
     let header = packet.first().map_or(0, |first| usize::from(first & 0x0f) * 4);
     let Some(message) = packet.get(header..) else { return false };

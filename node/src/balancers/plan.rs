@@ -1,7 +1,7 @@
-//! Which worker answers for the address of a load balancer. Pure.
+//! Elects the node that holds each load balancer address. No I/O.
 //!
-//! Always holds: workers that see the same Services and Nodes rank themselves alike for each address, without a word to each other or to
-//! a server; the first one that lives has the address.
+//! Invariant: nodes that see the same Services and Nodes compute the same ranking for each address, without
+//! coordination. The first live node holds the address.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +16,11 @@ use sha2::{Digest, Sha256};
 
 use crate::limits;
 
-/// On workers that are to stay out of it, as upstream.
+/// Upstream's label that excludes a node from load balancers.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
-/// A worker that may answer.
+/// A node that may hold addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Worker {
     pub name: String,
@@ -42,7 +42,7 @@ impl Worker {
     }
 }
 
-/// For each announced address the workers that may have it, the best first.
+/// The candidates for each announced address, best first.
 pub type Ranks = BTreeMap<IpAddr, Vec<Worker>>;
 
 pub fn ranks<'a>(
@@ -68,7 +68,7 @@ pub fn ranks<'a>(
     ranks
 }
 
-/// Spreads addresses over workers.
+/// Spreads addresses over nodes by rendezvous hashing.
 fn weight(address: IpAddr, worker: &str) -> [u8; 32] {
     let hash = match address {
         IpAddr::V4(address) => Sha256::new_with_prefix(address.octets()),
@@ -77,7 +77,7 @@ fn weight(address: IpAddr, worker: &str) -> [u8; 32] {
     hash.chain_update(worker).finalize().into()
 }
 
-/// The workers with pods of the Service that serve.
+/// Returns the nodes that have a ready endpoint of the Service.
 fn serving<'s>(service: &Service, slices: &'s [impl AsRef<EndpointSlice>]) -> BTreeSet<&'s str> {
     let is_its = |slice: &&EndpointSlice| {
         let name = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE_NAME));
@@ -88,7 +88,7 @@ fn serving<'s>(service: &Service, slices: &'s [impl AsRef<EndpointSlice>]) -> BT
     ready.filter_map(|one| one.node_name.as_deref()).collect()
 }
 
-/// The addresses that `own` answers for: no worker before it lives.
+/// Returns the addresses that `own` holds: those for which no better candidate is alive.
 pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
     let is_first = |workers: &Vec<Worker>| {
         workers
@@ -99,7 +99,7 @@ pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpA
     ranks.iter().filter(|(_, workers)| is_first(workers)).map(|(address, _)| *address).collect()
 }
 
-/// The workers whose death would bring `own` an address.
+/// Returns the nodes whose failure would move an address to `own`.
 pub fn watched(ranks: &Ranks, own: &str) -> BTreeSet<Ipv4Addr> {
     let before = ranks.values().filter_map(|workers| {
         let place = workers.iter().position(|worker| worker.name == own)?;

@@ -1,4 +1,4 @@
-//! The huge pages that the kernel has set aside, and the names of their sizes.
+//! Reads the kernel's huge page pools, and converts between the names of page sizes.
 
 use std::collections::BTreeMap;
 use std::fs;

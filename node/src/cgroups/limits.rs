@@ -1,4 +1,4 @@
-//! The limits of a cgroup, and their form as cgroup files and as systemd properties. Pure.
+//! The limits of a cgroup, and their form as cgroup files and as systemd properties. No I/O.
 
 use std::collections::BTreeMap;
 

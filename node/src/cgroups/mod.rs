@@ -1,7 +1,8 @@
-//! The cgroups above those of containers: one for each pod, below one for each QoS class, below one for all pods.
+//! Manages the pod and QoS cgroups: one for each pod, below one for each QoS class, below one for all pods.
 //!
 //! Flow: the runtime's driver → [`Cgroup`] (name) and [`Limits`] → [`hierarchy`] (files) or [`systemd`] (slices).
-//! Always holds: a pod's cgroup has its limits before the sandbox starts; a pod has at most one cgroup, and keeps it
+//!
+//! Invariants: a pod's cgroup has its limits before the sandbox starts; a pod has at most one cgroup, and keeps it
 //! while its sandbox runs, even if the runtime changes its driver (docs/internals/adr/0035).
 
 mod hierarchy;
@@ -65,7 +66,7 @@ impl Cgroups {
         }
     }
 
-    /// Adds what only a whole agent knows.
+    /// Adds the settings that only a running agent has.
     pub(crate) fn configure(
         &mut self,
         pod_pids: Option<u64>,
@@ -138,7 +139,8 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Adds to a container's resources what depends on the kernel. `limits` are the container's; `pod` is its parent.
+    /// Adds the kernel-dependent settings to a container's resources. `limits` are the container's; `pod` is its
+    /// parent.
     pub(crate) fn complete(&self, pod: &Cgroup, limits: &Amounts, resources: &mut LinuxContainerResources) {
         let pages = self.page_sizes.iter().map(|size| HugepageLimit {
             page_size: size.kernel_name(),
@@ -158,7 +160,7 @@ impl Cgroups {
         self.burstable.send_if_modified(|old| std::mem::replace(old, shares) != shares);
     }
 
-    /// Keeps the shared cgroups as they should be, and the node NotReady while that fails. Runs until dropped.
+    /// Reconciles the shared cgroups, and keeps the node NotReady while that fails. Runs until dropped.
     ///
     /// `pods` lists the uids of the node's running pods.
     pub(crate) async fn run(&self, runtime: &dyn Runtime, pods: impl Fn() -> Vec<String>) {

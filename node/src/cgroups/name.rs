@@ -1,4 +1,4 @@
-//! The names of cgroups under each driver, as a kubelet chooses them. Pure.
+//! The names of cgroups under each driver, as the kubelet chooses them. No I/O.
 
 use crate::pods::resources::Qos;
 use crate::runtime::CgroupDriver;

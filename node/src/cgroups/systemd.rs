@@ -13,7 +13,7 @@ use pintle_base::error::Chain;
 use super::{Cgroup, Hierarchy, Limits};
 use crate::{limits, program};
 
-/// How often the cgroup of a starting slice is looked for.
+/// Poll interval for the cgroup of a starting slice.
 const POLL: Duration = Duration::from_millis(10);
 
 const DROP_IN: &str = "pintle.conf";

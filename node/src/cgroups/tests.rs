@@ -1,4 +1,4 @@
-//! The cgroups of a node, on made-up file systems and on the kernel's.
+//! Tests of the node's cgroups, on fake file systems and on the kernel's.
 
 use std::fs;
 

@@ -1,10 +1,10 @@
-//! What the agent last knew, on disk: an agent that starts while no server can be reached goes on from it (I10,
-//! docs/internals/adr/0006).
+//! Saves the agent's caches on disk, so that it can start while no server is reachable (I10, docs/internals/adr/0006).
 //!
-//! Flow: reflectors, references and tokens → [`Checkpoint::keep`] and [`Checkpoint::keep_references`] (debounced) →
-//! files of a [`Shelf`] → [`Checkpoint::restore`] at the next start → reflectors, seeded and unconfirmed.
-//! Always holds: only what a server has confirmed is written; nothing is ended or removed because a checkpoint says so or
-//! lacks it; secrets and tokens are written to memory only, never to a disk.
+//! Flow: reflectors, references and tokens → [`Checkpoint::track`] and [`Checkpoint::track_references`] (debounced) →
+//! files of a [`CheckpointDir`] → [`Checkpoint::restore`] at the next start → reflectors, seeded but unconfirmed.
+//!
+//! Invariants: only state that a server has confirmed is written; nothing is stopped or removed on the basis of a
+//! checkpoint alone; Secrets and tokens are written only to a tmpfs, never to disk.
 
 mod shelf;
 
@@ -48,7 +48,7 @@ pub mod kind {
     pub const SECRETS: &str = "secrets";
 }
 
-/// Where the secrets of an agent with this data directory are kept: in memory, out of others' reach.
+/// Returns the directory for the secrets of the agent with this data directory: on a tmpfs, and private.
 pub fn default_run_dir(data_dir: &Path) -> PathBuf {
     let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_path_buf());
     let name = hex::encode(&Sha256::digest(path.as_os_str().as_encoded_bytes())[..8]);
@@ -56,10 +56,10 @@ pub fn default_run_dir(data_dir: &Path) -> PathBuf {
     base.unwrap_or(Path::new("/run")).join(format!("pintle-agent-{name}"))
 }
 
-/// Removes the secrets that an agent with this data directory left in memory: for a worker that leaves for good.
+/// Removes the secrets that the agent with this data directory left on the tmpfs, when a node is removed for good.
 ///
 /// # Errors
-/// Whatever the file system says.
+/// Any I/O error.
 pub fn forget_secrets(data_dir: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(default_run_dir(data_dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -71,7 +71,7 @@ fn is_memory(path: &Path) -> bool {
     statfs(path).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC)
 }
 
-/// What secrets and tokens are kept as.
+/// The saved form of Secrets and service account tokens.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Secrets {
     pub secrets: Vec<Saved>,
@@ -84,7 +84,7 @@ impl Secrets {
     }
 }
 
-/// What an earlier agent left; nothing of it is confirmed.
+/// The state that an earlier agent saved. None of it is confirmed by a server.
 #[derive(Debug, Default)]
 pub struct Restored {
     pub pods: Option<Vec<Pod>>,
@@ -98,11 +98,11 @@ pub struct Restored {
     pub secrets: Secrets,
 }
 
-/// The files of one agent. A part that cannot be used is left out with a warning: an agent without a checkpoint works.
+/// The checkpoint of one agent. An unusable part is skipped with a warning, because the agent works without it.
 #[derive(Clone, Debug)]
 pub struct Checkpoint {
     files: Option<Shelf>,
-    /// In memory, gone with the machine.
+    /// On a tmpfs, so it does not survive a reboot.
     secrets: Option<Shelf>,
 }
 
@@ -121,7 +121,7 @@ impl Checkpoint {
         Self { files, secrets }
     }
 
-    /// Reads all files. Blocking: for the start only.
+    /// Reads all files. Blocks, so it is only for startup.
     pub fn restore(&self) -> Restored {
         let Some(files) = &self.files else { return Restored::default() };
         let mut restored = Restored {
@@ -135,14 +135,15 @@ impl Checkpoint {
             config_maps: files.read(kind::CONFIG_MAPS).unwrap_or_default(),
             secrets: Secrets::default(),
         };
-        // Without the pods they are for they may be another cluster's, whose node had its data in the same place.
+        // Without checkpointed pods, the secrets may be from a node of another cluster that used the same data
+        // directory.
         if let Some(secrets) = self.secrets.as_ref().filter(|_| restored.pods.is_some()) {
             restored.secrets = secrets.read(kind::SECRETS).unwrap_or_default();
         }
         restored
     }
 
-    /// Keeps the file of one kind equal to the objects of `reflector` that are `wanted`, from its first confirmed list on.
+    /// Keeps the file of one kind in sync with the `wanted` objects of `reflector`, from its first confirmed list on.
     pub fn keep<K: Reflected + Serialize>(
         &self,
         kind: &'static str,
@@ -157,7 +158,7 @@ impl Checkpoint {
             let confirmed = stop.run_until_cancelled(reflector.ready()).await;
             let mut pace = Pace::new(kind);
             while confirmed.is_some() {
-                // What changed before the stop, also during a write, is in the last one.
+                // Read the flag first, so that the final write includes every change made before the stop.
                 let last = stop.is_cancelled();
                 let objects: Vec<Arc<K>> = reflector.list().into_iter().filter(|object| wanted(object)).collect();
                 let shelf = shelf.clone();
@@ -170,7 +171,7 @@ impl Checkpoint {
         });
     }
 
-    /// Keeps what the running pods refer to: ConfigMaps on disk, secrets and tokens in memory.
+    /// Saves the objects that running pods reference: ConfigMaps on disk, Secrets and tokens on the tmpfs.
     pub fn keep_references(&self, context: Arc<Context>, pods: SharedReflector<Pod>, group: &Group) {
         let (files, secrets, stop) = (self.files.clone(), self.secrets.clone(), group.token());
         group.spawn("checkpoint", async move {
@@ -212,14 +213,16 @@ fn gather(context: &Context, pods: &[Arc<Pod>]) -> (Vec<Saved>, Secrets) {
 }
 
 fn usable(opened: io::Result<Shelf>, what: &str) -> Option<Shelf> {
-    opened.inspect_err(|error| tracing::warn!(%error, what, "not kept for an agent that starts without a server")).ok()
+    opened
+        .inspect_err(|error| tracing::warn!(%error, what, "not checkpointed; a restart without a server will lack it"))
+        .ok()
 }
 
 async fn write(work: impl FnOnce() -> io::Result<u64> + Send + 'static) -> io::Result<u64> {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// How long a file is left alone after it was written.
+/// Limits how often a file is written.
 struct Pace {
     kind: &'static str,
     backoff: Backoff,
@@ -230,7 +233,7 @@ impl Pace {
         Self { kind, backoff: Backoff::new(limits::CHECKPOINT_PAUSE, limits::CHECKPOINT_RETRY_MAX) }
     }
 
-    /// Waits until the file is to be written again, or the agent stops.
+    /// Waits until the next write is due, or the agent stops.
     async fn keep(&mut self, written: io::Result<u64>, changed: impl Future<Output = ()>, stop: &CancellationToken) {
         let pause = match written {
             Ok(bytes) => {

@@ -1,8 +1,9 @@
-//! A directory of small files that are replaced whole and checked when they are read.
+//! A directory of small files that are replaced atomically and verified on read.
 //!
-//! A file is one line (`pintle-checkpoint 1 <kind> <sha256 of the rest>`) and then JSON. Always holds: a reader sees the
-//! old or the new content; a file that is cut, changed, of another version or of another kind is dropped with a warning;
-//! nobody but the owner can read or replace anything in here.
+//! A file is one header line (`pintle-checkpoint 1 <kind> <sha256 of the rest>`) followed by JSON.
+//!
+//! Invariants: a reader sees the old or the new content; a file that is truncated, corrupt, or of another version or
+//! kind is dropped with a warning; only the owner can read or replace the files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -21,10 +22,10 @@ use sha2::{Digest, Sha256};
 use crate::limits;
 
 const MAGIC: &str = "pintle-checkpoint";
-/// Counts incompatible changes of what files hold.
+/// Incremented on each incompatible change of the file format.
 const VERSION: u32 = 1;
 
-/// Why a file says nothing.
+/// Why a checkpoint file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BadFile {
     #[error("read it")]
@@ -35,25 +36,25 @@ pub enum BadFile {
     Header,
     #[error("it has format {0}, this agent reads {VERSION}")]
     Version(u32),
-    #[error("it is damaged: its checksum is another")]
+    #[error("it is corrupt: checksum mismatch")]
     Digest,
-    #[error("its content is not what it should be")]
+    #[error("its content cannot be decoded")]
     Content(#[source] serde_json::Error),
 }
 
-/// Cheap to clone; clones are the same directory.
+/// A checkpoint directory. Cheap to clone; clones share it.
 #[derive(Clone, Debug)]
 pub struct Shelf {
     dir: PathBuf,
-    /// Digests of what the files are known to hold: the same content is not written twice.
+    /// Digests of the files' contents, so that unchanged content is not written again.
     written: Arc<Mutex<BTreeMap<&'static str, String>>>,
 }
 
 impl Shelf {
-    /// Opens a directory of ours, and makes it where it is missing.
+    /// Opens the directory, and creates it if it is missing.
     ///
     /// # Errors
-    /// If it is not a directory, belongs to somebody else, or cannot be made.
+    /// If it is not a directory, belongs to another user, or cannot be created.
     pub fn open(dir: &Path) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let found = fs::symlink_metadata(dir)?;
@@ -70,7 +71,7 @@ impl Shelf {
         self.dir.join(format!("{kind}.ckpt"))
     }
 
-    /// What the file of this kind holds; a bad one is removed with a warning.
+    /// Reads the file of this kind. An invalid file is removed with a warning.
     pub fn read<T: DeserializeOwned>(&self, kind: &'static str) -> Option<T> {
         let path = self.path(kind);
         let bytes = match read_bounded(&path) {
@@ -89,10 +90,10 @@ impl Shelf {
         }
     }
 
-    /// Makes the file of this kind hold `value`; returns the bytes written, none if it already does.
+    /// Writes `value` to the file of this kind. Returns the bytes written; 0 if the content is unchanged.
     ///
     /// # Errors
-    /// Whatever the file system says, or if the file would be too large. The old content stays then.
+    /// Any I/O error, or if the file would be too large. The old content stays then.
     pub fn write<T: Serialize>(&self, kind: &'static str, value: &T) -> io::Result<u64> {
         let body = serde_json::to_vec(value)?;
         if body.len() > limits::CHECKPOINT_FILE {
@@ -111,7 +112,7 @@ impl Shelf {
     /// Removes the file of this kind, if there is one.
     ///
     /// # Errors
-    /// Whatever the file system says.
+    /// Any I/O error.
     pub fn remove(&self, kind: &'static str) -> io::Result<()> {
         self.written.lock().remove(kind);
         match fs::remove_file(self.path(kind)) {
@@ -124,15 +125,15 @@ impl Shelf {
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
     let mut bytes = Vec::new();
-    // One byte more than allowed shows that there is more; the header is short.
+    // Read past the limit, with slack for the header, so that an oversized file is detected.
     file.take(limits::CHECKPOINT_FILE as u64 + 4096).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-/// Reads a file's bytes.
+/// Verifies and decodes a file's bytes.
 ///
 /// # Errors
-/// [`BadFile`] for anything but what [`Shelf::write`] wrote for this kind.
+/// [`BadFile`] for anything that [`CheckpointDir::write`] did not write for this kind.
 pub fn parse<T: DeserializeOwned>(bytes: &[u8], kind: &str) -> Result<T, BadFile> {
     let end = bytes.iter().take(256).position(|byte| *byte == b'\n').ok_or(BadFile::Header)?;
     let (header, body) = (&bytes[..end], &bytes[end + 1..]);
@@ -153,7 +154,7 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8], kind: &str) -> Result<T, BadFile
     if hex::encode(Sha256::digest(body)) != digest {
         return Err(BadFile::Digest);
     }
-    // As text: the decoders for bytes would be a second copy of those for responses.
+    // Decode from text: byte decoders would duplicate the code generated for API responses.
     let text = std::str::from_utf8(body).map_err(serde::de::Error::custom);
     text.and_then(serde_json::from_str).map_err(BadFile::Content)
 }

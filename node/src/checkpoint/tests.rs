@@ -1,4 +1,4 @@
-//! What is written, when, and what of it comes back.
+//! Tests of what the checkpoint writes, when it writes, and what is restored.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -28,7 +28,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 struct World {
     dir: tempfile::TempDir,
-    /// In memory, where the machine has such a place.
+    /// On a tmpfs, if the machine has one.
     run: tempfile::TempDir,
 }
 
@@ -47,7 +47,7 @@ impl World {
         options
     }
 
-    /// Reads the files until they show what is wanted.
+    /// Reads the files until `wanted` holds.
     async fn until(&self, wanted: impl Fn(&Restored) -> bool) {
         let wait = async {
             while !wanted(&Checkpoint::open(&self.options()).restore()) {
@@ -74,7 +74,7 @@ async fn only_what_a_server_confirmed_is_written_and_the_last_change_too() {
     view.replace(vec![service("a")]);
     world.until(|restored| restored.services.as_ref().is_some_and(|all| *all == [service("a")])).await;
     view.apply(service("b"));
-    // Its turn is two seconds away, and the first write may still be under way.
+    // The next write is two seconds away, and the first may still be in progress.
     group.stop(DEADLINE).await.expect("stops");
     let restored = Checkpoint::open(&world.options()).restore();
     assert_eq!(restored.services, Some(vec![service("a"), service("b")]));
@@ -93,7 +93,7 @@ async fn bad_files_are_dropped_one_by_one() {
     std::fs::write(&path, bytes).expect("damaged");
     let restored = Checkpoint::open(&world.options()).restore();
     assert_eq!((restored.services, restored.pods), (None, Some(Vec::new())));
-    // Something else in the place of the directory: the agent works without.
+    // With a file in place of the directory, the agent works without a checkpoint.
     std::fs::remove_dir_all(world.dir.path().join("checkpoint")).expect("remove");
     std::fs::write(world.dir.path().join("checkpoint"), "").expect("write");
     let checkpoint = Checkpoint::open(&world.options());
@@ -111,7 +111,7 @@ fn pod() -> Pod {
         .expect("pod")
 }
 
-/// An agent's context; its server knows one ConfigMap and one Secret, or never answers.
+/// An agent's context; its server has one ConfigMap and one Secret, or never responds.
 fn context(reachable: bool, group: &Group) -> Arc<Context> {
     let service = tower::service_fn(move |request: Request<kube::client::Body>| async move {
         if !reachable {

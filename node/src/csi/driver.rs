@@ -1,6 +1,6 @@
-//! A storage driver on this node and the calls that mount its volumes.
+//! The gRPC client of one CSI driver's Node service.
 //!
-//! Always holds: every call has a deadline, and a driver that hangs holds up the pods with its volumes only.
+//! Invariant: every call has a timeout, and a hanging driver blocks only the pods that use its volumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -18,58 +18,58 @@ use super::source::Source;
 use crate::limits;
 use crate::plugins::channel;
 
-/// What a driver did not do, in its own words.
+/// Why a CSI call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DriverError {
     #[error("driver name {0} not found in the list of registered CSI drivers")]
     Unknown(String),
-    #[error("{call}: CSI driver {driver} does not answer")]
+    #[error("{call}: CSI driver {driver} does not respond")]
     Silent { driver: String, call: &'static str },
     #[error("rpc error: code = {code:?} desc = {message}")]
     Refused { code: tonic::Code, message: String },
 }
 
 impl DriverError {
-    /// Whether the driver has surely given the call up. After other errors it may still be at work, or have done half of it.
+    /// Whether the error is final. After any other error the operation may still be running, or be half done.
     pub fn is_final(&self) -> bool {
         use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
-        // A connection that breaks is `Unknown` here.
+        // A broken connection shows up as `Unknown`.
         let open = [Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown];
         matches!(self, Self::Refused { code, .. } if !open.contains(code))
     }
 }
 
-/// Where this node is for a driver, as the driver says.
+/// A driver's view of this node: node ID, topology and volume limit.
 pub type Place = api::NodeGetInfoResponse;
 
 pub struct Driver {
     name: String,
     client: NodeClient<Channel>,
     can: BTreeSet<i32>,
-    /// Notified when a volume stays staged that no pod uses.
+    /// Notified when unstaging an unused volume has failed.
     pub(super) left_staged: Notify,
 }
 
-/// What the volume is mounted with, beside its source.
+/// The parameters of a mount, beside the volume's source.
 #[derive(Default)]
 pub struct Given {
-    /// What attaching it to this node has found out.
+    /// The publish context, from the VolumeAttachment.
     pub context: BTreeMap<String, String>,
     pub secrets: BTreeMap<String, String>,
     pub stage_secrets: BTreeMap<String, String>,
-    /// What is told beside the volume's own attributes.
+    /// Entries added to the volume context, beside the volume's own attributes.
     pub attributes: BTreeMap<String, String>,
-    /// The group of the pod, for drivers that give the files to it by themselves.
+    /// The pod's `fsGroup`, for drivers with the `VOLUME_MOUNT_GROUP` capability.
     pub group: Option<u32>,
-    /// Whether it was attached to this node, and can be detached.
+    /// Whether the volume was attached to this node, and so can be detached.
     pub is_attached: bool,
 }
 
 impl Driver {
-    /// Asks the driver behind a socket what it can, and where this node is for it.
+    /// Connects to the driver at `socket`, and reads its capabilities and node info.
     ///
     /// # Errors
-    /// [`DriverError`] of its first calls.
+    /// [`DriverError`] from either call.
     pub async fn meet(name: &str, socket: &Path) -> Result<(Self, Place), DriverError> {
         let mut driver = Self {
             name: name.to_owned(),
@@ -97,12 +97,12 @@ impl Driver {
         self.can.contains(&(what as i32))
     }
 
-    /// Whether a volume is mounted once for all pods first.
+    /// Whether the driver stages a volume once per node before publishing it to pods.
     pub fn stages(&self) -> bool {
         self.can(Can::StageUnstageVolume)
     }
 
-    /// Whether it gives the files of a volume to the pod's group.
+    /// Whether the driver applies the pod's `fsGroup` itself.
     pub fn gives_to_groups(&self) -> bool {
         self.can(Can::VolumeMountGroup)
     }
@@ -183,7 +183,7 @@ impl Driver {
         self.answer("NodeUnpublishVolume", self.client.clone().node_unpublish_volume(request)).await.map(drop)
     }
 
-    /// Has the file system, or the device, take all of a volume that has grown.
+    /// Grows the file system or device to the size of an expanded volume.
     pub async fn expand(
         &self,
         source: &Source,
@@ -204,7 +204,7 @@ impl Driver {
     }
 }
 
-/// The specification's name for an access mode of a PersistentVolume. Only some drivers tell several pods on one node from a single one.
+/// Maps a PersistentVolume's access mode to CSI's. Only some drivers distinguish one pod from several on the same node.
 fn access_mode(mode: &str, tells_pods: bool) -> api::volume_capability::access_mode::Mode {
     use api::volume_capability::access_mode::Mode;
     match (mode, tells_pods) {

@@ -1,9 +1,10 @@
-//! Storage drivers (CSI) on this node: known by the sockets that they announce, told to the API, called to mount the volumes of pods.
+//! The node side of CSI: registers storage drivers, publishes them in the API, and calls them to mount pod volumes.
 //!
-//! [`driver`] makes the calls, [`source`] says what a volume is, [`mounting`] has volumes mounted and taken back, [`records`] remembers which,
-//! [`object`] writes the node's CSINode, and [`room`] keeps its limits current.
-//! Always holds: a volume that a driver has mounted is known on disk, and is taken back before its pod is gone for the API; the node names it as in
-//! use before it is mounted, so that nobody detaches it meanwhile.
+//! [`driver`] makes the calls, [`source`] describes a volume, [`mounting`] stages and publishes volumes, [`records`]
+//! stores which are mounted, [`object`] writes the CSINode, and [`volume_limits`] refreshes its volume limits.
+//!
+//! Invariants: every volume that a driver has mounted is recorded on disk, and is unpublished before its pod is deleted
+//! from the API; a volume is in the Node's `volumesInUse` before it is mounted, so that it is not detached meanwhile.
 
 pub mod driver;
 pub mod mounting;
@@ -25,19 +26,19 @@ use self::driver::{Driver, DriverError, Place};
 use crate::plugins::Places;
 use crate::plugins::registry::{Announced, Host};
 
-/// The drivers of one node.
+/// The CSI drivers of one node.
 pub struct Drivers {
     places: Places,
     data_dir: PathBuf,
     node_name: String,
     known: RwLock<BTreeMap<String, Arc<Driver>>>,
-    /// Where the node is for each driver, for its CSINode.
+    /// Each driver's NodeGetInfo response, for the CSINode.
     told: watch::Sender<BTreeMap<String, Place>>,
     /// Volumes that are mounted, or about to be.
     in_use: watch::Sender<BTreeSet<String>>,
-    /// Those of them that the API knows of.
+    /// The `volumesInUse` that the API server has accepted.
     reported: watch::Sender<BTreeSet<String>>,
-    /// One call at a time for each volume.
+    /// Per-volume locks, which serialise the calls for each volume.
     turns: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -57,12 +58,12 @@ impl Drivers {
         }
     }
 
-    /// The volumes that the node's status names as in use.
+    /// Subscribes to the volumes to report in the Node's `volumesInUse`.
     pub fn in_use(&self) -> watch::Receiver<BTreeSet<String>> {
         self.in_use.subscribe()
     }
 
-    /// To be called when the API has taken a status with these volumes.
+    /// Records that the API server has accepted a Node status with these volumes.
     pub fn reported(&self, volumes: BTreeSet<String>) {
         self.reported.send_if_modified(|reported| std::mem::replace(reported, volumes) != *reported);
     }
@@ -97,7 +98,7 @@ impl Host for Drivers {
         }
         let (driver, place) = Driver::meet(name, &plugin.socket).await.map_err(|error| error.to_string())?;
         if place.node_id.is_empty() {
-            return Err(format!("CSI driver {name} has no name for this node"));
+            return Err(format!("CSI driver {name} returned an empty node ID"));
         }
         self.known.write().insert(name.clone(), Arc::new(driver));
         self.told.send_modify(|told| drop(told.insert(name.clone(), place)));

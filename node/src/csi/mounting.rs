@@ -1,12 +1,13 @@
-//! Has drivers mount volumes for pods, and take them back.
+//! Stages, publishes, unpublishes and unstages CSI volumes.
 //!
 //! A volume that several pods of the node use is staged once, and published for each of them:
 //!
 //! ```text
-//! record on disk → stage (first pod) → publish → the pod's link to it     … unpublish → record removed → unstage (last pod)
+//! record on disk → stage (first pod) → publish → the pod's symlink to it
+//! unpublish → record removed → unstage (last pod)
 //! ```
 //!
-//! Always holds: each step can be repeated, also by the next agent.
+//! Invariant: each step is idempotent, also across agent restarts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,21 +42,21 @@ fn failed(what: &'static str) -> impl FnOnce(io::Error) -> MountError {
     move |source| MountError::Io { what, source }
 }
 
-/// The file system may be slow, or hang.
+/// Runs file system work on a blocking thread, because it may be slow or hang.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// What the node does for a pod's group after a driver has mounted a volume.
+/// The `fsGroup` ownership change that the node applies after a driver has mounted a volume.
 #[derive(Clone, Copy, Debug)]
 pub struct Ownership {
     pub group: u32,
     pub unless_right: bool,
 }
 
-/// Where a volume is for one pod.
+/// The paths of one volume for one pod.
 struct Spot {
-    /// Has the record.
+    /// The directory that holds the record.
     directory: PathBuf,
     target: PathBuf,
     staging: PathBuf,
@@ -77,7 +78,8 @@ impl Drivers {
         Spot { directory, target, staging }
     }
 
-    /// Says that the volume is in use here, and waits until the API knows. A server that cannot be reached detaches nothing either.
+    /// Adds the volume to `volumesInUse` and waits until a server has accepted that. Continues after a timeout, because
+    /// an unreachable server detaches nothing either.
     async fn hold(&self, source: &Source) {
         let volume = unique_name(&source.driver, &source.handle);
         self.in_use.send_if_modified(|in_use| in_use.insert(volume.clone()));
@@ -88,10 +90,10 @@ impl Drivers {
         }
     }
 
-    /// Has the volume mounted for a pod, whose volume `name` it is.
+    /// Stages and publishes `source` as the pod's volume `name`.
     ///
     /// # Errors
-    /// [`MountError`]; nothing has to be undone before the next try.
+    /// [`MountError`]; the call can be retried without cleanup.
     pub async fn publish(
         &self,
         dirs: &PodDirs,
@@ -114,7 +116,7 @@ impl Drivers {
             target_path: self.places.known(&spot.target),
         };
         let (directory, kept) = (spot.directory.clone(), record.clone());
-        blocking(move || records::write(&directory, &kept)).await.map_err(failed("write down what is mounted"))?;
+        blocking(move || records::write(&directory, &kept)).await.map_err(failed("write the volume's mount record"))?;
         if given.is_attached {
             self.hold(source).await; // until the record is removed
         }
@@ -137,10 +139,10 @@ impl Drivers {
             }
             lead(&link, &target)
         });
-        finished.await.map_err(failed("give the volume to the pod"))
+        finished.await.map_err(failed("apply fsGroup and link the volume into the pod"))
     }
 
-    /// Has the volume mounted at `place` for all pods. Its turn is the caller's.
+    /// Stages the volume at `path`. The caller holds the volume's lock.
     async fn stage(
         &self,
         driver: &Driver,
@@ -158,17 +160,17 @@ impl Drivers {
         });
         let is_first = made.await.map_err(failed("make the directory in which the volume is staged"))?;
         let staged = driver.stage(source, given, &known).await;
-        // The driver may refuse to unstage what it never had, and the volume would stay attached for ever.
+        // The driver may refuse to unstage a volume it never staged, which would then stay attached for ever.
         if is_first && staged.as_ref().is_err_and(DriverError::is_final) {
             let place = place.to_owned();
             if let Err(error) = blocking(move || clear(&place).and_then(|()| records::remove(&directory))).await {
-                tracing::warn!(%error, volume = source.handle, "a driver that failed has left something; it will be asked to unstage");
+                tracing::warn!(%error, volume = source.handle, "cannot clean up after a failed NodeStageVolume; the volume will be unstaged");
             }
         }
         Ok(staged?)
     }
 
-    /// Has the file system of a mounted volume, or its device, take the volume's new size. False if the driver has nothing to do for it.
+    /// Calls NodeExpandVolume for a mounted volume. Returns false if the driver does not support that.
     ///
     /// # Errors
     /// [`DriverError`].
@@ -190,7 +192,7 @@ impl Drivers {
         driver.expand(source, secrets, bytes, &staging, &self.places.known(&spot.target)).await.map(|()| true)
     }
 
-    /// The pods for which drivers have something mounted, also those that are gone.
+    /// Returns the pods that have CSI volumes mounted, including deleted pods.
     pub fn served(&self) -> impl Iterator<Item = PodDirs> {
         let pods = records::of_pods(&self.data_dir).into_iter().filter_map(|(directory, _)| {
             let pod = directory.ancestors().nth(3)?.file_name()?.to_str()?.to_owned();
@@ -199,17 +201,17 @@ impl Drivers {
         pods.collect::<BTreeMap<_, _>>().into_values()
     }
 
-    /// Has drivers take back all that they mounted for a pod, whose containers are gone.
+    /// Unpublishes all CSI volumes of a pod whose containers are gone.
     ///
     /// # Errors
-    /// [`MountError`]: the rest is taken back by the next try.
+    /// [`MountError`]; a retry handles the remaining volumes.
     pub async fn release(&self, dirs: &PodDirs) -> Result<(), MountError> {
         let mounted = records::of_pod(dirs.root());
         if mounted.is_empty() {
             return Ok(());
         }
         let own = dirs.clone();
-        // What is bound to a path within a volume keeps it busy.
+        // A subPath bind mount keeps its volume busy.
         blocking(move || own.unbind_subpaths()).await.map_err(failed("unmount paths within volumes"))?;
         for (directory, record) in mounted {
             let driver = self.get(&record.driver_name)?;
@@ -217,19 +219,19 @@ impl Drivers {
             let _turn = turn.lock().await;
             let target = self.places.here(Path::new(&record.target_path));
             match driver.unpublish(&record.volume_handle, &record.target_path).await {
-                Err(DriverError::Refused { code: tonic::Code::NotFound, .. }) => (), // the check below says whether it is true
+                Err(DriverError::Refused { code: tonic::Code::NotFound, .. }) => (), // the check below verifies that it is unmounted
                 other => other?,
             }
             let removed = blocking(move || {
                 clear(&target)?;
                 if let Some(parent) = target.parent().filter(|parent| *parent != directory) {
-                    let _ = fs::remove_dir(parent); // a device's: others of the node may use it, too
+                    let _ = fs::remove_dir(parent); // a block device's directory, which other pods may still use
                 }
                 records::remove(&directory)
             });
             removed.await.map_err(failed("remove the volume's directory"))?;
             if let Err(error) = self.unstage(&driver, &record).await {
-                // The pod is rid of it, and need not wait.
+                // The volume is unpublished, so the pod need not wait.
                 stays_staged(&record, &error);
                 driver.left_staged.notify_one();
             }
@@ -237,7 +239,7 @@ impl Drivers {
         Ok(())
     }
 
-    /// Ends the staging of a volume that no pod of this node uses any more. Its turn is the caller's.
+    /// Unstages a volume if no pod on this node uses it any more. The caller holds the volume's lock.
     async fn unstage(&self, driver: &Driver, volume: &Record) -> Result<(), MountError> {
         let data_dir = self.data_dir.clone();
         let (used, staged) = blocking(move || Ok((records::of_pods(&data_dir), records::staged(&data_dir))))
@@ -257,7 +259,8 @@ impl Drivers {
         Ok(())
     }
 
-    /// Unstages what no pod uses any more: what an earlier agent left, and what the driver refused to unstage. Runs until it is dropped.
+    /// Unstages unused volumes: those an earlier agent left, and those the driver failed to unstage. Runs until
+    /// dropped.
     pub(super) async fn unstage_unused(&self, name: &str) {
         let Ok(driver) = self.get(name) else { return };
         let mut backoff = Backoff::new(limits::PLUGINS_LOOK, limits::BACKOFF_MAX);
@@ -285,10 +288,10 @@ fn stays_staged(volume: &Record, error: &MountError) {
     tracing::warn!(error = %Chain(error), volume = volume.volume_handle, "a volume that no pod uses stays staged, will retry");
 }
 
-/// Removes a place where a volume was mounted. Drivers should have done it, and some do not.
+/// Removes a former mount point. Drivers should do that, but some do not.
 ///
 /// # Errors
-/// Also if something is there still: it may be somebody's data.
+/// Also if it is still mounted or not empty, because it may hold data.
 fn clear(place: &Path) -> io::Result<()> {
     if is_mounted(place)? {
         return Err(io::Error::other(format!("{} is still mounted", place.display())));

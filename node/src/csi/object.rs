@@ -1,4 +1,4 @@
-//! Tells the API which drivers serve this node: in its CSINode, and by an annotation and labels of its Node.
+//! Publishes this node's CSI drivers in its CSINode, and in an annotation and topology labels of its Node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::driver::Place;
 
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
-/// Keeps both objects true until the agent stops.
+/// Keeps both objects up to date until the agent stops.
 pub async fn run(drivers: Arc<Drivers>, client: kube::Client, nodes: SharedReflector<Node>) {
     let (mut told, mut changes) = (drivers.told.subscribe(), nodes.changes());
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
@@ -33,7 +33,7 @@ pub async fn run(drivers: Arc<Drivers>, client: kube::Client, nodes: SharedRefle
             let wanted = (uid, places);
             if last.as_ref() != Some(&wanted) {
                 if let Err(error) = write(&client, &node, &wanted.1).await {
-                    tracing::warn!(error = %Chain(&error), "storage drivers of this node are not told, will retry");
+                    tracing::warn!(error = %Chain(&error), "cannot publish this node's CSI drivers, will retry");
                     clock::sleep(backoff.next_delay()).await;
                     continue;
                 }
@@ -51,7 +51,7 @@ pub async fn run(drivers: Arc<Drivers>, client: kube::Client, nodes: SharedRefle
 async fn write(client: &kube::Client, node: &Node, places: &BTreeMap<String, Place>) -> Result<(), kube::Error> {
     let name = node.metadata.name.clone().unwrap_or_default();
     let (nodes, objects): (Api<Node>, Api<CSINode>) = (Api::all(client.clone()), Api::all(client.clone()));
-    // Before the drivers are told: who hears of them looks for the labels.
+    // Patch the Node first: whoever sees a driver in the CSINode expects its topology labels.
     if let Some(change) = node_change(node, places) {
         nodes.patch(&name, &PatchParams::default(), &Patch::Merge(change)).await?;
     }
@@ -62,7 +62,7 @@ async fn write(client: &kube::Client, node: &Node, places: &BTreeMap<String, Pla
         if is_own && known.spec.drivers == wanted.spec.drivers {
             return Ok(());
         }
-        // A driver's entry cannot be changed, and another node's object not be taken over.
+        // A driver's entry is immutable, and an earlier Node's CSINode cannot be adopted, so both cases recreate it.
         let change = json!({"spec": {"drivers": wanted.spec.drivers}});
         let is_changed = |old: &CSINodeDriver| wanted.spec.drivers.iter().any(|new| new.name == old.name && new != old);
         if is_own && !known.spec.drivers.iter().any(is_changed) {
@@ -100,7 +100,8 @@ fn object(node: &Node, places: &BTreeMap<String, Place>) -> CSINode {
     }
 }
 
-/// What is missing on the Node. A label that is there keeps its value: it may be an administrator's, and volumes may depend on it.
+/// Returns the patch that the Node needs, if any. An existing label keeps its value: an administrator may have set it,
+/// and volumes may depend on it.
 fn node_change(node: &Node, places: &BTreeMap<String, Place>) -> Option<serde_json::Value> {
     let ids: BTreeMap<&str, &str> =
         places.iter().map(|(name, place)| (name.as_str(), place.node_id.as_str())).collect();
@@ -113,7 +114,7 @@ fn node_change(node: &Node, places: &BTreeMap<String, Place>) -> Option<serde_js
         match known.get(key) {
             None => drop(labels.insert(key, value)),
             Some(has) if has == value => (),
-            Some(has) => tracing::warn!(key, has, value, "a storage driver wants another label of this node"),
+            Some(has) => tracing::warn!(key, has, value, "a CSI driver's topology conflicts with a label of this Node"),
         }
     }
     if ids.as_ref() == has && labels.is_empty() {

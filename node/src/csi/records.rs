@@ -1,7 +1,8 @@
-//! What drivers have mounted on this node, written down before they are asked, so that the next agent can have it taken back.
+//! Records of CSI mounts (`vol_data.json`). They are written before the driver is called, so that the next agent can
+//! unmount.
 //!
-//! One file lies beside each volume of a pod, and one beside each volume that is staged for all pods. Names of files and fields are a kubelet's;
-//! some drivers read them.
+//! There is one file beside each volume of a pod, and one beside each staged volume. File and field names are the
+//! kubelet's, because some drivers read them.
 
 use std::fs;
 use std::io;
@@ -12,9 +13,9 @@ use pintle_client::attachments::digest;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "vol_data.json";
-/// What a power cut may leave of a file that was being written.
+/// The temporary file, which a power cut may leave behind.
 const NEW: &str = "vol_data.json.new";
-/// Of a pod's volumes, those that drivers mount.
+/// The directory of a pod's CSI volumes.
 const OF_PODS: &str = "volumes/kubernetes.io~csi";
 const PLUGIN: &str = "plugins/kubernetes.io/csi";
 
@@ -29,7 +30,7 @@ pub struct Record {
     #[serde(rename = "attachmentID")]
     pub attachment: String,
     pub volume_lifecycle_mode: String,
-    /// Where it is mounted, as the driver knows the path.
+    /// The mount path, as the driver sees it.
     pub target_path: String,
 }
 
@@ -64,7 +65,7 @@ pub fn write(directory: &Path, record: &Record) -> io::Result<()> {
     durable::replace_private(&directory.join(FILE), &serde_json::to_vec(record)?)
 }
 
-/// Removes a record with its directory, in which nothing else is left.
+/// Removes a record and its directory, which must otherwise be empty.
 pub fn remove(directory: &Path) -> io::Result<()> {
     let files = [NEW, FILE].map(|file| fs::remove_file(directory.join(file)));
     for done in files.into_iter().chain([fs::remove_dir(directory)]) {
@@ -94,7 +95,7 @@ pub fn of_pod(pod: &Path) -> Vec<(PathBuf, Record)> {
     below(&pod.join(OF_PODS)).filter_map(|directory| read(&directory).map(|record| (directory, record))).collect()
 }
 
-/// Those of all pods, also of pods that are gone.
+/// Returns the records of all pods, including deleted ones.
 pub fn of_pods(data_dir: &Path) -> Vec<(PathBuf, Record)> {
     below(&data_dir.join("pods")).flat_map(|pod| of_pod(&pod)).collect()
 }

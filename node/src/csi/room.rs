@@ -1,6 +1,8 @@
-//! Asks drivers again how many volumes this node takes, as often as their objects want it (`nodeAllocatableUpdatePeriodSeconds`).
+//! Refreshes each CSI driver's volume limit for this node, at the CSIDriver's `nodeAllocatableUpdatePeriodSeconds`.
 //!
-//! In a cloud that number falls when a network card takes the slot of a disk. Always holds: a node without drivers watches nothing for this.
+//! In a cloud the limit drops when a network interface takes a disk's attachment slot.
+//!
+//! Invariant: a node without drivers starts no watch for this.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,11 +43,11 @@ pub async fn run(drivers: Arc<Drivers>, client: kube::Client, group: Group) {
 }
 
 impl Drivers {
-    /// Asks a driver how many volumes this node takes, for its CSINode. Without an answer the last number stands.
+    /// Reads a driver's volume limit again, for the CSINode. If the call fails, the previous limit stays.
     pub async fn ask_for_room(&self, name: &str) {
         let Ok(driver) = self.get(name) else { return };
         let Ok(Ok(place)) = clock::timeout(limits::PLUGIN_GREETING, driver.place()).await else {
-            tracing::warn!(driver = name, "a storage driver does not say how many volumes this node takes");
+            tracing::warn!(driver = name, "cannot read a CSI driver's volume limit");
             return;
         };
         let most = place.max_volumes_per_node;

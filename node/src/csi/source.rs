@@ -1,4 +1,4 @@
-//! What a volume of a storage driver is, read from a PersistentVolume or from the pod that brings it. Pure.
+//! Describes a CSI volume, from a PersistentVolume or from a pod's inline volume. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod, SecretReference, Volume}
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use pintle_client::attachments::digest;
 
-/// A secret of any namespace.
+/// The namespace and name of a Secret.
 pub type SecretName = (String, String);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Source {
     pub driver: String,
-    /// What the driver calls it.
+    /// The driver's volume ID.
     pub handle: String,
     /// Name of the PersistentVolume, or of the pod's own volume.
     pub name: String,
-    /// Whether the volume begins and ends with its pod.
+    /// Whether this is an inline ephemeral volume, which lives as long as its pod.
     pub is_ephemeral: bool,
     pub is_block: bool,
     pub read_only: bool,
@@ -34,7 +34,7 @@ fn secret(reference: Option<&SecretReference>) -> Option<SecretName> {
 }
 
 impl Source {
-    /// The volume that a claim is bound to, if a driver mounts it.
+    /// Returns the source of a bound PersistentVolume, if it is a CSI volume.
     pub fn of_claimed(volume: &PersistentVolume, read_only: bool) -> Option<Self> {
         let spec = volume.spec.as_ref()?;
         let source = spec.csi.as_ref()?;
@@ -61,7 +61,7 @@ impl Source {
         })
     }
 
-    /// A volume that the pod brings, if a driver makes it.
+    /// Returns the source of a pod's inline volume, if it is a CSI volume.
     pub fn of_pod(pod: &Pod, volume: &Volume) -> Option<Self> {
         let source = volume.csi.as_ref()?;
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
@@ -85,7 +85,7 @@ impl Source {
     }
 }
 
-/// What the driver's object says of it; the defaults hold for one that has none.
+/// The spec of a driver's CSIDriver object. Without one, the defaults apply.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Policy(pub Option<CSIDriverSpec>);
 
@@ -102,13 +102,15 @@ impl Policy {
         self.0.as_ref().is_some_and(|spec| spec.requires_republish == Some(true))
     }
 
-    /// Whether the number of volumes that a node takes may change.
+    /// Whether the node's volume limit may change.
     pub fn has_changing_room(&self) -> bool {
         self.0.as_ref().is_some_and(|spec| spec.node_allocatable_update_period_seconds.is_some())
     }
 
+    /// Checks that the driver supports the volume's lifecycle mode.
+    ///
     /// # Errors
-    /// Why the driver does not mount volumes of this kind.
+    /// A message for users if it does not.
     pub fn check(&self, source: &Source) -> Result<(), String> {
         let mode = if source.is_ephemeral { "Ephemeral" } else { "Persistent" };
         let driver = &source.driver;
@@ -125,7 +127,7 @@ impl Policy {
         Err(format!("volume mode {mode:?} not supported by driver {driver} (only supports {modes:?})"))
     }
 
-    /// Whether the node gives the files of a volume to the pod's group.
+    /// Whether the node applies the pod's `fsGroup` to the volume, according to `fsGroupPolicy`.
     pub fn gives_to_groups(&self, source: &Source) -> bool {
         if source.is_block || source.read_only {
             return false;
@@ -138,7 +140,7 @@ impl Policy {
     }
 }
 
-/// What drivers are told of the pod, if they ask.
+/// Returns the volume context entries for drivers with `podInfoOnMount`.
 pub fn pod_info(pod: &Pod, is_ephemeral: bool) -> BTreeMap<String, String> {
     let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone());
     let facts = [

@@ -1,8 +1,11 @@
-//! Devices that plugins look after: graphics cards, network functions and the like. The node tells how many there are, and containers get theirs.
+//! The device manager: serves device plugins (GPUs, network functions and the like), reports their devices as extended
+//! resources, and allocates them to containers.
 //!
-//! Flow: a plugin registers ([`serve`]) → its list of devices is followed → the node's status counts them → a container that asks for some gets them
-//! ([`shelf`] chooses and remembers) with what the plugin says it needs for them.
-//! Always holds: a device has one user at a time, also over a restart of the agent: who has it is on disk before the container is made.
+//! Flow: a plugin registers ([`serve`]) → ListAndWatch → the Node's capacity and allocatable → a container that
+//! requests devices gets them ([`allocator`] chooses and checkpoints), with the plugin's Allocate response.
+//!
+//! Invariant: a device has one user at a time, even across an agent restart, because the allocation is on disk before
+//! the container is created.
 
 pub mod shelf;
 
@@ -37,17 +40,17 @@ const DIRECTORY: &str = "device-plugins";
 const SOCKET: &str = "kubelet.sock";
 const VERSION: &str = "v1beta1";
 
-/// How many devices of each resource there are, and how many of these are in order.
+/// The total and healthy device counts of each resource.
 pub type Counts = BTreeMap<String, (usize, usize)>;
 
 struct Plugin {
     client: DevicePluginClient<Channel>,
     options: api::DevicePluginOptions,
-    /// Whether each is in order.
+    /// Whether each device is healthy, by id.
     devices: BTreeMap<String, bool>,
-    /// Differs for each registration: what an earlier one still says does not count.
+    /// Incremented on each registration, so that updates from an earlier one are ignored.
     term: u64,
-    /// One container at a time chooses among its devices.
+    /// Serialises allocations from this plugin.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -61,16 +64,16 @@ pub struct Devices {
     group: Group,
 }
 
-/// Why a container does not get its devices.
+/// Why devices cannot be allocated to a container.
 #[derive(Debug, thiserror::Error)]
 pub enum DeviceError {
     #[error("requested number of devices unavailable for {resource}. Requested: {wanted}, Available: {free}")]
     Short { resource: String, wanted: usize, free: usize },
-    #[error("the plugin for {resource} does not answer")]
+    #[error("the plugin for {resource} does not respond")]
     Silent { resource: String },
     #[error("the plugin for {resource}: {message}")]
     Refused { resource: String, message: String },
-    #[error("write down who has which device")]
+    #[error("write the device checkpoint")]
     Disk(#[from] io::Error),
 }
 
@@ -101,14 +104,14 @@ impl Devices {
         self.counts.send_if_modified(|counts| std::mem::replace(counts, all) != *counts);
     }
 
-    /// Takes a plugin that serves `resource` at `socket`, and follows its devices.
+    /// Registers the plugin that serves `resource` at `socket`, and starts watching its devices.
     async fn meet(self: &Arc<Self>, resource: &str, socket: &Path) -> Result<(), String> {
         if !resource.contains('/') || resource.len() > 253 {
-            return Err(format!("{resource:?} is no name of an extended resource"));
+            return Err(format!("{resource:?} is not an extended resource name"));
         }
         let mut client = DevicePluginClient::new(channel(socket));
         let options = clock::timeout(limits::PLUGIN_GREETING, client.get_device_plugin_options(api::Empty {})).await;
-        let options = options.map_err(|_| "it does not answer".to_owned())?;
+        let options = options.map_err(|_| "it does not respond".to_owned())?;
         let options = options.map_err(|status| status.message().to_owned())?.into_inner();
         self.shelf.lock().know(resource).map_err(|error| error.to_string())?;
         let term = {
@@ -124,7 +127,7 @@ impl Devices {
         Ok(())
     }
 
-    /// Follows the list of a plugin's devices, until it registers anew. A connection that breaks is made again.
+    /// Runs ListAndWatch until the plugin registers again. Reconnects if the stream breaks.
     async fn follow(&self, resource: String, mut client: DevicePluginClient<Channel>, term: u64) {
         let mut backoff = Backoff::new(limits::PLUGINS_LOOK, limits::DEVICE_CALL);
         loop {
@@ -148,7 +151,7 @@ impl Devices {
                 }
                 Err(status) => status.message().to_owned(),
             };
-            // They are there, and nobody can be given one.
+            // The devices stay in the capacity, but cannot be allocated.
             let mut is_news = false;
             let is_current = self.set(&resource, term, |known| {
                 is_news = known.values().any(|healthy| *healthy);
@@ -158,13 +161,13 @@ impl Devices {
                 return;
             }
             if is_news {
-                tracing::warn!(resource, error = ended, "a device plugin is gone, will look for it");
+                tracing::warn!(resource, error = ended, "lost a device plugin, will reconnect");
             }
             clock::sleep(backoff.next_delay()).await;
         }
     }
 
-    /// False if the plugin has registered anew since.
+    /// Updates the plugin's devices. Returns false if it has registered again since `term`.
     fn set(&self, resource: &str, term: u64, change: impl FnOnce(&mut BTreeMap<String, bool>)) -> bool {
         {
             let mut plugins = self.plugins.lock();
@@ -175,10 +178,10 @@ impl Devices {
         true
     }
 
-    /// Gives a container the devices that it asks for, or the same as before; says what it needs to use them.
+    /// Allocates a container's devices, or reuses its earlier allocation. Returns the merged Allocate responses.
     ///
     /// # Errors
-    /// [`DeviceError`]; it may be tried again.
+    /// [`DeviceError`]; the call can be retried.
     pub async fn give(&self, wish: &Wish<'_>) -> Result<api::ContainerAllocateResponse, DeviceError> {
         let mut needed = api::ContainerAllocateResponse::default();
         for (resource, wanted) in &wish.amounts {
@@ -195,7 +198,7 @@ impl Devices {
                 (None, None) if self.shelf.lock().knows(resource) => {
                     return Err(DeviceError::Silent { resource: resource.clone() });
                 }
-                // No plugin looks after it: an administrator counts it by hand.
+                // No plugin manages this resource: an administrator added it to the Node.
                 (None, None) => continue,
                 (None, Some((mut client, options, healthy))) => {
                     let free = self.shelf.lock().free(wish, resource, &healthy);
@@ -232,10 +235,10 @@ impl Devices {
         Ok(needed)
     }
 
-    /// Takes the devices of a pod back, whose containers are gone.
+    /// Releases the devices of a pod whose containers are gone.
     ///
     /// # Errors
-    /// That of the disk; they stay the pod's.
+    /// Any I/O error; the devices stay allocated then.
     pub fn release(&self, uid: &str) -> io::Result<()> {
         self.shelf.lock().release(uid)
     }
@@ -254,7 +257,7 @@ async fn answered<T>(
     }
 }
 
-/// The devices that the plugin would choose. It is only asked for advice.
+/// Calls GetPreferredAllocation. The result is only advice, so errors are ignored.
 async fn prefer(client: &mut DevicePluginClient<Channel>, free: &shelf::Free, wanted: usize) -> Vec<String> {
     let request = api::ContainerPreferredAllocationRequest {
         available_device_i_ds: free.all().cloned().collect(),
@@ -267,7 +270,7 @@ async fn prefer(client: &mut DevicePluginClient<Channel>, free: &shelf::Free, wa
     answer.container_responses.into_iter().next().map(|one| one.device_i_ds).unwrap_or_default()
 }
 
-/// Where plugins register.
+/// The Registration service that plugins call.
 struct Door(Arc<Devices>);
 
 #[tonic::async_trait]
@@ -278,7 +281,7 @@ impl Registration for Door {
             return Err(Status::invalid_argument(format!("version {} is not {VERSION}", request.version)));
         }
         if request.endpoint.is_empty() || request.endpoint.contains('/') {
-            return Err(Status::invalid_argument(format!("{:?} is no name of a socket here", request.endpoint)));
+            return Err(Status::invalid_argument(format!("{:?} is not a valid socket name", request.endpoint)));
         }
         let socket = self.0.directory.join(&request.endpoint);
         let met = self.0.meet(&request.resource_name, &socket).await;
@@ -287,7 +290,7 @@ impl Registration for Door {
     }
 }
 
-/// Lets plugins register, until the agent stops. Those that run see that the socket is a new one, and register again.
+/// Serves `kubelet.sock` until the agent stops. Running plugins notice the new socket and register again.
 pub async fn serve(devices: Arc<Devices>) {
     let listener = match listen(&devices.directory) {
         Ok(listener) => listener,
@@ -307,12 +310,12 @@ fn listen(directory: &Path) -> io::Result<UnixListener> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => (),
     }
-    // An address has room for a hundred bytes, and paths may be longer.
+    // A socket address is limited to about 100 bytes, and the path may be longer.
     let opened = fs::File::open(directory)?;
     UnixListener::bind(format!("/proc/self/fd/{}/{SOCKET}", opened.as_raw_fd()))
 }
 
-/// Plugins that put their own socket among those of storage drivers.
+/// Handles device plugins that register through `plugins_registry`, as CSI drivers do.
 pub struct Registered(pub Arc<Devices>);
 
 #[async_trait]
@@ -328,5 +331,5 @@ impl Host for Registered {
         self.0.meet(&plugin.name, &plugin.socket).await
     }
 
-    async fn forget(&self, _: &str) {} // the list of its devices ends by itself
+    async fn forget(&self, _: &str) {} // its ListAndWatch stream ends by itself
 }

@@ -1,4 +1,4 @@
-//! Who has which device: chooses free ones, and remembers what was given in a file.
+//! Chooses free devices for containers, and checkpoints the allocations in a file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "given.json";
 
-/// What a container asks for.
+/// The devices that one container requests.
 #[derive(Clone, Debug)]
 pub struct Wish<'a> {
-    /// The pod.
+    /// The pod's uid.
     pub uid: &'a str,
     pub container: &'a str,
-    /// Init containers of the pod, which are over before the container begins: it may have their devices.
+    /// The pod's init containers that finish before this container starts. It may reuse their devices.
     pub before: BTreeSet<&'a str>,
     /// Extended resources, and how many of each.
     pub amounts: BTreeMap<String, usize>,
@@ -32,14 +32,14 @@ struct Given {
     container: String,
     resource: String,
     ids: BTreeSet<String>,
-    /// What the plugin said, in its own form.
+    /// The plugin's Allocate response, as base64-encoded protobuf.
     answer: String,
 }
 
-/// Devices that a container may get.
+/// The devices available to a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Free {
-    /// Those that the pod's init containers had.
+    /// Devices of the pod's finished init containers.
     own: BTreeSet<String>,
     others: BTreeSet<String>,
 }
@@ -53,7 +53,8 @@ impl Free {
         self.own.len() + self.others.len()
     }
 
-    /// Those that are taken whatever the plugin prefers: a pod should not hold more than its largest container needs.
+    /// Returns the devices that must be included whatever the plugin prefers: a pod should not hold more than its
+    /// largest container needs.
     pub fn first(&self, wanted: usize) -> impl Iterator<Item = &String> {
         self.own.iter().take(wanted)
     }
@@ -75,21 +76,21 @@ pub struct Shelf {
     kept: Kept,
 }
 
-/// The file.
+/// The contents of the checkpoint file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Kept {
-    /// Resources that plugins look after, also while none of these is there.
+    /// Resources that device plugins manage, even while the plugin is absent.
     resources: BTreeSet<String>,
     given: Vec<Given>,
 }
 
 impl Shelf {
-    /// Reads what an earlier agent has given.
+    /// Loads the allocations of an earlier agent.
     pub fn open(directory: &Path) -> Self {
         let kept = match fs::read(directory.join(FILE)) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(%error, directory = %directory.display(), "who has which device is not known any more");
+                tracing::warn!(%error, directory = %directory.display(), "device checkpoint is corrupt; allocations are lost");
                 Kept::default()
             }),
             Err(_) => Kept::default(),
@@ -97,13 +98,15 @@ impl Shelf {
         Self { directory: directory.to_owned(), kept }
     }
 
-    /// Whether a plugin looks after the resource, or did.
+    /// Whether a plugin has ever registered the resource.
     pub fn knows(&self, resource: &str) -> bool {
         self.kept.resources.contains(resource)
     }
 
+    /// Records that a plugin manages `resource`.
+    ///
     /// # Errors
-    /// That of the disk.
+    /// Any I/O error.
     pub fn know(&mut self, resource: &str) -> io::Result<()> {
         match self.kept.resources.insert(resource.to_owned()) {
             true => self.write(),
@@ -111,7 +114,7 @@ impl Shelf {
         }
     }
 
-    /// What the plugin said when the container got its devices, and which.
+    /// Returns the Allocate response and the device ids of the container's existing allocation.
     pub fn answer(&self, wish: &Wish<'_>, resource: &str) -> Option<(ContainerAllocateResponse, BTreeSet<String>)> {
         let is_it =
             |given: &&Given| (&*given.uid, &*given.container, &*given.resource) == (wish.uid, wish.container, resource);
@@ -132,8 +135,10 @@ impl Shelf {
         Free { own, others }
     }
 
+    /// Records an allocation.
+    ///
     /// # Errors
-    /// That of the disk; nothing is given then.
+    /// Any I/O error; nothing is allocated then.
     pub fn keep(
         &mut self,
         wish: &Wish<'_>,
@@ -151,8 +156,10 @@ impl Shelf {
         self.write().inspect_err(|_| drop(self.kept.given.pop()))
     }
 
+    /// Removes all allocations of a pod.
+    ///
     /// # Errors
-    /// That of the disk; the devices stay given then.
+    /// Any I/O error; the devices stay allocated then.
     pub fn release(&mut self, uid: &str) -> io::Result<()> {
         if self.kept.given.iter().all(|given| given.uid != uid) {
             return Ok(());

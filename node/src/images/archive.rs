@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::tar;
 use crate::limits;
 
-/// One thing in the image; `path` is relative to the root, without `..`.
+/// One file system entry of the image. `path` is relative to the root, without `..`.
 #[derive(Clone, Debug)]
 pub enum Entry {
     Directory {
@@ -37,7 +37,7 @@ pub enum Entry {
     },
 }
 
-/// What the image's configuration says.
+/// The image's configuration.
 #[derive(Clone, Debug, Default)]
 pub struct ImageSpec {
     /// Full name with tag, for example `docker.io/library/busybox:1.35`.
@@ -47,14 +47,14 @@ pub struct ImageSpec {
     /// `NAME=value` each.
     pub environment: Vec<String>,
     pub working_directory: String,
-    /// Name or id of the user that its programs run as; empty for root.
+    /// Name or id of the user that its processes run as; empty for root.
     pub user: String,
 }
 
 /// Why an image archive was not made.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
-    #[error("no pause program can be made for a {architecture} machine")]
+    #[error("cannot build a pause binary for {architecture}")]
     Architecture { architecture: &'static str },
     #[error("image path {path:?} is absolute or leaves the root")]
     Path { path: String },
@@ -74,7 +74,7 @@ pub enum BuildError {
     },
 }
 
-/// All of a directory as entries, sorted, symbolic links kept, special files left out.
+/// Lists a directory tree as sorted entries. Keeps symbolic links and skips special files.
 ///
 /// # Errors
 /// [`BuildError::Read`] or [`BuildError::TooMany`].

@@ -1,7 +1,7 @@
-//! Images that the project makes itself, and their way into a runtime: no registry is needed to start a pod.
+//! Builds pintle's own images and imports them into the runtime, so that no registry is needed to start a pod.
 //!
-//! [`pause`] emits the sandbox program, [`tar`] writes archives, [`archive`] wraps one layer and its configuration into
-//! an image archive, [`import`] hands such a file to containerd.
+//! [`pause`] emits the pause binary, [`tar`] writes archives, [`archive`] wraps one layer and its configuration into an
+//! image archive, and [`import`] hands such a file to containerd.
 
 pub mod archive;
 mod pause;
@@ -34,10 +34,10 @@ pub(crate) fn write_pause_as(path: &Path, name: &str) -> Result<(), BuildError> 
     archive::write(path, &spec, entries)
 }
 
-/// Imports an image archive (docker or OCI layout) into the containerd at `socket`, for Kubernetes' namespace.
+/// Imports an image archive (docker or OCI layout) into the `k8s.io` namespace of the containerd at `socket`.
 ///
 /// # Errors
-/// [`ProgramError`] with what the program said, if containerd cannot be reached or refuses the file.
+/// [`ProgramError`] with the output of `ctr`, if containerd is unreachable or rejects the file.
 pub async fn import(socket: &Path, archive: &Path) -> Result<(), ProgramError> {
     let socket = socket.to_string_lossy();
     let archive = archive.to_string_lossy();
@@ -45,18 +45,19 @@ pub async fn import(socket: &Path, archive: &Path) -> Result<(), ProgramError> {
     program::run("ctr", &args, None, limits::IMAGE_IMPORT).await.map(|_| ())
 }
 
-/// Mounts the files of an image at `target`, read-only and without programs, by the containerd at `socket`.
+/// Mounts an image at `target`, read-only and noexec, through the containerd at `socket`.
 ///
-/// What is mounted there goes with the directory's other mounts; containerd forgets its part after a day.
+/// The mount is removed with the directory's other mounts; containerd drops its own record after a day.
+///
 /// # Errors
-/// [`ProgramError`] with what the program said.
+/// [`ProgramError`] with the output of `ctr`.
 pub async fn mount(socket: &Path, reference: &str, target: &Path) -> Result<(), ProgramError> {
     let (socket, target) = (socket.to_string_lossy(), target.to_string_lossy());
     let run = async |args: &[&str]| {
         let args = [&["--address", &socket, "--namespace", "k8s.io", "images"], args].concat();
         program::run("ctr", &args, None, limits::PROGRAM).await
     };
-    // What an earlier start of the machine left under this name would be in the way; mostly there is nothing.
+    // A mount record from before a reboot would conflict. Usually there is none.
     if let Err(error) = run(&["unmount", "--rm", &target]).await {
         tracing::trace!(%error, "no earlier mount of an image");
     }

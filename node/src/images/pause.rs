@@ -1,4 +1,4 @@
-//! The sandbox program, emitted as a static ELF file: no compiler, no C library, a few hundred bytes.
+//! Emits the pause binary as a static ELF file: no compiler, no C library, a few hundred bytes.
 //!
 //! It holds the pod's namespaces open. SIGCHLD is ignored, so the kernel reaps orphans when the pod shares one process
 //! namespace; SIGINT and SIGTERM end it; otherwise it sleeps.
@@ -11,7 +11,7 @@ const SIGINT: u32 = 2;
 const SIGTERM: u32 = 15;
 const SIGCHLD: u32 = 17;
 
-/// The program for `architecture` (Rust's name of it); `None` where we cannot emit one.
+/// Returns the binary for `architecture` (as Rust names it), or `None` if that is unsupported.
 pub fn program(architecture: &str) -> Option<Vec<u8>> {
     match architecture {
         "x86_64" => Some(link(62, &x86_64())),
@@ -62,7 +62,7 @@ const EXIT: usize = 32;
 
 fn x86_64() -> Image {
     let mut text = Vec::new();
-    let mut actions = Vec::new(); // (place of the 32-bit displacement, which action)
+    let mut actions = Vec::new(); // (offset of the 32-bit displacement, which action)
     for (signal, action) in [(SIGCHLD, IGNORE), (SIGTERM, EXIT), (SIGINT, EXIT)] {
         text.extend([0xb8, 13, 0, 0, 0]); // mov eax, rt_sigaction
         text.push(0xbf); // mov edi, signal

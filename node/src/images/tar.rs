@@ -1,10 +1,10 @@
-//! Writes tar archives (ustar, with GNU long names): what image layers and image archives are made of.
+//! Writes tar archives (ustar, with GNU long names) for image layers and image archives.
 //!
 //! Times and owners are zero, so the same input always gives the same bytes and the same digest.
 
 use std::io::{self, Read, Write};
 
-/// What a header says about its entry.
+/// The type of a tar entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     File,

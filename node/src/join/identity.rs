@@ -1,5 +1,7 @@
-//! A node's certificate, key and CA, in memory and on disk. Files are readable by their owner only and are replaced as
-//! one, by the rename of a directory entry each, key first: a certificate without its key is never seen.
+//! A node's certificate, key and CA, in memory and on disk.
+//!
+//! The files are readable only by their owner, and each is replaced atomically by a rename. Certificate and key share
+//! one file, so a certificate is never seen without its key.
 
 use std::fs;
 use std::io;
@@ -17,12 +19,13 @@ use x509_parser::prelude::FromDer;
 use super::JoinError;
 
 const CA: &str = "ca.crt";
-/// The CAs that rotations have replaced. They are not trusted; they tell that an old join token was for this cluster.
+/// The CAs that rotations have replaced. They are not trusted; they only show that an old join token was for this
+/// cluster.
 const FORMER_CAS: &str = "former-ca.crt";
 /// Certificate and key together: one rename replaces both.
 const PAIR: &str = "client.pem";
 
-/// See the module's text.
+/// A node's CA bundle, client certificate and private key.
 #[derive(Clone)]
 pub struct Identity {
     ca: Vec<u8>,
@@ -32,7 +35,7 @@ pub struct Identity {
 
 impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Identity").finish_non_exhaustive() // the key stays unprinted
+        f.debug_struct("Identity").finish_non_exhaustive() // never print the key
     }
 }
 
@@ -107,7 +110,7 @@ impl Identity {
         Ok(own.verify_signature(Some(ca.public_key())).is_ok())
     }
 
-    /// The former CAs and those of the bundle, each once.
+    /// Returns the former CAs and the CAs of the bundle, without duplicates.
     pub(super) fn known_cas(&self, data_dir: &Path) -> Result<Vec<u8>, JoinError> {
         let former = match fs::read(dir(data_dir).join(FORMER_CAS)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -117,7 +120,7 @@ impl Identity {
         Ok(all.iter().flat_map(|der| to_pem(der)).collect())
     }
 
-    /// To be called before the bundle is replaced.
+    /// Adds the bundle to the former CAs. Call it before the bundle is replaced.
     pub(super) fn remember_ca(&self, data_dir: &Path) -> Result<(), JoinError> {
         durable::replace_private(&dir(data_dir).join(FORMER_CAS), &self.known_cas(data_dir)?)
             .map_err(|source| JoinError::Files { what: "write certificate files", source })
@@ -155,7 +158,7 @@ impl Identity {
         write().map_err(|source| JoinError::Files { what: "write certificate files", source })
     }
 
-    /// TLS settings that show this identity.
+    /// Returns a TLS client config that presents this identity.
     pub fn client_config(&self) -> Result<Arc<rustls::ClientConfig>, JoinError> {
         tls::client_config(&self.ca, Some((&self.certificate, self.key.as_bytes()))).map_err(JoinError::Tls)
     }
@@ -201,7 +204,7 @@ pub mod testing {
     use super::*;
     use rcgen::{CertificateParams, DnType, KeyPair};
 
-    /// An identity of this user, self-signed, that holds from 2000 until the given year.
+    /// A self-signed identity for `user`, valid from 2000 until the given year.
     pub fn made(user: &str, until: i32) -> Identity {
         let key = KeyPair::generate().expect("key");
         let mut params = CertificateParams::new(Vec::new()).expect("params");

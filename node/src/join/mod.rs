@@ -1,8 +1,11 @@
-//! How a node gets, keeps and renews its client certificate.
+//! Kubelet TLS bootstrapping and certificate rotation: obtains, stores and renews the node's client certificate.
 //!
 //! Flow: bootstrap token and trusted CA → CertificateSigningRequest → signed certificate → files of [`identity`] →
-//! renewal at two thirds of its life with the certificate itself, which after its expiry needs `pintle renew` or a token. The
-//! private key never leaves this machine. I10: a node that has joined needs no server to start, whatever its certificate's age.
+//! renewal at two thirds of its lifetime, authenticated by the certificate itself. After expiry, renewal needs
+//! `pintle renew` or a token.
+//!
+//! The private key never leaves this machine. A node that has joined needs no server to start, whatever its
+//! certificate's age (I10).
 
 pub(crate) mod identity;
 pub mod rotation;
@@ -41,7 +44,7 @@ const EXPIRED_RETRY: Duration = Duration::from_secs(10);
 pub enum JoinError {
     #[error("this node has no certificate yet: a bootstrap token is needed to join")]
     NoToken,
-    #[error("neither a CA file nor a CA hash was given: the servers cannot be told from impostors")]
+    #[error("neither a CA file nor a CA hash was given: the servers cannot be authenticated")]
     NoTrust,
     #[error("read CA file {}", path.display())]
     CaFile {
@@ -86,8 +89,9 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// True if trying again can help: a server may come up, a controller may sign, a cluster that is a second old may not have
-    /// written yet, or not shown to every server, that joining tokens may ask for certificates. A token that is none gets 401.
+    /// Whether a retry can help: a server may come up, a controller may sign, and a cluster that is seconds old may not
+    /// yet have written or replicated the RBAC rules that let bootstrap tokens request certificates. An invalid token
+    /// gets 401, which is permanent.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Request(kube::Error::Api(status)) => status.code >= 500 || matches!(status.code, 403 | 429),
@@ -97,10 +101,10 @@ impl JoinError {
     }
 }
 
-/// The servers' addresses.
+/// Parses the servers' addresses.
 ///
 /// # Errors
-/// [`JoinError::Endpoint`] with the first that is none.
+/// [`JoinError::Endpoint`] with the first invalid one.
 pub fn endpoints(servers: &[String]) -> Result<Vec<Endpoint>, JoinError> {
     let parse = |server: &String| {
         let plain = server.strip_prefix("https://").unwrap_or(server).trim_end_matches('/');
@@ -109,7 +113,7 @@ pub fn endpoints(servers: &[String]) -> Result<Vec<Endpoint>, JoinError> {
     servers.iter().map(parse).collect()
 }
 
-/// The node's identity: what the data directory holds, or a new one by the bootstrap token.
+/// Loads the node's identity from the data directory, or obtains a new one with the bootstrap token.
 ///
 /// # Errors
 /// [`JoinError`]; nothing was written then.
@@ -178,13 +182,13 @@ pub async fn bootstrap(options: &AgentOptions, group: &Group) -> Result<Identity
     let mut settings = remote::Options::new(endpoints(&options.servers)?, config);
     settings.server_name.clone_from(&options.server_name);
     settings.bearer = Some(token);
-    // The connection with the token ends here: what follows uses the certificate.
+    // The token's connection lives only in this group; everything later uses the certificate.
     let joining = group.child("join");
     let connection = Connection::start(settings, &joining).map_err(JoinError::Connection)?;
     let signed = certificate(&connection.kube_client(), &options.node_name).await;
     let stopped = joining.stop(Duration::from_secs(5)).await;
     if let Err(error) = stopped {
-        tracing::debug!(%error, "joining connection ends late");
+        tracing::debug!(%error, "the bootstrap connection is slow to close");
     }
     let (certificate, key) = signed.map_err(|error| match &given {
         Given::Pin(pin) if pin.only_foreign() => JoinError::ForeignServers(options.servers.join(", ")),
@@ -205,7 +209,7 @@ enum Given {
     Pin(CaPin),
 }
 
-/// Has a new key certified: (certificate, key), both PEM.
+/// Generates a key and has it signed through a CSR. Returns (certificate, key), both PEM.
 async fn certificate(client: &kube::Client, node_name: &str) -> Result<(Vec<u8>, String), JoinError> {
     let key = KeyPair::generate().map_err(JoinError::Key)?;
     let mut params = CertificateParams::new(Vec::new()).map_err(JoinError::Key)?;
@@ -246,7 +250,7 @@ async fn wait_signed(api: &Api<CertificateSigningRequest>, name: &str) -> Result
                     return Ok(certificate.0);
                 }
             }
-            // A lost server: the next one has the same request.
+            // If the server was lost, the next one has the same CSR.
             Err(error) => tracing::debug!(error = %Chain(&error), "certificate request not read, will retry"),
         }
         clock::sleep(backoff.next_delay()).await;
@@ -290,7 +294,7 @@ pub async fn renew(
     }
 }
 
-/// In steps, because the system's clock may be set meanwhile.
+/// Sleeps in steps, because the system clock may be set meanwhile.
 async fn wait_until(at: SystemTime) {
     while let Ok(left) = at.duration_since(clock::wall()) {
         clock::sleep(left.min(Duration::from_secs(600)).max(Duration::from_millis(10))).await;

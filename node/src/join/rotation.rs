@@ -11,7 +11,7 @@ pub const COMPLETED: &str = "pintle.io/renewal-completed";
 /// Where a server returns the CA bundle, as a JSON string.
 pub const CA_PATH: &str = "/pintle/v1/cluster/ca";
 
-/// `held` with the servers' CA bundle, and with a certificate from the CA that signs now. Stores what it returns.
+/// Updates `held` to the servers' CA bundle and to a certificate from the current signing CA, and stores the result.
 pub(crate) async fn follow_ca(
     options: &AgentOptions,
     held: &Identity,
@@ -26,7 +26,7 @@ pub(crate) async fn follow_ca(
         current = Identity::new(current.ca().to_vec(), certificate, key);
     }
     if !current.is_from_first_ca()? {
-        return Err(JoinError::Certificate("another CA has signed it than the one that the servers name".to_owned()));
+        return Err(JoinError::Certificate("it is not signed by the servers' current CA".to_owned()));
     }
     if !current.is_same(held) {
         held.remember_ca(&options.data_dir)?;

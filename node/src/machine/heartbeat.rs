@@ -1,5 +1,5 @@
-//! Registers the node and keeps its status true: at once when it decides about pods, every ten seconds when something else
-//! did, every five minutes otherwise.
+//! Registers the Node and updates its status: at once for changes that affect scheduling, within ten seconds for other
+//! changes, and every five minutes otherwise.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,10 +31,10 @@ use crate::runtime::Runtime;
 const LOOK: Duration = Duration::from_secs(2);
 const REPORT_CHANGED: Duration = Duration::from_secs(10);
 const REPORT_ANYWAY: Duration = Duration::from_secs(300);
-/// Conditions that decide whether pods are sent here: their changes are told at once.
+/// Conditions that affect scheduling. Their changes are reported at once.
 const URGENT: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// Everything the heartbeat looks at.
+/// The inputs of the Node's status.
 pub struct Heartbeat {
     pub options: Arc<AgentOptions>,
     pub machine: Machine,
@@ -43,7 +43,7 @@ pub struct Heartbeat {
     pub nodes: SharedReflector<Node>,
     /// Problems that other components report.
     pub readiness: Readiness,
-    /// What the node has too little of.
+    /// The node's pressure conditions.
     pub pressed: watch::Receiver<Pressed>,
     pub drivers: Arc<Drivers>,
     pub devices: watch::Receiver<Counts>,
@@ -85,19 +85,19 @@ async fn try_register(
     }
 }
 
-/// What was last told, to the API and to the log.
+/// The last state that was reported to the API or logged.
 #[derive(Default)]
 struct Told {
     at: Option<clock::Instant>,
     gone: bool,
-    /// The volumes in use that were named, and the devices that were counted.
+    /// The reported volumes in use and device counts.
     plugged: Plugged,
 }
 
 type Plugged = (BTreeSet<String>, Counts);
 
 impl Heartbeat {
-    /// Registers the node, then keeps its status true. Runs until dropped.
+    /// Registers the Node, then keeps its status up to date. Runs until dropped.
     pub async fn run(mut self) {
         register(&self.options, &self.machine, &self.client, self.runtime.as_ref()).await;
         let mut changes = self.nodes.changes();
@@ -120,7 +120,7 @@ impl Heartbeat {
             let conditions = old.conditions.as_deref().unwrap_or_default();
             let mut status = node::status(&self.options, &self.machine, &situation, conditions, &time_now());
             if self.options.external_cloud {
-                status.addresses = None; // those of the registration stand until the cloud names its own
+                status.addresses = None; // the registered addresses stay until the cloud provider sets its own
             }
             status.volumes_in_use = Some(plugged.0.iter().cloned().collect());
             for (resource, (all, healthy)) in &plugged.1 {
@@ -144,7 +144,7 @@ impl Heartbeat {
             if due {
                 self.report(&status, withdrawn, &mut told, plugged).await;
             }
-            // Once all is told, nothing happens to a simulated node that it is not woken for.
+            // Once its status is reported, a simulated node changes only through events that wake this loop.
             let is_settled = || !self.runtime.is_real() && !due && !node::differs(&old, &status) && !owes;
             let pause = match state(&status, "Ready") {
                 Some("True") if is_settled() => LOOK * limits::SIMULATED_CALM,
@@ -172,7 +172,7 @@ impl Heartbeat {
                 *told = Told { at: Some(clock::now()), gone: false, plugged };
             }
             Err(kube::Error::Api(status)) if status.code == 404 => {
-                // Somebody took the node out of the cluster. Coming back by itself it would be schedulable again.
+                // The Node was deleted. Registering it again automatically would make it schedulable again.
                 if !std::mem::replace(&mut told.gone, true) {
                     tracing::warn!("the node object was deleted; restart this agent to register the node again");
                 }

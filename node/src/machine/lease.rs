@@ -1,4 +1,4 @@
-//! Renews the node's Lease in `kube-node-lease`: the cheap sign of life.
+//! Renews the node's Lease in `kube-node-lease`, its lightweight heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(2);
 /// An election delays a renewal by less.
 const LATE_AT_LEAST: Duration = Duration::from_millis(900);
 
-/// How often the Lease is renewed, and how long it says it lasts.
+/// The Lease's renew interval and duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     pub renew: Duration,
@@ -29,17 +29,17 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Four renewals fit into the time a Lease lasts, as upstream has it.
+    /// Sets the duration to four renew intervals, as upstream does.
     pub fn every(renew: Duration) -> Self {
         Self { renew, duration: renew * 4 }
     }
 }
 
-/// Renews until dropped, and at once when `pace` is set: the session with a server has begun or ended.
+/// Renews the Lease until dropped, and at once when `pace` changes, which happens when a session begins or ends.
 ///
-/// The Lease belongs to the Node object as `nodes` has it: a node that was deleted and registered again is another owner, and
-/// a Lease of the earlier one would be collected over and over. `is_late` is notified when a renewal fails, or has
-/// taken a tenth of its time.
+/// The Lease's owner is the current Node in `nodes`. A Node that was deleted and registered again has a new uid, and a
+/// Lease owned by the old one would be garbage collected over and over. `is_late` is notified when a renewal fails, or
+/// has used a tenth of its timeout.
 pub async fn run(
     client: kube::Client,
     node_name: String,
@@ -50,7 +50,7 @@ pub async fn run(
     let api: Api<Lease> = Api::namespaced(client, NAMESPACE);
     let mut changes = nodes.changes();
     let mut misses = 0u32;
-    // The owner that the server is known to have.
+    // The owner uid that the stored Lease is known to have.
     let mut owner = None;
     loop {
         let Pace { renew, duration } = *pace.borrow_and_update();
@@ -63,7 +63,7 @@ pub async fn run(
             }
         };
         let owned = owner.as_ref() == Some(&uid);
-        // A renewal that takes longer than the next one is worth nothing.
+        // A renewal that lasts until the next one is due is useless.
         let limit = renew.max(Duration::from_secs(1));
         let mut renewal = std::pin::pin!(renew_once(&api, &node_name, duration, &uid, owned));
         let late = (limit / 10).max(LATE_AT_LEAST);
@@ -150,7 +150,7 @@ mod tests {
         serde_json::from_value(json!({ "metadata": { "name": "w1", "uid": uid } })).expect("node")
     }
 
-    /// A server without Leases that tells who is to own each that is written.
+    /// A server without Leases that reports the owner of each one written.
     fn server() -> (kube::Client, mpsc::UnboundedReceiver<String>) {
         let (told, owners) = mpsc::unbounded_channel();
         let mut exists = false;
@@ -188,7 +188,7 @@ mod tests {
         nodes.replace(vec![node("u2")]);
         assert_eq!(next().await, "PATCH u2");
         assert_eq!(next().await, "PATCH -");
-        // With a session it is renewed seldom, but at once when that begins.
+        // With a session the Lease is renewed rarely, but at once when the session begins.
         let begun = clock::now();
         paces.send_replace(Pace::every(10 * second));
         assert_eq!(next().await, "PATCH -");

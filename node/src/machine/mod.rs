@@ -1,4 +1,4 @@
-//! This machine as the cluster sees it: the Node object, its heartbeat and its Lease.
+//! The node's representation in the cluster: the Node object, its status heartbeat and its Lease.
 
 pub mod heartbeat;
 pub mod lease;

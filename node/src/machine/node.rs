@@ -1,4 +1,4 @@
-//! The Node object of this machine. Pure.
+//! Builds this machine's Node object and its status. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::limits;
 use crate::options::AgentOptions;
 use crate::pressure::Pressed;
 
-/// Taint that a cloud controller manager removes when it has completed the Node.
+/// Taint that a cloud controller manager removes when it has initialised the Node.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 
-/// What changes while the agent runs.
+/// The parts of the status that change while the agent runs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Situation {
     /// `containerd://1.6.20`
@@ -29,7 +29,7 @@ pub struct Situation {
     pub images: Vec<ContainerImage>,
 }
 
-/// The object as it is registered.
+/// Builds the Node to register.
 pub fn registration(options: &AgentOptions, machine: &Machine, situation: &Situation, now: &Time) -> Node {
     let info = &machine.info;
     let mut labels: BTreeMap<String, String> = [
@@ -65,7 +65,7 @@ pub fn registration(options: &AgentOptions, machine: &Machine, situation: &Situa
     }
 }
 
-/// The annotations that are the agent's; those without a value are to be removed.
+/// Returns the annotations that the agent owns. `None` means that the annotation is removed.
 pub fn annotations(options: &AgentOptions) -> BTreeMap<&'static str, Option<String>> {
     let addresses: Vec<String> = options.node_ips().map(|ip| ip.to_string()).collect();
     BTreeMap::from([
@@ -75,7 +75,8 @@ pub fn annotations(options: &AgentOptions) -> BTreeMap<&'static str, Option<Stri
     ])
 }
 
-/// The status as it is now; times of conditions that stay as they were in `old` are kept, and so are others' conditions.
+/// Builds the current status. Unchanged conditions keep their transition time from `old`; conditions of other owners
+/// are preserved.
 pub fn status(
     options: &AgentOptions,
     machine: &Machine,
@@ -97,7 +98,7 @@ pub fn status(
         allocatable: Some(quantities(allocatable)),
         capacity: Some(quantities(capacity)),
         conditions: Some(conditions(situation, old, now)),
-        // 0 says that there is none, also where there was one.
+        // Port 0 means none, and overwrites an earlier value.
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: options.kubelet_port.unwrap_or(0).into() }),
         }),
@@ -148,9 +149,9 @@ fn conditions(situation: &Situation, old: &[NodeCondition], now: &Time) -> Vec<N
     conditions
 }
 
-/// True if `new` says something else than `old`, apart from the time it was said.
+/// Whether `new` differs from `old`, ignoring timestamps.
 pub fn differs(old: &NodeStatus, new: &NodeStatus) -> bool {
-    // An administrator's additions stay as they are when ours are reported.
+    // Ignore extended resources: those that an administrator added survive our patches.
     let own = |amounts: &Option<BTreeMap<String, Quantity>>| {
         let mut amounts = amounts.clone().unwrap_or_default();
         amounts.retain(|name, _| !name.contains('/'));
@@ -169,8 +170,8 @@ pub fn differs(old: &NodeStatus, new: &NodeStatus) -> bool {
     plain(old) != plain(new) || (new.addresses.is_some() && old.addresses != new.addresses)
 }
 
-/// Offers to pods the extended resources that an administrator has patched into the capacity, as a kubelet does. Not those of a
-/// device plugin that has yet to come back: only it knows which devices are healthy.
+/// Makes allocatable the extended resources that an administrator has patched into the capacity, as the kubelet does.
+/// Skips those of a device plugin that has not registered again, because only it knows which devices are healthy.
 pub fn offer_patched(status: &mut NodeStatus, old: &NodeStatus, is_of_plugin: impl Fn(&str) -> bool) {
     let is_ours = |name: &str| has(&status.capacity, name) || is_of_plugin(name);
     let patched = old.capacity.iter().flatten().filter(|(name, _)| name.contains('/') && !is_ours(name));
@@ -178,7 +179,7 @@ pub fn offer_patched(status: &mut NodeStatus, old: &NodeStatus, is_of_plugin: im
     status.allocatable.get_or_insert_default().extend(patched);
 }
 
-/// Extended resources that pods are still offered, although the capacity has them no more.
+/// Returns the extended resources that are still allocatable but no longer in the capacity.
 pub fn withdrawn<'a>(old: &'a NodeStatus, new: &NodeStatus) -> Vec<&'a str> {
     let offered = old.allocatable.iter().flatten().map(|(name, _)| name.as_str());
     offered.filter(|name| name.contains('/') && !has(&old.capacity, name) && !has(&new.capacity, name)).collect()
@@ -188,7 +189,7 @@ fn has(amounts: &Option<BTreeMap<String, Quantity>>, name: &str) -> bool {
     amounts.as_ref().is_some_and(|amounts| amounts.contains_key(name))
 }
 
-/// Whether `new` has an amount of an extended resource for pods that `old` does not tell.
+/// Whether `new` has an allocatable extended resource that is missing or different in `old`.
 pub fn offers_more(old: &NodeStatus, new: &NodeStatus) -> bool {
     let mut extended = new.allocatable.iter().flatten().filter(|(name, _)| name.contains('/'));
     // A server writes 1000 as 1k.

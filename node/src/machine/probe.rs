@@ -1,4 +1,4 @@
-//! Reads what the machine is and has. What cannot be read is left empty: a node with an unknown OS name still runs pods.
+//! Reads machine info and capacity. Unreadable values stay empty: a node with an unknown OS name still runs pods.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -63,7 +63,7 @@ impl Machine {
         }
     }
 
-    /// What the node has, with amounts given by the operator in place of the machine's own.
+    /// Returns the node's capacity. Amounts in `given` override the machine's own.
     pub fn capacity(&self, max_pods: usize, given: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let own = [
             ("cpu", self.cpus.to_string()),
@@ -80,7 +80,8 @@ impl Machine {
     }
 }
 
-/// What pods can have of `capacity`: what is neither reserved nor to be left in any case. Huge pages are not memory.
+/// Returns the node allocatable: `capacity` minus reservations and hard eviction thresholds. Huge pages are subtracted
+/// from memory.
 pub fn allocatable(
     capacity: &BTreeMap<String, String>,
     reserved: &BTreeMap<String, String>,

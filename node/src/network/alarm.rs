@@ -1,4 +1,4 @@
-//! Turns lasting failures of a network task into a NotReady node, and ignores passing ones.
+//! Makes the node NotReady on lasting failures of a network task, and ignores transient ones.
 
 use pintle_base::clock::{self, Instant};
 
@@ -9,7 +9,7 @@ use crate::machine::readiness::Readiness;
 pub(crate) struct Alarm {
     readiness: Readiness,
     component: &'static str,
-    /// From when on a failure is reported; `None` while the task works.
+    /// The time from which a failure is reported; `None` while the task works.
     due: Option<Instant>,
 }
 

@@ -22,9 +22,10 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// The backends that have the table `name`, and whose program is installed. `chains` are those of [`nft::chains`].
+    /// Returns the backends that have the table `name` and whose binary is installed. `chains` come from
+    /// [`nft::chains`].
     ///
-    /// The kernel is asked first, because running iptables would load modules and create the table.
+    /// The kernel is queried first, because running iptables would load modules and create the table.
     pub async fn in_use(family: Family, name: &'static str, chains: &[ListedChain]) -> Vec<Self> {
         let in_nft = chains.iter().any(|chain| chain.family == nft::header(family) && chain.table == name);
         let legacy = fs::read_to_string(format!("/proc/thread-self/net/{}_tables_names", nft::header(family)));

@@ -59,7 +59,7 @@ impl Kernel {
         self.check(options, readiness).await;
     }
 
-    /// Turns on whatever is off. The node is NotReady while that fails.
+    /// Turns on the settings that are off. The node is NotReady while that fails.
     async fn check(&self, options: &AgentOptions, readiness: &Readiness) {
         let mut results = vec![self.enable(FORWARD_IPV4)];
         if options.node_ipv6.is_some() && !self.is_on(FORWARD_IPV6) {

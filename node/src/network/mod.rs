@@ -57,16 +57,17 @@ pub enum NetworkError {
     DnsAddress(#[source] ProgramError),
 }
 
-/// A range like `10.244.3.0/24`, checked: one that holds more than a private network does, or no pod, is none.
+/// Parses a pod CIDR such as `10.244.3.0/24`. Rejects one that is larger than a private network or too small for a pod.
 pub fn parse_cidr(text: &str) -> Option<(Ipv4Addr, u8)> {
     let (address, bits) = text.split_once('/')?;
     let (address, bits) = (address.parse().ok()?, bits.parse().ok()?);
     (8..=30).contains(&bits).then_some((address, bits))
 }
 
-/// Waits until the node has a pod range other than `held`; the first one is other than an empty text. With dual stack it is two, with a comma between.
+/// Waits until the Node has a pod CIDR other than `held`, which is empty at first. With dual stack, the result is two
+/// CIDRs separated by a comma.
 ///
-/// A node that was deleted and registered again may be given another range than before.
+/// A Node that was deleted and registered again may get a different CIDR.
 pub async fn pod_cidr(nodes: &SharedReflector<Node>, name: &str, held: &str) -> String {
     let mut changes = nodes.changes();
     loop {
@@ -81,7 +82,7 @@ pub async fn pod_cidr(nodes: &SharedReflector<Node>, name: &str, held: &str) -> 
     }
 }
 
-/// Makes the network of pods in `cidr` ready and tells so; tries until it succeeds.
+/// Sets up the pod network for `cidr`, retrying until it succeeds, and then sets `ready`.
 pub async fn bring_up(options: &AgentOptions, cidr: &str, ready: &watch::Sender<bool>) {
     bring_up_reporting(options, cidr, &Readiness::default()).await;
     ready.send_replace(true);
@@ -172,7 +173,7 @@ pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<No
     let mut verify = clock::now();
     let second = options.node_ipv6.map(|_| Family::V6);
     loop {
-        // The kernel forgets routes with the interface that they lead through, also when that comes back.
+        // The kernel drops routes when their interface goes down, and does not restore them.
         if verify <= clock::now() {
             verify = clock::now() + limits::ROUTES_VERIFY;
             made.clear();
@@ -181,7 +182,7 @@ pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<No
         for family in [Family::V4].into_iter().chain(second) {
             let (wanted, refused) = routes::wanted(family, &all, &options.node_name, &options.network.cluster_cidr);
             if told.insert(family, refused.clone()).unwrap_or_default() != refused {
-                tracing::warn!(?refused, "pod ranges that these nodes cannot have get no route");
+                tracing::warn!(?refused, "no routes for these nodes: their pod CIDRs are invalid or overlap");
             }
             if made.get(&family) == Some(&wanted) {
                 continue;

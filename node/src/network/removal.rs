@@ -96,7 +96,7 @@ pub(crate) async fn hand_over(options: Arc<AgentOptions>) {
     }
 }
 
-/// Whether a program or the kernel lacks the feature altogether, so that there is nothing to remove.
+/// Whether a binary or the kernel lacks the feature altogether, so that there is nothing to remove.
 fn is_absent(error: &ProgramError) -> bool {
     let is_unsupported = |output: &str| output.contains("not supported") || output.contains("FIB table does not exist");
     error.is_missing() || matches!(error, ProgramError::Failed { output, .. } if is_unsupported(output))

@@ -1,5 +1,5 @@
-//! Routes to the pods of other nodes: straight to those nodes' addresses, or through a [`tunnel`]. They carry a protocol number
-//! of our own, so that we find and remove only ours.
+//! Routes to the pods of other nodes: directly to those nodes' addresses, or through a [`tunnel`]. The routes carry
+//! pintle's own protocol number, so that only they are listed and removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,25 +18,25 @@ use crate::program::ProgramError;
 /// Marks our routes in the kernel's table.
 pub const PROTOCOL: &str = "112";
 
-/// The smallest block has so many bits, for a bridge and a pod; anything smaller points at somebody's pod.
+/// Minimum host bits of a pod CIDR, for a bridge and a pod. A smaller one would point at a single pod.
 const FEWEST_BITS: u8 = 2;
 
 /// Another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// In the family of the route.
+    /// The node's address in the family of the route.
     pub address: IpAddr,
-    /// Where tunnels end: packets of both families travel inside those of IPv4.
+    /// The node's tunnel endpoint. Both families are encapsulated in IPv4.
     pub end: Ipv4Addr,
 }
 
-/// Range to the node that has it.
+/// The peer for each pod CIDR.
 pub type Routes = BTreeMap<String, Peer>;
 
-/// The routes that should be there, and the nodes that get none for the range they have. Pure.
+/// Returns the desired routes, and the nodes whose pod CIDR is rejected. No I/O.
 ///
-/// A node's word is not taken for its block: one that is no part of the pod network `cluster`, or that overlaps the block
-/// of this node or of an older one, would bring that node the traffic of others.
+/// A Node's pod CIDR is not trusted. One outside the cluster CIDR `cluster`, or overlapping that of this node or of an
+/// older one, would divert other nodes' traffic.
 pub fn wanted(family: Family, nodes: &[Arc<Node>], own: &str, cluster: &str) -> (Routes, BTreeMap<String, IpNet>) {
     let (mine, mut others): (Vec<&Node>, Vec<&Node>) =
         nodes.iter().map(|node| &**node).partition(|node| node.metadata.name.as_deref() == Some(own));
@@ -67,10 +67,11 @@ fn peer(node: &Node, family: Family) -> Option<Peer> {
     Some(Peer { address: addresses::of_node(node, "InternalIP", family)?, end })
 }
 
-/// Which blocks nodes can have.
+/// The rule for valid pod CIDRs.
 enum Fits {
     Inside(IpNet),
-    /// This node's own block is outside the range its agent was told of, so the range is wrong: others are as small.
+    /// The configured cluster CIDR is missing or excludes this node's own pod CIDR. Accept CIDRs no larger than that
+    /// one.
     AsLongAs(u8),
 }
 
@@ -93,20 +94,20 @@ impl Fits {
     }
 }
 
-/// The range of the pods of node `own`.
+/// Returns the pod CIDR of the node `own`.
 pub fn own_block(family: Family, nodes: &[Arc<Node>], own: &str) -> Option<IpNet> {
     nodes.iter().find(|node| node.metadata.name.as_deref() == Some(own)).and_then(|node| block(node, family))
 }
 
-/// Where packets to a range go first.
+/// The next hop of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Hop {
     gateway: IpAddr,
     tunneled: bool,
 }
 
-/// Makes the kernel's table hold exactly these of our routes. Packets go straight to the other node, or through a tunnel if there is a router
-/// in between, or if they `always` have to. `end` is this node's end of the tunnels, once it has one.
+/// Makes our routes in the kernel equal `wanted`. Traffic goes directly to the other node, or through the tunnel if a
+/// router is in between or `always` is set. `end` is this node's tunnel endpoint, once it has one.
 pub async fn apply(family: Family, wanted: &Routes, end: Option<End>, always: bool) -> Result<(), ProgramError> {
     let present = present(&ip(&["-json", family.choose("-4", "-6"), "route", "show", "proto", PROTOCOL]).await?);
     let right = match present.values().any(|hop| hop.tunneled) {
@@ -126,7 +127,7 @@ pub async fn apply(family: Family, wanted: &Routes, end: Option<End>, always: bo
     let mut first_error = if right.is_empty() { None } else { tunnel::clamp_mss(family).await.err() };
     for (cidr, node) in wanted.iter().filter(|(cidr, node)| !stands(cidr, node)) {
         if let Err(error) = lead(cidr, *node, end, always).await {
-            // One node without a way must not keep the others from being reached.
+            // One unreachable node must not block the routes to the others.
             first_error.get_or_insert(error);
         }
     }
@@ -148,11 +149,11 @@ async fn lead(cidr: &str, node: Peer, end: Option<End>, always: bool) -> Result<
     }
     match (end, cidr.parse()) {
         (Some(end), Ok(block)) => end.lead(&block, node.end, PROTOCOL).await,
-        _ => Ok(()), // this node has no range yet, and no pods
+        _ => Ok(()), // this node has no pod CIDR yet, and so no pods
     }
 }
 
-/// False also if there is no way to the node at all: one may come back, and be a straight one.
+/// Also false if there is no route to the node at all, because a direct one may come back.
 async fn is_behind_router(node: IpAddr) -> bool {
     let found = ip(&["-json", "route", "get", &node.to_string()]).await.unwrap_or_default();
     let rows: Vec<Value> = serde_json::from_str(&found).unwrap_or_default();
@@ -204,10 +205,10 @@ mod tests {
         for cidr in bad {
             assert_eq!(with(cidr, 7, CLUSTER), "10.244.1.0/24", "{cidr}");
         }
-        // The older one keeps its range, but none has this node's.
+        // The older node keeps its CIDR, but none gets this node's.
         assert_eq!(with("10.244.1.0/25", 1, CLUSTER), "10.244.1.0/25");
         assert_eq!(with("10.244.0.0/16", 1, CLUSTER), "10.244.1.0/24");
-        // An agent that was told another range than the servers have.
+        // An agent whose cluster CIDR differs from the servers'.
         assert_eq!(with("10.244.2.0/24", 7, "10.0.0.0/16"), "10.244.1.0/24 10.244.2.0/24");
         assert_eq!(with("10.245.0.0/16", 7, "10.0.0.0/16"), "10.244.1.0/24");
     }

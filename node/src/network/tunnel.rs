@@ -1,7 +1,8 @@
-//! The way to pods of nodes behind a router: their packets travel inside packets between the nodes (VXLAN).
+//! The VXLAN tunnel to the pods of nodes behind a router.
 //!
-//! Always holds: both ends compute each other's hardware address from the node's address, so nothing has to be agreed on or learned. A packet
-//! through the tunnel has an address of pods as its source, also if the node itself sent it, so that the answer takes the same way.
+//! Invariants: both ends derive each other's MAC address from the node address, so nothing has to be negotiated or
+//! learned. Tunnelled packets have a source address in the pod CIDR, even if the node itself sent them, so that replies
+//! take the same path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,30 +15,31 @@ use super::{interface_of, ip};
 use crate::program::{self, ProgramError};
 use crate::{limits, nft};
 
-/// This node's end of all tunnels.
+/// The VXLAN interface, shared by all peers.
 pub const INTERFACE: &str = "pintle-vx";
 pub const TABLE: &str = "pintle-tunnel";
-/// The same number on all nodes of a cluster, and the port that belongs to the protocol.
+/// The VXLAN network identifier, which is the same on all nodes, and the standard VXLAN port.
 const ID: &str = "112";
 const PORT: &str = "4789";
-/// What the packets around a packet add to it.
+/// The encapsulation overhead in bytes.
 const OVERHEAD: u64 = 50;
 
-/// What this node is to its tunnels.
+/// This node's VXLAN tunnel endpoint (VTEP).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct End {
     pub node: Ipv4Addr,
-    /// The node's own range of pods.
+    /// The node's own pod CIDR.
     pub block: IpNet,
 }
 
-/// The hardware address of the end at `node`: one that no device has.
+/// Derives the locally administered MAC address of the endpoint at `node`.
 fn hardware(node: Ipv4Addr) -> String {
     let [a, b, c, d] = node.octets();
     format!("02:70:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
 }
 
-/// The next hop for packets to `block`: an address of it that no pod has. In IPv6 the first one is that of all routers, so it is the last.
+/// Returns the next hop for `block`: an address in it that no pod has. For IPv6 that is the last, because the first is
+/// the subnet-router anycast address.
 pub fn hop(block: &IpNet) -> IpAddr {
     Family::of(block.addr()).choose(block.network(), block.broadcast())
 }
@@ -56,7 +58,7 @@ pub async fn clamp_mss(family: Family) -> Result<(), ProgramError> {
 }
 
 impl End {
-    /// Makes the interface ready for the family of the block, unless it is.
+    /// Sets up the interface for the family of the pod CIDR, if necessary.
     pub async fn open(&self) -> Result<(), ProgramError> {
         let (family, address) = (Family::of(self.block.addr()), hop(&self.block).to_string());
         let found = ip(&["-json", "address", "show", "dev", INTERFACE]).await.unwrap_or_default();
@@ -66,16 +68,16 @@ impl End {
             return Ok(());
         }
         clamp_mss(family).await?;
-        // The node may have had another range.
+        // The node may have had another pod CIDR.
         ip(&[family.choose("-4", "-6"), "address", "flush", "dev", INTERFACE, "scope", "global"]).await?;
         ip(&["link", "set", INTERFACE, "up"]).await?;
-        // Last: it says that all of it was done.
+        // Added last, because the address marks the setup as complete.
         let mut add = vec!["address", "replace", &address, "dev", INTERFACE];
         add.extend(family.choose(None, Some("nodad")));
         ip(&add).await.map(|_| ())
     }
 
-    /// Makes the interface anew: with another address of the node, everything about it is another one.
+    /// Recreates the interface. All of its settings depend on the node's address.
     async fn make(&self) -> Result<(), ProgramError> {
         if ip(&["link", "show", "dev", INTERFACE]).await.is_ok() {
             ip(&["link", "delete", INTERFACE]).await?;
@@ -88,7 +90,7 @@ impl End {
         ip(&["link", "set", INTERFACE, "address", &hardware(self.node), "mtu", &mtu]).await.map(|_| ())
     }
 
-    /// Leads packets for `block` to the end at `node`.
+    /// Routes `block` through the tunnel to `node`.
     pub async fn lead(&self, block: &IpNet, node: Ipv4Addr, protocol: &str) -> Result<(), ProgramError> {
         self.open().await?;
         let (other, hop, node) = (hardware(node), hop(block).to_string(), node.to_string());
@@ -100,7 +102,7 @@ impl End {
     }
 }
 
-/// The hops that lead to the nodes that are `wanted` for them; others are removed.
+/// Returns the hops whose neighbour entry matches `wanted`, and removes the entries of unwanted hops.
 pub async fn right_hops(family: Family, wanted: &BTreeMap<IpAddr, Ipv4Addr>) -> Result<BTreeSet<IpAddr>, ProgramError> {
     let text = ip(&["-json", "neighbour", "show", "dev", INTERFACE, "nud", "permanent"]).await?;
     let rows: Vec<Value> = serde_json::from_str(&text).unwrap_or_default();
@@ -112,7 +114,7 @@ pub async fn right_hops(family: Family, wanted: &BTreeMap<IpAddr, Ipv4Addr>) -> 
             right.insert(hop);
         } else if !wanted.contains_key(&hop) {
             ip(&["neighbour", "delete", &hop.to_string(), "dev", INTERFACE]).await?;
-            // Both families share its place, which may be gone already.
+            // Both families share the FDB entry, which may be gone already.
             if rows.iter().filter(|other| other["lladdr"] == leads).count() == 1 {
                 let _ =
                     program::run("bridge", &["fdb", "delete", leads, "dev", INTERFACE], None, limits::PROGRAM).await;

@@ -1,7 +1,9 @@
-//! Tables of nftables as values: what a table holds, the transaction that leads from one content to another, and the kernel's
-//! own word on what is there.
+//! A model of nftables tables: their content, the transaction from one content to another, and verification against the
+//! kernel.
 //!
-//! [`crate::proxy`] and [`crate::policies`] have a table each for each family of addresses. Always holds: a transaction takes effect as a whole or not at all.
+//! [`crate::proxy`] and [`crate::policies`] each have one table per IP family.
+//!
+//! Invariant: transactions are atomic.
 
 mod shape;
 #[cfg(test)]
@@ -19,7 +21,7 @@ pub use shape::Shape;
 use crate::limits;
 use crate::program::{self, ProgramError};
 
-/// A table, shown as commands name it: `ip6 pintle`. A name alone stands for the one of IPv4, as in nft.
+/// A table, displayed as in nft commands: `ip6 pintle`. A bare name means the IPv4 table, as in nft.
 #[derive(Clone, Copy, Debug)]
 pub struct Table<'a>(pub Family, pub &'a str);
 
@@ -36,23 +38,23 @@ impl fmt::Display for Table<'_> {
 }
 
 impl Table<'_> {
-    /// Commands that take it away, whether it is there or not.
+    /// Returns the commands that delete the table, whether it exists or not.
     pub fn removed(self) -> String {
         format!("add table {self}\ndelete table {self}\n")
     }
 
-    /// Commands after which it is there and empty.
+    /// Returns the commands that leave the table existing and empty.
     pub fn emptied(self) -> String {
         format!("{}add table {self}\n", self.removed())
     }
 }
 
-/// What nft calls a family, and the header of its packets.
+/// Returns nft's keyword for a family and its packet header.
 pub fn header(family: Family) -> &'static str {
     family.choose("ip", "ip6")
 }
 
-/// What nft calls the type of its addresses.
+/// Returns nft's address type for a family.
 pub fn address_type(family: Family) -> &'static str {
     family.choose("ipv4_addr", "ipv6_addr")
 }
@@ -62,12 +64,12 @@ pub fn families() -> &'static [Family] {
     if std::path::Path::new("/proc/sys/net/ipv6").exists() { &Family::ALL } else { &[Family::V4] }
 }
 
-/// The part of a table that changes. Sets, chains and maps that always stand are the owner's to write.
+/// The dynamic part of a table. The owner writes the static sets, chains and maps itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Content {
     /// Sets: name to declaration, which cannot change.
     pub sets: BTreeMap<String, &'static str>,
-    /// Sets of clients that are remembered for some seconds: name to that time. The kernel fills them.
+    /// Session affinity sets: name to timeout in seconds. The kernel fills them.
     pub clients: BTreeMap<String, u32>,
     /// Chains: name to rules.
     pub chains: BTreeMap<String, Vec<String>>,
@@ -76,12 +78,12 @@ pub struct Content {
 }
 
 impl Content {
-    /// Adds everything to `table`.
+    /// Returns the commands that add this content to `table`.
     pub fn create<'t>(&self, table: impl Into<Table<'t>>) -> String {
         Self::default().difference(table, self)
     }
 
-    /// The transaction that makes `after` out of this; empty if nothing changes.
+    /// Returns the transaction that turns this content into `after`; empty if nothing changes.
     pub fn difference<'t>(&self, table: impl Into<Table<'t>>, after: &Self) -> String {
         let (table, mut text) = (table.into(), String::new());
         let address = address_type(table.0);
@@ -106,14 +108,14 @@ impl Content {
             }
         }
         let gone = |set: &String| self.sets.contains_key(set) && !after.sets.contains_key(set);
-        // What goes with its set needs no word of its own.
+        // Elements of a deleted set need not be deleted separately.
         let deleted =
             self.elements.iter().filter(|(at, verdict)| after.elements.get(*at) != Some(*verdict) && !gone(&at.0));
         change_elements(table, "delete", deleted.map(|(at, _)| (at, "")), &mut text);
         let added = after.elements.iter().filter(|(at, verdict)| self.elements.get(*at) != Some(*verdict));
         change_elements(table, "add", added.map(|(at, verdict)| (at, verdict.as_str())), &mut text);
         let gone: Vec<&String> = self.chains.keys().filter(|name| !after.chains.contains_key(*name)).collect();
-        // Emptied first: chains may lead to one another.
+        // Flush first, because chains may jump to one another.
         for name in &gone {
             text += &format!("flush chain {table} {name}\n");
         }
@@ -127,7 +129,7 @@ impl Content {
         text
     }
 
-    /// Adds what this looks like from outside.
+    /// Adds this content's expected shape to `shape`.
     pub fn add_to(&self, shape: &mut Shape) {
         shape.chains.extend(self.chains.iter().map(|(name, rules)| (name.clone(), rules.len())));
         shape.sets.extend(self.sets.keys().chain(self.clients.keys()).cloned());
@@ -137,7 +139,7 @@ impl Content {
     }
 }
 
-/// A short name for what `parts` say together.
+/// Returns a short hash of `parts`, for use in names.
 pub fn digest(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
@@ -155,7 +157,7 @@ pub fn add_rules<'t>(table: impl Into<Table<'t>>, chain: &str, rules: &[String],
     }
 }
 
-/// One line for the elements of each set or map: nft reads a thousand of them together much sooner than one by one.
+/// Writes one line per set or map, because nft parses a thousand elements much faster together than one by one.
 fn change_elements<'a>(
     table: Table<'_>,
     verb: &str,
@@ -172,10 +174,10 @@ fn change_elements<'a>(
     }
 }
 
-/// Makes the kernel do all of `text`, or nothing.
+/// Applies `text` as one atomic transaction.
 ///
 /// # Errors
-/// [`ProgramError`] if nft refuses it.
+/// [`ProgramError`] if nft rejects it.
 pub async fn load(text: String) -> Result<(), ProgramError> {
     program::run("nft", &["-f", "-"], Some(text), limits::PROGRAM).await.map(|_| ())
 }
@@ -226,7 +228,7 @@ pub(crate) async fn read(args: &[&str]) -> Result<String, ProgramError> {
     program::read_all("nft", args, None, limits::PROGRAM, limits::PROXY_LISTING).await
 }
 
-/// The kernel's table with the maps that should hold something; `None` if it is too large to be read.
+/// Reads the shape of the kernel's table and of the maps in `expected`; `None` if it is too large to read.
 ///
 /// # Errors
 /// [`ProgramError::Failed`] if there is no such table.
@@ -236,7 +238,7 @@ pub async fn listed<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> Result
     let table = read(&["--stateless", "--terse", "list", "table", header(family), name]).await?;
     let mut fits = whole(&table);
     let mut maps = String::new();
-    // One by one: nft finds none of them when it is asked for several at once.
+    // One at a time: nft finds none of them if several are listed at once.
     for map in expected.elements.keys() {
         let listing = read(&["list", "map", header(family), name, map]).await?;
         fits &= whole(&listing);
@@ -245,7 +247,7 @@ pub async fn listed<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> Result
     Ok(fits.then(|| Shape::read(&table, &maps)))
 }
 
-/// Whether the kernel's table holds all of `expected`, as far as can be seen.
+/// Whether the kernel's table contains all of `expected`. True if that cannot be checked.
 pub async fn stands<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> bool {
     let table = table.into();
     match listed(table, expected).await {
@@ -256,16 +258,16 @@ pub async fn stands<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> bool {
         // The load that follows fails too, and reports it.
         Err(error) if error.is_missing() => false,
         Err(error) => {
-            tracing::warn!(error = %pintle_base::error::Chain(&error), %table, "rules cannot be looked at");
+            tracing::warn!(error = %pintle_base::error::Chain(&error), %table, "cannot verify nftables rules");
             true
         }
     }
 }
 
-/// Removes a table, if it is there: for a worker that leaves for good.
+/// Removes a table if it exists, when a node is removed for good.
 ///
 /// # Errors
-/// [`ProgramError`] if nft cannot do it.
+/// [`ProgramError`] if nft fails.
 pub async fn remove<'t>(table: impl Into<Table<'t>>) -> Result<(), ProgramError> {
     load(table.into().removed()).await
 }

@@ -1,11 +1,10 @@
-//! What a table looks like from outside: enough to notice that somebody else flushed, deleted or cut it. Pure.
+//! A summary of a table, sufficient to notice that another process flushed, deleted or truncated it. No I/O.
 //!
-//! Elements of client sets come and go with packets and are left out; so are the texts of rules, which nft writes in its
-//! own way.
+//! It omits the elements of affinity sets, which change with traffic, and the text of rules, which nft reformats.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Rules of each chain, sets, and elements of each map that has some.
+/// The rule count of each chain, the set names, and the element count of each non-empty map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
     pub chains: BTreeMap<String, usize>,
@@ -14,7 +13,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Reads what `nft` lists: the table without the contents of its sets, and maps with theirs, one after the other.
+    /// Parses nft listings: `table` without the contents of its sets, and the concatenated `maps` with theirs.
     pub fn read(table: &str, maps: &str) -> Self {
         let mut shape = Self::default();
         let mut chain = None;
@@ -34,7 +33,7 @@ impl Shape {
                 chain = None;
             }
             let Some(rules) = chain.as_ref().and_then(|chain| shape.chains.get_mut(chain)) else { continue };
-            // The first line of a chain with a hook says where it hangs.
+            // The first line of a base chain declares its hook, and is not a rule.
             *rules += usize::from(!line.is_empty() && !line.starts_with("type "));
         }
         let mut map = None;
@@ -53,7 +52,7 @@ impl Shape {
         shape
     }
 
-    /// True if all of `part` is in here as it should be.
+    /// Whether this shape contains all of `part`, with equal counts.
     pub fn holds(&self, part: &Self) -> bool {
         part.chains.iter().all(|(name, rules)| self.chains.get(name) == Some(rules))
             && part.sets.is_subset(&self.sets)

@@ -1,4 +1,4 @@
-//! For tests: tables in a kernel's network namespace of their own. Skipped without root, nft or conntrack.
+//! Test helpers that load tables in a private network namespace. Tests are skipped without root, nft or conntrack.
 
 use std::future::Future;
 use std::io::Write;
@@ -22,7 +22,7 @@ fn missing() -> Option<&'static str> {
     ["nft", "ip", "conntrack"].into_iter().find(|name| !found(name))
 }
 
-/// Runs `story` on a thread whose network namespace is new; programs it starts are in there too.
+/// Runs `story` on a thread in a new network namespace, which its child processes inherit.
 pub fn alone<F: Future<Output = ()>>(story: impl FnOnce() -> F + Send + 'static) {
     if let Some(missing) = missing() {
         skip(format!("needs {missing}"));

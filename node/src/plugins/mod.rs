@@ -1,7 +1,7 @@
-//! Programs that add something to this node: storage drivers ([`crate::csi`]) and device plugins ([`crate::devices`]). They are made for a kubelet, and
-//! find here what they would find there.
+//! Kubelet plugins: CSI drivers ([`crate::csi`]) and device plugins ([`crate::devices`]). They are written for the
+//! kubelet, and find the same directory layout here.
 //!
-//! [`Places`] says where that is; [`registry`] notices who announces itself.
+//! [`KubeletPaths`] maps the paths; [`registry`] discovers the plugins.
 
 pub mod registry;
 
@@ -13,11 +13,11 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 
-/// The directory of a kubelet, which such programs mount from the machine and put their sockets in.
+/// The kubelet's root directory, which plugins mount from the host and put their sockets in.
 const KUBELET: &str = "/var/lib/kubelet";
 
-/// What plugins know as a kubelet's directory is the agent's own data directory. So manifests work as they are, also where several agents share a
-/// machine, or a kubelet was there before.
+/// Maps the kubelet's root directory, as plugins know it, to the agent's data directory. Their manifests then work
+/// unchanged, even if several agents share a machine or a kubelet ran there before.
 #[derive(Clone, Debug)]
 pub struct Places {
     data_dir: PathBuf,
@@ -28,33 +28,33 @@ impl Places {
         Self { data_dir: data_dir.to_owned() }
     }
 
-    /// The kubelet's directory.
+    /// Returns the directory that stands in for the kubelet's.
     pub fn root(&self) -> &Path {
         &self.data_dir
     }
 
-    /// Where the path of a pod or a plugin is on this machine.
+    /// Translates a path from a pod or plugin to the path on this host.
     pub fn here(&self, known: &Path) -> PathBuf {
         moved(known, Path::new(KUBELET), &self.data_dir)
     }
 
-    /// What plugins call a path below the data directory.
+    /// Translates a path below the data directory to the one that plugins use.
     pub fn known(&self, here: &Path) -> String {
         moved(here, &self.data_dir, Path::new(KUBELET)).to_string_lossy().into_owned()
     }
 }
 
-/// `path` as if the directory `from` were `to`.
+/// Replaces the prefix `from` of `path` with `to`.
 fn moved(path: &Path, from: &Path, to: &Path) -> PathBuf {
     match path.strip_prefix(from) {
-        // Joined with nothing it would get a slash.
+        // Joining an empty path would append a slash.
         Ok(rest) if rest.as_os_str().is_empty() => to.to_owned(),
         Ok(rest) => to.join(rest),
         Err(_) => path.to_owned(),
     }
 }
 
-/// A connection to a socket of this machine. It is made with the first call, and made again by itself.
+/// Returns a gRPC channel to a Unix socket. It connects on the first call, and reconnects automatically.
 pub fn channel(socket: &Path) -> Channel {
     let socket = socket.to_owned();
     let connector = tower::service_fn(move |_: http::Uri| {
@@ -64,10 +64,10 @@ pub fn channel(socket: &Path) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector)
 }
 
-/// An address has room for a hundred bytes, and paths may be longer: the directory is named by its number.
+/// Connects through the directory's file descriptor, because a socket address is limited to about 100 bytes.
 async fn connect(socket: &Path) -> io::Result<UnixStream> {
     let (Some(directory), Some(name)) = (socket.parent(), socket.file_name()) else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "no path of a socket"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a socket path"));
     };
     let directory = std::fs::File::open(directory)?;
     UnixStream::connect(format!("/proc/self/fd/{}/{}", directory.as_raw_fd(), name.to_string_lossy())).await

@@ -1,6 +1,8 @@
-//! Notices plugins that announce themselves: each puts a socket into the directory `plugins_registry`, and is asked there what it is.
+//! The plugin watcher: discovers the sockets that plugins put into `plugins_registry`, and runs the registration
+//! handshake.
 //!
-//! Always holds: a plugin is told whether it was taken, and one that was refused is asked again; a plugin whose socket is gone is forgotten.
+//! Invariants: a plugin is notified of the result, and a failed registration is retried; a plugin whose socket is gone
+//! is deregistered.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,32 +24,32 @@ use crate::limits;
 
 const DIRECTORY: &str = "plugins_registry";
 
-/// What a plugin says of itself.
+/// A plugin's GetInfo response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announced {
     pub name: String,
-    /// The socket at which it is called.
+    /// The socket of the plugin's own service.
     pub socket: PathBuf,
     pub versions: Vec<String>,
 }
 
-/// Who looks after the plugins of one kind.
+/// Handles the plugins of one type.
 #[async_trait]
 pub trait Host: Send + Sync {
-    /// The kind as plugins name it: `CSIPlugin`, `DevicePlugin`.
+    /// The plugin type: `CSIPlugin` or `DevicePlugin`.
     fn kind(&self) -> &'static str;
 
-    /// Takes a plugin that is new, or has started again; says why not.
+    /// Registers a new or restarted plugin, or returns why it is rejected.
     async fn take(&self, plugin: &Announced) -> Result<(), String>;
 
-    /// Does what there is to do for a plugin that was taken. Dropped when its socket is gone.
+    /// Runs background work for a registered plugin. Dropped when its socket is gone.
     async fn serve(&self, _name: &str) {}
 
-    /// Forgets a plugin whose socket is gone.
+    /// Deregisters a plugin whose socket is gone.
     async fn forget(&self, name: &str);
 }
 
-/// A socket at its place: one that was made anew is another one.
+/// Identifies a socket file, so that one recreated at the same path is noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     inode: u64,
@@ -56,20 +58,20 @@ struct Mark {
 
 struct Known {
     mark: Mark,
-    /// The position of its host and its name, once it was taken.
+    /// The index of its handler and its name, once it is registered.
     taken: Arc<Mutex<Option<(usize, String)>>>,
-    /// Each is asked by itself: one that hangs holds up no other.
+    /// One task per plugin, so that one that hangs blocks no other.
     _greeting: AbortOnDropHandle<()>,
 }
 
-/// Looks after the directory until the agent stops.
+/// Watches the registration directory until the agent stops.
 pub async fn run(places: Places, hosts: Vec<Arc<dyn Host>>) {
     let root = places.root().to_owned();
     let directory = root.join(DIRECTORY);
-    // Manifests of plugins expect all of them to be there.
+    // Plugin manifests expect all of these directories to exist.
     for directory in [&directory, &root.join("plugins"), &root.join("pods")] {
         if let Err(error) = fs::create_dir_all(directory) {
-            tracing::warn!(%error, directory = %directory.display(), "plugins cannot announce themselves");
+            tracing::warn!(%error, directory = %directory.display(), "cannot create a plugin directory; plugins cannot register");
         }
     }
     let hosts: Arc<[Arc<dyn Host>]> = hosts.into();
@@ -81,9 +83,9 @@ pub async fn run(places: Places, hosts: Vec<Arc<dyn Host>>) {
         let gone = known.extract_if(.., |socket, _| !sockets.contains_key(socket));
         let gone: Vec<(usize, String)> = gone.filter_map(|(_, plugin)| plugin.taken.lock().take()).collect();
         for (host, name) in gone {
-            // Another socket may have taken its place: a plugin that is replaced has both for a moment.
+            // During an upgrade, a plugin has both its old and its new socket for a moment.
             if !known.values().any(|other| other.taken.lock().as_ref() == Some(&(host, name.clone()))) {
-                tracing::info!(plugin = name, "a plugin has left this node");
+                tracing::info!(plugin = name, "plugin deregistered");
                 hosts[host].forget(&name).await;
             }
         }
@@ -110,13 +112,13 @@ async fn greet_until_taken(
     loop {
         match greet(&places, &hosts, &socket).await {
             Ok((host, name)) => {
-                tracing::info!(plugin = name, "a plugin serves this node");
+                tracing::info!(plugin = name, "plugin registered");
                 *taken.lock() = Some((host, name.clone()));
                 return hosts[host].serve(&name).await;
             }
             Err(error) => {
                 if error != told {
-                    tracing::warn!(error, socket = %socket.display(), "a plugin was not taken, will retry");
+                    tracing::warn!(error, socket = %socket.display(), "plugin registration failed, will retry");
                     told = error;
                 }
                 clock::sleep(backoff.next_delay()).await;
@@ -125,7 +127,7 @@ async fn greet_until_taken(
     }
 }
 
-/// The sockets in the directory and its own ones.
+/// Lists the sockets in the directory and its subdirectories.
 fn sockets(directory: &Path) -> BTreeMap<PathBuf, Mark> {
     let mut found = BTreeMap::new();
     let mut open = vec![(directory.to_owned(), 0)];
@@ -145,11 +147,11 @@ fn sockets(directory: &Path) -> BTreeMap<PathBuf, Mark> {
     found
 }
 
-/// Asks who is behind a socket, hands it to its host, and tells it what came of that.
+/// Calls GetInfo, passes the plugin to its handler, and notifies it of the result.
 async fn greet(places: &Places, hosts: &[Arc<dyn Host>], socket: &Path) -> Result<(usize, String), String> {
     let mut client = RegistrationClient::new(channel(socket));
     let asked = clock::timeout(limits::PLUGIN_GREETING, client.get_info(api::InfoRequest {})).await;
-    let info = asked.map_err(|_| "it does not answer".to_owned())?.map_err(|status| status.message().to_owned())?;
+    let info = asked.map_err(|_| "it does not respond".to_owned())?.map_err(|status| status.message().to_owned())?;
     let info = info.into_inner();
     let host = hosts.iter().position(|host| host.kind() == info.r#type);
     let taken = match host {
@@ -165,7 +167,7 @@ async fn greet(places: &Places, hosts: &[Arc<dyn Host>], socket: &Path) -> Resul
         plugin_registered: taken.is_ok(),
         error: taken.as_ref().err().cloned().unwrap_or_default(),
     };
-    // It may end by itself because it was refused: that is no news.
+    // A rejected plugin may exit at once, so errors are ignored.
     let _ = clock::timeout(limits::PLUGIN_GREETING, client.notify_registration_status(told)).await;
     taken
 }

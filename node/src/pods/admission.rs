@@ -1,7 +1,7 @@
-//! Whether this node takes a pod that was given to it. The scheduler has looked before, but not everybody asks the scheduler,
-//! and it does not know of kernel settings and profiles. Pure.
+//! Kubelet admission: decides whether this node accepts a pod bound to it. No I/O.
 //!
-//! Reasons and messages are those of other nodes of Kubernetes: people and controllers look for them.
+//! The scheduler has usually checked already, but pods can bypass it, and it knows nothing of sysctls and security
+//! profiles. Reasons and messages are the kubelet's, because people and controllers look for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,27 +16,26 @@ use super::resources::{self, Amounts, CRITICAL, Qos};
 use super::security;
 use crate::pressure::Pressed;
 
-/// What decides, beside the pod.
+/// The node state that admission checks a pod against.
 #[derive(Clone, Debug, Default)]
 pub struct Host {
-    /// What the agent itself knows to be there.
+    /// The node's allocatable resources.
     pub allocatable: Amounts,
-    /// What all other pods take.
+    /// The total allocation of all other pods.
     pub others: Claims,
     /// This node's own object, if it is known.
     pub node: Option<Arc<Node>>,
     /// Whether the kernel has AppArmor.
     pub apparmor: bool,
-    /// Whether the runtime can leave out the groups that an image gives its users.
+    /// Whether the runtime supports `supplementalGroupsPolicy: Strict`.
     pub strict_groups: bool,
     pub sysctls: Allowed,
-    /// What the node has too little of.
+    /// The node's pressure conditions.
     pub pressed: Pressed,
 }
 
 impl Host {
-    /// Takes over what others say of the node: labels, taints, and resources that only an administrator knows of, such as
-    /// `example.com/licences`.
+    /// Adds what others set on the Node: labels, taints, and extended resources such as `example.com/licences`.
     pub fn with_node(mut self, node: Option<Arc<Node>>) -> Self {
         let listed = node.as_ref().and_then(|node| node.status.as_ref()).and_then(|status| status.allocatable.as_ref());
         let extended = listed.into_iter().flatten().filter(|(name, _)| is_extended(name));
@@ -46,10 +45,10 @@ impl Host {
     }
 }
 
-/// What pods take of the node.
+/// The node resources that one or more pods occupy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claims {
-    /// Requests, and places for pods.
+    /// The requests, plus one `pods` unit per pod.
     pub amounts: Amounts,
     pub ports: Vec<HostPort>,
 }
@@ -67,13 +66,13 @@ impl Claims {
     }
 }
 
-/// Resources outside Kubernetes' own names.
+/// Whether `name` is an extended resource: one outside the `kubernetes.io` domain.
 pub fn is_extended(name: &str) -> bool {
     let domain = name.split_once('/').map(|(domain, _)| domain);
     domain.is_some_and(|domain| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
 }
 
-/// Why the node cannot take the pod, if it cannot.
+/// Returns why the node rejects the pod, or `None` if it is admitted.
 pub fn refusal(pod: &Pod, host: &Host) -> Option<Verdict> {
     let refused = |(reason, message): Why| Verdict { reason, message, rejected: true, ..Verdict::default() };
     oversized(pod)
@@ -89,7 +88,7 @@ pub fn refusal(pod: &Pod, host: &Host) -> Option<Verdict> {
         .map(refused)
 }
 
-/// True if the node's labels or taints refuse the pod: the agent's copy of them may be old.
+/// Whether the rejection is due to the Node's labels or taints, of which the agent's copy may be stale.
 pub fn is_about_node(verdict: &Verdict) -> bool {
     [AFFINITY, TAINTS].contains(&verdict.reason.as_str())
 }
@@ -97,12 +96,12 @@ pub fn is_about_node(verdict: &Verdict) -> bool {
 type Why = (String, String);
 
 fn oversized(pod: &Pod) -> Option<Why> {
-    let text = "Pod has more containers than this node looks at";
+    let text = "Pod has more containers than this node supports";
     config::is_oversized(pod).then(|| ("TooManyContainers".to_owned(), text.to_owned()))
 }
 
-/// A node that is short of something takes only pods that the cluster cannot do without; if it is memory, also those that have asked
-/// for theirs, and those that put up with it.
+/// Under node pressure only critical pods are admitted. Under memory pressure alone, so are pods that are not
+/// BestEffort or that tolerate the taint.
 fn pressed(pod: &Pod, host: &Host) -> Option<Why> {
     let Pressed { memory, disk, pids } = host.pressed;
     let spec = pod.spec.as_ref()?;
@@ -162,7 +161,7 @@ fn failed(rule: &str, why: &str) -> Option<Why> {
     Some((rule.to_owned(), format!("Predicate {rule} failed: {why}")))
 }
 
-/// The pod is for nodes with other labels.
+/// Rejects a pod whose node selector or required node affinity does not match.
 fn elsewhere(pod: &Pod, host: &Host) -> Option<Why> {
     let (spec, node) = (pod.spec.as_ref()?, host.node.as_ref()?);
     let none = BTreeMap::new();
@@ -186,7 +185,7 @@ fn taken_port(pod: &Pod, host: &Host) -> Option<Why> {
     is_taken.then(|| failed("NodePorts", "node(s) didn't have free ports for the requested pod ports")).flatten()
 }
 
-/// The node sends away pods that do not tolerate it.
+/// Rejects a pod that does not tolerate a `NoExecute` taint.
 fn repelled(pod: &Pod, host: &Host) -> Option<Why> {
     let taints = host.node.as_ref()?.spec.as_ref()?.taints.as_ref()?;
     let tolerations = pod.spec.as_ref()?.tolerations.as_deref().unwrap_or_default();
@@ -194,14 +193,14 @@ fn repelled(pod: &Pod, host: &Host) -> Option<Why> {
     is_repelled.then(|| failed(TAINTS, "node(s) had taints that the pod didn't tolerate")).flatten()
 }
 
-/// The first resource of which the pod asks for more than the others leave, and the text about it.
+/// Returns the first resource whose request does not fit, and the message for it.
 pub fn lack(pod: &Pod, host: &Host) -> Option<(String, String)> {
     const FIRST: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
     let claims = Claims::of(pod).amounts;
     let others = claims.names().filter(|name| !FIRST.contains(name));
     let lacking = FIRST.into_iter().chain(others).find_map(|name| {
         let requested = claims.milli(name).filter(|milli| *milli > 0)?;
-        // Resources that no node has are somebody else's to count, for example of the whole cluster.
+        // An extended resource that the node lacks is accounted elsewhere, for example at cluster level.
         let capacity = match host.allocatable.milli(name) {
             None if is_extended(name) => return None,
             capacity => capacity.unwrap_or(0),
@@ -210,7 +209,7 @@ pub fn lack(pod: &Pod, host: &Host) -> Option<(String, String)> {
         (requested + used > capacity).then_some((name, requested, used, capacity))
     });
     let (name, requested, used, capacity) = lacking?;
-    // Thousandths of CPUs, whole units of everything else.
+    // Millicores for CPU, whole units for everything else.
     let shown = |milli: i128| if name == "cpu" { milli } else { milli / 1000 };
     let text = format!(
         "Node didn't have enough resource: {name}, requested: {}, used: {}, capacity: {}",
@@ -221,11 +220,11 @@ pub fn lack(pod: &Pod, host: &Host) -> Option<(String, String)> {
     Some((name.to_owned(), text))
 }
 
-/// Kernel settings that a pod may change beside those that are safe: names, or beginnings of names that end in `*`.
+/// The allowlist of unsafe sysctls: names, or prefixes that end in `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Allowed(Vec<String>);
 
-/// Settings that touch nothing but the pod's own namespaces, and whose misuse costs others nothing.
+/// The safe sysctls: they affect only the pod's own namespaces, and their misuse cannot harm other pods.
 const SAFE: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -241,7 +240,7 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// A namespace that the kernel keeps settings in.
+/// The kernel namespace that a sysctl belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Namespace {
     Ipc,
@@ -269,7 +268,7 @@ fn namespace(name: &str) -> Option<Namespace> {
 
 impl Allowed {
     /// # Errors
-    /// The text for users, for a setting that would change the whole machine.
+    /// A message for users if a sysctl is not namespaced.
     pub fn new(names: impl IntoIterator<Item = String>) -> Result<Self, String> {
         let names: Vec<String> = names.into_iter().map(|name| dotted(&name)).collect();
         match names.iter().find(|name| namespace(name.trim_end_matches('*')).is_none()) {
@@ -287,7 +286,7 @@ impl Allowed {
     }
 }
 
-/// `net/ipv4/conf/eth0.1/x` as `net.ipv4.conf.eth0/1.x`: both ways to write a name are in use.
+/// Normalises `net/ipv4/conf/eth0.1/x` to `net.ipv4.conf.eth0/1.x`. Both notations are in use.
 fn dotted(name: &str) -> String {
     if name.find(['.', '/']).is_none_or(|at| name[at..].starts_with('.')) {
         return name.to_owned();

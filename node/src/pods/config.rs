@@ -1,4 +1,4 @@
-//! Turns a pod's spec into what CRI is told: the sandbox's and each container's configuration. Pure.
+//! Converts a pod spec into the CRI configuration of its sandbox and containers. No I/O.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -20,20 +20,20 @@ use crate::runtime::label;
 
 pub use super::names::{DnsSettings, HostResolver};
 
-/// Places and amounts of this node.
+/// The node's settings that go into pod configurations.
 #[derive(Clone, Debug, Default)]
 pub struct NodeFacts {
     pub cgroup_root: String,
     pub memory: i64,
-    /// What all pods together may take of it, if some is reserved for the machine.
+    /// The memory limit of all pods together, if some is reserved for the system.
     pub memory_bound: Option<i64>,
     pub log_dir: PathBuf,
-    /// Where collectors of logs look for links to them.
+    /// Directory of symlinks to the logs, for log collectors.
     pub log_links: Option<PathBuf>,
     pub dns: DnsSettings,
-    /// Whether containers without a seccomp profile get that of the runtime.
+    /// Whether containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
-    /// Kernel settings that pods may change beside the safe ones.
+    /// Unsafe sysctls that pods may set.
     pub sysctls: Allowed,
 }
 
@@ -43,17 +43,17 @@ pub struct ReadyMount {
     pub container_path: String,
     pub host_path: PathBuf,
     pub read_only: bool,
-    /// Also what is mounted below it.
+    /// Whether submounts are read-only too.
     pub recursive_read_only: bool,
     pub propagation: i32,
-    /// Whether the runtime may give its files the container's SELinux label: they are the pod's alone.
+    /// Whether the runtime may apply the container's SELinux label, because the files belong to this pod alone.
     pub relabel: bool,
-    /// The image whose files are mounted, in place of a path of this machine.
+    /// The image to mount instead of a host path.
     pub image: Option<String>,
     pub image_sub_path: String,
 }
 
-/// Why a spec cannot be run; the texts are what users of Kubernetes know.
+/// Why a spec cannot be run. The messages are the kubelet's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("container's runAsUser breaks non-root policy {0}")]
@@ -100,10 +100,10 @@ pub fn log_name(container: &str, attempt: u32) -> String {
     format!("{container}/{attempt}.log")
 }
 
-/// Configuration of the pod's sandbox.
+/// Builds the configuration of the pod's sandbox.
 ///
 /// # Errors
-/// [`ConfigError`] if the pod wants a name that no machine can have.
+/// [`ConfigError`] if the pod's host name is too long for the kernel.
 pub fn sandbox(pod: &Pod, attempt: u32, node: &NodeFacts, given: &Given) -> Result<api::PodSandboxConfig, ConfigError> {
     let (namespace, name, uid) = identity(pod);
     let spec = pod.spec.as_ref();
@@ -156,7 +156,7 @@ fn port_mappings(pod: &Pod) -> Vec<api::PortMapping> {
         .collect()
 }
 
-/// What a container's configuration is made of, beside its spec.
+/// The inputs of a container's configuration, beside its spec.
 pub struct Parts<'a> {
     pub attempt: u32,
     pub image: String,
@@ -165,7 +165,7 @@ pub struct Parts<'a> {
     pub mounts: Vec<ReadyMount>,
     /// Block volumes.
     pub devices: Vec<api::Device>,
-    /// What plugins say that the container needs for its devices.
+    /// The merged Allocate responses of device plugins.
     pub needed: ContainerAllocateResponse,
     pub termination_file: Option<&'a Path>,
     pub given: &'a Given,
@@ -259,13 +259,13 @@ pub fn container(
     })
 }
 
-/// The grace a pod has to end, at least one second unless it is zero by request.
+/// Returns the pod's termination grace period in seconds, at most seven days.
 pub fn grace(pod: &Pod) -> i64 {
     let spec = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
     pod.metadata.deletion_grace_period_seconds.unwrap_or(spec).clamp(0, 7 * 24 * 3600)
 }
 
-/// True if the spec has more containers than the agent looks at.
+/// Whether the spec has more containers than the agent handles.
 pub fn is_oversized(pod: &Pod) -> bool {
     resources::containers(pod).count() > limits::CONTAINERS_PER_POD
 }

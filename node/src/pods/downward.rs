@@ -1,4 +1,4 @@
-//! What a pod may learn about itself: `fieldRef` and `resourceFieldRef`, for variables and for files.
+//! The downward API: `fieldRef` and `resourceFieldRef`, for environment variables and volumes.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub struct Surroundings {
     pub node_name: String,
     pub host_ips: Vec<String>,
     pub pod_ips: Vec<String>,
-    /// What the node can give: the limit of a container without one.
+    /// The node allocatable, which is the default for a container without a limit.
     pub allocatable: Amounts,
 }
 
@@ -101,9 +101,9 @@ fn quote(value: &str) -> String {
     out
 }
 
-/// The number that a `resourceFieldRef` asks for: the amount divided by the divisor, rounded up.
+/// Resolves a `resourceFieldRef`: the amount divided by the divisor, rounded up.
 ///
-/// `own` is the container that asks; files name one instead.
+/// `own` is the container whose variable it is; in volumes, the selector names one instead.
 pub fn resource(
     pod: &Pod,
     own: Option<&Container>,

@@ -1,4 +1,4 @@
-//! Volumes of a pod that storage drivers mount: gathers what the driver has to know, and has it called.
+//! Sets up a pod's CSI volumes: gathers the mount parameters and calls the driver.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -28,7 +28,7 @@ use crate::volumes::{PodDirs, Stage, group_of};
 /// Why a pod has to wait for its volumes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unready {
-    /// Others are at work, and nothing is wrong.
+    /// Another component is still working; this is not an error.
     #[error("{0}")]
     Awaited(String),
     #[error("{0}")]
@@ -41,17 +41,17 @@ impl From<String> for Unready {
     }
 }
 
-/// The volume as its driver knows it; `None` if the agent mounts it by itself.
+/// Returns the volume's CSI source, or `None` if the agent mounts it itself.
 ///
 /// # Errors
-/// The text for users, if the volume's claim has none yet.
+/// A message for users if the volume's PVC is missing or unbound.
 pub fn source(pod: &Pod, volume: &Volume, loaded: &Loaded) -> Result<Option<Source>, String> {
     let Some(claim) = claim_of(pod, volume) else { return Ok(Source::of_pod(pod, volume)) };
     let read_only = volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true));
     Ok(Source::of_claimed(&loaded.volume(pod, volume, &claim)?, read_only))
 }
 
-/// Has the driver mount `volume`, or bring it up to date.
+/// Publishes `volume`, or republishes or expands it if necessary.
 pub async fn set_up(
     context: &Context,
     pod: &Pod,
@@ -103,7 +103,7 @@ pub async fn set_up(
     Ok(())
 }
 
-/// What the driver is told beside the volume.
+/// Gathers the mount parameters: publish context, secrets, pod info and tokens.
 async fn given(
     context: &Context,
     pod: &Pod,
@@ -117,7 +117,7 @@ async fn given(
     if !source.is_ephemeral && policy.needs_attachment() {
         let name = attachment_name(&source.driver, &source.handle, &context.node_name);
         if is_first {
-            let _ = clock::timeout(limits::ATTACHMENT_WAIT, until_attached(context, source)).await; // the attachment itself decides
+            let _ = clock::timeout(limits::ATTACHMENT_WAIT, until_attached(context, source)).await; // the VolumeAttachment decides
         }
         let attached = context.references.attachment(&name).await.map_err(|error| failed(Chain(&error).to_string()))?;
         if attached.is_none() && policy.has_changing_room() {
@@ -151,7 +151,7 @@ async fn given(
     Ok(given)
 }
 
-/// Returns when the Node names the volume as attached.
+/// Waits until the volume is in the Node's `volumesAttached`.
 async fn until_attached(context: &Context, source: &Source) {
     let (name, mut changes) = (unique_name(&source.driver, &source.handle), context.nodes.changes());
     let is_named = |node: Arc<Node>| {
@@ -162,7 +162,8 @@ async fn until_attached(context: &Context, source: &Source) {
     }
 }
 
-/// Ends the pod if its volume was not attached because the node has less room than the scheduler thought: its replacement goes elsewhere.
+/// Evicts the pod if attaching failed because the node's volume limit is lower than the scheduler assumed, so that its
+/// replacement goes elsewhere.
 async fn leave_if_full(context: &Context, pod: &Pod, source: &Source, attachment: &str) {
     let found = Api::<VolumeAttachment>::all(context.client.clone()).get(attachment).await;
     let error = found.ok().and_then(|found| found.status?.attach_error);

@@ -1,6 +1,6 @@
-//! The environment of a container: literals, references, downward fields, service variables, `$(NAME)` expansion.
+//! Builds a container's environment: literals, references, downward API fields, Service variables, `$(NAME)` expansion.
 //!
-//! Pure: everything that was looked up before comes in as [`Sources`].
+//! No I/O: referenced objects are loaded beforehand and passed in as [`Sources`].
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::downward::{self, DownwardError, Surroundings};
 /// The keys of one ConfigMap or Secret.
 pub type Data = BTreeMap<String, Bytes>;
 
-/// Answers of the look-ups a container's environment needs; absent objects answer `None`.
+/// The ConfigMaps and Secrets that an environment references. Missing objects are `None`.
 pub trait Sources {
     fn config_map(&self, name: &str) -> Option<&Data>;
     fn secret(&self, name: &str) -> Option<&Data>;
@@ -21,7 +21,7 @@ pub trait Sources {
 /// Names and values as a process gets them: values are bytes, and need not be text.
 pub type Variables = Vec<(String, Bytes)>;
 
-/// Why a container cannot be given its environment; the texts are what users of Kubernetes know.
+/// Why a container's environment cannot be built. The messages are the kubelet's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvError {
     #[error("configmap \"{0}\" not found")]
@@ -109,7 +109,7 @@ fn from_source(source: &EnvFromSource, sources: &dyn Sources, made: &mut Ordered
     Ok(())
 }
 
-/// The value, or `None` when an optional reference leads nowhere.
+/// Returns the value, or `None` if an optional reference is missing.
 fn value_of(
     pod: &Pod,
     container: &Container,
@@ -178,13 +178,14 @@ pub fn expand<'a>(input: &str, lookup: impl Fn(&str) -> Option<&'a [u8]>) -> Vec
     out
 }
 
-/// [`expand`] for places that take nothing but text: arguments and paths.
+/// Like [`expand`], for values that must be text: arguments and paths.
 pub fn expand_text(input: &str, variables: &Variables) -> String {
     let lookup = |name: &str| variables.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_ref());
     String::from_utf8_lossy(&expand(input, lookup)).into_owned()
 }
 
-/// Variables for the services a pod of `namespace` sees: its own namespace's and the API's. With `links` off only the API's.
+/// Returns the variables for the Services in `namespace` and for the `kubernetes` Service. With `links` off, only the
+/// latter.
 pub fn service_variables<'a>(
     services: impl IntoIterator<Item = &'a Service>,
     namespace: &str,

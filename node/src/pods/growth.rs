@@ -1,6 +1,6 @@
-//! The node's part of growing a volume: the driver is called for its file system, and the claim is told how that went.
+//! Node-side volume expansion: calls NodeExpandVolume and records the result in the PVC's status.
 //!
-//! Always holds: a volume that cannot grow stays mounted with its old size, and keeps no pod from starting.
+//! Invariant: a volume that cannot be expanded stays mounted at its old size, and blocks no pod from starting.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +18,13 @@ use crate::csi::driver::DriverError;
 use crate::csi::source::Source;
 use crate::volumes::PodDirs;
 
-/// How the call of the driver ended.
+/// The result of NodeExpandVolume.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     Grown,
-    /// It is tried again.
+    /// The expansion is retried.
     Failed(String),
-    /// It is not tried again before the claim asks for another size.
+    /// The expansion is not retried until the PVC requests another size.
     Infeasible(String),
 }
 
@@ -40,7 +40,7 @@ impl Outcome {
     }
 }
 
-/// Whether the volume of `claim` has grown and waits for its node.
+/// Whether the PVC is waiting for node expansion.
 pub fn is_due(claim: &PersistentVolumeClaim) -> bool {
     let Some(status) = &claim.status else { return false };
     match status.allocated_resource_statuses.as_ref().and_then(|all| all.get("storage")).map(String::as_str) {
@@ -53,7 +53,8 @@ pub fn is_due(claim: &PersistentVolumeClaim) -> bool {
     }
 }
 
-/// Has the file system take `size`, and says on the claim and the pod what came of it. `secrets` are those for the driver, or why there are none.
+/// Expands the file system to `size`, and reports the result in the PVC's status and in a pod event. `secrets` holds
+/// the driver's secrets, or the error from reading them.
 pub async fn grow(
     context: &Context,
     pod: &Pod,
@@ -73,7 +74,7 @@ pub async fn grow(
         claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(change)).await
     };
     if let Err(error) = told.await {
-        tracing::warn!(error = %Chain(&error), claim, "a claim is not told how its volume grew, will retry");
+        tracing::warn!(error = %Chain(&error), claim, "cannot record the volume expansion in the PVC, will retry");
     }
     let (name, about) = (&source.name, reference(pod));
     match outcome {
@@ -88,7 +89,7 @@ pub async fn grow(
     }
 }
 
-/// The merge patch that tells `claim` of `outcome`.
+/// Builds the merge patch that records `outcome` in the PVC's status.
 fn change(claim: &PersistentVolumeClaim, size: &Quantity, outcome: &Outcome) -> Value {
     const ERROR: &str = "NodeResizeError";
     let known = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -102,7 +103,7 @@ fn change(claim: &PersistentVolumeClaim, size: &Quantity, outcome: &Outcome) -> 
             "message": format!("failed to expand pvc with {text}")}));
         json!({"conditions": conditions, "allocatedResourceStatuses": {"storage": state}})
     };
-    // The resizer starts anew with the size that the claim asks for now, once the node has let go of the old one.
+    // The resizer restarts with the newly requested size only once the node has given up on the old one.
     let asked = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
     let is_given_up =
         asked.and_then(|asked| asked.0.parse::<Quantity>().ok()).is_some_and(|asked| asked.units() != size.units());

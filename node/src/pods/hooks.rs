@@ -1,4 +1,4 @@
-//! Lifecycle hooks: what runs right after a container's start and right before its end.
+//! Runs container lifecycle hooks: postStart and preStop.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use super::probes::{self, Target};
 
-/// Runs a hook to its end, at most `limit` long. The text says why it failed.
+/// Runs a hook to completion, for at most `limit`. The error says why it failed.
 pub async fn run(handler: &LifecycleHandler, target: &Target, limit: Duration) -> Result<(), String> {
     match clock::timeout(limit, try_run(handler, target, limit)).await {
         Ok(result) => result,
@@ -47,7 +47,7 @@ async fn try_run(handler: &LifecycleHandler, target: &Target, limit: Duration) -
     Ok(())
 }
 
-/// Sends the request. Any answer will do: a hook tells something and asks nothing.
+/// Sends the hook's HTTP request. Any response counts as success.
 async fn tell(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
     let port = probes::port(&get.port, &target.container).ok_or("port not found in the container")?;
     let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
@@ -58,7 +58,7 @@ async fn tell(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
         headers.push(HTTPHeader { name: "User-Agent".to_owned(), value: "kube-lifecycle/1.36".to_owned() });
     }
     match probes::http_status(host, port, path, https, &headers).await {
-        // A server that speaks plain HTTP although the spec says otherwise is told all the same, but no secrets.
+        // If an HTTPS hook reaches a plain HTTP server, retry over HTTP, but without credentials.
         Err(text) if https && text.contains("InvalidContentType") => {
             headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
             probes::http_status(host, port, path, false, &headers).await.map(|_| ())
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::runtime::SimulatedRuntime;
 
-    /// What a hook comes to at a server that gives `answer` to each request.
+    /// Runs a hook against a server that sends `response` to each request.
     async fn told(scheme: &str, answer: &'static str) -> Result<(), String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let port = listener.local_addr().expect("address").port();

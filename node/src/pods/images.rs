@@ -1,4 +1,4 @@
-//! Gets images onto this node, by the pull policy of who wants them.
+//! Pulls images according to their pull policy.
 
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use pintle_client::object::reference;
@@ -12,10 +12,10 @@ use super::references::Loaded;
 use super::security::ImageUser;
 use crate::runtime::RuntimeError;
 
-/// An image that is here.
+/// An image that is present on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageHere {
-    /// How CRI is told which image to run.
+    /// The image reference to pass to CRI.
     pub reference: String,
     pub user: ImageUser,
 }
@@ -23,18 +23,18 @@ pub struct ImageHere {
 /// Reason and message of a waiting container.
 pub type Trouble = (&'static str, String);
 
-/// An image that a container or a volume of the pod wants.
+/// An image that a container or an image volume needs.
 pub struct Wish<'a> {
     pub image: Option<&'a str>,
     pub policy: Option<&'a str>,
-    /// What events about it name.
+    /// The object that pull events refer to.
     pub about: ObjectReference,
 }
 
-/// Makes sure that an image is here, as new as the policy wants it.
+/// Ensures that an image is present, and pulls it if the policy requires that.
 ///
 /// # Errors
-/// [`Trouble`] for the status of the container that waits for it.
+/// [`WaitingReason`] for the status of the container that needs it.
 pub async fn ensure(context: &Context, pod: &Pod, wish: &Wish<'_>, loaded: &Loaded) -> Result<ImageHere, Trouble> {
     let name = wish.image.unwrap_or_default();
     if name.is_empty() || name.len() > 1024 || name.contains(char::is_whitespace) {
@@ -83,7 +83,7 @@ async fn pull(
     }
 }
 
-/// Pulls with one login after the other until one is good, or without any if there is none.
+/// Tries each credential in turn until a pull succeeds. Pulls anonymously if there is none.
 async fn try_logins(context: &Context, name: &str, logins: Vec<api::AuthConfig>) -> Result<(), String> {
     if logins.is_empty() {
         return context.runtime.pull(name, None).await.map(|_| ()).map_err(|error| error.to_string());

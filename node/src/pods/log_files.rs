@@ -1,7 +1,7 @@
-//! Logs of containers as files: where collectors of logs look for them, and their end.
+//! Creates and removes the symlinks to container log files, and removes the logs.
 //!
-//! The runtime writes `<logs>/<namespace>_<pod>_<uid>/<container>/<attempt>.log`; collectors read links to these files, whose
-//! names say what the log is of.
+//! The runtime writes `<logs>/<namespace>_<pod>_<uid>/<container>/<attempt>.log`. Log collectors read symlinks to these
+//! files, whose names identify the pod and container.
 
 use std::fs;
 use std::io;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// Longest name of a link without its ending; file systems take 255 bytes.
+/// Longest link name without its extension; file systems allow 255 bytes.
 const NAME: usize = 251;
 
 /// The link to the log of one container, below `links`.
@@ -24,7 +24,7 @@ fn link(links: &Path, pod: &Pod, container: &str, id: &str) -> PathBuf {
 /// Links the log of a container that has started.
 ///
 /// # Errors
-/// That of the file system.
+/// Any I/O error.
 pub fn announce(links: &Path, pod: &Pod, container: &str, id: &str, log: &Path) -> io::Result<()> {
     fs::create_dir_all(links)?;
     match symlink(log, link(links, pod, container, id)) {
@@ -40,10 +40,10 @@ fn gone_is_fine(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Removes the log of a container that was removed, with what was rotated out of it, and the link to it.
+/// Removes the log of a removed container, its rotated files and its symlink.
 ///
 /// # Errors
-/// That of the file system.
+/// Any I/O error.
 pub fn remove(links: Option<&Path>, pod: &Pod, container: &str, id: &str, log: &Path) -> io::Result<()> {
     if let Some(links) = links {
         gone_is_fine(fs::remove_file(link(links, pod, container, id)))?;
@@ -61,10 +61,10 @@ pub fn remove(links: Option<&Path>, pod: &Pod, container: &str, id: &str, log: &
     Ok(())
 }
 
-/// Removes all logs of a pod below `dir`, and the links that lead there: those of other agents of this machine stay.
+/// Removes all logs of a pod below `dir`, and the symlinks to them. Symlinks of other agents on this machine stay.
 ///
 /// # Errors
-/// That of the file system.
+/// Any I/O error.
 pub fn remove_all(links: Option<&Path>, pod: &Pod, dir: &Path) -> io::Result<()> {
     let begin = format!("{}_", pod.metadata.name.as_deref().unwrap_or_default());
     for entry in links.map(fs::read_dir).into_iter().flatten().flatten().flatten() {

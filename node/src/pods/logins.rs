@@ -1,28 +1,29 @@
-//! Logins for image registries from a pod's pull secrets: which of them match an image, the most specific first. Pure.
+//! The registry keyring: matches the credentials in a pod's `imagePullSecrets` to an image, most specific first. No
+//! I/O.
 //!
-//! A login is kept under a key such as `https://index.docker.io/v1/`, `*.example:5000` or `ghcr.io/team`: a host whose parts may
-//! be patterns, and the beginning of a path.
+//! A credential has a key such as `https://index.docker.io/v1/`, `*.example:5000` or `ghcr.io/team`: a host whose
+//! labels may be globs, and a path prefix.
 
 use base64::Engine;
 use bytes::Bytes;
 use pintle_proto::cri_v1 as api;
 use serde_json::{Map, Value};
 
-/// Host of the registry that images without a host come from, as logins name it.
+/// The key of Docker Hub, the registry of images without a host.
 const DEFAULT_REGISTRY: &str = "index.docker.io";
 
-/// All logins in the secrets of a pod.
+/// All registry credentials in a pod's pull secrets.
 #[derive(Default)]
 pub struct Logins(Vec<(String, api::AuthConfig)>);
 
 impl Logins {
-    /// Reads one secret; what is no login is skipped.
+    /// Adds the credentials of one Secret, and skips invalid entries.
     pub fn add(&mut self, secret: &std::collections::BTreeMap<String, Bytes>) {
         let object = |key: &str| match serde_json::from_slice(secret.get(key)?) {
             Ok(Value::Object(fields)) => Some(fields),
             _ => None,
         };
-        // The newer form has one level more.
+        // `.dockerconfigjson` nests the entries under `auths`.
         let newer = object(".dockerconfigjson").map(|mut fields| match fields.remove("auths") {
             Some(Value::Object(logins)) => logins,
             _ => Map::new(),
@@ -34,7 +35,7 @@ impl Logins {
         }
     }
 
-    /// The logins to try for `image`, in this order.
+    /// Returns the credentials to try for `image`, in order.
     pub fn of(&self, image: &str) -> Vec<api::AuthConfig> {
         let repository = repository(image);
         let mut found: Vec<_> = self.0.iter().filter(|(key, _)| matches(key, &repository)).collect();
@@ -46,7 +47,7 @@ impl Logins {
     }
 }
 
-/// The field for the server's address stays empty: runtimes drop a login whose address is not the one they talk to.
+/// Leaves the server address empty, because runtimes drop a credential whose address differs from the one they contact.
 fn login_of(entry: &Value) -> Option<api::AuthConfig> {
     let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (mut username, mut password) = (text("username"), text("password"));
@@ -98,10 +99,10 @@ fn matches(key: &str, repository: &str) -> bool {
         && patterns.iter().zip(&parts).all(|(pattern, part)| is_like(pattern.as_bytes(), part.as_bytes()))
 }
 
-/// `*` stands for any letters, `?` for one.
+/// Matches a glob: `*` stands for any characters, `?` for one.
 fn is_like(pattern: &[u8], text: &[u8]) -> bool {
     let (mut at, mut place) = (0, 0);
-    // Where the last star was, and how much of the text it has taken.
+    // The position of the last star, and the end of the text that it has matched.
     let mut star: Option<(usize, usize)> = None;
     while place < text.len() {
         match pattern.get(at) {
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Logins whose user is the key they are kept under.
+    /// A keyring in which each user name equals its key.
     fn logins(field: &'static str, keys: &[&str]) -> Logins {
         let entries: Map<String, Value> =
             keys.iter().map(|key| ((*key).to_owned(), json!({ "username": key, "password": "p" }))).collect();

@@ -1,23 +1,23 @@
 //! The containers of a pod, each with its [`Role`].
 //!
-//! Always holds: the role follows from the list of the spec that a container stands in, and is decided here alone. Names and
-//! restart policies say nothing about it: an app container may carry `restartPolicy: Always`, too.
+//! Invariant: the role is decided only here, starting from the list of the spec that holds the container. Its name or
+//! restart policy alone says nothing: an app container may have `restartPolicy: Always`, too.
 
 use std::borrow::Cow;
 use std::ops::Deref;
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 
-/// What a container is to its pod.
+/// The type of a container within its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Runs to its end before the next container begins.
+    /// An init container, which runs to completion before the next one starts.
     Init,
-    /// Begins among the init containers, stays beside the apps and ends after them.
+    /// A sidecar (restartable init container), which runs beside the app containers and stops after them.
     Sidecar,
-    /// What the pod is for.
+    /// A regular container.
     App,
-    /// Put into a running pod by a person (`kubectl debug`); never started again.
+    /// An ephemeral container, added to a running pod (`kubectl debug`) and never restarted.
     Ephemeral,
 }
 
@@ -47,7 +47,7 @@ impl Deref for Member<'_> {
     }
 }
 
-/// Init containers and sidecars in the order in which they begin.
+/// Returns the init containers and sidecars in start order.
 pub fn init(pod: &Pod) -> impl Iterator<Item = Member<'_>> {
     let specs = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
     specs.map(|spec| {
@@ -75,7 +75,7 @@ pub fn find<'a>(pod: &'a Pod, name: &str) -> Option<Member<'a>> {
     all(pod).find(|member| member.name == name)
 }
 
-/// An ephemeral container's spec without what only it has.
+/// Converts an ephemeral container's spec, dropping the fields that only it has.
 fn plain(spec: EphemeralContainer) -> Container {
     Container {
         args: spec.args,

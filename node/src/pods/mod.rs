@@ -1,8 +1,10 @@
-//! The pods of this node: one worker per pod, from assignment to confirmed deletion.
+//! Runs the pods of this node: one pod worker each, from binding to confirmed deletion.
 //!
-//! Flow: watch of `spec.nodeName` → [`dispatch`] → [`worker`] (looks, [`plan`]s, acts) → runtime; and back: [`seen`] →
-//! [`status`] → [`statuses`] → API. I10: workers go on without a server; a restarted agent adopts what it finds running,
-//! also when it knows its pods from a checkpoint only.
+//! Flow: watch of `spec.nodeName` → [`dispatch`] → [`worker`] (observes, [`plan`]s, acts) → runtime; and back:
+//! [`observed`] → [`status`] → [`statuses`] → API.
+//!
+//! Pod workers continue without a server, and a restarted agent adopts what it finds running, even if it knows its pods
+//! only from a checkpoint (I10).
 
 pub mod admission;
 pub mod config;
@@ -66,17 +68,17 @@ use resources::Amounts;
 use seen::{SandboxSeen, Seen};
 use tokens::Tokens;
 
-/// What all workers share.
+/// State shared by all pod workers.
 pub struct Context {
     pub node_name: String,
     pub data_dir: PathBuf,
     pub host_ips: Vec<String>,
     pub facts: NodeFacts,
     pub allocatable: Amounts,
-    /// This node's own object is among them.
+    /// Includes this node's own Node.
     pub nodes: SharedReflector<Node>,
     pub runtime: Arc<dyn Runtime>,
-    /// `containerd`, once the runtime has said its name.
+    /// The runtime's name, such as `containerd`, once it has reported it.
     pub runtime_name: RwLock<String>,
     pub services: SharedReflector<Service>,
     pub recorder: Recorder,
@@ -84,7 +86,7 @@ pub struct Context {
     pub tokens: Tokens,
     pub statuses: Statuses,
     pub usage: Usage,
-    /// Set before the first pod is looked at, on a node that keeps logs.
+    /// Set before the first pod is synced, if the node retains logs.
     pub(crate) kept_logs: OnceLock<KeptLogs>,
     pub(crate) cgroups: Cgroups,
     pub starts: Semaphore,
@@ -93,9 +95,9 @@ pub struct Context {
     pub devices: Arc<Devices>,
     pub guard: Guard,
     pub evictions: Evictions,
-    /// What the node has too little of.
+    /// The node's pressure conditions.
     pub pressed: watch::Sender<Pressed>,
-    /// What each pod takes of the node, by uid.
+    /// The resources and host ports allocated to each pod, by uid.
     pub claims: Mutex<BTreeMap<String, Claims>>,
     client: kube::Client,
 }
@@ -138,13 +140,13 @@ impl Context {
         }
     }
 
-    /// Gives those of `pods` that still run new service account tokens.
+    /// Renews the service account tokens of the `pods` that have not terminated.
     pub(crate) async fn renew_tokens(&self, pods: &[Arc<Pod>]) -> Result<(), tokens::TokenError> {
         let running: Vec<_> = pods.iter().filter(|pod| !plan::is_over(pod)).cloned().collect();
         self.tokens.renew_all(&running).await
     }
 
-    /// What all pods but the one with this uid take of the node.
+    /// Returns the total allocation of all pods except the one with this uid.
     pub fn others(&self, uid: &str) -> Claims {
         let mut total = Claims::default();
         for (_, claims) in self.claims.lock().iter().filter(|(other, _)| *other != uid) {
@@ -153,14 +155,14 @@ impl Context {
         total
     }
 
-    /// This node's object as the API has it now; `None` if nobody tells in time.
+    /// Reads this node's Node from the API; `None` on an error or timeout.
     pub async fn fresh_node(&self) -> Option<Arc<Node>> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = clock::timeout(crate::limits::NODE_ASKED, nodes.get(&self.node_name)).await;
         node.ok()?.ok().map(Arc::new)
     }
 
-    /// Everything the runtime has of the pod with this uid, newest first.
+    /// Lists the runtime's sandboxes and containers of the pod with this uid, newest first.
     pub async fn look(&self, uid: &str) -> Result<Seen, RuntimeError> {
         let mut seen = Seen::default();
         for sandbox in self.runtime.sandboxes(Some(uid)).await? {
@@ -183,7 +185,7 @@ impl Context {
     }
 }
 
-/// What this node is and where it keeps things.
+/// The node's identity, directories and shared components, from which a [`Context`] is built.
 pub struct NodePlace {
     pub name: String,
     pub data_dir: PathBuf,
@@ -211,10 +213,10 @@ fn sandbox_seen(found: crate::runtime::Sandbox) -> SandboxSeen {
     }
 }
 
-/// What a worker is to bring about.
+/// The desired state of a pod worker.
 #[derive(Clone, Debug)]
 pub struct Wanted {
     pub pod: Arc<Pod>,
-    /// The API has no such pod any more: end it without asking further.
+    /// The pod no longer exists in the API, and is terminated without further requests.
     pub gone: bool,
 }

@@ -1,11 +1,11 @@
-//! Names: what a pod is called, which resolvers it asks, and what its /etc/hosts says. Pure.
+//! A pod's host name, resolv.conf and /etc/hosts. No I/O.
 
 use k8s_openapi::api::core::v1::{HostAlias, Pod};
 use pintle_proto::cri_v1 as api;
 
-/// Longest name the kernel gives a machine.
+/// The kernel's maximum host name length.
 const KERNEL_NAME: usize = 64;
-/// First line of the /etc/hosts of a pod: tools tell by it that the file is not the image's own.
+/// First line of a pod's /etc/hosts. Tools use it to recognise that the file is not the image's own.
 const MANAGED: &str = "# Kubernetes-managed hosts file.\n";
 const MANAGED_ON_HOST: &str = "# Kubernetes-managed hosts file (host network).\n";
 
@@ -27,7 +27,7 @@ pub struct HostResolver {
 }
 
 impl HostResolver {
-    /// Reads the text of a resolv.conf; lines that are none are skipped.
+    /// Parses a resolv.conf, and skips unknown lines.
     pub fn parse(text: &str) -> Self {
         let mut found = Self::default();
         for line in text.lines() {
@@ -71,10 +71,10 @@ pub fn fqdn(pod: &Pod, domain: &str) -> Option<String> {
     Some(format!("{}.{subdomain}.{namespace}.svc.{domain}", hostname(pod)))
 }
 
-/// The name that the kernel is told: the long one if the pod wants it.
+/// Returns the kernel host name: the FQDN if `setHostnameAsFQDN` is set.
 ///
 /// # Errors
-/// The text for users if that is longer than the kernel takes.
+/// A message for users if that is too long for the kernel.
 pub fn kernel_name(pod: &Pod, domain: &str) -> Result<String, String> {
     let wanted = pod.spec.as_ref().and_then(|spec| spec.set_hostname_as_fqdn) == Some(true);
     match fqdn(pod, domain).filter(|_| wanted) {

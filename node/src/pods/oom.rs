@@ -1,4 +1,4 @@
-//! Recognizes OOM kills that the runtime missed. Pure.
+//! Recognizes OOM kills that the runtime missed. No I/O.
 //!
 //! systemd removes a container's scope as soon as it is empty, often before containerd has read its OOM event. The
 //! pod's slice still counts the kill.

@@ -1,4 +1,4 @@
-//! Keeps the right probe tasks running for a pod's containers and holds what they found.
+//! The probe manager: starts and stops the probe tasks of a pod's containers, and holds their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,14 +26,14 @@ pub struct Probers {
     group: Group,
     wake: Arc<Notify>,
     found: Found,
-    /// Containers with running probe tasks, and what stops them.
+    /// The containers with running probe tasks, and the tokens that stop them.
     running: BTreeMap<String, Stops>,
 }
 
 /// Stops the probes of one container.
 struct Stops {
     all: CancellationToken,
-    /// Those whose failure ends the container.
+    /// Stops the liveness and startup probes, whose failure kills the container.
     deadly: CancellationToken,
 }
 
@@ -48,7 +48,7 @@ impl Probers {
         Self { context, group, wake, found: Arc::default(), running: BTreeMap::new() }
     }
 
-    /// What is known of each container now.
+    /// Returns the current probe results of each container.
     pub fn found(&self) -> BTreeMap<String, Probed> {
         self.found.lock().clone()
     }
@@ -59,8 +59,8 @@ impl Probers {
         }
     }
 
-    /// Stops the probes that could end a container which ends anyway. Readiness goes on: services still send to a container
-    /// that is ready while it ends.
+    /// Stops the liveness and startup probes of a terminating pod. Readiness probes continue, because Services still
+    /// send traffic to a terminating container that is ready.
     pub fn stop_deadly(&mut self) {
         for stops in self.running.values().filter(|stops| !stops.deadly.is_cancelled()) {
             stops.deadly.cancel();
@@ -142,7 +142,7 @@ impl Probers {
     }
 }
 
-/// (started, ready) as the API last had it for this container.
+/// Returns (started, ready) from the container's last status in the API.
 fn adopted(pod: &Pod, id: &str) -> Option<(bool, bool)> {
     let status = pod.status.as_ref()?;
     let all = status.container_statuses.iter().flatten().chain(status.init_container_statuses.iter().flatten());
@@ -154,7 +154,7 @@ fn adopted(pod: &Pod, id: &str) -> Option<(bool, bool)> {
 struct Task {
     context: Arc<Context>,
     pod: Arc<Pod>,
-    /// What events name.
+    /// The object that probe events refer to.
     about: ObjectReference,
     found: Found,
     wake: Arc<Notify>,
@@ -198,7 +198,7 @@ impl Task {
             || self.found.lock().get(&self.target.container_id).is_some_and(|probed| probed.started)
     }
 
-    /// Notes a result; true if this probe has nothing more to find out.
+    /// Records a result. Returns true if this probe is finished.
     fn record(&self, success: bool, answer: &Answer) -> bool {
         let text = match answer {
             Answer::Success => String::new(),

@@ -1,4 +1,4 @@
-//! Probes: one task per probe of a running container. A task counts successes and failures and tells transitions.
+//! Executes exec, HTTP, TCP and gRPC probes, and applies their success and failure thresholds.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use crate::limits;
 use crate::runtime::{Runtime, RuntimeError};
 
-/// Which of the three.
+/// The type of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Startup,
@@ -34,7 +34,7 @@ impl Kind {
     }
 }
 
-/// Where a probe goes.
+/// The container that a probe or hook runs against.
 #[derive(Clone)]
 pub struct Target {
     pub runtime: Arc<dyn Runtime>,
@@ -44,14 +44,14 @@ pub struct Target {
     pub container: Container,
 }
 
-/// A probe's answer.
+/// The result of one probe attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     Success,
     Failure(String),
 }
 
-/// How often and how patiently, with Kubernetes' defaults.
+/// A probe's timing and thresholds, with Kubernetes' defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     pub delay: Duration,
@@ -76,7 +76,7 @@ impl Pace {
     }
 }
 
-/// Counts answers; says when the result changes. Pure.
+/// Counts consecutive probe results against the thresholds. No I/O.
 #[derive(Debug)]
 pub struct Counter {
     pace: Pace,
@@ -89,7 +89,7 @@ impl Counter {
         Self { pace, last: None, run: 0 }
     }
 
-    /// Takes an answer; `Some(result)` once enough equal ones came in a row.
+    /// Records one attempt. Returns `Some(result)` once the threshold for that result is reached.
     pub fn take(&mut self, success: bool) -> Option<bool> {
         if self.last == Some(success) {
             self.run = self.run.saturating_add(1);
@@ -106,7 +106,7 @@ pub async fn ask(probe: &Probe, target: &Target, timeout: Duration) -> Answer {
     match clock::timeout(timeout + Duration::from_millis(500), try_ask(probe, target, timeout)).await {
         Ok(Ok(())) => Answer::Success,
         Ok(Err(text)) => Answer::Failure(text),
-        Err(_) => Answer::Failure(format!("probe did not answer within {timeout:?}")),
+        Err(_) => Answer::Failure(format!("probe did not respond within {timeout:?}")),
     }
 }
 
@@ -183,7 +183,7 @@ async fn grpc_probe(ip: &str, port: u16, service: String, timeout: Duration) -> 
     }
 }
 
-/// `SERVING` of the published health protocol, whose two messages are small enough to stand here.
+/// `SERVING` in the gRPC health protocol, whose two messages are small enough to define here.
 const SERVING: i32 = 1;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -210,7 +210,7 @@ pub fn port(port: &IntOrString, container: &Container) -> Option<u16> {
     u16::try_from(number).ok().filter(|port| *port > 0)
 }
 
-/// GETs like a probe: 200-399 is success.
+/// Runs an HTTP probe: 200-399 is success.
 pub async fn http_get(host: &str, port: u16, path: &str, https: bool, headers: &[HTTPHeader]) -> Result<(), String> {
     match http_status(host, port, path, https, headers).await? {
         200..400 => Ok(()),
@@ -233,7 +233,7 @@ pub async fn http_status(
         let Some(location) = location.filter(|_| (300..400).contains(&status)) else { return Ok(status) };
         let Ok(uri) = location.parse::<http::Uri>() else { return Ok(status) };
         match uri.host() {
-            // Another host answers for itself, not for this container: the redirect alone is a sign of life.
+            // A redirect to another host is not followed; it counts as this container's response.
             Some(other) if other != host => return Ok(status),
             Some(_) => {
                 https = uri.scheme_str() == Some("https");
@@ -306,7 +306,7 @@ async fn exchange(
     loop {
         tokio::select! {
             result = &mut exchange => return result,
-            _ = &mut connection, if open => open = false, // the answer, or its error, is in the other future
+            _ = &mut connection, if open => open = false, // the other future yields the response or its error
         }
     }
 }

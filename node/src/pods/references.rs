@@ -1,5 +1,7 @@
-//! ConfigMaps, Secrets, RuntimeClasses and claims that pods of this node refer to, fetched by name and remembered, so that a restart
-//! of a container needs no server (I10). The agent may read only what its pods refer to; it never lists.
+//! Caches the ConfigMaps, Secrets, RuntimeClasses and PVCs that this node's pods reference, so that a container restart
+//! needs no server (I10).
+//!
+//! Objects are fetched by name and never listed, because the agent may read only what its pods reference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,40 +30,40 @@ use crate::limits;
 pub enum Kind {
     ConfigMap,
     Secret,
-    /// In no namespace. Its only key is [`HANDLER`].
+    /// Cluster-scoped. Its only key is [`HANDLER`].
     RuntimeClass,
-    /// A claim on a volume, with the keys [`VOLUME`], [`OWNER`] and [`GROWS`].
+    /// A PVC, with the keys [`VOLUME`], [`OWNER`] and [`GROWS`].
     Claim,
-    /// A storage driver, in no namespace. Its only key is [`SPEC`].
+    /// A CSIDriver; cluster-scoped. Its only key is [`SPEC`].
     Driver,
-    /// What attaching a volume to this node has found out, in no namespace.
+    /// The attachment metadata of a VolumeAttachment; cluster-scoped.
     Attachment,
 }
 
 /// Key of the handler's name in the data of a RuntimeClass.
 const HANDLER: &str = "handler";
-/// Key of the volume that a claim is bound to, as JSON; a claim that is not bound has none.
+/// Key of a PVC's bound PersistentVolume, as JSON; absent while the PVC is unbound.
 const VOLUME: &str = "volume";
-/// Key of the uid of the pod that a claim was made for.
+/// Key of the uid of the pod that owns a PVC.
 const OWNER: &str = "owner";
-/// Key of a claim whose volume has grown, and waits for its node.
+/// Key that is present while a PVC waits for node expansion.
 const GROWS: &str = "grows";
 /// Key of the spec of an object, as JSON.
 const SPEC: &str = "spec";
-/// What names of these kinds begin with in a checkpoint. No name of a ConfigMap has a slash.
+/// Name prefixes of these kinds in a checkpoint. ConfigMap names contain no slash, so they cannot collide.
 const PREFIXES: [(Kind, &str); 3] =
     [(Kind::Claim, "claim/"), (Kind::Driver, "driver/"), (Kind::Attachment, "attachment/")];
 
-/// Age of the secret with which a volume is mounted.
+/// Maximum age of a cached Secret that is used to mount a volume.
 pub const SECRET_AGE: Duration = Duration::from_secs(2);
 
-/// Which references of a pod are meant.
+/// Selects a subset of a pod's references.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Those of variables, and logins for image registries.
+    /// Environment sources and image pull secrets.
     Containers,
     Volumes,
-    /// The class of runtime.
+    /// The RuntimeClass.
     Sandbox,
 }
 
@@ -78,8 +80,8 @@ pub struct ReferenceError {
     source: kube::Error,
 }
 
-/// An object as a checkpoint holds it. What is no Secret is kept among the ConfigMaps: RuntimeClasses have no namespace, the others a name that
-/// begins as [`PREFIXES`] says.
+/// An object as stored in a checkpoint. Everything but Secrets is stored with the ConfigMaps: RuntimeClasses without a
+/// namespace, the other kinds with a name prefix from [`PREFIXES`].
 #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Saved {
     pub namespace: String,
@@ -89,14 +91,14 @@ pub struct Saved {
 
 impl std::fmt::Debug for Saved {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.name) // what is in it stays unprinted
+        write!(f, "{}/{}", self.namespace, self.name) // never print the data
     }
 }
 
 struct Remembered {
-    /// None: an earlier agent read it.
+    /// When it was read; `None` if it was restored from a checkpoint.
     at: Option<Instant>,
-    /// `None`: the server said that there is no such object.
+    /// `None` if the object does not exist.
     data: Option<Arc<Data>>,
 }
 
@@ -105,13 +107,13 @@ pub struct References {
     client: kube::Client,
     known: Mutex<BTreeMap<(Kind, String, String), Remembered>>,
     changed: Notify,
-    /// When a server was last asked in vain.
+    /// When a read from a server last timed out.
     silent: Mutex<Option<Instant>>,
-    /// Secrets that are used without a pod that names them.
+    /// Secrets that are in use although no pod references them.
     kept: Mutex<BTreeSet<SecretName>>,
 }
 
-/// What one pod refers to, as it was when it was loaded.
+/// A snapshot of the objects that one pod references.
 #[derive(Clone, Debug, Default)]
 pub struct Loaded(BTreeMap<(Kind, String), Arc<Data>>);
 
@@ -126,10 +128,10 @@ impl Sources for Loaded {
 }
 
 impl Loaded {
-    /// The runtime's handler for the pod's class; the default one has no name.
+    /// Returns the runtime handler of the pod's RuntimeClass; empty for the default one.
     ///
     /// # Errors
-    /// The text for users, if there is no such class.
+    /// A message for users if the RuntimeClass does not exist.
     pub fn handler(&self, pod: &Pod) -> Result<String, String> {
         let Some(class) = class_of(pod) else { return Ok(String::new()) };
         let found = self.0.get(&(Kind::RuntimeClass, class.to_owned())).and_then(|data| data.get(HANDLER));
@@ -139,10 +141,10 @@ impl Loaded {
 }
 
 impl Loaded {
-    /// The volume that the claim behind a volume of `pod` is bound to.
+    /// Returns the PersistentVolume bound to the PVC of a pod's volume.
     ///
     /// # Errors
-    /// The text for users, if there is none yet.
+    /// A message for users if the PVC is missing, unbound or created for another pod.
     pub fn volume(&self, pod: &Pod, volume: &Volume, claim: &str) -> Result<PersistentVolume, String> {
         let found = self.0.get(&(Kind::Claim, claim.to_owned()));
         let found = found.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" not found"))?;
@@ -155,7 +157,7 @@ impl Loaded {
         serde_json::from_slice(bound).map_err(|error| format!("volume of claim \"{claim}\": {error}"))
     }
 
-    /// Whether the volume of a claim has grown, and its file system has not yet.
+    /// Whether a PVC is waiting for node expansion.
     pub fn grows(&self, claim: &str) -> bool {
         self.0.get(&(Kind::Claim, claim.to_owned())).is_some_and(|data| data.contains_key(GROWS))
     }
@@ -172,7 +174,7 @@ impl References {
         }
     }
 
-    /// Takes over what an earlier agent remembered. It is used where no server says otherwise.
+    /// Seeds the cache from a checkpoint. These entries are used until a server returns newer ones.
     pub fn restore(&self, kind: Kind, saved: Vec<Saved>) {
         let mut known = self.known.lock();
         for Saved { namespace, name, data } in saved.into_iter().take(limits::REFERENCES_REMEMBERED) {
@@ -189,14 +191,14 @@ impl References {
         }
     }
 
-    /// Has these secrets saved, too.
+    /// Includes these Secrets in checkpoints, too.
     pub fn keep(&self, secrets: BTreeSet<SecretName>) {
         if std::mem::replace(&mut *self.kept.lock(), secrets.clone()) != secrets {
             self.changed.notify_one();
         }
     }
 
-    /// What is remembered of the objects that `pods` refer to: ConfigMaps and Secrets.
+    /// Returns the cached objects that `pods` reference, as (ConfigMaps and other kinds, Secrets).
     pub fn saved(&self, pods: &[Arc<Pod>]) -> (Vec<Saved>, Vec<Saved>) {
         let kept = self.kept.lock().clone();
         let mut wanted: BTreeSet<_> =
@@ -208,7 +210,7 @@ impl References {
             }
         }
         let known = self.known.lock();
-        // What mounting their volumes takes, too.
+        // Also include the objects needed to mount their volumes.
         let claims: Vec<_> = wanted.iter().filter(|(kind, ..)| *kind == Kind::Claim).cloned().collect();
         for claim in claims {
             let volume = known.get(&claim).and_then(|known| known.data.as_ref()?.get(VOLUME).cloned());
@@ -233,15 +235,15 @@ impl References {
         saved
     }
 
-    /// Resolves after something new was read. For one listener.
+    /// Resolves after an object was fetched. Supports one listener.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// What `part` of `pod` refers to, not older than `age` where a server can be reached.
+    /// Loads the objects that `part` of `pod` references, at most `age` old if a server is reachable.
     ///
     /// # Errors
-    /// [`ReferenceError`] for an object never read before that cannot be read now.
+    /// [`ReferenceError`] for an object that is not cached and cannot be read.
     pub async fn load(&self, pod: &Pod, part: Part, age: Duration) -> Result<Loaded, ReferenceError> {
         let mut loaded = Loaded::default();
         for (kind, name) in names(pod, part) {
@@ -252,7 +254,7 @@ impl References {
         Ok(loaded)
     }
 
-    /// What the cluster says of a storage driver.
+    /// Returns the spec of a CSIDriver.
     ///
     /// # Errors
     /// [`ReferenceError`].
@@ -260,14 +262,14 @@ impl References {
         self.driver_within(name, limits::REFERENCE_AGE).await
     }
 
-    /// The same, not older than `age` where a server can be reached.
+    /// Like [`Self::driver`], but at most `age` old if a server is reachable.
     pub(super) async fn driver_within(&self, name: &str, age: Duration) -> Result<Policy, ReferenceError> {
         let found = self.get(Kind::Driver, "", name, age).await?;
         let spec = found.as_ref().and_then(|data| data.get(SPEC));
         Ok(Policy(spec.and_then(|spec| serde_json::from_slice(spec).ok())))
     }
 
-    /// What attaching a volume to this node has found out; `None` while it is not attached.
+    /// Returns the attachment metadata of a VolumeAttachment; `None` while the volume is not attached.
     ///
     /// # Errors
     /// [`ReferenceError`].
@@ -276,10 +278,10 @@ impl References {
         Ok(found.map(|data| texts(&data)))
     }
 
-    /// A secret that something else than a pod names, so that it may be of any namespace.
+    /// Returns a Secret of any namespace, for references from objects other than pods.
     ///
     /// # Errors
-    /// [`ReferenceError`]; the text for users, if there is none.
+    /// [`ReferenceError`]; the inner error is a message for users if the Secret does not exist.
     pub async fn secret(
         &self,
         (namespace, name): &SecretName,

@@ -1,7 +1,7 @@
-//! Resizing in place: which resources of a changed spec hold on this node now, and which containers have yet to get theirs.
-//! Pure.
+//! In-place pod resize: decides which resources of a changed spec are allocated, and which containers still need an
+//! update. No I/O.
 //!
-//! A pod whose new size does not fit keeps the old one, and tells so; it is asked for again later.
+//! A pod whose new size does not fit keeps the old one and reports the resize as pending; it is retried later.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::admission::{self, Host};
 use super::members;
 use super::seen::{ContainerSeen, Seen};
 
-/// Why a pod does not have the size that its spec names.
+/// Why a resize is pending.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
     /// `Deferred` if it may fit later, `Infeasible` if it never will.
@@ -20,7 +20,7 @@ pub struct Pending {
     pub message: String,
 }
 
-/// The resources that the containers of one pod were given, by name.
+/// The resources allocated to the containers of one pod, by name.
 #[derive(Clone, Debug, Default)]
 pub struct Sizes(BTreeMap<String, ResourceRequirements>);
 
@@ -35,7 +35,8 @@ fn of_spec(pod: &Pod) -> BTreeMap<String, ResourceRequirements> {
 }
 
 impl Sizes {
-    /// What an earlier agent gave the pod, as the API was told; the spec for a pod that has not begun.
+    /// Recovers an earlier agent's allocation from the pod's status; uses the spec for containers that have not
+    /// started.
     pub fn of(pod: &Pod) -> Self {
         let mut sizes = of_spec(pod);
         for status in statuses(pod).filter(|status| status.container_id.is_some()) {
@@ -46,12 +47,12 @@ impl Sizes {
         Self(sizes)
     }
 
-    /// True if the spec names other sizes than those that hold.
+    /// Whether the spec's resources differ from the allocated ones.
     pub fn differ(&self, pod: &Pod) -> bool {
         self.0 != of_spec(pod)
     }
 
-    /// Takes the sizes of the spec if the node has room for them.
+    /// Allocates the spec's resources if they fit on the node; otherwise returns why the resize is pending.
     pub fn take(&mut self, pod: &Pod, host: &Host) -> Option<Pending> {
         let alone = Host { others: Default::default(), ..host.clone() };
         if let Some((_, message)) = admission::lack(pod, &alone) {
@@ -64,7 +65,7 @@ impl Sizes {
         None
     }
 
-    /// The pod as it holds on this node.
+    /// Returns the pod with the allocated resources in its spec.
     pub fn hold(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         if !self.differ(pod) {
             return Arc::clone(pod);
@@ -90,7 +91,7 @@ pub fn as_running(pod: &Arc<Pod>, seen: &Seen, given: &BTreeMap<String, Resource
     sizes.differ(pod).then(|| sizes.hold(pod))
 }
 
-/// What running containers were given that nobody remembers: by the API's word, or else by their spec.
+/// Fills in the resources of running containers that `given` lacks, from the pod's status or else its spec.
 pub fn adopt(given: &mut BTreeMap<String, ResourceRequirements>, pod: &Pod, seen: &Seen) {
     given.retain(|id, _| seen.containers.iter().any(|container| container.id == *id));
     for running in seen.containers.iter().filter(|container| container.running()) {
@@ -105,14 +106,15 @@ pub fn adopt(given: &mut BTreeMap<String, ResourceRequirements>, pod: &Pod, seen
     }
 }
 
-/// How a running container gets the size that it is to have.
+/// How a running container is resized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     InPlace,
     Restart,
 }
 
-/// What is left to do about the size of a running container; `given` is what it has.
+/// Returns the resize action that a running container needs, if any. `given` holds the current resources by container
+/// id.
 pub fn way(
     container: &Container,
     current: &ContainerSeen,

@@ -1,4 +1,4 @@
-//! What a pod asks for and what that means to the kernel: amounts, quality-of-service class, cgroup values, OOM score.
+//! A pod's requests and limits, and what follows from them: QoS class, cgroup values, OOM score.
 
 use std::collections::BTreeMap;
 
@@ -18,16 +18,16 @@ const SHARES_MIN: i64 = 2;
 const SHARES_MAX: i64 = 262_144;
 const SHARES_PER_CPU: i64 = 1024;
 
-/// Named amounts in thousandths.
+/// Resource quantities by name, in milli-units.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Amounts(BTreeMap<String, i128>);
 
 impl Amounts {
-    /// From names and quantities; what is not a quantity is left out.
+    /// Parses names and quantities, and skips invalid quantities.
     pub fn of<'a>(entries: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let parse = |(name, text): (&str, &str)| {
             let quantity: Quantity = text.parse().ok()?;
-            // Whole units first: milli() saturates at 9.2 PB, which a memory amount in thousandths can reach.
+            // Whole units first: milli() saturates at 9.2 PB, which a memory quantity can reach.
             let milli = if quantity.units() > i64::MAX / 1000 {
                 i128::from(quantity.units()) * 1000
             } else {
@@ -46,7 +46,7 @@ impl Amounts {
         Self::wire(container.resources.as_ref().and_then(|resources| resources.limits.as_ref()))
     }
 
-    /// Requests; a limit without a request is one.
+    /// Returns a container's requests. A missing request defaults to the limit.
     pub fn requests(container: &Container) -> Self {
         let mut requests = Self::limits(container);
         requests.0.extend(Self::wire(container.resources.as_ref().and_then(|resources| resources.requests.as_ref())).0);
@@ -58,7 +58,7 @@ impl Amounts {
         Self::pod_level(pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.limits.as_ref()))
     }
 
-    /// The requests in `spec.resources`; a limit without a request is one.
+    /// The requests in `spec.resources`. A missing request defaults to the limit.
     fn pod_level_requests(pod: &Pod) -> Self {
         let mut requests = Self::pod_level_limits(pod);
         requests
@@ -114,7 +114,7 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     init.chain(spec.into_iter().flat_map(|spec| &spec.containers))
 }
 
-/// What the whole pod asks for, with its overhead: `spec.resources`, or else the total of its containers.
+/// The requests of the whole pod, with its overhead: `spec.resources`, or else the total of its containers.
 pub fn pod_requests(pod: &Pod) -> Amounts {
     let mut requests = total(pod, Amounts::requests);
     requests.0.extend(Amounts::pod_level_requests(pod).0);
@@ -169,7 +169,7 @@ fn total(pod: &Pod, of: fn(&Container) -> Amounts) -> Amounts {
     running
 }
 
-/// Pods of at least this priority keep the cluster alive: the node takes them while it is short of something, and keeps them.
+/// The lowest priority of critical pods, which are admitted under node pressure and are not evicted.
 pub const CRITICAL: i32 = 2_000_000_000;
 
 /// Quality-of-service class.
@@ -201,7 +201,7 @@ impl Qos {
         }
     }
 
-    /// The group of the class below `root`; guaranteed pods stand beside the other classes.
+    /// The cgroup of the class below `root`. Guaranteed pods are directly below `root`.
     pub fn cgroup(self, root: &str) -> String {
         match self {
             Self::Guaranteed => root.to_owned(),
@@ -215,7 +215,7 @@ impl Qos {
         format!("{}/pod{uid}", self.cgroup(root))
     }
 
-    /// How soon the kernel picks a process of this container when memory runs out; 1000 is first.
+    /// Returns the container's `oom_score_adj`; 1000 is killed first.
     pub fn oom_score(self, container: &Container, node_memory: i64) -> i64 {
         self.oom_score_of(Amounts::requests(container).units("memory").unwrap_or(0), node_memory)
     }
@@ -232,12 +232,12 @@ impl Qos {
     }
 }
 
-/// CPU shares for thousandths of a CPU.
+/// Converts millicores to CPU shares.
 pub fn shares(milli: i64) -> i64 {
     if milli <= 0 { SHARES_MIN } else { (milli.saturating_mul(SHARES_PER_CPU) / 1000).clamp(SHARES_MIN, SHARES_MAX) }
 }
 
-/// CPU shares of all that `amounts` asks for.
+/// Converts the CPU request in `amounts` to CPU shares.
 pub fn shares_of(amounts: &Amounts) -> i64 {
     shares(amounts.milli("cpu").map_or(0, |milli| i64::try_from(milli).unwrap_or(i64::MAX)))
 }
@@ -248,7 +248,7 @@ pub(crate) fn cpu_quota(limits: &Amounts) -> Option<i64> {
     Some((milli.saturating_mul(CPU_PERIOD) / 1000).max(CPU_QUOTA_MIN))
 }
 
-/// What the runtime is told about one container.
+/// Builds the CRI resources of one container.
 pub fn linux(pod: &Pod, container: &Container, node_memory: i64) -> LinuxContainerResources {
     let (limits, requests) = (container_limits(pod, container), Amounts::requests(container));
     let memory = requests.units("memory").unwrap_or(0).saturating_add(spare_memory(pod));

@@ -1,4 +1,4 @@
-//! The labels and annotations of a sandbox, and how pintle recognizes its own sandboxes by them. Pure.
+//! The labels and annotations of a sandbox, and how pintle recognizes its own sandboxes by them. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -55,7 +55,7 @@ fn within(
     kept
 }
 
-/// Who created a sandbox.
+/// The creator of a sandbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Creator {
     Pintle,

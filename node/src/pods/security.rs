@@ -1,4 +1,4 @@
-//! What keeps containers apart, as CRI is told it: users, groups, namespaces, seccomp, AppArmor, SELinux, masked files. Pure.
+//! Builds CRI security contexts: users, groups, namespaces, seccomp, AppArmor, SELinux, masked paths. No I/O.
 
 use std::sync::LazyLock;
 
@@ -12,9 +12,9 @@ use super::config::ConfigError;
 use super::members::Member;
 use super::resources;
 
-/// Where profiles of the kind `Localhost` lie, as on other nodes of Kubernetes.
+/// The directory of `Localhost` seccomp profiles, as with the kubelet.
 const SECCOMP_PROFILES: &str = "/var/lib/kubelet/seccomp";
-/// Kernel files that tell about, or change, the whole machine.
+/// Kernel files that expose or change host-wide state.
 const MASKED: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
@@ -31,7 +31,7 @@ const MASKED: [&str; 12] = [
 ];
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// [`MASKED`], and the counters of each CPU that tell of the load that others make.
+/// [`MASKED`], plus each CPU's thermal throttle counters, which reveal the load of other pods.
 static MASKED_HERE: LazyLock<Vec<String>> = LazyLock::new(|| {
     let cpus = std::fs::read_dir("/sys/devices/system/cpu").into_iter().flatten().flatten();
     let counters = cpus.map(|cpu| cpu.path().join("thermal_throttle")).filter(|path| path.exists());
@@ -47,12 +47,12 @@ pub enum ImageUser {
     Name(String),
 }
 
-/// What the node adds to a pod's own wishes.
+/// The security settings that the node adds to the pod's own.
 #[derive(Clone, Debug, Default)]
 pub struct Given {
     /// Ids of the pod's user namespace; none if it shares the machine's.
     pub users: Option<api::UserNamespace>,
-    /// Whether containers without a seccomp profile get that of the runtime.
+    /// Whether containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
     /// Id of the container whose processes an ephemeral one sees.
     pub target: Option<String>,
@@ -94,7 +94,7 @@ fn seccomp(profile: Option<&SeccompProfile>, default: bool) -> Result<api::Secur
     Ok(api::SecurityProfile { profile_type: kind as i32, localhost_ref: reference })
 }
 
-/// The AppArmor profile that holds for a container of `pod`.
+/// Returns the effective AppArmor profile of a container.
 pub fn apparmor(pod: &Pod, container: &Member<'_>) -> Option<AppArmorProfile> {
     let own = container.security_context.as_ref().and_then(|own| own.app_armor_profile.clone());
     let of_pod = || pod.spec.as_ref()?.security_context.as_ref()?.app_armor_profile.clone();
@@ -145,7 +145,7 @@ fn number(value: i64) -> api::Int64Value {
     api::Int64Value { value }
 }
 
-/// What the sandbox's own container is confined by.
+/// Builds the security context of the sandbox.
 pub fn sandbox(pod: &Pod, given: &Given) -> api::LinuxSandboxSecurityContext {
     let spec = pod.spec.clone().unwrap_or_default();
     let security = spec.security_context.clone().unwrap_or_default();
@@ -159,7 +159,7 @@ pub fn sandbox(pod: &Pod, given: &Given) -> api::LinuxSandboxSecurityContext {
         supplemental_groups,
         supplemental_groups_policy: policy,
         privileged: resources::containers(pod).any(|container| is_privileged(container.security_context.as_ref())),
-        // Not the pod's: a profile made for its containers may forbid what the sandbox's program needs.
+        // Not the pod's profile, which may forbid system calls that the pause binary needs.
         seccomp: Some(api::SecurityProfile {
             profile_type: ProfileType::RuntimeDefault as i32,
             localhost_ref: String::new(),
@@ -168,10 +168,10 @@ pub fn sandbox(pod: &Pod, given: &Given) -> api::LinuxSandboxSecurityContext {
     }
 }
 
-/// What a container is confined by.
+/// Builds the security context of a container.
 ///
 /// # Errors
-/// [`ConfigError`] if it would run as root against its own wish, or a profile has no name.
+/// [`ConfigError`] if it would violate `runAsNonRoot`, or a profile has no name.
 pub fn container(
     pod: &Pod,
     container: &Member<'_>,

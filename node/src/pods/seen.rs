@@ -1,4 +1,4 @@
-//! What the runtime shows of one pod, in the agent's own terms.
+//! The observed state of one pod in the runtime: its sandboxes and containers.
 
 use std::path::PathBuf;
 
@@ -18,10 +18,10 @@ pub struct SandboxSeen {
     pub network_namespace: Option<PathBuf>,
 }
 
-/// The life of a container.
+/// The state of a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum State {
-    /// Made but never started: an agent died in between, or a start failed.
+    /// Created but never started: the agent died in between, or the start failed.
     #[default]
     Created,
     Running,
@@ -48,7 +48,7 @@ pub struct ContainerSeen {
     pub image_id: String,
     /// Hash of the spec it was made from.
     pub hash: String,
-    /// File on this machine that the container writes its last words to.
+    /// The host path of the container's termination message file.
     pub termination_file: Option<PathBuf>,
     pub log_path: PathBuf,
 }
@@ -63,7 +63,7 @@ impl ContainerSeen {
     }
 }
 
-/// Everything the runtime has of one pod, newest first.
+/// All sandboxes and containers of one pod, newest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     pub sandboxes: Vec<SandboxSeen>,

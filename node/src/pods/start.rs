@@ -1,4 +1,4 @@
-//! Starting: volumes, the sandbox, a container. Each step is safe to repeat.
+//! Starts a pod's volumes, sandbox and containers. Each step is idempotent.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,7 +36,7 @@ use crate::runtime::RuntimeError;
 use crate::volumes::payload::Known;
 use crate::volumes::{self, ByRuntime, PodDirs, Stage};
 
-/// Age of references when a pod starts: fresh enough for what was applied together with it.
+/// Maximum age of referenced objects when a pod starts: fresh enough to see what was applied together with it.
 const START_AGE: Duration = Duration::from_secs(2);
 
 fn around(context: &Context, sandbox: Option<&SandboxSeen>, pod: &Pod) -> Surroundings {
@@ -76,7 +76,7 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
                 continue;
             }
             let done = driven::set_up(context, pod, dirs, (volume, &source), &loaded, stage).await;
-            // A driver that is away does not keep a running pod from its new ConfigMap.
+            // An unavailable CSI driver must not block ConfigMap updates of a running pod.
             match stage {
                 Stage::Start => done?,
                 Stage::Refresh => unready = unready.and(done),
@@ -87,7 +87,7 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
     let work = move || {
         let known = Known { sources: &loaded, around: &around, tokens: &tokens };
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        // What is mounted has nothing to bring up to date, and a look at it would wait for a file server that hangs.
+        // Mounted volumes need no refresh, and touching one would block if its file server hangs.
         let is_mounted = |volume: &Volume| volume.nfs.is_some() || claim_of(&pod, volume).is_some();
         let is_done =
             |volume: &Volume| driven.contains(&volume.name) || (stage == Stage::Refresh && is_mounted(volume));
@@ -108,7 +108,7 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
     done.map_err(Unready::Failed).and(unready)
 }
 
-/// What the node adds to the pod's wishes; the same for its sandbox and all its containers.
+/// Returns the security settings that the node adds; the same for the sandbox and all containers.
 async fn given(context: &Context, pod: &Pod, dirs: &PodDirs, handler: &str) -> Result<Given, String> {
     let mut given = Given { seccomp_default: context.facts.seccomp_default, ..Given::default() };
     if pod.spec.as_ref().and_then(|spec| spec.host_users) != Some(false) {
@@ -131,7 +131,7 @@ async fn handler(context: &Context, pod: &Pod) -> Result<String, String> {
     loaded.map_err(|error| Chain(&error).to_string())?.handler(pod)
 }
 
-/// Volumes first, then the sandbox.
+/// Sets up the volumes, then creates the sandbox.
 pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), Unready> {
     volumes(context, pod, dirs, Stage::Start).await.inspect_err(|unready| tell(context, pod, unready))?;
     run_sandbox(context, pod, dirs, attempt).await.map_err(|text| {
@@ -170,7 +170,7 @@ async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32)
     context.runtime.run_sandbox(config, &handler).await.map(drop).map_err(|error| Chain(&error).to_string())
 }
 
-/// A container that only needs to be told to run.
+/// A container that is ready to be created and started.
 pub struct Prepared<'a> {
     sandbox: &'a SandboxSeen,
     config: api::ContainerConfig,
@@ -178,10 +178,10 @@ pub struct Prepared<'a> {
     _turn: Result<SemaphorePermit<'a>, AcquireError>,
 }
 
-/// Gets all that a container needs to start in the sandbox that `seen` shows: its image, files and configuration.
+/// Prepares a container's image, files and configuration for the current sandbox in `observed`.
 ///
 /// # Errors
-/// [`Trouble`] for the container's status.
+/// [`WaitingReason`] for the container's status.
 pub async fn prepare<'a>(
     context: &'a Context,
     pod: &Arc<Pod>,
@@ -260,7 +260,7 @@ pub async fn prepare<'a>(
     Ok(Some(Prepared { sandbox, config, sandbox_config, _turn: context.starts.acquire().await }))
 }
 
-/// Whether the container mounts a volume that no driver was asked for, because no container used it when the pod began.
+/// Whether the container mounts a volume that was not published, because no container used it when the pod started.
 fn lacks_volume(pod: &Pod, container: &Member<'_>, dirs: &PodDirs) -> bool {
     let is_mounted = |volume: &&Volume| container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
     let mut own = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(is_mounted);
@@ -270,7 +270,7 @@ fn lacks_volume(pod: &Pod, container: &Member<'_>, dirs: &PodDirs) -> bool {
     })
 }
 
-/// Gets the devices that the container asks for.
+/// Allocates the devices that the container requests.
 async fn needed(context: &Context, pod: &Pod, container: &Member<'_>) -> Result<ContainerAllocateResponse, String> {
     let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
     let amounts = limits.filter(|(name, _)| admission::is_extended(name)).filter_map(|(name, amount)| {
@@ -301,7 +301,7 @@ async fn ensure(context: &Context, pod: &Pod, wish: &Wish<'_>, loaded: &Loaded) 
     })
 }
 
-/// The container whose processes an ephemeral one is to see.
+/// Returns the id of an ephemeral container's target container.
 fn target_of(pod: &Pod, container: &Member<'_>, seen: &Seen) -> Result<Option<String>, String> {
     let mut specs = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
     let spec = specs.find(|spec| container.role == Role::Ephemeral && spec.name == container.name);
@@ -315,7 +315,7 @@ fn target_of(pod: &Pod, container: &Member<'_>, seen: &Seen) -> Result<Option<St
     }
 }
 
-/// Fetches the images that the container mounts, and says what the runtime makes of them.
+/// Pulls the container's image volumes, and returns the mount features that the runtime provides.
 async fn by_runtime(
     context: &Context,
     pod: &Pod,
@@ -358,11 +358,11 @@ async fn by_runtime(
     Ok(by_runtime)
 }
 
-/// Makes and starts a container; returns its id. Not to be given up halfway: the runtime would then tell of a container that
-/// failed to start.
+/// Creates and starts a container; returns its id. Must not be cancelled halfway, or the runtime would report a
+/// container that failed to start.
 ///
 /// # Errors
-/// [`Trouble`] for the container's status.
+/// [`WaitingReason`] for the container's status.
 pub async fn launch(
     context: &Context,
     pod: &Pod,
@@ -427,7 +427,7 @@ fn files(
         if let Some(parent) = hosts.parent() {
             fs::create_dir_all(parent).map_err(io("make pod directory"))?;
         }
-        // Written anew for each container, and never read: containers may have made anything of it.
+        // Rewritten for each container and never read, because containers may have modified it.
         fs::write(&hosts, text).map_err(io("write hosts file"))?;
         let container_path = "/etc/hosts".to_owned();
         mounts.push(ReadyMount { container_path, host_path: hosts, relabel: true, ..ReadyMount::default() });
@@ -438,7 +438,7 @@ fn files(
         fs::create_dir_all(parent).map_err(io("make container directory"))?;
     }
     fs::write(termination, b"").map_err(io("make termination file"))?;
-    // Any user of the container writes its last words here.
+    // Any user in the container must be able to write the termination message.
     let open = std::os::unix::fs::PermissionsExt::from_mode(0o666);
     fs::set_permissions(termination, open).map_err(io("open termination file"))?;
     mounts.push(ReadyMount {
@@ -458,14 +458,13 @@ fn node_hosts() -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Runs the hook of a container that has just started; one whose hook fails is stopped, and its restart policy decides what
-/// comes next.
+/// Runs the postStart hook. If it fails, the container is stopped, and its restart policy applies.
 pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, seen: &Seen, id: String) {
     let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) else { return };
     let target = target(context, container, seen.sandbox(), id.clone());
     let Err(text) = hooks::run(hook, &target, limits::POST_START).await else { return };
-    // What a hook prints may be secret: events have more readers than logs of the node.
-    tracing::warn!(container = %container.name, error = text, "hook after the start failed");
+    // A hook's output may be secret, so it goes to the node's log and not into the event.
+    tracing::warn!(container = %container.name, error = text, "postStart hook failed");
     context.recorder.warning(about(pod, container), "FailedPostStartHook", "PostStartHook failed");
     let grace = Duration::from_secs(u64::try_from(config::grace(pod)).unwrap_or(0));
     if let Err(error) = context.runtime.stop_container(&id, grace).await {
@@ -473,14 +472,14 @@ pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, se
     }
 }
 
-/// Where hooks and probes of a container go.
+/// Builds the target of a container's hooks and probes.
 pub fn target(context: &Context, container: &Container, sandbox: Option<&SandboxSeen>, id: String) -> Target {
     let ip = sandbox.and_then(|sandbox| sandbox.ips.first().cloned());
     let ip = ip.or_else(|| context.host_ips.first().cloned()).unwrap_or_default();
     Target { runtime: Arc::clone(&context.runtime), container_id: id, ip, container: container.clone() }
 }
 
-/// What decides whether the node takes `pod`, beside all that `others` ask for.
+/// Gathers the node state for admitting `pod`. `others` is the allocation of all other pods.
 pub async fn host(context: &Context, pod: &Pod, others: Claims) -> Result<Host, RuntimeError> {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let strict = security.is_some_and(|security| security.supplemental_groups_policy.is_some());
@@ -489,7 +488,7 @@ pub async fn host(context: &Context, pod: &Pod, others: Claims) -> Result<Host, 
         allocatable: context.allocatable.clone(),
         others,
         apparmor: !context.runtime.is_real() || has_apparmor(),
-        // Asked for only where it matters: most pods do not care, and the runtime is busy when many come at once.
+        // Query the runtime only if the pod sets the policy: most do not, and it is busy when many pods start at once.
         strict_groups: strict && context.runtime.features().await?.strict_groups,
         sysctls: context.facts.sysctls.clone(),
         pressed: *context.pressed.borrow(),

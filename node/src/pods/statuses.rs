@@ -1,5 +1,5 @@
-//! Sends pod statuses to the API: the latest of each pod, a bounded number at once, again and again while no server
-//! answers. A worker never waits for it.
+//! The status manager: sends the latest status of each pod to the API, with bounded concurrency, and retries while no
+//! server responds. Pod workers never wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 
 use crate::limits;
 
-/// Names the pod a status is of.
+/// Identifies the pod that a status belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodId {
     pub namespace: String,
@@ -41,17 +41,17 @@ struct Waiting {
     changed: Notify,
 }
 
-/// Cheap to clone.
+/// The handle of the status manager. Cheap to clone.
 #[derive(Clone)]
 pub struct Statuses {
     client: kube::Client,
     waiting: Arc<Waiting>,
 }
 
-/// What became of one attempt.
+/// The result of one attempt.
 enum Sent {
     Done,
-    /// The pod is gone or another one has its name: nothing to tell any more.
+    /// The status is dropped, for example because the pod is gone or another has its name.
     Pointless,
     Again(PodId, Box<PodStatus>),
 }
@@ -63,7 +63,7 @@ impl Statuses {
         statuses
     }
 
-    /// Replaces what is waiting to be sent for this pod.
+    /// Queues a status, replacing any queued one of this pod.
     pub fn post(&self, pod: PodId, status: PodStatus) {
         let mut waiting = self.waiting.statuses.lock();
         if waiting.len() < limits::STATUS_WAITING || waiting.contains_key(&pod) {
@@ -105,7 +105,7 @@ impl Statuses {
         }
     }
 
-    /// Sends the pod's last status, then confirms its deletion. Returns when the API has forgotten the pod.
+    /// Sends the pod's final status, then deletes the pod. Returns when it is gone from the API.
     pub async fn finish(&self, pod: PodId, status: PodStatus) {
         self.waiting.statuses.lock().remove(&pod);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -142,7 +142,7 @@ fn patch(pod: &PodId, status: &PodStatus) -> Result<Value, serde_json::Error> {
             fields.entry(name).or_insert(Value::Null);
         }
     }
-    // With the uid a pod that took the name of an earlier one is never given that one's status.
+    // The uid prevents a new pod with the same name from getting the old one's status.
     Ok(json!({ "metadata": { "uid": pod.uid }, "status": fields }))
 }
 

@@ -1,7 +1,8 @@
-//! Stopping: hooks, then signals, within the pod's grace; a shorter grace that comes later takes effect at once.
+//! Graceful termination: preStop hooks, then signals, within the pod's grace period. A shorter grace period that
+//! arrives later takes effect at once.
 //!
-//! All containers of a pod begin to end together, hooks first. A sidecar then waits with its signal until what it serves has
-//! ended, or the grace has.
+//! All containers of a pod begin to terminate together, hooks first. A sidecar's signal is delayed until the containers
+//! it serves have stopped, or the grace period is over.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ fn seconds(value: i64) -> Duration {
     Duration::from_secs(u64::try_from(value).unwrap_or(0))
 }
 
-/// Returns when the moment has come that `deadline` names then; it may move while this waits.
+/// Returns when `deadline` is reached. The deadline may move meanwhile.
 async fn expired(mut deadline: watch::Receiver<Instant>) {
     loop {
         let left = deadline.borrow_and_update().saturating_duration_since(clock::now());
@@ -38,12 +39,12 @@ async fn expired(mut deadline: watch::Receiver<Instant>) {
     }
 }
 
-/// The end of several containers of one pod.
+/// The termination of one or more containers of a pod.
 struct Ending<'a> {
     context: &'a Context,
     pod: &'a Pod,
     seen: &'a Seen,
-    /// When the grace is over.
+    /// The end of the grace period.
     deadline: watch::Receiver<Instant>,
     /// Names of the containers that still run.
     running: watch::Sender<BTreeSet<String>>,
@@ -84,19 +85,19 @@ impl Ending<'_> {
             () = expired(self.deadline.clone()) => return,
         };
         if let Err(text) = ended {
-            // What a hook prints may be secret: events have more readers than logs of the node.
-            tracing::warn!(container = %spec.name, error = text, "hook before the stop failed");
+            // A hook's output may be secret, so it goes to the node's log and not into the event.
+            tracing::warn!(container = %spec.name, error = text, "preStop hook failed");
             self.context.recorder.warning(about(self.pod, spec), "FailedPreStopHook", "PreStopHook failed".to_owned());
         }
     }
 
-    /// Stops the container within what is left of the grace.
+    /// Stops the container within the remaining grace period.
     async fn signal(&self, id: &str) -> Result<(), RuntimeError> {
         let mut deadline = self.deadline.clone();
         let mut calls = FuturesUnordered::new();
         loop {
             let left = deadline.borrow_and_update().saturating_duration_since(clock::now());
-            // A call with less time than an earlier one hurries it; both return when the container has ended.
+            // A further call with a shorter timeout speeds up the stop; all calls return when the container has exited.
             calls.push(self.context.runtime.stop_container(id, left.max(limits::STOP_GRACE_MIN)));
             tokio::select! {
                 Some(result) = calls.next() => return result,
@@ -133,7 +134,7 @@ pub async fn one(context: &Context, pod: &Pod, seen: &Seen, id: &str, why: &Stop
     ending.stop(spec.as_ref(), current, BTreeSet::new()).await
 }
 
-/// Names of the containers that are to end before `member`: for a sidecar the apps and the sidecars that began after it.
+/// Returns the containers that must stop before `member`: for a sidecar, the app containers and all later sidecars.
 fn before(pod: &Pod, member: &Member<'_>) -> BTreeSet<String> {
     if member.role != Role::Sidecar {
         return BTreeSet::new();
@@ -143,7 +144,7 @@ fn before(pod: &Pod, member: &Member<'_>) -> BTreeSet<String> {
     members::apps(pod).chain(sidecars).map(|other| other.name.clone()).collect()
 }
 
-/// Stops every container, then the sandbox. They have the pod's grace, but no more than `most` seconds.
+/// Stops every container, then the sandbox. Uses the pod's grace period, capped at `most` seconds.
 pub async fn pod(
     context: &Context,
     wanted: &mut watch::Receiver<Wanted>,
@@ -175,7 +176,7 @@ pub async fn pod(
     while !stopping.is_empty() {
         tokio::select! {
             Some(result) = stopping.next() => {
-                // The others go on: their hooks are not cut off because one container could not be stopped.
+                // Continue, so that one container's failure does not cut off the others' hooks.
                 if let Err(error) = result {
                     tracing::debug!(error = %Chain(&error), "container not stopped");
                     failed.get_or_insert(error);

@@ -1,6 +1,7 @@
-//! Service account tokens of the pods of this node: asked for by TokenRequest, bound to the pod, renewed at 80 % of
-//! their life. Tokens are kept in memory and in the pod's volume, nowhere else, and never logged. What a checkpoint keeps
-//! of them is on a file system in memory, too.
+//! The token manager: obtains pod-bound service account tokens by TokenRequest, and renews them at 80 % of their
+//! lifetime.
+//!
+//! Tokens exist only in memory, in the pod's volume and in the checkpoint's tmpfs. They are never logged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use crate::limits;
 use crate::volumes::payload::{TokenWish, token_wishes};
 
-/// Why there is no token.
+/// Why a token could not be obtained.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
     #[error("request token for service account {namespace}/{account}")]
@@ -27,7 +28,7 @@ pub enum TokenError {
         #[source]
         source: kube::Error,
     },
-    #[error("token request for {namespace}/{account} was answered without a token")]
+    #[error("token request for {namespace}/{account} returned no token")]
     Empty { namespace: String, account: String },
 }
 
@@ -44,7 +45,7 @@ pub struct SavedToken {
 
 impl std::fmt::Debug for SavedToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "token of {}", self.pod_uid) // the token stays unprinted
+        write!(f, "token of {}", self.pod_uid) // never print the token
     }
 }
 
@@ -65,7 +66,7 @@ pub struct Tokens {
     client: kube::Client,
     held: Mutex<BTreeMap<(String, TokenWish), Held>>,
     changed: Notify,
-    /// Tells the pod workers to write their volumes.
+    /// Notifies the pod workers to rewrite their volumes.
     all_renewed: watch::Sender<()>,
 }
 
@@ -74,7 +75,7 @@ impl Tokens {
         Self { client, held: Mutex::default(), changed: Notify::new(), all_renewed: watch::Sender::new(()) }
     }
 
-    /// Takes over the tokens of an earlier agent that have not expired.
+    /// Restores the unexpired tokens from a checkpoint.
     pub fn restore(&self, saved: Vec<SavedToken>) {
         let time = |seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
         let mut held = self.held.lock();
@@ -105,12 +106,13 @@ impl Tokens {
         saved.collect()
     }
 
-    /// Resolves after there is a new token. For one listener.
+    /// Resolves after a token was obtained. Supports one listener.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// The tokens all volumes of `pod` ask for, renewed where it is time; an old one is good until it expires.
+    /// Returns the tokens for all volumes of `pod`, renewing those that are due. If renewal fails, the old token is
+    /// used until it expires.
     pub async fn of(&self, pod: &Pod) -> Result<BTreeMap<TokenWish, String>, TokenError> {
         let mut tokens = BTreeMap::new();
         let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -123,7 +125,7 @@ impl Tokens {
         Ok(tokens)
     }
 
-    /// The tokens that a storage driver asks for, as drivers read them.
+    /// Returns the tokens for a CSI driver's `tokenRequests`, as the JSON that drivers expect.
     pub async fn for_driver(&self, pod: &Pod, wishes: &[TokenWish]) -> Result<String, TokenError> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let mut tokens = serde_json::Map::new();
@@ -248,10 +250,10 @@ mod tests {
 
     use super::*;
 
-    /// How long the tokens of the server hold, in seconds.
+    /// The lifetime of the server's tokens, in seconds.
     const LIFE: i64 = 1000;
 
-    /// A server that gives `good` tokens and then fails, and how often it was asked.
+    /// A server that issues `good` tokens and then fails, and its request counter.
     fn server(good: u64) -> (kube::Client, Arc<AtomicU64>) {
         let asked = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&asked);
@@ -304,7 +306,7 @@ mod tests {
         assert_eq!(token(&tokens).await.as_deref(), Some("token-1"));
         assert_eq!(asked.load(Ordering::SeqCst), 1, "it is not asked for again");
         let saved = tokens.saved(&[Arc::new(pod())]);
-        // Some seconds for a machine that is slow to come here.
+        // Allow a few seconds for a slow machine.
         let (renewal, end) = (saved[0].renew_at.saturating_sub(now()), saved[0].expires.saturating_sub(now()));
         assert!((770..=801).contains(&renewal) && (970..=1001).contains(&end), "{renewal} {end}");
     }

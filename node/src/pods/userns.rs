@@ -1,4 +1,4 @@
-//! User namespaces of pods: each has 65,536 ids of the machine to itself, kept in the pod's directory for as long as it lives.
+//! Allocates user namespace ID ranges. Each pod gets 65,536 host IDs, recorded in its directory for its lifetime.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,15 +9,15 @@ use std::path::Path;
 use pintle_base::rng;
 use pintle_proto::cri_v1 as api;
 
-/// Ids of one pod: images have users up to 65535.
+/// IDs per pod. Images use IDs up to 65535.
 const LENGTH: u32 = 1 << 16;
-/// The blocks that systemd sets aside for containers, so that users of the machine are never among them.
+/// The ID blocks that systemd reserves for containers, which never include host users.
 const BLOCKS: Range<u32> = 8..28_672;
 
-/// The ids of a pod whose directory is `dir`, chosen at the first call.
+/// Returns the ID mapping of the pod whose directory is `dir`; the first call allocates it.
 ///
 /// # Errors
-/// That of the file system.
+/// Any I/O error.
 pub fn mapping(dir: &Path) -> io::Result<api::UserNamespace> {
     let block = match kept(dir) {
         Some(block) => block,
@@ -31,7 +31,8 @@ fn kept(dir: &Path) -> Option<u32> {
     fs::read_to_string(dir.join("ids")).ok()?.trim().parse().ok().filter(|block| BLOCKS.contains(block))
 }
 
-/// A block that no other pod of this agent has. It is drawn by lot: another agent of the machine then hardly has it, either.
+/// Allocates a block that no other pod of this agent has. It is random, so that a collision with another agent on this
+/// machine is unlikely.
 fn choose(dir: &Path) -> io::Result<u32> {
     let pods = dir.parent().map(fs::read_dir).transpose().ok().flatten();
     let taken: BTreeSet<u32> = pods.into_iter().flatten().flatten().filter_map(|pod| kept(&pod.path())).collect();

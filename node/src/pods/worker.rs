@@ -1,7 +1,7 @@
-//! The worker of one pod: looks at the runtime, plans, acts, reports; until the pod is gone.
+//! The pod worker: syncs one pod (observe the runtime, plan, act, report the status) until the pod is gone.
 //!
-//! Always holds: a pod's deletion is confirmed to the API last, when nothing of it is left on this node: whoever hears of
-//! it may use what the pod had.
+//! Invariant: the pod is deleted from the API last, when nothing of it is left on this node, because whoever sees the
+//! deletion may reuse its resources.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -37,31 +37,31 @@ use crate::runtime::RuntimeError;
 use crate::streams::logs;
 use crate::volumes::{PodDirs, Stage, exclusive};
 
-/// First delay after a failed start that is not about an image: most causes are races that are over in a moment.
+/// Initial backoff after a failed start, other than an image error. Most causes are short-lived races.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
-/// How often a pod is looked at while an init container runs: its end is what the whole pod waits for, and the runtime's
-/// list is read only once a second.
+/// Sync interval while an init container runs. The whole pod waits for its exit, and the runtime is relisted only once
+/// a second.
 const INIT_LOOK: Duration = Duration::from_millis(100);
 /// How long the API may show another status than was sent before it is sent again.
 const RESTORE_AFTER: Duration = Duration::from_secs(2);
 
-/// Why a look at a pod did not come to its end; the next one tries again.
+/// Why a sync failed. The next sync retries.
 #[derive(Debug, thiserror::Error)]
 enum RoundError {
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
-    #[error("remove files and cgroups of a pod that is over")]
+    #[error("remove the files and cgroups of a terminated pod")]
     Traces(#[source] io::Error),
-    #[error("take back the pod's devices")]
+    #[error("release the pod's devices")]
     Devices(#[source] io::Error),
-    #[error("take back the pod's volumes")]
+    #[error("unmount the pod's volumes")]
     Volumes(#[from] MountError),
 }
 
-/// What follows a round.
+/// The step after a sync.
 enum Next {
     Round,
-    /// For news of the pod, at most this long.
+    /// Wait for a change to the pod, at most this long.
     Wait(Arc<Pod>, Duration),
     /// The pod is gone.
     End,
@@ -76,24 +76,24 @@ pub struct Worker {
     memory: Memory,
     probers: Probers,
     oom_kills: OomKills,
-    /// The status last handed over for sending.
+    /// The status last queued for sending.
     told: Option<PodStatus>,
-    /// The pod's resource version at which a status that others changed was last put right.
+    /// The pod's resource version at which a status overwritten by others was last restored.
     restored: Option<String>,
     last_words: BTreeMap<String, String>,
     refreshed: clock::Instant,
     token_renewals: watch::Receiver<()>,
-    /// What the other pods took when this one came; none if it was taken in before.
+    /// The allocation of the other pods when this one arrived; `None` once it has been admitted.
     others: Option<Claims>,
-    /// The last status, from the moment the pod's traces are being removed.
+    /// The final status, set when cleanup begins.
     parting: Option<PodStatus>,
-    /// The resources that the pod's containers have here.
+    /// The resources allocated to the pod's containers.
     sizes: Option<Sizes>,
     /// The assumed limits of the pod's cgroup. A running pod keeps those it started with until it is resized.
     limits: Option<Limits>,
-    /// Whether the cgroup refused other limits in the last round.
+    /// Whether updating the cgroup's limits failed in the last sync.
     limits_refused: bool,
-    /// Whether a pod that is over has given its volumes back.
+    /// Whether a terminated pod's volumes have been released.
     released: bool,
 }
 
@@ -137,15 +137,15 @@ impl Worker {
         })
     }
 
-    /// Runs until the pod is gone from this node and its deletion is confirmed. Dropped when the agent stops: whatever
-    /// is under way then is found again by the next agent.
+    /// Runs until the pod is gone from this node and its deletion is confirmed. Dropped when the agent stops; the next
+    /// agent picks up any unfinished work.
     pub async fn run(mut self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-        // What was told already: a runtime that is away fails every pod every few seconds.
+        // The last error logged, because an unavailable runtime fails every pod every few seconds.
         let mut told = String::new();
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
-            // In a box, for a worker waits nearly always and would keep the room for a round meanwhile.
+            // Boxed, so that an idle worker does not hold the memory of a sync's future.
             match Box::pin(self.round(&wanted)).await {
                 Ok(Next::End) => return,
                 Ok(next) => {
@@ -162,9 +162,9 @@ impl Worker {
                     }
                     let error = Chain(&error).to_string();
                     if error == told {
-                        tracing::debug!(pod = %self.id.name, namespace = %self.id.namespace, error, "pod not looked after");
+                        tracing::debug!(pod = %self.id.name, namespace = %self.id.namespace, error, "pod sync failed");
                     } else {
-                        tracing::warn!(pod = %self.id.name, namespace = %self.id.namespace, error, "pod not looked after, will retry");
+                        tracing::warn!(pod = %self.id.name, namespace = %self.id.namespace, error, "pod sync failed, will retry");
                         told = error;
                     }
                     self.pause(backoff.next_delay()).await;
@@ -180,7 +180,7 @@ impl Worker {
         }
     }
 
-    /// One look and what follows from it.
+    /// Syncs the pod once.
     #[tracing::instrument(skip_all, fields(pod = %self.id.name, namespace = %self.id.namespace))]
     async fn round(&mut self, wanted: &Wanted) -> Result<Next, RoundError> {
         let seen = self.look(&wanted.pod).await?;
@@ -210,7 +210,7 @@ impl Worker {
         if self.settle() {
             return Ok(Next::Round);
         }
-        // Others may need them on another node, while this pod is only there to be looked at.
+        // Release a terminated pod's volumes early: another node may need them while its object still exists.
         if !self.released && plan::is_over(pod) && !seen.anything_runs() {
             self.context.drivers.release(&self.dirs).await?;
             self.context.devices.release(&self.id.uid).map_err(RoundError::Devices)?;
@@ -231,7 +231,7 @@ impl Worker {
         Ok(seen)
     }
 
-    /// The pod with the resources that it has on this node: those of its spec, if there is room for them.
+    /// Returns the pod with its allocated resources: those of its spec, if they fit.
     async fn sized(&mut self, pod: &Arc<Pod>, seen: &Seen) -> Result<Arc<Pod>, RuntimeError> {
         let sizes = self.sizes.get_or_insert_with(|| Sizes::of(pod));
         if self.limits.is_none() && self.context.runtime.is_real() {
@@ -275,7 +275,7 @@ impl Worker {
         }
     }
 
-    /// Decides whether the agent itself ends the pod: the node cannot take it, or its deadline has passed.
+    /// Decides whether the agent itself terminates the pod: on eviction, failed admission or `activeDeadlineSeconds`.
     async fn judge(&mut self, pod: &Pod, seen: &Seen) -> Result<(), RuntimeError> {
         if self.memory.verdict.is_some() || plan::is_over(pod) {
             return Ok(());
@@ -375,7 +375,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Stops the pod, and goes on telling what becomes of it: which containers are still ready decides where services send.
+    /// Stops the pod, and keeps reporting its status meanwhile, because container readiness decides where Services send
+    /// traffic.
     async fn stop(&mut self, pod: &Pod, seen: &Seen) -> Result<(), RuntimeError> {
         let (context, wake, mut wanted) = (Arc::clone(&self.context), Arc::clone(&self.wake), self.wanted.clone());
         let most = self.memory.verdict.as_ref().and_then(|verdict| verdict.evicted).unwrap_or(i64::MAX);
@@ -384,7 +385,7 @@ impl Worker {
             tokio::select! {
                 stopped = &mut stopping => return stopped,
                 () = wake.notified() => {
-                    // What cannot be seen now is told later: the stop itself must not be given up for it.
+                    // A later sync reports the status; an error here must not cancel the stop.
                     let Ok(seen) = self.look(pod).await else { continue };
                     self.memory.probed = self.probers.found();
                     self.read_last_words(pod, &seen).await;
@@ -404,7 +405,7 @@ impl Worker {
         self.note(id, resized.map_err(|error| ("ResizeError", Chain(&error).to_string())), RETRY_FIRST);
     }
 
-    /// Removes a container that is over, and its log.
+    /// Removes a terminated container and its log.
     async fn remove(&self, pod: &Pod, seen: &Seen, id: &str) -> Result<(), RuntimeError> {
         self.context.runtime.remove_container(id).await?;
         if let Some(gone) = seen.containers.iter().find(|container| container.id == id)
@@ -451,7 +452,7 @@ impl Worker {
         }
     }
 
-    /// Tells users, from the second restart on, that the next one will wait.
+    /// Emits the `BackOff` event, from the second restart on.
     fn back_off_event(&self, pod: &Pod, container: &Member<'_>, finished: i64) {
         let waits = self.memory.may_restart_at(&container.name, finished);
         if waits.is_some_and(|(_, delay)| delay > limits::BACKOFF_FIRST.as_nanos() as i64) {
@@ -472,7 +473,7 @@ impl Worker {
         }
     }
 
-    /// After a failed pull was told once, the container is backing off; true if that is news.
+    /// Turns a reported `ErrImagePull` into `ImagePullBackOff`. Returns true if anything changed.
     fn settle(&mut self) -> bool {
         let mut news = false;
         for trouble in self.memory.trouble.values_mut().filter(|trouble| trouble.reason == "ErrImagePull") {
@@ -502,8 +503,8 @@ impl Worker {
     }
 
     async fn wait(&mut self, pod: &Arc<Pod>, mut limit: Duration) {
-        // Somebody else may have changed the status (a controller that took this node for dead). What was sent has
-        // normally come back by then; it is sent again once per state of the object.
+        // Somebody else may have changed the status, such as a controller that considered this node dead. Our own
+        // update has normally come back after `RESTORE_AFTER`; resend at most once per resource version.
         let foreign = pod.status != self.told && self.restored != pod.metadata.resource_version;
         if foreign {
             limit = limit.min(RESTORE_AFTER);
@@ -533,7 +534,7 @@ impl Worker {
         }
     }
 
-    /// Reads what ended containers left in their termination files, once each.
+    /// Reads the termination message of each exited container, once.
     async fn read_last_words(&mut self, pod: &Pod, seen: &Seen) {
         self.last_words.retain(|id, _| seen.containers.iter().any(|container| container.id == *id));
         for ended in seen.containers.iter().filter(|container| container.exited()) {
@@ -555,7 +556,7 @@ impl Worker {
 
     /// Removes everything of the pod from this node, then confirms its deletion to the API.
     async fn clean_up(&mut self, wanted: &Wanted, seen: &Seen, status: PodStatus) -> Result<(), RoundError> {
-        // What is removed below is not seen by the next look, should there have to be one.
+        // Save the status first: a retry would no longer observe what is removed below.
         self.parting = Some(status.clone());
         for sandbox in &seen.sandboxes {
             self.context.runtime.stop_sandbox(&sandbox.id).await?;
@@ -595,7 +596,7 @@ impl Worker {
     }
 }
 
-/// Times that were told once do not move.
+/// Preserves the timestamps that were already reported.
 fn keep_times(status: &mut PodStatus, told: &PodStatus) {
     if told.start_time.is_some() {
         status.start_time.clone_from(&told.start_time);
@@ -609,7 +610,7 @@ fn keep_times(status: &mut PodStatus, told: &PodStatus) {
     }
 }
 
-/// True while an init container runs that is to end.
+/// Whether a regular (non-sidecar) init container is running.
 fn initializing(pod: &Pod, seen: &Seen) -> bool {
     members::init(pod)
         .filter(|container| container.role == Role::Init)

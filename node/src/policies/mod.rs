@@ -1,8 +1,10 @@
-//! NetworkPolicies of this node's pods, by an nftables table of our own for each family of addresses.
+//! Enforces NetworkPolicies for this node's pods, with one nftables table per IP family.
 //!
-//! Flow: policies, own pods, and EndpointSlices with the addresses of others → [`model`] → the difference as one transaction →
-//! [`nft::load`]; where somebody else changed the table it is written anew. Always holds: no container of a pod starts before the
-//! rules of its pod stand ([`Guard::admit`]); without policies there is no table; without servers the rules stay.
+//! Flow: policies, local pods, and EndpointSlices with the addresses of peers → [`model`] → the difference as one
+//! transaction → [`nft::load`]. A table that another process changed is reloaded.
+//!
+//! Invariants: no container starts before the rules for its pod are loaded ([`Guard::admit`]); without policies there
+//! is no table; without servers the rules stay.
 
 mod model;
 
@@ -29,7 +31,7 @@ use crate::nft::{self, Content, Table};
 use crate::{checkpoint, limits};
 pub(crate) use model::TABLE;
 
-/// What the rules follow from.
+/// The caches that the rules are built from.
 pub struct Views {
     pub policies: SharedReflector<NetworkPolicy>,
     pub slices: SharedReflector<EndpointSlice>,
@@ -37,7 +39,7 @@ pub struct Views {
     pub pods: SharedReflector<Pod>,
 }
 
-/// Keeps containers from starting before the rules of their pod stand. Cheap to clone.
+/// Delays the start of containers until the rules for their pod are loaded. Cheap to clone.
 #[derive(Clone)]
 pub struct Guard {
     policies: Option<Arc<Inner>>,
@@ -45,12 +47,12 @@ pub struct Guard {
 }
 
 struct Inner {
-    /// Addresses of pods that the API may not show yet, by uid, with the turn in which they came.
+    /// Pod addresses that the API may not show yet, by uid, with the generation in which they were added.
     places: Mutex<BTreeMap<String, (Vec<IpAddr>, u64)>>,
     asked: watch::Sender<u64>,
-    /// The turn up to which the rules stand; `None` while nothing is known of policies.
+    /// The latest generation whose rules are loaded; `None` while the policies are unknown.
     stands: watch::Sender<Option<u64>>,
-    /// Somebody has waited in vain for anything to be known: nobody else has to.
+    /// Set once a wait for the first policies has timed out, so that later pods do not wait.
     silent: AtomicBool,
     /// Whether a policy isolates a pod of this node.
     isolates: AtomicBool,
@@ -58,12 +60,12 @@ struct Inner {
 }
 
 impl Guard {
-    /// For nodes that enforce no policies: everybody starts at once.
+    /// Returns a guard that never delays, for nodes that enforce no policies.
     pub fn none() -> Self {
         Self { policies: None, host_ports: None }
     }
 
-    /// For nodes that do.
+    /// Returns a guard for nodes that enforce policies.
     pub fn enforced() -> Self {
         Self::reporting(Readiness::default())
     }
@@ -86,10 +88,10 @@ impl Guard {
         Self { host_ports, ..self }
     }
 
-    /// Returns once the rules for the pod with these addresses stand.
+    /// Returns once the rules for the pod with these addresses are loaded.
     ///
     /// # Errors
-    /// A text for the pod's status if the kernel does not take them in time.
+    /// A message for the pod's status if they are not loaded in time.
     pub async fn admit(&self, uid: &str, addresses: &[String]) -> Result<(), String> {
         let addresses: Vec<IpAddr> = addresses.iter().filter_map(|ip| ip.parse().ok()).collect();
         self.wait_for_policies(uid, addresses.clone()).await?;
@@ -125,8 +127,9 @@ impl Guard {
             return bypassed.map_or(Ok(()), Err);
         }
         if is_unknown() {
-            // An agent that starts without servers, after one that knew no policies: what ran before runs again.
-            tracing::warn!("no server tells of network policies: until one does, pods start without them");
+            // The agent started without a server and without checkpointed policies. Pods that ran before must run
+            // again.
+            tracing::warn!("cannot read NetworkPolicies from a server; until then, pods start without them");
             inner.silent.store(true, Ordering::Relaxed);
             return Ok(());
         }
@@ -145,7 +148,7 @@ pub async fn run(views: Views, guard: Guard) {
     let (mut policies, mut slices, mut pods) = (views.policies.changes(), views.slices.changes(), views.pods.changes());
     let mut asked = inner.asked.subscribe();
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-    // What the kernel holds; `None` if that is not known.
+    // The tables in the kernel; `None` if unknown.
     let mut loaded: Option<Tables> = None;
     let mut alarm = Alarm::new(&inner.readiness, "network policies");
     // A point in time, so that frequent changes cannot postpone it.
@@ -182,7 +185,7 @@ pub async fn run(views: Views, guard: Guard) {
             () = policies.changed() => true,
             () = slices.changed() => true,
             () = pods.changed() => true,
-            // A pod waits for it.
+            // A pod is waiting, so skip the debounce.
             Ok(()) = asked.changed() => false,
             () = clock::sleep_until(verify_at), if isolates => false,
         };
@@ -195,7 +198,7 @@ pub async fn run(views: Views, guard: Guard) {
     }
 }
 
-/// What the table of each family holds; there are none while no pod of this node is isolated.
+/// The content of each family's table; empty while no pod of this node is isolated.
 type Tables = BTreeMap<Family, Content>;
 
 impl Inner {
@@ -208,7 +211,7 @@ impl Inner {
         if tables.values().all(|content| *content == Content::default()) { Tables::new() } else { tables }
     }
 
-    /// The pods of this node with their own addresses of a family.
+    /// Returns this node's pods with their addresses in `family`.
     fn addressed(&self, family: Family, pods: &SharedReflector<Pod>) -> Vec<(Arc<Pod>, Vec<IpAddr>)> {
         let pods = pods.list();
         let there: BTreeSet<&str> = pods.iter().filter_map(|pod| pod.metadata.uid.as_deref()).collect();
@@ -226,7 +229,7 @@ impl Inner {
     }
 }
 
-/// What makes the kernel hold `wanted`; empty if it does.
+/// Returns the transaction from `loaded` to `wanted`; empty if they are equal.
 fn transaction(loaded: Option<&Tables>, wanted: &Tables) -> String {
     let step = |family: &Family| {
         let table = Table(*family, model::TABLE);

@@ -1,8 +1,8 @@
-//! The table of network policies, one for each family of addresses. Pure.
+//! Builds the nftables table for NetworkPolicies, one per IP family. No I/O.
 //!
-//! Shape: the chain `forward` sends packets from and to pods that policies isolate to a chain for that set of policies (maps
-//! `egress` and `ingress`). There each allowed connection has a rule that returns; what no rule lets through is dropped. Packets
-//! between a pod and its own node pass other hooks and are always allowed, as Kubernetes has it.
+//! The chain `forward` sends packets from and to isolated pods to the chain for their set of policies (maps `egress`
+//! and `ingress`). There each allowed connection has a rule that returns, and everything else is dropped. Packets
+//! between a pod and its own node pass other hooks and are always allowed, as Kubernetes specifies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,17 +20,18 @@ use crate::nft::{self, Content, Shape, Table, digest};
 use crate::options::BRIDGE;
 use crate::pods::{is_over, members};
 
-/// The table everything is in.
+/// The name of the table.
 pub const TABLE: &str = "pintle-policies";
 
-/// What every packet between machines passes. Answers belong to what was allowed before.
+/// Returns the rules that every forwarded packet passes. Replies on allowed connections are accepted.
 fn forward(family: Family) -> Vec<String> {
     let ip = nft::header(family);
     let mut rules = vec!["ct state established,related accept".to_owned()];
     if family == Family::V6 {
-        // Pods of one bridge find each other by these packets, as they do by ARP.
+        // Pods on one bridge need neighbour discovery, as they need ARP.
         rules.push("icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept".to_owned());
-        // Every pod has a link-local address, also without dual stack, and no policy knows it: it would be a way around all of them.
+        // Every pod has a link-local address, even without dual stack. No policy covers it, so it would bypass them
+        // all.
         rules.push(format!("iifname {BRIDGE} ip6 saddr fe80::/10 drop"));
         rules.push(format!("iifname {BRIDGE} ip6 daddr fe80::/10 drop"));
     }
@@ -56,14 +57,15 @@ pub fn complete(family: Family, content: &Content) -> String {
     text + &content.create(table)
 }
 
-/// What the table looks like with this content.
+/// Returns the expected shape of the table with this content.
 pub fn shape(family: Family, content: &Content) -> Shape {
     let mut shape = Shape { chains: [("forward".to_owned(), forward(family).len())].into(), ..Shape::default() };
     content.add_to(&mut shape);
     shape
 }
 
-/// What the table should hold. `slices` have the addresses of the pods that policies name; `pods` have those of `family` only.
+/// Builds the desired content of the table. `slices` have the addresses of the policies' peers; `pods` have only their
+/// addresses in `family`.
 pub fn build(
     family: Family,
     policies: &[Arc<NetworkPolicy>],
@@ -102,7 +104,7 @@ pub fn build(
     content
 }
 
-/// True if packets of the pod come from addresses of its own.
+/// Whether the pod has its own addresses: it is not on the host network and has not terminated.
 fn is_own(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|spec| spec.host_network) != Some(true) && !is_over(pod)
 }
@@ -110,13 +112,13 @@ fn is_own(pod: &Pod) -> bool {
 fn selector(policy: &NetworkPolicy) -> LabelQuery {
     let selector = policy.spec.as_ref().and_then(|spec| spec.pod_selector.as_ref());
     match selector {
-        // The API would not have taken one that does not compile; without one every pod is meant.
+        // The API server rejects selectors that do not compile. A missing selector matches all pods.
         Some(selector) => LabelQuery::compile(Some(selector)).unwrap_or_else(|_| LabelQuery::nothing()),
         None => LabelQuery::everything(),
     }
 }
 
-/// Slices by the namespace of their policy and the digest of the pods that are meant.
+/// EndpointSlices by the namespace of their policy and the digest of the peer selector.
 type Peers<'a> = BTreeMap<(&'a str, &'a str), Vec<&'a EndpointSlice>>;
 
 fn peers(family: Family, slices: &[Arc<EndpointSlice>]) -> Peers<'_> {
@@ -137,7 +139,7 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Lets `pods` have only the connections that one of the policies `over` them allows. `names` are those of the policies.
+    /// Restricts `pods` to the connections that one of the policies in `over` allows. `names` are the policies' names.
     fn isolate(&mut self, direction: Direction, names: &[&str], over: &[&NetworkPolicy], pods: &[&Placed]) {
         let (map, prefix) = match direction {
             Direction::Ingress => ("ingress", "to"),
@@ -159,7 +161,7 @@ impl Builder<'_> {
         self.content.chains.insert(chain, rules);
     }
 
-    /// The rules that let through what `rule` allows.
+    /// Returns the nftables rules that admit what `rule` allows.
     fn allow(
         &mut self,
         direction: Direction,
@@ -174,7 +176,7 @@ impl Builder<'_> {
             Ports::Every => vec![String::new()],
             Ports::Numbers(ranges) => numbers(ranges),
             Ports::Named(names) if direction == Direction::Ingress => vec![self.own_ports(chain, names, pods)],
-            // The set of each party has them.
+            // For egress, each peer's set includes the ports.
             Ports::Named(_) => vec![String::new()],
         };
         let by_name = matches!(rule.ports, Ports::Named(_)) && direction == Direction::Egress;
@@ -214,7 +216,7 @@ impl Builder<'_> {
         format!("{} daddr . meta l4proto . th dport @{name} ", nft::header(self.family))
     }
 
-    /// Matches the ports of these pods that the policy calls by name.
+    /// Matches the named ports of peer pods.
     fn served(&mut self, namespace: &str, peer: &str) -> String {
         let name = format!("served-{}", digest(&[namespace, peer]));
         for slice in self.peers.get(&(namespace, peer)).into_iter().flatten() {
@@ -229,7 +231,7 @@ impl Builder<'_> {
         self.places(&name)
     }
 
-    /// Matches the ports of this node's own pods by the names that they give them.
+    /// Matches the named ports of this node's pods.
     fn own_ports(&mut self, chain: &str, names: &[NamedPort], pods: &[&Placed]) -> String {
         let mut parts = vec![chain];
         parts.extend(names.iter().flat_map(|port| [port.protocol.as_str(), port.name.as_str()]));
@@ -262,7 +264,7 @@ fn number(pod: &Pod, wanted: &NamedPort) -> Option<i32> {
     })
 }
 
-/// One match for each protocol. nft takes no ranges that overlap.
+/// Returns one match per protocol. Overlapping ranges are merged, because nft rejects them.
 fn numbers(ranges: &[PortRange]) -> Vec<String> {
     let mut by_protocol: BTreeMap<String, Vec<(u16, u16)>> = BTreeMap::new();
     for range in ranges.iter().collect::<BTreeSet<_>>() {

@@ -1,4 +1,4 @@
-//! Images that no container needs any more, and when they go.
+//! Image garbage collection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,18 +11,18 @@ use crate::images::PAUSE_IMAGE;
 use crate::limits;
 use crate::runtime::{Runtime, RuntimeError};
 
-/// When each image was here first, and was in use last.
+/// When each image first appeared, and when it was last used.
 #[derive(Debug, Default)]
 pub struct Images(BTreeMap<String, Seen>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Seen {
     used: Option<Instant>,
-    /// `None`: it was here before the agent.
+    /// `None` if the image was present when the agent started.
     came: Option<Instant>,
 }
 
-/// What a collection did, in bytes.
+/// The result of one garbage collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Freed {
     pub bytes: u64,
@@ -30,7 +30,7 @@ pub struct Freed {
 }
 
 impl Images {
-    /// Remembers what is used now.
+    /// Records which images are in use, and returns the removable ones.
     pub async fn look(&mut self, runtime: &dyn Runtime, pods: &[&Pod]) -> Result<Vec<Image>, RuntimeError> {
         let images = runtime.images().await?;
         let used = in_use(runtime, pods).await?;
@@ -50,7 +50,7 @@ impl Images {
         }
     }
 
-    /// Removes images that are not used, those first that have not been for the longest time, until there are `wanted` bytes more.
+    /// Removes unused images, least recently used first, until `wanted` bytes are freed.
     pub async fn collect(&mut self, runtime: &dyn Runtime, pods: &[&Pod], wanted: u64) -> Result<Freed, RuntimeError> {
         let unused = self.look(runtime, pods).await?;
         let mut freed = Freed::default();
@@ -66,7 +66,7 @@ impl Images {
         Ok(freed)
     }
 
-    /// An image that has just come may be for a container that is about to start.
+    /// Sorts by last use. Skips recent images, which may be for a container that is about to start.
     fn in_turn(&self, mut unused: Vec<Image>, now: Instant) -> Vec<Image> {
         let seen = |image: &Image| self.0.get(&image.id).copied();
         let is_old = |time: Option<Instant>| time.is_none_or(|time| now.duration_since(time) >= limits::IMAGE_AGE);
@@ -76,8 +76,8 @@ impl Images {
     }
 }
 
-/// Images that stay whatever happens: the one that holds a pod's namespaces is in no container's list, and machines without a way out
-/// would never get it again.
+/// Whether an image is never removed: pinned ones and the pause image. No container lists that one, and an air-gapped
+/// node could not pull it again.
 fn is_kept(image: &Image) -> bool {
     let is_pause =
         |tag: &String| tag == PAUSE_IMAGE || tag.rsplit('/').next().is_some_and(|name| name.starts_with("pause:"));

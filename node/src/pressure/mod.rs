@@ -1,8 +1,9 @@
-//! Keeps the node from running out of memory and disk: removes images that nobody uses, and sends pods away that take too much.
+//! Node-pressure eviction and image garbage collection, as in the kubelet's eviction manager.
 //!
-//! Flow: [`signals`] (what is left) → conditions of the Node; images that go ([`images`]); the pod that goes ([`plan`], by what
-//! [`crate::usage`] and [`space`] say that it takes) → [`Evictions`] → its worker. Always holds: one pod goes at a time, and the next one
-//! only after it is gone; pods that the cluster needs to live stay.
+//! Flow: [`signals`] → the Node's conditions; unused [`images`] are removed; [`plan`] picks a pod by the usage from
+//! [`crate::usage`] and [`space`] → [`Evictions`] → its pod worker.
+//!
+//! Invariants: one pod is evicted at a time, and the next only after it has stopped; critical pods are never evicted.
 
 mod images;
 mod plan;
@@ -30,23 +31,23 @@ use images::Images;
 use plan::Candidate;
 use signals::{Resource, Rooms, Shortage, Signal, Thresholds};
 
-/// When the node defends itself.
+/// The thresholds for eviction and image garbage collection.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub thresholds: Thresholds,
-    /// Parts of the images' disk, in percent: above the first, images are removed until no more than the second is used.
+    /// The high and low thresholds of image garbage collection, in percent of the image file system.
     pub images: (u8, u8),
-    /// Thresholds that may be crossed for a while.
+    /// Soft eviction thresholds.
     pub soft: Soft,
 }
 
-/// Thresholds that count once they have been crossed for some time.
+/// Soft eviction thresholds, which act only after they have been crossed for a while.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Soft {
     pub thresholds: Thresholds,
-    /// That time, for each of them.
+    /// How long each threshold may be crossed (the kubelet's `evictionSoftGracePeriod`).
     pub patience: BTreeMap<Signal, Duration>,
-    /// Seconds that a pod has to end because of one.
+    /// The maximum termination grace period of a soft eviction, in seconds.
     pub grace: i64,
 }
 
@@ -57,7 +58,7 @@ impl Soft {
 }
 
 impl Settings {
-    /// The node does nothing by itself.
+    /// Returns settings that disable node-pressure eviction and image garbage collection.
     pub fn none() -> Self {
         Self { thresholds: Thresholds::none(), images: (100, 100), soft: Soft::none() }
     }
@@ -67,7 +68,7 @@ impl Settings {
     }
 }
 
-/// What there is, or was not long ago, too little of.
+/// The node's pressure conditions: each is set while its resource is short, and for a while afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressed {
     pub memory: bool,
@@ -75,17 +76,17 @@ pub struct Pressed {
     pub pids: bool,
 }
 
-/// Why and how the node ends a pod by itself.
+/// A request to evict a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eviction {
-    /// Both are for the pod's status.
+    /// The reason and the message go into the pod's status.
     pub reason: &'static str,
     pub message: String,
-    /// Seconds that the pod has at most, if it asks for more.
+    /// The cap on the pod's termination grace period, in seconds.
     pub grace: i64,
 }
 
-/// Pods that are to go, by uid. Their workers take it from here.
+/// Pending evictions by pod uid. Pod workers take them from here.
 #[derive(Debug, Default)]
 pub struct Evictions(Mutex<BTreeMap<String, Eviction>>);
 
@@ -98,7 +99,7 @@ impl Evictions {
         self.0.lock().remove(uid)
     }
 
-    /// Uids of pods that do not know yet.
+    /// Returns the uids of the pods whose worker has not yet taken the eviction.
     pub fn waiting(&self) -> Vec<String> {
         self.0.lock().keys().cloned().collect()
     }
@@ -111,15 +112,15 @@ struct Keeper {
     images: Images,
     images_place: Option<PathBuf>,
     images_looked: Option<Instant>,
-    /// When the pods' own limits are looked at next.
+    /// When the pods' ephemeral storage limits are checked next.
     limits_due: Instant,
-    /// When there was too little of something last.
+    /// When each resource was last short.
     pressed: BTreeMap<Resource, Instant>,
-    /// Since when a soft threshold is crossed.
+    /// When each soft threshold was first crossed.
     crossed: BTreeMap<Signal, Instant>,
 }
 
-/// Looks after the node. Runs until dropped.
+/// Runs the eviction manager until dropped.
 pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Settings) {
     let mut keeper = Keeper {
         context,
@@ -135,7 +136,7 @@ pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Se
     keeper.pods.ready().await;
     loop {
         if let Err(error) = keeper.look().await {
-            tracing::debug!(error = %Chain(&error), "memory and disk not looked after, will retry");
+            tracing::debug!(error = %Chain(&error), "eviction check failed, will retry");
         }
         clock::sleep(limits::PRESSURE_LOOK).await;
     }
@@ -146,7 +147,7 @@ impl Keeper {
         if self.limits_due <= clock::now() {
             let began = clock::now();
             self.keep_limits().await?;
-            // Where there are many files to count, that is not done all the time.
+            // Measure less often if there are many files.
             self.limits_due = clock::now() + began.elapsed() * limits::PRESSURE_SHARE;
         }
         if self.settings.is_none() {
@@ -186,7 +187,8 @@ impl Keeper {
         self.send_away(short).await
     }
 
-    /// What there is too little of now, or has been for too long. The first kind comes first: it leaves pods no time.
+    /// Returns the crossed hard thresholds, then the soft ones whose grace period is over. Hard ones come first,
+    /// because they give pods no grace.
     fn shortages(&mut self, rooms: &Rooms) -> Vec<Shortage> {
         let Soft { thresholds, patience, grace } = &self.settings.soft;
         let soft = thresholds.shortages(rooms);
@@ -206,7 +208,7 @@ impl Keeper {
         signals::read(&self.context.data_dir, self.images_place.as_deref())
     }
 
-    /// Sets the Node's conditions. They stay for a while, so that pods do not come back at once.
+    /// Sets the Node's pressure conditions. They stay set for a while, so that pods do not return at once.
     fn tell(&mut self, rooms: &Rooms) {
         for short in self.shortages(rooms) {
             self.pressed.insert(short.signal.resource(), clock::now());
@@ -225,7 +227,7 @@ impl Keeper {
             return self.images.look(&*self.context.runtime, &pods).await.map(|_| ());
         }
         let freed = self.images.collect(&*self.context.runtime, &pods, wanted).await?;
-        tracing::info!(?freed, wanted, "the disk fills: removed images that are not used");
+        tracing::info!(?freed, wanted, "image garbage collection removed unused images");
         if freed.bytes < wanted
             && let Some(node) = self.context.nodes.get(&Key::cluster(self.context.node_name.clone()))
         {
@@ -238,7 +240,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Sends away pods that take more disk than they said they would.
+    /// Evicts pods that exceed their ephemeral storage limits.
     async fn keep_limits(&self) -> Result<(), RuntimeError> {
         let pods = self.pods.list();
         let limited: Vec<&Pod> =
@@ -263,12 +265,12 @@ impl Keeper {
                 called = short.signal.called(),
                 left = short.left,
                 least = short.least,
-                "too little is left, and no pod can go"
+                "an eviction threshold is crossed, but no pod can be evicted"
             );
             return Ok(());
         };
         self.evict(chosen.pod, plan::reason(chosen, &short), short.grace);
-        // What it had is free only then.
+        // Its resources are free only once it has stopped.
         let uid = chosen.pod.metadata.uid.clone().unwrap_or_default();
         let gone = async {
             while self.context.claims.lock().contains_key(&uid) {
@@ -282,12 +284,12 @@ impl Keeper {
 
     fn evict(&self, pod: &Pod, message: String, grace: i64) {
         let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
-        tracing::warn!(namespace, name, why = message, "sending a pod away");
+        tracing::warn!(namespace, name, why = message, "evicting a pod");
         let eviction = Eviction { reason: "Evicted", message, grace };
         self.context.evictions.ask(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
     }
 
-    /// `pods` with what they take.
+    /// Returns `pods` with their usage.
     async fn candidates<'p>(&self, pods: &[&'p Pod], resource: Resource) -> Result<Vec<Candidate<'p>>, RuntimeError> {
         let containers = self.context.usage.containers().await?;
         let mut candidates = Vec::new();

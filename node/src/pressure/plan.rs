@@ -1,7 +1,7 @@
-//! Which pod goes, and what is said about it. Pure.
+//! Ranks pods for eviction and builds the eviction messages. No I/O.
 //!
-//! Order and texts are a kubelet's: first those that take more than they asked for, of these the least important, of these the one
-//! furthest above.
+//! Order and messages are the kubelet's: pods whose usage exceeds their requests first, then by lowest priority, then
+//! by largest excess.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use super::space::Space;
 use crate::pods::members;
 use crate::pods::resources::{self, Amounts, CRITICAL};
 
-/// A pod that runs here, and what it takes.
+/// A running pod and its usage.
 #[derive(Clone, Debug)]
 pub struct Candidate<'p> {
     pub pod: &'p Pod,
     /// Bytes of memory, by container.
     pub memory: BTreeMap<String, u64>,
-    /// Bytes that containers have written to their own files.
+    /// Bytes in each container's writable layer.
     pub written: BTreeMap<String, u64>,
     pub space: Space,
 }
@@ -30,11 +30,11 @@ impl Candidate<'_> {
         match resource {
             Resource::Memory => self.memory.values().sum(),
             Resource::Disk => self.written.values().sum::<u64>() + self.space.sum(),
-            Resource::Pids => 0, // the runtime does not tell
+            Resource::Pids => 0, // the runtime does not report it
         }
     }
 
-    /// What one container takes.
+    /// Returns one container's usage.
     fn by(&self, container: &str, resource: Resource) -> u64 {
         let of = |map: &BTreeMap<String, u64>| map.get(container).copied().unwrap_or(0);
         match resource {
@@ -61,12 +61,12 @@ fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
-/// True if the node sends the pod away when it has to.
+/// Whether the pod may be evicted.
 pub fn may_go(pod: &Pod) -> bool {
     priority(pod) < CRITICAL && !crate::pods::is_over(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// The pod to send away first.
+/// Returns the pod to evict first.
 pub fn first<'c, 'p>(candidates: &'c [Candidate<'p>], resource: Resource) -> Option<&'c Candidate<'p>> {
     let rank = |one: &&Candidate<'_>| {
         let (taken, asked) = (one.taken(resource), units(&resources::pod_requests(one.pod), resource));
@@ -75,7 +75,7 @@ pub fn first<'c, 'p>(candidates: &'c [Candidate<'p>], resource: Resource) -> Opt
     candidates.iter().filter(|one| may_go(one.pod)).min_by_key(rank)
 }
 
-/// What a person reads at the pod.
+/// Returns the eviction message for the pod's status.
 pub fn reason(candidate: &Candidate<'_>, short: &Shortage) -> String {
     let resource = short.signal.resource();
     let mut text = format!(
@@ -101,7 +101,7 @@ pub fn reason(candidate: &Candidate<'_>, short: &Shortage) -> String {
 
 fn bytes(amount: u64) -> String {
     let amount = i64::try_from(amount).unwrap_or(i64::MAX);
-    // As upstream writes what it measured: in whole kilobytes.
+    // Round down to whole KiB, as upstream prints measurements.
     Quantity::from_bytes(if amount > 1024 { amount & !1023 } else { amount }).to_string()
 }
 
@@ -110,7 +110,7 @@ fn limit(container: &Container) -> Option<u64> {
     u64::try_from(limit).ok().filter(|limit| *limit > 0)
 }
 
-/// The most that each empty directory of the pod may take.
+/// Returns the `sizeLimit` of each `emptyDir` volume.
 fn volume_limits(pod: &Pod) -> impl Iterator<Item = (&String, u64, String)> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| {
@@ -120,12 +120,12 @@ fn volume_limits(pod: &Pod) -> impl Iterator<Item = (&String, u64, String)> {
     })
 }
 
-/// True if it matters how much disk the pod takes, also while there is enough.
+/// Whether the pod has ephemeral storage limits, which apply even without disk pressure.
 pub fn is_limited(pod: &Pod) -> bool {
     volume_limits(pod).next().is_some() || members::all(pod).any(|container| limit(&container).is_some())
 }
 
-/// Why the pod goes because of its own limits.
+/// Returns the eviction message if the pod exceeds its ephemeral storage limits.
 pub fn excess(candidate: &Candidate<'_>) -> Option<String> {
     let pod = candidate.pod;
     for (volume, most, written) in volume_limits(pod) {

@@ -1,6 +1,7 @@
-//! What the node has left of memory and disk, and how little may be left before it defends itself.
+//! Eviction signals (available memory, disk, inodes and PIDs) and their thresholds.
 //!
-//! Names and texts are a kubelet's. Its amounts for disks are larger: they would send pods away from machines that have run well for years.
+//! Names and messages are the kubelet's. Its default disk thresholds are higher, and would evict pods from machines
+//! that have run well for years.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +11,7 @@ use pintle_api::quantity::Quantity;
 
 use crate::limits;
 
-/// What pods are sent away to get back.
+/// A resource that eviction reclaims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
     Memory,
@@ -18,17 +19,17 @@ pub enum Resource {
     Pids,
 }
 
-/// Something of which the node may run out.
+/// An eviction signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
     Memory,
-    /// The disk with the data of pods.
+    /// `nodefs`: the file system with the pods' data.
     Disk,
     Inodes,
-    /// The disk with images and what containers write.
+    /// `imagefs`: the file system with images and writable layers.
     ImageDisk,
     ImageInodes,
-    /// Numbers for processes and threads.
+    /// Process and thread IDs.
     Pids,
 }
 
@@ -36,9 +37,9 @@ struct Row {
     signal: Signal,
     name: &'static str,
     resource: Resource,
-    /// What messages call it.
+    /// The resource name in messages.
     called: &'static str,
-    /// Less than this is too little.
+    /// The default threshold.
     least: &'static str,
 }
 
@@ -90,7 +91,7 @@ impl Signal {
     }
 }
 
-/// Bytes, or inodes.
+/// The available and total amount of a signal: bytes, inodes or PIDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
     pub left: u64,
@@ -102,7 +103,7 @@ pub type Rooms = BTreeMap<Signal, Room>;
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Amount {
     Absolute(u64),
-    /// Hundredths of the whole.
+    /// A percentage of the capacity.
     Percent(f64),
 }
 
@@ -127,22 +128,22 @@ impl Amount {
     }
 }
 
-/// How much of each must be left.
+/// The minimum available amount for each signal.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Thresholds(BTreeMap<Signal, Amount>);
 
-/// A signal that says too little.
+/// A crossed threshold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
     pub signal: Signal,
     pub least: u64,
     pub left: u64,
-    /// Seconds that a pod has to end because of it.
+    /// The maximum grace period of a pod evicted for it, in seconds.
     pub grace: i64,
 }
 
 impl Thresholds {
-    /// Nothing is ever too little.
+    /// Returns thresholds that are never crossed.
     pub fn none() -> Self {
         Self(BTreeMap::new())
     }
@@ -152,18 +153,18 @@ impl Thresholds {
         ROWS.iter().map(|row| (row.name.to_owned(), "0".to_owned())).collect()
     }
 
-    /// The usual amounts, but for those that `given` names. A zero turns a signal off.
+    /// Parses `given`, with defaults for the other signals. A zero turns a signal off.
     ///
     /// # Errors
-    /// A text that names the wrong entry.
+    /// A message that names the invalid entry.
     pub fn new(given: &BTreeMap<String, String>) -> Result<Self, String> {
         Self::with(given, true)
     }
 
-    /// Only what `given` names.
+    /// Parses `given`, without defaults.
     ///
     /// # Errors
-    /// A text that names the wrong entry.
+    /// A message that names the invalid entry.
     pub fn only(given: &BTreeMap<String, String>) -> Result<Self, String> {
         Self::with(given, false)
     }
@@ -185,17 +186,17 @@ impl Thresholds {
         Ok(Self(amounts))
     }
 
-    /// The signals that can be short, by their names.
+    /// Returns the signals that have a threshold, with their names.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, Signal)> {
         self.0.keys().map(|signal| (signal.row().name, *signal))
     }
 
-    /// What must be left of a `whole`.
+    /// Returns the threshold of `signal` for a capacity of `whole`.
     pub fn least(&self, signal: Signal, whole: u64) -> u64 {
         self.0.get(&signal).map_or(0, |amount| amount.of(whole))
     }
 
-    /// What there is too little of.
+    /// Returns the crossed thresholds.
     pub fn shortages(&self, rooms: &Rooms) -> Vec<Shortage> {
         let found = rooms.iter().map(|(signal, room)| Shortage {
             signal: *signal,
@@ -207,7 +208,7 @@ impl Thresholds {
     }
 }
 
-/// Looks at the machine. What cannot be read is left out.
+/// Reads all signals, and skips those that cannot be read.
 pub fn read(data: &Path, images: Option<&Path>) -> Rooms {
     let mut rooms = Rooms::new();
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -226,7 +227,7 @@ pub fn read(data: &Path, images: Option<&Path>) -> Rooms {
         let Some(found) = path.and_then(|path| nix::sys::statvfs::statvfs(path).ok()) else { continue };
         let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
         rooms.insert(disk, Room { left: bytes(found.blocks_available()), whole: bytes(found.blocks()) });
-        // Some file systems make inodes as they need them, and say that they have none.
+        // Some file systems allocate inodes dynamically, and report zero.
         if found.files() > 0 {
             rooms.insert(inodes, Room { left: found.files_available(), whole: found.files() });
         }
@@ -234,7 +235,7 @@ pub fn read(data: &Path, images: Option<&Path>) -> Rooms {
     rooms
 }
 
-/// How many processes and threads there can be, and how many more than there are, by `/proc/loadavg`.
+/// Returns the PID capacity, and how much of it is available according to `/proc/loadavg`.
 fn processes(numbers: &str, threads: &str, load: &str) -> Option<Room> {
     let number = |text: &str| text.trim().parse::<u64>().ok();
     let whole = number(numbers)?.min(number(threads)?);
@@ -242,7 +243,7 @@ fn processes(numbers: &str, threads: &str, load: &str) -> Option<Room> {
     Some(Room { left: whole.saturating_sub(there), whole })
 }
 
-/// All memory, and what is left of it, from `/proc/meminfo`.
+/// Parses the total and the available memory from `/proc/meminfo`.
 pub fn memory(meminfo: &str) -> (u64, u64) {
     let of = |name: &str| {
         let line = meminfo.lines().find_map(|line| line.strip_prefix(name));

@@ -1,6 +1,6 @@
-//! How much disk the files of pods take.
+//! Measures the disk usage of a pod's volumes and logs.
 //!
-//! Always holds: a pod's own links lead nobody out of its directories, however it changes them meanwhile.
+//! Invariant: the walk never follows a pod's symlinks out of its directories, even if the pod changes them meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,7 +16,7 @@ use nix::sys::stat::Mode;
 use crate::limits;
 use crate::volumes::PodDirs;
 
-/// Bytes that a pod has on the node's disk, beside what its containers write to their own files.
+/// A pod's disk usage in bytes, without its containers' writable layers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Space {
     /// By the name of the volume.
@@ -31,7 +31,7 @@ impl Space {
     }
 }
 
-/// Looks at all files of the pod's empty directories and logs. Blocking.
+/// Measures the pod's `emptyDir` volumes and logs. Blocks.
 pub fn of(pod: &Pod, dirs: &PodDirs, logs: &Path) -> Space {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let on_disk = volumes.filter(|volume| {
@@ -42,7 +42,7 @@ pub fn of(pod: &Pod, dirs: &PodDirs, logs: &Path) -> Space {
     Space { volumes, logs: names.map(|name| (name.clone(), taken(&logs.join(name)))).collect() }
 }
 
-/// Bytes of the blocks that the files below `root` have. What cannot be read counts nothing.
+/// Returns the bytes allocated to the files below `root`. Unreadable files count as 0.
 pub fn taken(root: &Path) -> u64 {
     let Ok(directory) = open(AT_FDCWD, root) else { return 0 };
     let Ok(found) = fs::metadata(fd_path(&directory)) else { return 0 };
@@ -61,9 +61,9 @@ fn fd_path(directory: &OwnedFd) -> String {
 }
 
 struct Walk {
-    /// Other file systems that are mounted below are not this one's.
+    /// The device of the root. Other file systems mounted below it are skipped.
     device: u64,
-    /// Files with several names that were counted.
+    /// Inodes of hard-linked files that were already counted.
     shared: BTreeSet<u64>,
     bytes: u64,
 }

@@ -1,8 +1,8 @@
-//! Connections that the kernel tracks for endpoints that are gone. UDP has no end of a connection: a client that keeps its
-//! port would be sent to a dead endpoint for ever.
+//! Clears stale UDP conntrack entries. UDP has no close, so a client that keeps its source port would be sent to a
+//! removed endpoint for ever.
 //!
-//! While the proxy runs it knows which endpoints left ([`stale`]). What happened before it started is found by comparing
-//! the kernel's connections with what should be ([`stale_flows`]).
+//! While the proxy runs, it knows which endpoints were removed ([`stale`]). Entries from before its start are found by
+//! comparing the conntrack table with the model ([`stale_flows`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,13 +13,13 @@ use pintle_base::error::Chain;
 use super::model::{Back, Front, Model, Protocol};
 use crate::{limits, program};
 
-/// Tracked UDP connections that lead where they should not.
+/// A filter for stale UDP conntrack entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stale {
-    /// The service's address; `None` for a port of every node.
+    /// The Service's address; `None` for a node port.
     pub address: Option<IpAddr>,
     pub port: u16,
-    /// The endpoint that is gone. `None` where there was none before: packets may have been tracked without translation.
+    /// The removed endpoint. `None` if the Service had none before, so that flows may have been tracked without DNAT.
     pub endpoint: Option<IpAddr>,
 }
 
@@ -31,7 +31,7 @@ fn udp(front: &Front) -> Option<(Option<IpAddr>, u16)> {
     }
 }
 
-/// UDP fronts and the endpoints that do not answer for them any more.
+/// Returns the entries that become stale when the model changes from `before` to `after`.
 pub fn stale(before: &Model, after: &Model) -> Vec<Stale> {
     let mut stale = Vec::new();
     for (front, way) in before {
@@ -46,9 +46,9 @@ pub fn stale(before: &Model, after: &Model) -> Vec<Stale> {
     stale
 }
 
-/// Connections of `listing`, as `conntrack -L -p udp` prints them, to endpoints that `model` does not have.
+/// Returns the flows in `listing` (from `conntrack -L -p udp`) that lead to endpoints missing from `model`.
 ///
-/// A node port may as well be the port of a server far away: there only translated connections count.
+/// A remote server may use the same number as a node port, so for node ports only translated flows count.
 pub fn stale_flows(listing: &str, model: &Model) -> BTreeSet<Stale> {
     let fronts: BTreeMap<_, _> = model.iter().filter_map(|(front, way)| Some((udp(front)?, way))).collect();
     let stale = |line: &str| {
@@ -67,12 +67,13 @@ pub fn stale_flows(listing: &str, model: &Model) -> BTreeSet<Stale> {
 pub struct Flow {
     pub to: IpAddr,
     pub port: u16,
-    /// Where answers come from.
+    /// The source of the replies.
     pub answers: Back,
 }
 
 impl Flow {
-    /// `udp 17 29 src=… dst=… sport=… dport=… [UNREPLIED] src=… dst=… sport=… dport=… …`: first the question, then the answer.
+    /// Parses `udp 17 29 src=… dst=… sport=… dport=… [UNREPLIED] src=… dst=… sport=… dport=… …`: first the original
+    /// direction, then the reply.
     pub fn parse(line: &str) -> Option<Self> {
         let values = |name: &'static str| {
             line.split_whitespace().filter_map(move |word| word.strip_prefix(name)?.strip_prefix('='))
@@ -83,7 +84,7 @@ impl Flow {
     }
 }
 
-/// What earlier agents, or rules that somebody else changed, left behind.
+/// Returns the stale entries left by earlier agents, or by rules that another process changed.
 pub async fn left_over(family: Family, model: &Model) -> Vec<Stale> {
     if !model.keys().any(|front| udp(front).is_some()) {
         return Vec::new();
@@ -115,7 +116,7 @@ pub async fn forget(family: Family, stale: &[Stale]) {
     }
 }
 
-/// Arguments of `conntrack`. Answers come from the endpoint, whatever was asked.
+/// Returns the `conntrack` arguments that delete the entries. The endpoint is matched as the reply source.
 fn forgetting(stale: &Stale) -> Vec<String> {
     let mut args = ["-D", "-p", "udp", "--orig-port-dst"].map(str::to_owned).to_vec();
     args.push(stale.port.to_string());

@@ -1,7 +1,7 @@
-//! Answers load balancers on the `healthCheckNodePort` of each Service with `externalTrafficPolicy: Local`: whether this
-//! node has endpoints of it, so that no traffic is sent where it would be dropped.
+//! Serves the `healthCheckNodePort` of each Service with `externalTrafficPolicy: Local`. The response says whether this
+//! node has endpoints, so that load balancers send no traffic that would be dropped.
 //!
-//! One future does all of it: dropped with the proxy, it closes its ports. Answers are those of kube-proxy.
+//! One future serves all ports, and closes them when it is dropped with the proxy. Responses are kube-proxy's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -26,10 +26,10 @@ use tokio::sync::watch;
 use super::model::HealthCheck;
 use crate::limits;
 
-/// What there is to tell.
+/// The state that health checks report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// The rules in the kernel are as they should be.
+    /// Whether the proxy's rules are loaded.
     pub proxy: bool,
     pub checks: BTreeMap<u16, HealthCheck>,
 }
@@ -76,7 +76,7 @@ async fn serve_port(family: Family, port: u16, health: watch::Receiver<Health>) 
 fn bind(family: Family, port: u16) -> io::Result<TcpListener> {
     let socket = if family == Family::V4 { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if family == Family::V6 {
-        // Clients of IPv4 are told about the rules of IPv4.
+        // IPv4 clients must get the health of the IPv4 proxy.
         setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
     }
     socket.set_reuseaddr(true)?;
@@ -108,7 +108,7 @@ async fn converse(stream: TcpStream, port: u16, health: &watch::Receiver<Health>
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).keep_alive(false);
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-        tracing::debug!(port, %error, "health check not answered");
+        tracing::debug!(port, %error, "health check connection failed");
     }
 }
 

@@ -1,10 +1,11 @@
-//! The service proxy: ClusterIP and NodePort by an nftables table of our own for each family of addresses.
+//! The service proxy (kube-proxy in nftables mode): implements ClusterIPs and NodePorts with one table per IP family.
 //!
-//! Flow: services and endpoint slices → [`model`] (what should be) → [`ruleset`] (the difference as one transaction) →
-//! [`nft::load`]; and back: [`nft::stands`] (what is there) → written anew where somebody else changed it. Beside the
-//! rules, [`connections`] to lost endpoints are forgotten and load balancers are told of local ones ([`health`]).
-//! I10: the table stays in the kernel whatever happens to this process. An earlier agent's table is replaced only once
-//! complete lists have been seen; a checkpoint's rules are written only where there are none.
+//! Flow: Services and EndpointSlices → [`model`] (desired state) → [`ruleset`] (the difference as one transaction) →
+//! [`nft::load`]. [`nft::is_intact`] detects changes by other processes, and the table is then reloaded. The proxy also
+//! clears stale conntrack entries ([`connections`]) and serves health check node ports ([`health`]).
+//!
+//! The table stays in the kernel whatever happens to this process (I10). An earlier agent's table is replaced only
+//! after complete lists from a server; rules from a checkpoint are written only if there is no table.
 
 mod settings;
 
@@ -64,11 +65,11 @@ pub(crate) async fn run_reporting(
     futures::future::join_all([Family::V4].into_iter().chain(second).map(serve)).await;
 }
 
-/// What the kernel has, as far as this process knows.
+/// The state of the kernel's table, as far as this process knows.
 enum Table {
-    /// Nothing, or something else than it should: the next transaction replaces it.
+    /// Missing or wrong. The next transaction replaces it.
     Unknown,
-    /// What an earlier agent loaded, at least as new as its checkpoint.
+    /// Loaded by an earlier agent, and at least as new as its checkpoint.
     Adopted,
     Loaded(Box<Settings>, Model),
 }
@@ -117,12 +118,12 @@ impl Proxy {
         }
     }
 
-    /// True if what is known of services comes from complete lists of a server.
+    /// Whether both caches hold complete lists from a server.
     fn confirmed(&self) -> bool {
         self.services.is_ready() && self.slices.is_ready()
     }
 
-    /// Brings the kernel's table to what should be.
+    /// Syncs the kernel's table with the desired state.
     async fn load(&mut self) -> Result<(), ProgramError> {
         let settings = self.settings.borrow_and_update().of(self.family);
         let (services, slices) = (self.services.list(), self.slices.list());
@@ -151,7 +152,7 @@ impl Proxy {
         Ok(())
     }
 
-    /// Rules are loaded: load balancers may send traffic.
+    /// Reports the proxy as healthy, so that load balancers may send traffic.
     fn tell(&self, checks: BTreeMap<u16, HealthCheck>) {
         let now = Health { proxy: true, checks };
         self.health.send_if_modified(|health| {
@@ -162,11 +163,11 @@ impl Proxy {
         });
     }
 
-    /// Looks whether the table still is what was loaded; returns when to look again.
+    /// Checks that the table is still as loaded. Returns the time of the next check.
     async fn verify(&mut self) -> Instant {
         let began = clock::now();
         if !self.stands().await {
-            tracing::warn!("somebody else changed the table of service rules, it is written anew");
+            tracing::warn!("the table of service rules was changed by another process, loading it again");
             self.table = Table::Unknown;
         }
         let pause = began.elapsed() * limits::PROXY_VERIFY_SHARE;
@@ -182,10 +183,10 @@ impl Proxy {
     }
 }
 
-/// Removes the tables: for a worker that leaves for good.
+/// Removes the tables, when a node is removed for good.
 ///
 /// # Errors
-/// [`ProgramError`] if nft cannot do it.
+/// [`ProgramError`] if nft fails.
 pub async fn remove() -> Result<(), ProgramError> {
     nft::load(nft::families().iter().map(|family| nft::Table(*family, ruleset::TABLE).removed()).collect()).await
 }

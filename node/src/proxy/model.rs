@@ -1,7 +1,7 @@
-//! What the proxy should do, as plain values: service ports and where each leads. Pure.
+//! The proxy's desired state: the frontends of all Service ports and their endpoints. No I/O.
 //!
-//! Always holds: a Service's ClusterIP leads to that Service, whatever others name as their `externalIPs`; no Service takes
-//! over an address of the cluster itself.
+//! Invariants: a ClusterIP leads to its own Service, whatever others list in `externalIPs`; no Service can take over an
+//! address of the cluster itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,51 +16,52 @@ pub use super::endpoints::{Back, Protocol};
 use super::endpoints::{Reachable, Slices, ready_here};
 use super::settings::Settings;
 
-/// Services and slices with one of these labels are somebody else's to serve.
+/// Services with one of these labels are not proxied.
 const NOT_OURS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
 
-/// Where packets to a service port arrive.
+/// A frontend: the destination at which packets for a Service port arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Front {
-    /// An address of the service itself.
+    /// A ClusterIP, external IP or load balancer IP.
     Address(IpAddr, Protocol, u16),
-    /// A port of every node.
+    /// A node port.
     Node(Protocol, u16),
 }
 
-/// How one front is served.
+/// The endpoints and options of one frontend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Way {
     pub protocol: Protocol,
     pub backs: Vec<Back>,
-    /// The endpoints for pods and for this machine, where they may go further than clients from outside.
+    /// The endpoints for traffic from pods and from this node, which `externalTrafficPolicy: Local` does not restrict.
     pub inside: Option<Vec<Back>>,
-    /// Seconds a client stays with its endpoint.
+    /// The session affinity timeout in seconds.
     pub affinity: Option<u32>,
-    /// The endpoint must see the node as the client, or its answer would not come back through here.
+    /// Whether to SNAT, so that the endpoint's replies return through this node.
     pub masquerade: bool,
-    /// There are endpoints, but none that packets from here may go to: they are dropped instead of refused, so that a load
-    /// balancer's health check decides.
+    /// Whether packets are dropped instead of rejected, because the Service has endpoints but none that this node may
+    /// use. A load balancer's health check then decides.
     pub drop_empty: bool,
-    /// Only clients in these networks are served; empty for all.
+    /// The `loadBalancerSourceRanges`; empty allows all clients.
     pub sources: Vec<IpNet>,
-    /// Endpoints that answer, of UDP ports: connections to others are to be forgotten.
+    /// The serving endpoints of a UDP port. Conntrack entries for any others are stale.
     pub serving: Vec<Back>,
 }
 
-/// All fronts.
+/// All frontends.
 pub type Model = BTreeMap<Front, Way>;
 
-/// What the proxy answers a load balancer that asks which nodes have endpoints of a Service.
+/// The data for one Service's health check node port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthCheck {
     pub namespace: String,
     pub name: String,
-    /// Pods of this node that serve.
+    /// The number of ready endpoints on this node.
     pub endpoints: usize,
 }
 
-/// Makes the model; what is malformed in an object is left out. The address of the name server is served by the agent.
+/// Builds the model, skipping malformed parts of objects. The cluster DNS address is omitted, because the agent serves
+/// it.
 pub fn build(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], settings: &Settings) -> Model {
     let slices = Slices::of(slices);
     let taken = Taken::of(services, &slices, settings);
@@ -79,7 +80,7 @@ fn of_family<'a>(texts: impl Iterator<Item = &'a String>, family: Family) -> imp
     texts.filter_map(|text| text.parse().ok()).filter(move |address| Family::of(*address) == family)
 }
 
-/// By port: what to tell load balancers.
+/// Returns the health checks by node port.
 pub fn health_checks(
     services: &[Arc<Service>],
     slices: &[Arc<EndpointSlice>],
@@ -104,7 +105,7 @@ pub fn health_checks(
     in_order(services).into_iter().filter(wanted).filter_map(check).collect()
 }
 
-/// The services to serve, oldest first: what two of them claim is the older one's.
+/// Returns the Services to proxy, oldest first, because the older one wins a conflict.
 fn in_order(services: &[Arc<Service>]) -> Vec<&Service> {
     let is_ours = |service: &&Service| {
         let labels = service.metadata.labels.as_ref();
@@ -121,12 +122,12 @@ fn is_local(policy: &Option<String>) -> bool {
     policy.as_deref() == Some("Local")
 }
 
-/// Addresses that are somebody's already.
+/// Addresses that Services may not take over.
 struct Taken<'a> {
-    /// DNS, services and pods.
+    /// The Service, cluster and pod CIDRs.
     ranges: Vec<IpNet>,
     cluster_ips: BTreeSet<IpAddr>,
-    /// The API's own endpoints.
+    /// The endpoints of the API server.
     api: BTreeSet<IpAddr>,
     settings: &'a Settings,
 }
@@ -154,13 +155,13 @@ impl<'a> Taken<'a> {
         self.api.contains(address) || self.settings.servers.contains(address)
     }
 
-    /// Whoever writes Services chooses these.
+    /// Anyone who can write Services chooses `externalIPs`, so node addresses are barred too.
     fn bars_external_ip(&self, address: &IpAddr) -> bool {
         let own = self.settings.node_ip.as_ref() == Some(address) || self.settings.nodes.contains(address);
         own || self.by_cluster(address) || self.by_server(address)
     }
 
-    /// A load balancer's controller chooses these; some hand out the addresses of workers.
+    /// A load balancer controller chooses these, and some use node addresses, so those are allowed.
     fn bars_ingress(&self, address: &IpAddr) -> bool {
         self.by_cluster(address) || self.by_server(address)
     }
@@ -227,7 +228,7 @@ fn affinity(spec: &ServiceSpec) -> Option<u32> {
     })
 }
 
-/// Addresses whose packets a load balancer passes on as they are. One that is a proxy itself has to be reached.
+/// Returns the load balancer IPs with `ipMode: VIP`. Traffic for a `Proxy` one must reach the load balancer itself.
 fn balancers(service: &Service) -> impl Iterator<Item = &String> {
     let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let ingress = status.and_then(|balancer| balancer.ingress.as_ref());
@@ -235,13 +236,13 @@ fn balancers(service: &Service) -> impl Iterator<Item = &String> {
     ingress.into_iter().flatten().filter(passes_on).filter_map(|ingress| ingress.ip.as_ref())
 }
 
-/// The networks whose clients a load balancer's address serves; empty for all.
+/// Returns the `loadBalancerSourceRanges` in `family`; empty allows all clients.
 fn source_ranges(spec: &ServiceSpec, family: Family) -> Vec<IpNet> {
     let texts = spec.load_balancer_source_ranges.iter().flatten();
     let all = texts.filter_map(|text| text.trim().parse::<IpNet>().ok()).map(|range| range.trunc());
     let (ranges, others): (Vec<IpNet>, Vec<IpNet>) = all.partition(|range| Family::of(range.addr()) == family);
     if family == Family::V6 && ranges.is_empty() && !others.is_empty() {
-        // Whoever has named some clients of IPv4 does not mean all of IPv6. No client has this address.
+        // Ranges for IPv4 only must not open all of IPv6. No client has this address.
         return vec![family.address(0).into()];
     }
     match ranges.iter().any(|range| range.prefix_len() == 0) {
@@ -250,7 +251,8 @@ fn source_ranges(spec: &ServiceSpec, family: Family) -> Vec<IpNet> {
     }
 }
 
-/// What this node sends to a balancer's address that it has itself comes from that address.
+/// If the node is an allowed client, also allows the load balancer address: the node's own traffic has that source
+/// while it holds the address.
 fn with_own(allowed: &[IpNet], node: Option<IpAddr>, balancer: IpAddr) -> Vec<IpNet> {
     let mut all = allowed.to_vec();
     if node.is_some_and(|node| allowed.iter().any(|range| range.contains(&node))) {
@@ -373,12 +375,12 @@ mod tests {
             ("192.0.2.1", true, true),
             ("10.96.0.10", false, false),  // DNS
             ("10.96.77.1", false, false),  // a ClusterIP that nobody has yet
-            ("10.97.0.5", false, false),   // one that a Service has, outside the range this agent was told of
+            ("10.97.0.5", false, false),   // one that a Service has, outside this agent's configured range
             ("10.244.3.4", false, false),  // a pod
             ("192.168.0.1", false, true),  // this node
             ("192.168.0.2", false, true),  // another node
-            ("192.168.1.1", false, false), // a server, as this agent knows it
-            ("192.168.1.2", false, false), // a server, as it tells itself
+            ("192.168.1.1", false, false), // a server from this agent's configuration
+            ("192.168.1.2", false, false), // a server from the `kubernetes` endpoints
         ] {
             let mut spec = http("Cluster");
             let fronts = |services: &[Arc<Service>]| {

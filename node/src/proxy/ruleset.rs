@@ -1,12 +1,14 @@
-//! Writes the model as nftables text: once complete, then as differences. Pure.
+//! Renders the model as nftables commands: the complete table once, then differences. No I/O.
 //!
-//! Shape: two verdict maps (`services` by address, protocol and port; `nodeports` by protocol and port) lead to one chain
-//! per front, which picks an endpoint in turn (`numgen inc`). Only where clients stay with their endpoint does each endpoint
-//! have a chain of its own: the kernel takes a rule with ten endpoints much sooner than ten chains. Where clients inside the
-//! cluster may go further than others, the front's chain sends them to an `inside-…` chain. Fronts without endpoints are
-//! in `empty-…` maps of filter chains instead, where packets can be refused; those with endpoints for some clients only are
-//! in both, and a packet that was sent to an endpoint is no packet to the front any more. A packet costs two look-ups,
-//! whatever the number of services; a change costs the chains that change.
+//! Two verdict maps (`services` by address, protocol and port; `nodeports` by protocol and port) lead to one chain per
+//! frontend, which picks an endpoint round-robin (`numgen inc`). Endpoints get their own chains only with session
+//! affinity, because the kernel loads a rule with ten endpoints much faster than ten chains. If traffic from inside the
+//! cluster may use more endpoints than external traffic, the frontend's chain sends it to an `inside-…` chain.
+//!
+//! Frontends without endpoints are in the `empty-…` maps of filter chains instead, where packets can be rejected.
+//! Frontends with endpoints for only some clients are in both; after DNAT a packet no longer matches the frontend.
+//!
+//! A packet costs two lookups, whatever the number of Services; a change costs only the chains that change.
 
 use std::net::SocketAddr;
 
@@ -16,12 +18,13 @@ use super::model::{Back, Front, Model, Way};
 pub use super::settings::Settings;
 use crate::nft::{self, Content, Shape, Table, digest};
 
-/// The table everything is in.
+/// The name of the table.
 pub const TABLE: &str = "pintle";
 /// Maps by address, protocol and port, and by protocol and port.
 const SERVICE_MAPS: [&str; 2] = ["services", "empty-services"];
 const PORT_MAPS: [&str; 2] = ["nodeports", "empty-nodeports"];
-/// Pods of this node behind Services, each with itself: one that reaches itself through its Service would drop an answer that comes from itself.
+/// The set of (address, same address) for local endpoints. A pod that reaches itself through its Service needs SNAT, or
+/// it would drop the packet from its own address.
 const HAIRPINS: &str = "hairpins";
 /// Mark of packets whose source must become the node's address.
 pub(crate) const MASQUERADE: &str = "0x4000";
@@ -38,7 +41,8 @@ fn back_name(front: &Front, back: &Back) -> String {
     format!("back-{}", digest(&[&format!("{front:?}"), &format!("{back:?}")]))
 }
 
-/// The set of clients that stay with an endpoint. A set keeps the timeout it was made with: another timeout is another set.
+/// Returns the name of an endpoint's affinity set. It includes the timeout, because that of an existing set cannot
+/// change.
 fn clients_name(back: &str, seconds: u32) -> String {
     format!("{back}-clients-{seconds}")
 }
@@ -51,7 +55,7 @@ fn key(front: &Front) -> (&'static str, String) {
     }
 }
 
-/// The part of the table that follows from services.
+/// Returns the part of the table that depends on Services.
 fn content(settings: &Settings, model: &Model) -> Content {
     let mut content = Content::default();
     for (front, way) in model {
@@ -80,7 +84,7 @@ fn add_chains(content: &mut Content, settings: &Settings, front: &Front, way: &W
         if !settings.cluster_cidr.is_empty() {
             rules.push(format!("{ip} saddr {} goto {name}", settings.cluster_cidr));
         }
-        // The front's address may be this machine's own, and then is the source of what it sends there.
+        // If the frontend's address is local, it is also the source of this node's own traffic to it.
         rules.push(format!("fib saddr type local meta mark set meta mark or {MASQUERADE}"));
         rules.push(format!("fib saddr type local goto {name}"));
         content.chains.insert(name, spread(ip, front, way, inside));
@@ -108,7 +112,7 @@ fn add_chains(content: &mut Content, settings: &Settings, front: &Front, way: &W
     }
 }
 
-/// Rules that pick one of `backs`: the one a client had before, or the next in turn. `ip` is the header of the packets.
+/// Returns the rules that pick one of `backs`: by session affinity, or else round-robin. `ip` is `ip` or `ip6`.
 fn spread(ip: &str, front: &Front, way: &Way, backs: &[Back]) -> Vec<String> {
     let turn = |what: Vec<String>| {
         let turns: Vec<String> = what.iter().enumerate().map(|(turn, what)| format!("{turn} : {what}")).collect();
@@ -127,7 +131,7 @@ fn spread(ip: &str, front: &Front, way: &Way, backs: &[Back]) -> Vec<String> {
     known.chain((count > 0).then_some(next)).collect()
 }
 
-/// A transaction that replaces the whole table, without a moment between old and new.
+/// Returns a transaction that replaces the whole table atomically.
 pub fn complete(settings: &Settings, model: &Model) -> String {
     let (table, address) = (Table(settings.family, TABLE), nft::address_type(settings.family));
     let mut text = table.emptied();
@@ -145,7 +149,7 @@ pub fn complete(settings: &Settings, model: &Model) -> String {
     text + &content(settings, model).create(table)
 }
 
-/// What the table looks like once the model is loaded.
+/// Returns the expected shape of the table once the model is loaded.
 pub fn shape(settings: &Settings, model: &Model) -> Shape {
     let mut shape = foundation(settings);
     content(settings, model).add_to(&mut shape);
@@ -195,7 +199,7 @@ fn base_chains(settings: &Settings) -> Vec<(String, String, Vec<String>)> {
         format!("ct status dnat {ip} saddr . {ip} daddr @{HAIRPINS} masquerade"),
     ];
     if !settings.pod_cidr.is_empty() && !settings.cluster_cidr.is_empty() {
-        // Addresses of pods mean nothing outside the cluster.
+        // Pod addresses are not routable outside the cluster.
         leave.push(format!(
             "{ip} saddr {} {ip} daddr != {} fib daddr type != local masquerade",
             settings.pod_cidr, settings.cluster_cidr

@@ -1,5 +1,5 @@
-//! What the proxy's rules depend on beside services and endpoints: this node's place in the network, and whose addresses
-//! no Service may take.
+//! The proxy's inputs beside Services and endpoints: this node's addresses and topology, and the addresses that no
+//! Service may take over.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,23 +13,23 @@ use crate::checkpoint;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// Ranges may be of both families, with a comma between. Rules are made from the settings [`of`](Self::of) one.
+/// The proxy's settings. Each CIDR field may hold both families, separated by a comma; [`of`](Self::of) selects one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     pub family: Family,
     pub node_name: String,
-    /// The name server's address, served by the agent itself.
+    /// The cluster DNS address, which the agent serves itself.
     pub dns_address: String,
-    /// All pods' addresses; traffic among them keeps its source.
+    /// The CIDR of all pods. Traffic within it is not masqueraded.
     pub cluster_cidr: String,
-    /// This node's pods.
+    /// This node's pod CIDR.
     pub pod_cidr: String,
-    /// Where Services have their ClusterIPs.
+    /// The CIDR of ClusterIPs.
     pub service_cidr: String,
     pub node_ip: Option<IpAddr>,
     /// With dual stack, the second address of this node.
     pub node_ipv6: Option<IpAddr>,
-    /// Addresses at which this agent was told to find the API.
+    /// The configured addresses of the API servers.
     pub servers: BTreeSet<IpAddr>,
     /// Addresses of all nodes, as far as they are known here.
     pub nodes: BTreeSet<IpAddr>,
@@ -38,7 +38,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// What is about one family.
+    /// Returns the settings for one IP family.
     pub fn of(&self, family: Family) -> Self {
         let [cluster_cidr, pod_cidr, service_cidr] = [&self.cluster_cidr, &self.pod_cidr, &self.service_cidr]
             .map(|both| family.part(both).unwrap_or_default().to_owned());
@@ -52,7 +52,7 @@ impl Settings {
         }
     }
 
-    /// True if rules made for a model with these settings are the same as with the `other` ones.
+    /// Whether a model renders to the same rules with these settings as with `other`.
     pub fn write_alike(&self, other: &Self) -> bool {
         self.cluster_cidr == other.cluster_cidr && self.pod_cidr == other.pod_cidr
     }
@@ -67,7 +67,7 @@ pub async fn follow(nodes: SharedReflector<Node>, settings: watch::Sender<Settin
         let zone = nodes.get(&own).and_then(|node| node.metadata.labels.as_ref()?.get(ZONE).cloned());
         let (zone, addresses) =
             (zone.unwrap_or_default(), nodes.list().iter().flat_map(|node| addresses(node)).collect());
-        // Nodes tell of themselves all the time, and mostly nothing that matters here.
+        // Nodes are updated often, and mostly in ways that do not matter here.
         settings.send_if_modified(|settings| {
             let changed = settings.zone != zone || settings.nodes != addresses;
             (settings.zone, settings.nodes) = (zone, addresses);

@@ -1,5 +1,4 @@
-//! The proxy against a kernel's tables, in a network namespace of the test's own. Needs root, nft and conntrack; says what
-//! is missing and passes otherwise.
+//! Tests of the proxy against the kernel, in a private network namespace. Skipped without root, nft and conntrack.
 
 use nix::sched::{CloneFlags, unshare};
 use pintle_base::task::Group;
@@ -59,7 +58,7 @@ async fn nft(text: &str) -> String {
     program::run("nft", &["-f", "-"], Some(text.to_owned()), DEADLINE).await.unwrap_or_default()
 }
 
-/// The kernel's number of the proxy's table: another one was made since if it differs.
+/// The kernel's handle of the proxy's table, which changes when the table is recreated.
 async fn table() -> Option<u64> {
     let text = program::run("nft", &["--json", "list", "tables"], None, DEADLINE).await.expect("tables");
     let text: Value = serde_json::from_str(&text).expect("json");
@@ -226,7 +225,7 @@ impl Clients {
         Self(asked)
     }
 
-    /// What a client at `from` gets from the Service's address for load balancers.
+    /// The response that a client at `from` gets from the Service's load balancer address.
     async fn ask(&self, from: &'static str) -> String {
         let (answer, answers) = std::sync::mpsc::channel();
         self.0.send((from, answer)).expect("lives");
@@ -276,7 +275,7 @@ fn a_local_policy_keeps_clients_from_outside_on_the_node_and_lets_pods_go_anywhe
     };
     alone(move || async move {
         let clients = Clients::new().await;
-        // As many balancers have it: the node answers for the address itself.
+        // As with many load balancers, the node holds the address itself.
         ip("address add 198.51.100.1/32 dev lo", "").await;
         let world = World::new();
         world.settings.send_modify(|settings| settings.node_name = "here".into());

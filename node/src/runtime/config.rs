@@ -1,10 +1,10 @@
-//! What a runtime reports of its own configuration: the cgroup driver and the sandbox image. Pure.
+//! Parses the runtime's own configuration: the cgroup driver and the sandbox image. No I/O.
 
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-/// Who creates the cgroups of containers. The agent has to name and manage those of pods in the same way.
+/// The runtime's cgroup driver. The agent must name and manage pod cgroups with the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum CgroupDriver {

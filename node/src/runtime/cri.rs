@@ -1,6 +1,7 @@
 //! CRI v1 over a Unix socket.
 //!
-//! The connection is made lazily and remade by itself, so the agent starts before, and survives, its runtime.
+//! The channel connects lazily and reconnects automatically, so the agent can start before its runtime and survive its
+//! restart.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -304,7 +305,7 @@ impl Runtime for CriRuntime {
         let timeout = i64::try_from(limit.as_secs().max(1)).unwrap_or(i64::MAX);
         let request = api::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout };
         let mut client = self.runtime.clone();
-        // The runtime keeps the deadline itself; ours only guards against a runtime that hangs.
+        // The runtime enforces the timeout itself; ours only guards against a runtime that hangs.
         let guard = limit.saturating_add(limits::RUNTIME_CALL);
         let answer = match call("ExecSync", guard, client.exec_sync(request)).await {
             Err(RuntimeError::Refused { message, .. }) if message.contains("timeout") => {

@@ -1,7 +1,7 @@
-//! What runs containers, behind one trait: [`CriRuntime`] speaks CRI v1 to containerd or CRI-O,
-//! [`SimulatedRuntime`] keeps the same books without running anything, for scale and for machines without root.
+//! The container runtime trait. [`CriRuntime`] speaks CRI v1 to containerd or CRI-O. [`SimulatedRuntime`] tracks the
+//! same state without running anything, for scale tests and for machines without root.
 //!
-//! The vocabulary is CRI's own; nothing above this module knows which of the two it talks to.
+//! The trait uses CRI's own types and terms; callers do not know which implementation they use.
 
 mod config;
 mod cri;
@@ -23,19 +23,19 @@ pub use cri::CriRuntime;
 pub use simulated::SimulatedRuntime;
 pub use spdy::failure;
 
-/// Why the runtime did not do what it was asked.
+/// Why a runtime call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
     #[error("{call}: not found: {message}")]
     NotFound { call: &'static str, message: String },
     #[error("{call}: container runtime is not reachable: {message}")]
     Unavailable { call: &'static str, message: String },
-    #[error("{call}: no answer within {limit:?}")]
+    #[error("{call}: no response within {limit:?}")]
     Deadline { call: &'static str, limit: Duration },
     /// The text is the runtime's own: users search for it.
     #[error("{message}")]
     Refused { call: &'static str, message: String },
-    #[error("{call}: answer without {field}")]
+    #[error("{call}: response without {field}")]
     Incomplete { call: &'static str, field: &'static str },
     #[error("open stream to the container")]
     Stream(#[source] std::io::Error),
@@ -47,21 +47,21 @@ impl RuntimeError {
     }
 }
 
-/// What a runtime can do beyond CRI's first version. One that does not say so cannot: it would leave out without a word what
-/// it does not know.
+/// The optional features of a runtime. One that is not advertised counts as missing, because runtimes silently ignore
+/// unknown fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Features {
-    /// Whether the groups that an image gives its users can be left out.
+    /// Whether `supplementalGroupsPolicy: Strict` is supported.
     pub strict_groups: bool,
-    /// Handlers whose pods may have a user namespace. The default one has no name.
+    /// The handlers that support user namespaces. The default handler's name is empty.
     pub user_namespaces: BTreeSet<String>,
-    /// Handlers that make read-only also what is mounted below a volume.
+    /// The handlers that support recursive read-only mounts.
     pub recursive_read_only: BTreeSet<String>,
-    /// Whether the files of an image can be mounted by naming the image.
+    /// Whether image volumes are supported.
     pub image_mounts: bool,
 }
 
-/// A sandbox as the agent needs to know it.
+/// A sandbox's status and network namespace.
 #[derive(Clone, Debug)]
 pub struct Sandbox {
     pub status: cri_api::PodSandboxStatus,
@@ -69,7 +69,7 @@ pub struct Sandbox {
     pub network_namespace: Option<PathBuf>,
 }
 
-/// What a finished command left behind.
+/// The output and exit code of a finished command.
 #[derive(Clone, Debug)]
 pub struct CommandOutput {
     pub stdout: Bytes,
@@ -84,7 +84,7 @@ pub mod channel {
     pub const STDERR: u32 = 2;
     pub const ERROR: u32 = 3;
     pub const RESIZE: u32 = 4;
-    /// The payload's first byte names the channel whose sender is done.
+    /// Closes the channel named by the payload's first byte.
     pub const CLOSE: u32 = 255;
 }
 
@@ -95,7 +95,7 @@ pub struct Interactive {
     pub output: mpsc::Receiver<(u32, Bytes)>,
 }
 
-/// Which of the streams an exec or attach wants.
+/// The streams that an exec or attach requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Wanted {
     pub stdin: bool,
@@ -109,9 +109,9 @@ pub struct Wanted {
 pub trait Runtime: Send + Sync + 'static {
     /// `name://version`, as in `nodeInfo.containerRuntimeVersion`.
     async fn version(&self) -> Result<String, RuntimeError>;
-    /// Whether there are real containers, networks and files behind the answers.
+    /// Whether the runtime has real containers, networks and files.
     fn is_real(&self) -> bool;
-    /// Where it is, for people who look for it.
+    /// The runtime's address, for messages.
     fn endpoint(&self) -> String;
     async fn conditions(&self) -> Result<Vec<cri_api::RuntimeCondition>, RuntimeError>;
     async fn features(&self) -> Result<Features, RuntimeError>;
@@ -119,12 +119,12 @@ pub trait Runtime: Send + Sync + 'static {
     async fn cgroup_driver(&self) -> Result<CgroupDriver, RuntimeError> {
         Ok(CgroupDriver::Cgroupfs)
     }
-    /// A number that stays the same while no sandbox or container changes, if the runtime can tell that without listing them.
+    /// A number that changes whenever a sandbox or container does, if the runtime can provide one without listing them.
     fn state(&self) -> Option<u64> {
         None
     }
 
-    /// Starts a sandbox by the handler that a RuntimeClass names, or by the default one, which has no name.
+    /// Starts a sandbox with a RuntimeClass's handler. An empty name selects the default handler.
     async fn run_sandbox(&self, config: cri_api::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError>;
     async fn stop_sandbox(&self, id: &str) -> Result<(), RuntimeError>;
     async fn remove_sandbox(&self, id: &str) -> Result<(), RuntimeError>;
@@ -144,9 +144,9 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError>;
     async fn containers(&self, pod_uid: Option<&str>) -> Result<Vec<cri_api::Container>, RuntimeError>;
     async fn container(&self, id: &str) -> Result<cri_api::ContainerStatus, RuntimeError>;
-    /// What the running containers have taken of processor and memory so far.
+    /// Returns the CPU and memory stats of the running containers.
     async fn usage(&self) -> Result<Vec<cri_api::ContainerStats>, RuntimeError>;
-    /// Gives a running container other amounts of CPU and memory.
+    /// Updates the CPU and memory resources of a running container.
     async fn resize_container(&self, id: &str, size: cri_api::LinuxContainerResources) -> Result<(), RuntimeError>;
     async fn reopen_log(&self, id: &str) -> Result<(), RuntimeError>;
 
@@ -154,20 +154,20 @@ pub trait Runtime: Send + Sync + 'static {
     async fn exec(&self, id: &str, command: &[String], wanted: Wanted) -> Result<Interactive, RuntimeError>;
     async fn attach(&self, id: &str, wanted: Wanted) -> Result<Interactive, RuntimeError>;
 
-    /// The image with this name if it is here.
+    /// Returns the image with this name, if it is present.
     async fn image(&self, name: &str) -> Result<Option<cri_api::Image>, RuntimeError>;
-    /// Makes the files of an image appear at `target`, for runtimes without [`Features::image_mounts`].
+    /// Mounts an image at `target`, for runtimes without [`Features::image_mounts`].
     async fn mount_image(&self, reference: &str, target: &Path) -> Result<(), RuntimeError>;
     /// Fetches an image and returns its reference. There is no deadline: the runtime ends a pull that makes no progress.
     async fn pull(&self, name: &str, auth: Option<cri_api::AuthConfig>) -> Result<String, RuntimeError>;
     async fn images(&self) -> Result<Vec<cri_api::Image>, RuntimeError>;
-    /// Removes an image with all its names. What containers still need of it stays.
+    /// Removes an image with all its names. Layers that containers still use stay.
     async fn remove_image(&self, id: &str) -> Result<(), RuntimeError>;
-    /// The directory that images are in, if they are on a disk of this machine.
+    /// Returns the mount point of the image file system, if it is on this machine.
     async fn image_store(&self) -> Result<Option<PathBuf>, RuntimeError>;
 }
 
-/// Labels and annotations under which the agent finds its own pods again; the names that crictl shows.
+/// The labels and annotations by which the agent identifies its pods. crictl shows the same names.
 pub mod label {
     pub const POD_NAME: &str = "io.kubernetes.pod.name";
     pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";

@@ -1,6 +1,6 @@
 //! Gives containerd the built-in sandbox image under the name that it expects, so that pods start without a registry.
 //!
-//! Always holds: an image that is present is never replaced; a failure is logged and leaves the pull to the runtime.
+//! Invariants: an image that is present is never replaced; a failure is logged and leaves the pull to the runtime.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -16,10 +16,10 @@ use crate::{images, limits, program};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// How often CRI is asked for an imported image: it learns of it through an event.
+/// Poll interval for an imported image, which CRI learns of asynchronously.
 const POLL: Duration = Duration::from_millis(20);
 
-/// What is known about the sandbox image of one runtime. Locked during an import, so that there is only one.
+/// The state of one runtime's sandbox image. Locked during an import, so that only one runs.
 #[derive(Default)]
 pub(super) struct SandboxImage(Mutex<State>);
 

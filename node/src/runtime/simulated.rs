@@ -1,6 +1,7 @@
-//! A runtime that only keeps books: sandboxes get addresses, containers run at once, nothing is executed.
-//! A container runs until it is stopped, unless its command is one whose end is known without running it: [`end_of`].
-//! The agent above is the real one. `nodeInfo.containerRuntimeVersion` says `simulated`, so nobody mistakes it.
+//! A runtime that only tracks state: sandboxes get addresses and containers start at once, but nothing is executed.
+//!
+//! A container runs until it is stopped, unless the result of its command is predictable ([`end_of`]). The rest of the
+//! agent is the real one. `nodeInfo.containerRuntimeVersion` says `simulated`, so that such a node is recognisable.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -28,7 +29,7 @@ struct Books {
     second: Option<ipnet::IpNet>,
     sandboxes: BTreeMap<String, Box<SimulatedSandbox>>,
     containers: BTreeMap<String, Box<SimulatedContainer>>,
-    /// First and last usable address of the node's pod range.
+    /// First and last usable address of the node's pod CIDR.
     range: Option<(u32, u32)>,
     used: BTreeMap<u32, String>,
     next: u32,
@@ -44,7 +45,7 @@ struct SimulatedSandbox {
 struct SimulatedContainer {
     sandbox_id: String,
     config: api::ContainerConfig,
-    /// What [`end_of`] says of its command.
+    /// The result of [`end_of`] for its command.
     end: Option<(i64, i32)>,
     state: api::ContainerState,
     created_at: i64,
@@ -53,7 +54,7 @@ struct SimulatedContainer {
     exit_code: i32,
 }
 
-/// See the module's text.
+/// A container runtime that executes nothing.
 #[derive(Default)]
 pub struct SimulatedRuntime {
     books: Mutex<Books>,
@@ -69,7 +70,7 @@ fn matches(labels: &HashMap<String, String>, pod_uid: Option<&str>) -> bool {
 }
 
 impl Books {
-    /// The next free address, round the range like host-local does, so that addresses are not reused at once.
+    /// Allocates the next free address round-robin, as host-local does, so that addresses are not reused at once.
     fn allocate(&mut self, owner: &str) -> Option<Ipv4Addr> {
         let (first, last) = self.range?;
         let count = last.checked_sub(first)?.checked_add(1)?;
@@ -96,7 +97,7 @@ impl Books {
 }
 
 impl SimulatedRuntime {
-    /// Addresses for sandboxes come from `cidr` (`10.244.3.0/24`) from now on; anything else is ignored.
+    /// Sets the CIDR (`10.244.3.0/24`) that new sandboxes get addresses from. An invalid one is ignored.
     pub fn set_pod_cidr(&self, cidr: &str) {
         let parse = || {
             let (base, bits) = Family::V4.part(cidr)?.split_once('/')?;
@@ -286,7 +287,7 @@ impl Runtime for SimulatedRuntime {
         Ok(())
     }
 
-    /// Nothing is executed, so nothing is taken.
+    /// Nothing is executed, so all usage is zero.
     async fn usage(&self) -> Result<Vec<api::ContainerStats>, RuntimeError> {
         let running = api::ContainerState::ContainerRunning as i32;
         let containers = self.containers(None).await?.into_iter().filter(|container| container.state == running);
@@ -416,7 +417,7 @@ impl SimulatedContainer {
         (self.finished_at, self.exit_code) = (at, code);
     }
 
-    /// Lets time pass until `now`.
+    /// Advances the container to `now`.
     fn pass(&mut self, now: i64) {
         if self.state != api::ContainerState::ContainerRunning {
             return;

@@ -1,6 +1,6 @@
-//! The client side of SPDY/3.1 as runtimes' streaming servers speak it: exec and attach with separate streams for
-//! stdin, stdout, stderr, terminal size and the final status. It is used instead of their WebSocket form because only
-//! here the end of stdin can be said.
+//! A SPDY/3.1 client for the runtime's streaming server: exec and attach with separate streams for stdin, stdout,
+//! stderr, terminal size and the final status. It is used instead of WebSocket because only SPDY can signal the end of
+//! stdin there.
 //!
 //! Header blocks must be zlib streams. Ours are stored blocks closed by an empty one (a sync flush), which needs no
 //! compressor; those of the server carry nothing we need and are skipped unread.
@@ -21,7 +21,7 @@ const RST_STREAM: u16 = 3;
 const PING: u16 = 6;
 const GO_AWAY: u16 = 7;
 const FLAG_FIN: u8 = 1;
-/// Longest answer head to the upgrade request.
+/// Maximum size of the response headers to the upgrade request.
 const HEAD: usize = 16 << 10;
 
 /// Opens the streams that `wanted` names at a streaming URL and starts moving frames.
@@ -61,18 +61,18 @@ async fn upgrade(connection: &mut TcpStream, host: &str, path: &str) -> io::Resu
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         if head.len() >= HEAD {
-            return Err(invalid("answer of the streaming server is too long"));
+            return Err(invalid("response of the streaming server is too long"));
         }
         head.push(connection.read_u8().await?);
     }
     let head = String::from_utf8_lossy(&head);
     match head.split_whitespace().nth(1) {
         Some("101") => Ok(()),
-        _ => Err(invalid(head.lines().next().unwrap_or("empty answer"))),
+        _ => Err(invalid(head.lines().next().unwrap_or("empty response"))),
     }
 }
 
-/// Which stream carries which channel. Clients use odd ids, counted up from 1.
+/// Maps streams to channels. Clients use odd stream ids, starting at 1.
 #[derive(Clone)]
 struct Streams {
     /// (stream id, channel, name in the `streamtype` header)
@@ -228,7 +228,7 @@ async fn read_frames(
     let mut open_outputs: Vec<u32> =
         streams.open.iter().filter(|(_, of, _)| [channel::STDOUT, channel::STDERR].contains(of)).map(|o| o.0).collect();
     loop {
-        // Everything has been said once the status and the end of every output are here.
+        // The exchange is complete once the status has arrived and every output is closed.
         if status_done && open_outputs.is_empty() {
             return Ok(());
         }

@@ -1,7 +1,8 @@
-//! What this agent answers under `nodes/NAME/proxy`: in the forms of a kubelet its health, the pods it runs and what they use; and to the servers, which have the
-//! directories of local volumes made and removed here, and collect the logs of containers.
+//! The kubelet API under `nodes/NAME/proxy`: health, pods, stats and metrics in the kubelet's formats. It also lets
+//! servers create and remove local volumes, and collect container logs.
 //!
-//! It is reached through a server, over the agent's own connection; what only shows something also at the kubelet's [`super::port`], if that is open.
+//! It is reached through a server, over the agent's own connection. The read-only paths are also served on the kubelet
+//! [`super::port`], if that is enabled.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,7 +26,7 @@ use crate::volumes::local;
 
 pub type Reply = Response<Full<Bytes>>;
 
-/// Answers the requests of one connection.
+/// Serves the requests of one connection.
 pub async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin, pods: SharedReflector<Pod>, context: Arc<Context>) {
     let service = service_fn(|request: Request<Incoming>| {
         let (pods, context) = (pods.clone(), Arc::clone(&context));
@@ -49,13 +50,13 @@ pub async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin, pods: Shared
     }
 }
 
-/// What anybody may see who may see the node.
+/// Serves the read-only paths.
 pub async fn shown(method: &Method, path: &str, pods: &SharedReflector<Pod>, context: &Context) -> Reply {
     let used = if method == Method::GET { used(path, context, pods).await } else { None };
     used.unwrap_or_else(|| answer(method, path, pods))
 }
 
-/// What the node and its pods use; `None` for other paths.
+/// Serves the stats and metrics paths; `None` for all others.
 async fn used(path: &str, context: &Context, pods: &SharedReflector<Pod>) -> Option<Reply> {
     let (usage, data_dir) = (&context.usage, &context.data_dir);
     let text = |text: String| response(StatusCode::OK, METRICS, text);
@@ -65,7 +66,7 @@ async fn used(path: &str, context: &Context, pods: &SharedReflector<Pod>) -> Opt
         "/metrics/resource" => usage.resources().await.map(text),
         "/metrics/cadvisor" => usage.whole_cadvisor(&context.facts.cgroup_root, pods.list()).await.map(text),
         "/metrics/node" => Ok(text(usage.machine().await)),
-        // What servers keep, in one answer. A runtime that fails does not hide the machine.
+        // All metrics that servers retain, in one response. Node metrics are returned even if the runtime fails.
         "/metrics/kept" => {
             let containers = usage.whole_cadvisor(&context.facts.cgroup_root, pods.list()).await.unwrap_or_default();
             Ok(text(containers + &usage.machine().await + &usage.kubelet(data_dir, pods.list()).await))
@@ -78,7 +79,7 @@ async fn used(path: &str, context: &Context, pods: &SharedReflector<Pod>) -> Opt
     )
 }
 
-/// The lines of containers that follow the cursor, which is the whole query.
+/// Returns the spooled log lines after the cursor, which is the whole query string.
 async fn kept_logs(cursor: Option<&str>, context: &Context) -> Reply {
     let Some(kept) = context.kept_logs.get() else { return plain(StatusCode::NOT_FOUND, "this node keeps no logs\n") };
     match kept.page(cursor.unwrap_or_default().to_owned()).await {
@@ -93,7 +94,7 @@ async fn volume(method: &Method, name: String, data_dir: Option<PathBuf>) -> Rep
         Method::PUT => |data_dir, name| Ok(json!({ "path": local::make(&data_dir, name)? })),
         Method::DELETE => |data_dir, name| {
             local::retire(&data_dir, name)?;
-            // What it held may be much: nobody waits for that.
+            // Delete in the background, because the volume may be large.
             std::thread::Builder::new().name("volume-remover".to_owned()).spawn(move || {
                 if let Err(error) = local::sweep(&data_dir) {
                     tracing::warn!(%error, "the content of a removed volume is still there, the next start tries again");
@@ -138,7 +139,7 @@ fn answer(method: &Method, path: &str, pods: &SharedReflector<Pod>) -> Reply {
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";
-/// Prometheus asks for this version of its format.
+/// The content type of the Prometheus text format.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 fn told(code: StatusCode, what: &Value) -> Reply {
@@ -190,7 +191,10 @@ mod tests {
         assert_eq!(ask(Method::DELETE, "pvc-1", real()).await.0, 200);
         assert!(!path.exists());
         let (code, why) = ask(Method::PUT, "..", real()).await;
-        assert_eq!((code, &why["message"]), (400, &json!("directory of the volume: \"..\" is no name of a volume")));
+        assert_eq!(
+            (code, &why["message"]),
+            (400, &json!("directory of the volume: \"..\" is not a valid volume name"))
+        );
         assert_eq!(ask(Method::PUT, "pvc-1", None).await, (200, json!({ "path": "/simulated/pvc-1" })));
         assert_eq!(ask(Method::GET, "pvc-1", real()).await.0, 405);
     }

@@ -1,7 +1,6 @@
-//! Connections to ports of pods and of this node.
+//! Connects to ports of pods and of this node, for port-forward and proxy requests.
 //!
-//! Into a pod's network namespace a thread of its own goes, connects and ends; the connected socket keeps working from
-//! anywhere.
+//! A short-lived thread enters the pod's network namespace and connects; the socket then works from any thread.
 
 use std::fs::File;
 use std::io;
@@ -14,17 +13,17 @@ use pintle_base::clock;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 
-/// A listener on the pod's own loopback answers at once or not at all.
+/// The connect timeout. A listener on the pod's loopback accepts at once or not at all.
 const CONNECT: Duration = Duration::from_secs(5);
 
-/// Connects to `port` on the loopback of the namespace at `path`, or of the agent's own for pods on the host network.
+/// Connects to `port` on the loopback of the namespace at `path`, or of the agent's own for hostNetwork pods.
 ///
 /// # Errors
-/// What the namespace or the connection said.
+/// Any error from entering the namespace or connecting.
 pub async fn connect(path: Option<PathBuf>, port: u16) -> io::Result<TcpStream> {
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("port-forward".to_owned()).spawn(move || {
-        // The asker may have gone away: then there is nobody to tell.
+        // The caller may have gone away.
         let _ = sender.send(connect_inside(path, port));
     })?;
     let stream = receiver.await.map_err(|_| io::Error::other("connecting thread ended"))??;
@@ -42,14 +41,14 @@ fn connect_inside(path: Option<PathBuf>, port: u16) -> io::Result<StdStream> {
     })
 }
 
-/// Connects to `address` as everybody in the cluster reaches it. `own`: only if it is an address of this node.
+/// Connects to `address` from the node's network. With `own`, it must be an address of this node.
 ///
 /// # Errors
-/// What the connection said.
+/// Any connection error.
 pub async fn connect_to(address: SocketAddr, own: bool) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if own {
-        // Only addresses of this machine can be bound to. Its loopback is not for others.
+        // Binding succeeds only for local addresses. The host's loopback must not be exposed.
         if address.ip().is_loopback() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
@@ -59,14 +58,14 @@ pub async fn connect_to(address: SocketAddr, own: bool) -> io::Result<TcpStream>
     connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Why a connection failed, in the words of Go, which people know from kubelets.
+/// Formats a connection error as Go does, because users know that wording from the kubelet.
 pub fn why(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
     format!("connect: {}", text.to_lowercase())
 }
 
-/// The address in `text`, if it is one.
+/// Parses `text` as an IP address and adds `port`.
 pub fn address(text: &str, port: u16) -> Option<SocketAddr> {
     text.parse::<IpAddr>().ok().map(|ip| (ip, port).into())
 }

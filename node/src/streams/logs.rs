@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::limits;
 
-/// How often a followed file is looked at for more.
+/// Poll interval of a followed file.
 const POLL: Duration = Duration::from_millis(100);
 
 /// One record of a log file.
@@ -29,7 +29,7 @@ pub struct Record<'a> {
     pub text: &'a [u8],
 }
 
-/// Parses a record without its line end; `None` if it is none.
+/// Parses a record without its line end; `None` if it is malformed.
 pub fn parse(line: &[u8]) -> Option<Record<'_>> {
     let mut parts = line.splitn(4, |byte| *byte == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
@@ -47,7 +47,7 @@ pub fn parse(line: &[u8]) -> Option<Record<'_>> {
     Some(Record { time, is_stderr, partial, text: parts.next().unwrap_or_default() })
 }
 
-/// What of a log is wanted.
+/// The options of a log request.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub follow: bool,
@@ -57,7 +57,7 @@ pub struct Options {
     pub limit: Option<u64>,
 }
 
-/// Chooses records and writes them as users see them. Pure.
+/// Filters records and formats them for users. No I/O.
 #[derive(Debug)]
 struct Shaper {
     options: Options,
@@ -76,7 +76,7 @@ pub struct Piece {
     pub text: Bytes,
 }
 
-/// Text on its way out; neighbours of the same stream are joined.
+/// Buffered output. Adjacent text of the same stream is merged.
 #[derive(Default)]
 struct Outgoing {
     pieces: Vec<(bool, BytesMut)>,
@@ -198,7 +198,7 @@ pub async fn stream(
         let (more, at_end) = read_some(&mut reader, &mut pending, &mut shaper, &mut text).await?;
         for (is_stderr, text) in text.pieces {
             if out.send(Piece { is_stderr, text: text.freeze() }).await.is_err() {
-                return Ok(()); // nobody reads any more
+                return Ok(()); // the reader is gone
             }
         }
         if !more || (at_end && !(follow && alive)) {
@@ -232,7 +232,8 @@ async fn rotated(path: &Path, file: &File) -> bool {
     }
 }
 
-/// Reads up to one frame's worth of records; tells whether more may be written and whether the file's end was met.
+/// Reads up to one frame's worth of records. Returns whether more may be written, and whether the end of the file was
+/// reached.
 async fn read_some(
     reader: &mut BufReader<File>,
     pending: &mut Vec<u8>,

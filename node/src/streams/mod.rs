@@ -1,8 +1,8 @@
-//! Logs, exec, attach, port-forward and proxied connections: streams that a server opens towards this agent over the
-//! agent's own connection.
+//! Logs, exec, attach, port-forward and proxied connections: streams that a server requests over the agent's own
+//! connection.
 //!
-//! [`session`] receives the wishes, [`logs`] reads log files, [`forward`] connects to pods, [`api`] answers for the node, also at [`port`] if that is
-//! open.
+//! [`session`] receives the requests, [`logs`] reads log files, [`forward`] connects to pods, and [`api`] serves the
+//! kubelet API, also on [`port`] if that is enabled.
 
 pub mod api;
 pub mod forward;

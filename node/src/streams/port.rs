@@ -1,8 +1,10 @@
-//! The port of a kubelet, for tools that ask workers directly, as Prometheus and some agents for monitoring do. It is closed unless an administrator opens it.
+//! The kubelet port, for tools that query nodes directly, such as Prometheus and monitoring agents. It is disabled by
+//! default.
 //!
-//! Flow: TLS → bearer token → whose it is and whether that user may, both by the API → the answers of [`super::api`]. Always holds: what
-//! changes or runs something is not to be had here; who is not known learns nothing; while no server answers, only those are served who were
-//! a moment ago.
+//! Flow: TLS → bearer token → TokenReview and SubjectAccessReview → the handlers of [`super::api`].
+//!
+//! Invariants: only read-only paths are served; an unauthenticated client learns nothing; while no server responds,
+//! only clients with a cached decision are served.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -35,7 +37,7 @@ use super::api::{self, Reply};
 use crate::limits;
 use crate::pods::Context;
 
-/// What a path shows, as a part of the Node that one needs the right to read. Those of the second column may see it, too.
+/// Path prefix, the Node subresource that authorizes it, and an alternative subresource that does too.
 const PARTS: [(&str, &str, Option<&str>); 5] = [
     ("/metrics", "metrics", None),
     ("/stats", "stats", None),
@@ -44,18 +46,18 @@ const PARTS: [(&str, &str, Option<&str>); 5] = [
     ("/", "proxy", None),
 ];
 
-/// How long an answer of the API holds: yes, and no.
+/// How long an authorization decision is cached: (allowed, denied).
 const HOLDS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(10));
 
 pub struct Port {
     pub client: kube::Client,
     pub pods: SharedReflector<Pod>,
     pub context: Arc<Context>,
-    /// By a hash of the token and the part that was asked for.
+    /// Cached decisions, by a hash of the token and the subresource.
     pub known: Mutex<BTreeMap<[u8; 32], (Instant, StatusCode)>>,
 }
 
-/// The parts of the Node of which one has to be readable.
+/// Returns the Node subresources that authorize `path`. One of them is sufficient.
 fn parts(path: &str) -> impl Iterator<Item = &'static str> {
     let below = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     let row = PARTS.iter().find(|(root, ..)| *root == "/" || below(root));
@@ -103,7 +105,7 @@ impl Port {
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(limits::HTTP_HEAD).max_buf_size(limits::HTTP_HEADERS);
-        let _ = builder.serve_connection(TokioIo::new(stream), answer).await; // who breaks off needs no answer
+        let _ = builder.serve_connection(TokioIo::new(stream), answer).await; // a client that disconnects needs no response
     }
 
     async fn answer<B>(&self, request: &Request<B>) -> Reply {
@@ -128,7 +130,7 @@ impl Port {
         reply
     }
 
-    /// OK if the owner of the token may see the path.
+    /// Returns OK if the token's user may read `path`.
     async fn judge(&self, token: &str, path: &str) -> StatusCode {
         let part = parts(path).next().unwrap_or_default();
         let place: [u8; 32] = Sha256::new().chain_update(part).chain_update([0]).chain_update(token).finalize().into();
@@ -140,7 +142,7 @@ impl Port {
         let code = match asked {
             Ok(Ok(code)) => code,
             Ok(Err(error)) => {
-                tracing::warn!(error = %Chain(&error), "no server says who may ask at the kubelet's port");
+                tracing::warn!(error = %Chain(&error), "cannot authorize a request to the kubelet port");
                 return StatusCode::SERVICE_UNAVAILABLE;
             }
             Err(_) => return StatusCode::SERVICE_UNAVAILABLE,
@@ -188,7 +190,7 @@ impl Port {
     }
 }
 
-/// A certificate of the node's own: tools do not check it, as they do not with most kubelets.
+/// Builds an acceptor with a self-signed certificate. As with most kubelets, tools do not verify it.
 fn acceptor(node: &str, address: SocketAddr) -> Result<TlsAcceptor, String> {
     let own = tls::own(vec![node.to_owned(), address.ip().to_string()], node)?;
     tls::acceptor(tls::single(own), &["http/1.1"])

@@ -1,6 +1,6 @@
-//! Rotates container logs that grew too large: rename, tell the runtime to reopen, keep a few old ones.
+//! Rotates container logs that grew too large: renames the file, has the runtime reopen it, and keeps a few old ones.
 //!
-//! Always holds: a container writes to the file that its readers know.
+//! Invariant: a container writes to the path that its readers know.
 
 use std::fs;
 use std::io;
@@ -34,7 +34,7 @@ pub async fn run(runtime: Arc<dyn Runtime>) {
                 tracing::warn!(path = %path.display(), %error, "log not rotated");
             } else if let Err(error) = runtime.reopen_log(&container.id).await {
                 tracing::warn!(path = %path.display(), error = %Chain(&error), "log not reopened after rotation");
-                // The container writes on into the renamed file, where nobody reads.
+                // Otherwise the container would keep writing to the renamed file, which nobody reads.
                 if let Err(error) = restore(&path, &stamp) {
                     tracing::warn!(path = %path.display(), %error, "log not renamed back");
                 }
@@ -51,7 +51,7 @@ fn rotated(path: &Path, stamp: &str) -> PathBuf {
     rotated.into()
 }
 
-/// Undoes a rotation. A log that was reopened all the same stays.
+/// Undoes a rotation, unless the runtime has reopened the log after all.
 fn restore(path: &Path, stamp: &str) -> io::Result<()> {
     if path.exists() { Ok(()) } else { fs::rename(rotated(path, stamp), path) }
 }

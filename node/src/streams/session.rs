@@ -1,6 +1,6 @@
-//! The agent's session with a server: the server asks, the agent opens the stream, both over one connection.
+//! The agent's session with a server. The server requests a stream and the agent opens it, both over one connection.
 //!
-//! Always holds: a stream ends when either side ends it; nothing a server asks can stop a pod from running.
+//! Invariants: a stream ends when either side closes it; no request from a server can stop a pod from running.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::pods::Context;
 use crate::pods::seen::{ContainerSeen, SandboxSeen};
 use crate::runtime::{Interactive, Wanted, channel, failure};
 
-/// A server refuses a session for the version of this agent.
+/// Retry delay after a server has refused the session because of this agent's version.
 const REFUSED_RETRY: Duration = Duration::from_secs(30);
 
 type Client = NodeClient<Connection>;
@@ -46,7 +46,7 @@ pub struct Sessions {
     pub connection: Connection,
     pub group: Group,
     pub streams: Arc<Semaphore>,
-    /// How often the node's Lease is renewed: seldom while a session says that the node lives.
+    /// The Lease renewal pace, which is slow while a session's heartbeats show that the node is alive.
     pub pace: watch::Sender<Pace>,
 }
 
@@ -106,7 +106,7 @@ impl Sessions {
                 Ok(()) = server.changed() => return Err(tonic::Status::unavailable("the connection was replaced")),
                 _ = beats.tick() => {
                     *heard = clock::now();
-                    // A full queue is a sign of life, too.
+                    // If the queue is full, the queued messages serve as the heartbeat.
                     let _ = out.try_send(AgentMessage { message: Some(agent_message::Message::Alive(Alive {})) });
                     continue;
                 }
@@ -116,7 +116,8 @@ impl Sessions {
                 Some(server_message::Message::Welcome(welcome)) => {
                     backoff.reset();
                     tracing::info!(server = %welcome.server_name, "session open");
-                    // An overloaded server may name no pace, and is the last one to lose patience with.
+                    // An overloaded server may send no interval. Keep the current one, and do not time out on it
+                    // sooner.
                     if welcome.lease_renew_seconds > 0 {
                         let pace = Pace::every(Duration::from_secs(welcome.lease_renew_seconds.into()));
                         self.pace.send_replace(pace);
@@ -138,7 +139,7 @@ impl Sessions {
         if let Err(Refusal(http_code, reason, message)) = self.try_open(open).await {
             let refused = Refused { stream_id, http_code, reason: reason.to_owned(), message };
             let message = AgentMessage { message: Some(agent_message::Message::Refused(refused)) };
-            // A session that is gone has taken its askers with it.
+            // If the session is gone, so is the requester.
             let _ = out.send(message).await;
         }
     }
@@ -166,7 +167,8 @@ impl Sessions {
                 let port = u16::try_from(wish.port).ok().filter(|port| *port > 0);
                 let port = port.ok_or_else(|| Refusal(400, "BadRequest", "port out of range".to_owned()))?;
                 let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-                // CRI does not oblige a runtime to name it, and the machine's own loopback is not the pod's.
+                // CRI does not require a runtime to report the namespace, and the host's loopback must not stand in for
+                // the pod's.
                 if sandbox.network_namespace.is_none() && !on_host && self.context.runtime.is_real() {
                     return Err(Refusal(
                         500,
@@ -182,7 +184,7 @@ impl Sessions {
             }
             open::Kind::Connect(wish) => {
                 let sandbox = self.sandbox(&pod).await?;
-                // On the node's network a pod has the node's addresses, and the runtime knows none.
+                // A hostNetwork pod has the node's addresses, and the runtime reports none.
                 let own = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
                 if !own && !sandbox.ips.contains(&wish.address) {
                     let text = format!("{} is not an address of pod {}", wish.address, open.pod);
@@ -223,7 +225,7 @@ impl Sessions {
         sandbox.ok_or_else(|| Refusal(400, "BadRequest", "pod has no running sandbox".to_owned()))
     }
 
-    /// Connects to a port of this node, or to what the agent itself has to say.
+    /// Connects to a port of this node or, for port 0, to the agent's own API.
     async fn node(&self, stream_id: u64, wish: &Connect) -> Result<(), Refusal> {
         let internal = |status: tonic::Status| Refusal(500, "InternalError", status.message().to_owned());
         if wish.port != 0 {
@@ -238,7 +240,7 @@ impl Sessions {
         carried.map_err(internal)
     }
 
-    /// The name of the container meant: the given one, or the first of the spec.
+    /// Returns the requested container name, or that of the first container if none was given.
     fn container_name(pod: &Pod, asked: &str) -> Result<String, Refusal> {
         let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
         if asked.is_empty() {
@@ -265,7 +267,7 @@ impl Sessions {
         found.ok_or_else(|| Refusal(400, "BadRequest", format!("container not found (\"{name}\")")))
     }
 
-    /// The log file meant, and whether its container runs.
+    /// Returns the requested log file, and whether its container is running.
     async fn log_of(&self, pod: &Pod, asked: &str, wish: &Logs) -> Result<(PathBuf, watch::Receiver<bool>), Refusal> {
         let name = Self::container_name(pod, asked)?;
         let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -303,7 +305,7 @@ impl Sessions {
         Ok((chosen.log_path.clone(), running))
     }
 
-    /// Opens the stream's call; its first frame says which wish it answers.
+    /// Opens the stream's gRPC call. The first frame names the request that it belongs to.
     async fn call(&self, stream_id: u64) -> Result<(mpsc::Sender<Frame>, tonic::Streaming<Frame>), tonic::Status> {
         let (out, frames) = mpsc::channel(limits::STREAM_FRAMES);
         let first = Frame { stream_id, channel: 0, data: Bytes::new() };
@@ -396,7 +398,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Moves bytes until the connection has said all, or the client has left. A client that has only sent all still reads.
+    /// Copies bytes until the connection reaches EOF or the client disconnects. A client that has half-closed can still
+    /// read.
     async fn forward(
         &self,
         stream_id: u64,
@@ -406,7 +409,7 @@ impl Sessions {
         let stream = match connected {
             Ok(stream) => stream,
             Err(why) => {
-                // The asker may be gone already.
+                // The requester may be gone already.
                 let data = Bytes::from(failure(&why));
                 let _ = out.send(Frame { stream_id: 0, channel: channel::ERROR, data }).await;
                 finish(out, answers).await;
@@ -416,7 +419,7 @@ impl Sessions {
         let (mut reader, mut writer) = tokio::io::split(stream);
         let towards = async {
             while let Ok(Some(frame)) = answers.message().await {
-                // What takes no more may still have something to say.
+                // Ignore write errors: a peer that has stopped reading may still send.
                 let _ = match frame.channel {
                     channel::STDIN => writer.write_all(&frame.data).await,
                     channel::CLOSE => writer.shutdown().await,
@@ -443,12 +446,12 @@ impl Sessions {
     }
 }
 
-/// How often the node and its server hear of each other: servers of large clusters ask for fewer renewals, and wait longer.
+/// Returns the session's heartbeat interval. Servers of large clusters request fewer renewals, and wait longer.
 fn beat(pace: Pace) -> Duration {
     Duration::from_secs(pace.renew.as_secs() / 6).max(limits::SESSION_BEAT)
 }
 
-/// Connects to what a proxied request asks for. `own`: it must be an address of this node.
+/// Connects to the target of a proxied request. With `own`, it must be an address of this node.
 async fn dial(wish: &Connect, own: bool) -> Result<TcpStream, Refusal> {
     let port = u16::try_from(wish.port).ok().filter(|port| *port > 0);
     let address = port.and_then(|port| forward::address(&wish.address, port));
@@ -459,10 +462,10 @@ async fn dial(wish: &Connect, own: bool) -> Result<TcpStream, Refusal> {
     })
 }
 
-/// The instance of container `name` whose log is asked for. `instances` are those that are there, newest first.
+/// Selects the instance of container `name` whose log is requested. `instances` are sorted newest first.
 ///
-/// The previous one is, as upstream, what the pod's status calls the last state: in a crash loop the newest one. Where that
-/// names none that is here, the status is behind: the last one known to have ended before the newest is taken.
+/// As upstream, `previous` means the last state in the pod's status, which in a crash loop is the newest instance. If
+/// that instance is not here, the status is stale, and the last one that exited before the newest is used.
 fn meant<'a>(pod: &Pod, name: &str, instances: &'a [ContainerSeen], previous: bool) -> Option<&'a ContainerSeen> {
     let (newest, earlier) = instances.split_first()?;
     if !previous {
@@ -499,7 +502,7 @@ mod tests {
     use super::*;
     use crate::pods::seen::State;
 
-    /// Which of these instances (`+` runs, `-` has ended; newest first) is meant under this status.
+    /// Checks which of these instances (`+` running, `-` exited; newest first) is selected under this status.
     #[track_caller]
     fn check(status: Value, instances: &str, want: [Option<&str>; 2]) {
         let status = json!({ "status": { "containerStatuses": [{ "name": "a" }, status] } });

@@ -1,6 +1,7 @@
-//! What the runtime does not tell of a container and the kernel does, by cAdvisor's names: throttling, cache and swap, disks, and the network of its pod.
+//! cAdvisor metrics that the runtime does not report, read from the kernel: CPU throttling, cache, swap, disk I/O and
+//! pod network.
 //!
-//! Both kinds of cgroup hierarchy are read. Always holds: a counter that cannot be read is left out.
+//! Supports cgroup v1 and v2. A counter that cannot be read is omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -37,7 +38,7 @@ const NETWORK: [(&str, usize); 6] = [
     ("container_network_transmit_packets_dropped_total", 11),
 ];
 
-/// Reads below `root`, which is `/` but in tests. Each container comes with its labels.
+/// Reads the metrics below `root`, which is `/` except in tests. Each container comes with its labels.
 pub fn read(root: &Path, cgroup_root: &str, containers: &[(ContainerTaken, String)]) -> String {
     let diskstats = fs::read_to_string(root.join("proc/diskstats")).unwrap_or_default();
     let devices: BTreeMap<String, &str> = disks(&diskstats).map(|disk| (disk.number, disk.name)).collect();
@@ -76,7 +77,7 @@ fn network(root: &Path, process: &Path, container: &ContainerTaken, out: &mut Fa
     }
     let (namespace, pod) = (escaped(&container.namespace), escaped(&container.pod));
     let text = fs::read_to_string(process.join("net/dev")).unwrap_or_default();
-    // Modules of the kernel put tunnels into each namespace, which nobody uses.
+    // Skip unused interfaces: kernel modules add tunnel devices to every namespace.
     for (name, columns) in interfaces(&text).filter(|(name, columns)| *name != "lo" && columns[9] != "0") {
         let labels = format!("interface=\"{}\",namespace=\"{namespace}\",pod=\"{pod}\"", escaped(name));
         NETWORK.iter().for_each(|(metric, column)| out.add(metric, &labels, columns[*column]));

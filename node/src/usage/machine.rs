@@ -1,6 +1,6 @@
-//! The machine as the node exporter of Prometheus tells it: those of its metrics that the usual dashboards ask for.
+//! The subset of the Prometheus node exporter's metrics that common dashboards use.
 //!
-//! Always holds: only file systems on local disks are asked how full they are, so that no server elsewhere can make this hang.
+//! Invariant: only local file systems are measured, so that no remote file server can make this hang.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -37,7 +37,7 @@ const NETWORK: [(&str, usize); 8] = [
 
 const TCP: [&str; 5] = ["Tcp_CurrEstab", "Tcp_InSegs", "Tcp_OutSegs", "Tcp_RetransSegs", "TcpExt_TCPSynRetrans"];
 
-/// Reads below `proc`, which is `/proc` but in tests. Blocks.
+/// Reads the metrics below `proc`, which is `/proc` except in tests. Blocks.
 pub fn read(proc: &Path) -> String {
     let file = |name: &str| fs::read_to_string(proc.join(name)).unwrap_or_default();
     let (mut out, word) = (Families::default(), |name: &str| escaped(file(name).trim()));
@@ -68,7 +68,7 @@ pub fn read(proc: &Path) -> String {
             out.add(metric, &format!("device=\"{}\"", escaped(disk.name)), value);
         }
     }
-    // Each pod has a `veth`, and tells its own traffic.
+    // Skip `veth` devices: pods report their own traffic.
     for (name, columns) in interfaces(&file("self/net/dev")).filter(|(name, _)| !name.starts_with("veth")) {
         let labels = format!("device=\"{}\"", escaped(name));
         NETWORK.iter().for_each(|(metric, column)| out.add(metric, &labels, columns[*column]));
@@ -101,7 +101,7 @@ fn protocols(text: &str, out: &mut Families) {
     }
 }
 
-/// Each disk once, where it was mounted first. Volumes of pods are told as claims.
+/// Reports each disk once, at its first mount point. Pod volumes are reported as PVC stats instead.
 fn file_systems(mounts: &str, out: &mut Families) {
     let mut seen = BTreeSet::new();
     for line in mounts.lines() {
@@ -121,7 +121,7 @@ fn file_systems(mounts: &str, out: &mut Families) {
     }
 }
 
-/// False for partitions, which their disk counts as well, and for what is no disk.
+/// Whether `name` is a whole disk: not a partition, which its disk already counts, nor a loop or RAM device.
 fn is_whole(name: &str) -> bool {
     let stem = name.trim_end_matches(|one: char| one.is_ascii_digit());
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));

@@ -1,8 +1,11 @@
-//! What the node and its containers take of processor and memory, in the forms in which a kubelet tells it.
+//! Resource usage of the node and its containers, in the kubelet's formats (Summary API, resource and cAdvisor
+//! metrics).
 //!
-//! [`sample`] reads the counters; two samples make a rate. [`volumes`] looks at file systems, [`groups`] and [`machine`] at what only the kernel knows;
-//! [`summary`] and [`text`] write all of it down.
-//! Always holds: nothing is read unless somebody asks, and however many ask, the runtime is asked once in [`limits::USAGE_AGE`].
+//! [`sample`] reads the counters; two samples give a rate. [`volumes`] measures file systems, [`groups`] and
+//! [`machine`] read the kernel's files, and [`summary`] and [`text`] format the results.
+//!
+//! Invariant: everything is read on demand, and the runtime is queried at most once per [`limits::USAGE_AGE`], whatever
+//! the number of requests.
 
 mod groups;
 mod machine;
@@ -34,7 +37,7 @@ pub struct Usage {
     kernel: Arc<Mutex<()>>,
 }
 
-/// Two looks at the counters, the earlier one first.
+/// Two consecutive samples.
 #[derive(Clone)]
 struct Samples {
     earlier: Arc<Sample>,
@@ -52,60 +55,61 @@ impl Usage {
         }
     }
 
-    /// As `/stats/summary` of a kubelet, without what the agent does not measure.
+    /// Returns the kubelet's `/stats/summary`, without the fields that the agent does not measure.
     ///
     /// # Errors
-    /// What the runtime says.
+    /// Any runtime error.
     pub async fn summary(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> Result<Value, RuntimeError> {
         let Samples { earlier, latest } = self.samples().await?;
         Ok(summary::of(&self.node_name, &earlier, &latest, &self.gauge.look(data_dir, pods).await))
     }
 
-    /// As `/metrics` of a kubelet: what runs, and how full the volumes of claims are.
+    /// Returns the kubelet's `/metrics`: running pods and containers, and PVC volume stats.
     pub async fn kubelet(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> String {
         text::kubelet(&self.node_name, &pods) + &volumes::metrics(&self.gauge.look(data_dir, pods).await)
     }
 
-    /// What each container takes.
+    /// Returns the usage of each container.
     ///
     /// # Errors
-    /// What the runtime says.
+    /// Any runtime error.
     pub async fn containers(&self) -> Result<Vec<ContainerTaken>, RuntimeError> {
         Ok(self.samples().await?.latest.containers.clone())
     }
 
-    /// As `/metrics/resource` of a kubelet.
+    /// Returns the kubelet's `/metrics/resource`.
     ///
     /// # Errors
-    /// What the runtime says.
+    /// Any runtime error.
     pub async fn resources(&self) -> Result<String, RuntimeError> {
         Ok(text::resources(&self.samples().await?.latest))
     }
 
-    /// The part of a kubelet's `/metrics/cadvisor` that the runtime tells.
+    /// Returns the part of the kubelet's `/metrics/cadvisor` that comes from the runtime.
     ///
     /// # Errors
-    /// What the runtime says.
+    /// Any runtime error.
     pub async fn cadvisor(&self) -> Result<String, RuntimeError> {
         Ok(text::cadvisor(&text::labelled(&self.samples().await?.latest, &[])))
     }
 
-    /// As `/metrics/cadvisor` of a kubelet: with the images of `pods`, and with what only the kernel tells.
+    /// Returns the kubelet's `/metrics/cadvisor`, including the images of `pods` and the counters read from cgroups.
     ///
     /// # Errors
-    /// What the runtime says.
+    /// Any runtime error.
     pub(crate) async fn whole_cadvisor(&self, cgroup_root: &str, pods: Vec<Arc<Pod>>) -> Result<String, RuntimeError> {
         let containers = text::labelled(&self.samples().await?.latest, &pods);
         let (told, cgroup_root) = (text::cadvisor(&containers), cgroup_root.to_owned());
         Ok(told + &self.of_kernel(move || groups::read(Path::new("/"), &cgroup_root, &containers)).await)
     }
 
-    /// As `/metrics` of a node exporter.
+    /// Returns the node exporter's `/metrics`.
     pub async fn machine(&self) -> String {
         self.of_kernel(|| machine::read(Path::new("/proc"))).await
     }
 
-    /// A simulated node has no machine. One reading runs at a time, so a disk that hangs holds one thread.
+    /// Runs `read` on a blocking thread, unless the node is simulated. Reads are serialised, so a hanging disk blocks
+    /// only one thread.
     async fn of_kernel(&self, read: impl FnOnce() -> String + Send + 'static) -> String {
         if !self.runtime.is_real() {
             return String::new();
@@ -117,7 +121,7 @@ impl Usage {
         clock::timeout(limits::VOLUMES_LOOK, reading).await.unwrap_or_default()
     }
 
-    /// Samples that are new enough. Whoever asks first after a while waits for a second one.
+    /// Returns fresh samples. The first caller after a long pause waits for a second sample.
     async fn samples(&self) -> Result<Samples, RuntimeError> {
         let mut known = self.samples.lock().await;
         if let Some(samples) = known.as_ref().filter(|samples| samples.latest.at.elapsed() < limits::USAGE_AGE) {

@@ -1,4 +1,4 @@
-//! One look at the counters of the machine and of its containers.
+//! One sample of the CPU and memory counters of the node and its containers.
 
 use std::fs;
 use std::time::UNIX_EPOCH;
@@ -12,14 +12,14 @@ use crate::runtime::{Runtime, RuntimeError, label};
 /// Nanoseconds in a tick of `/proc/stat`, which has a hundred in a second on every Linux.
 const TICK: u64 = 10_000_000;
 
-/// Counters of a processor's and a memory's user.
+/// The CPU and memory counters of a node or container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
     /// When they were read, in nanoseconds since 1970.
     pub at: i64,
-    /// Nanoseconds of processor time, of all cores together.
+    /// Cumulative CPU time of all cores, in nanoseconds.
     pub cpu: u64,
-    /// Bytes that cannot be taken back at once.
+    /// The working set: bytes that cannot be reclaimed at once.
     pub working_set: u64,
     pub usage: u64,
     pub rss: u64,
@@ -41,7 +41,7 @@ pub struct ContainerTaken {
 pub struct Sample {
     pub at: Instant,
     pub node: Taken,
-    /// Bytes that the machine could still give.
+    /// The node's available memory in bytes.
     pub available: u64,
     /// By namespace, pod and name.
     pub containers: Vec<ContainerTaken>,
@@ -61,7 +61,7 @@ impl Sample {
         Ok(Self { at: clock::now(), node, available, containers })
     }
 
-    /// The same container, if it was there.
+    /// Returns the container with this id, if it is in the sample.
     pub fn container(&self, id: &str) -> Option<&ContainerTaken> {
         self.containers.iter().find(|container| container.id == id)
     }
@@ -95,7 +95,7 @@ fn container(stats: ContainerStats) -> Option<ContainerTaken> {
     })
 }
 
-/// Processor time of everything but idling, from `/proc/stat`.
+/// Parses the non-idle CPU time from `/proc/stat`.
 fn processor(stat: &str) -> u64 {
     let line = stat.lines().find_map(|line| line.strip_prefix("cpu ")).unwrap_or_default();
     let ticks = line.split_ascii_whitespace().map(|ticks| ticks.parse::<u64>().unwrap_or(0));

@@ -1,4 +1,4 @@
-//! Two samples as a kubelet's `/stats/summary`. Pure.
+//! Formats two samples as the kubelet's `/stats/summary`. No I/O.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ fn container(one: &ContainerTaken, before: Option<Taken>) -> Value {
     })
 }
 
-/// Billionths of a core between two looks. `None` if no time has passed, or the counter began anew.
+/// Returns the nanocores used between two samples; `None` if no time has passed or the counter was reset.
 fn rate(before: Taken, after: Taken) -> Option<u64> {
     let nanos = u64::try_from(after.at.checked_sub(before.at)?).ok().filter(|nanos| *nanos > 0)?;
     let used = after.cpu.checked_sub(before.cpu)?;

@@ -1,4 +1,4 @@
-//! A sample as the metrics of a kubelet and of cAdvisor, in the text format of Prometheus. Pure.
+//! Formats a sample as kubelet and cAdvisor metrics, in the Prometheus text format. No I/O.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -98,7 +98,7 @@ pub fn cadvisor(containers: &[(ContainerTaken, String)]) -> String {
     out
 }
 
-/// What dashboards look for among the metrics of a kubelet: its name, and what it runs.
+/// Returns the kubelet metrics that dashboards use: the node name, and the running pods and containers.
 pub fn kubelet(node: &str, pods: &[Arc<Pod>]) -> String {
     let statuses = || pods.iter().filter_map(|pod| pod.status.as_ref());
     let running = statuses().filter(|status| status.phase.as_deref() == Some("Running")).count();

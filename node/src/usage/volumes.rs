@@ -1,6 +1,7 @@
-//! How full the volumes of claims are, in the forms in which a kubelet tells it.
+//! PVC volume stats, in the kubelet's formats.
 //!
-//! Always holds: each claim is told once, however many pods use it; a file system that hangs is left out of the answer, and no other with it.
+//! Invariants: each PVC is reported once, however many pods use it; a hanging file system is omitted without affecting
+//! the others.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -18,7 +19,7 @@ use super::text::{escaped, head};
 use crate::limits;
 use crate::volumes::PodDirs;
 
-/// The file system of a volume. Bytes, then files.
+/// The byte and inode usage of a volume's file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Filled {
     capacity: u64,
@@ -28,7 +29,7 @@ pub struct Filled {
     inodes_free: u64,
 }
 
-/// A volume that a claim stands for, as one pod has it.
+/// The stats of a PVC volume of one pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claimed {
     pub pod_uid: String,
@@ -50,15 +51,15 @@ const ROWS: [Row; 6] = [
     }),
 ];
 
-/// Asks file systems how full they are, each in a thread of its own.
+/// Measures file systems, each on its own thread.
 #[derive(Default)]
 pub struct Gauge {
-    /// A turn for each place. A call that hangs keeps its turn, so a file system holds one thread however often it is asked for.
+    /// One lock per path. A hanging call keeps its lock, so a file system blocks at most one thread.
     turns: parking_lot::Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>>,
 }
 
 impl Gauge {
-    /// Looks at the volumes of all claims that `pods` use. Those that do not answer in time are left out.
+    /// Measures the volumes of all PVCs that `pods` use, and omits those that time out.
     pub async fn look(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> Vec<Claimed> {
         self.look_by(measure, data_dir, &pods).await
     }
@@ -89,7 +90,7 @@ impl Gauge {
     }
 }
 
-/// The volumes of the pod's claims, not measured yet, with their places.
+/// Returns the pod's PVC volumes with their paths, not yet measured.
 fn of_pod(data_dir: &Path, pod: &Pod) -> Vec<(PathBuf, Claimed)> {
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     let Some(dirs) = PodDirs::new(data_dir, &uid) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! Swaps the files of a projected volume all at once.
+//! Updates the files of a projected volume atomically, like the kubelet's `AtomicWriter`.
 //!
 //! Layout: `..2026_01_02.123/` holds one generation of files, `..data` points at it, and each visible name is a link
 //! through `..data`. A reader sees all old or all new files, never a mix, because one rename moves `..data`.

@@ -1,6 +1,7 @@
-//! The directories of a pod below the agent's data directory, and what is mounted in them.
+//! A pod's directories below the agent's data directory, and their mounts.
 //!
-//! Always holds: nothing is removed that something is still mounted on: what is behind it may be somebody else's.
+//! Invariant: a directory is never removed while something is mounted on it, because that data may belong to somebody
+//! else.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -53,18 +54,18 @@ impl PodDirs {
         self.root.file_name().map(|uid| uid.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
-    /// The place of a volume. What a driver mounted, and a block device, is a link to where it is ([`Self::found`]).
+    /// Returns the path of a volume. For CSI volumes and block devices it is a symlink ([`Self::found`]).
     pub fn volume(&self, name: &str) -> PathBuf {
         self.root.join("volumes").join(name)
     }
 
-    /// What is at the place of a volume.
+    /// Returns the path of a volume, with its symlink resolved.
     pub fn found(&self, name: &str) -> PathBuf {
         let place = self.volume(name);
         fs::read_link(&place).unwrap_or(place)
     }
 
-    /// Where a path of the machine is that a pod names.
+    /// Translates a host path from a pod spec to the path on this machine.
     pub fn on_host(&self, path: &str) -> PathBuf {
         self.places.here(Path::new(path))
     }
@@ -77,7 +78,7 @@ impl PodDirs {
         self.root.join("containers").join(container).join(attempt.to_string())
     }
 
-    /// Unmounts what containers had of paths within volumes.
+    /// Unmounts the pod's subPath bind mounts.
     ///
     /// # Errors
     /// Also if something stays mounted.
@@ -136,7 +137,7 @@ pub(crate) fn unmount_all(directory: &Path) -> io::Result<()> {
 /// Unmounts everything below `root`.
 ///
 /// # Errors
-/// Also if something stays mounted: what is behind it may be somebody else's, and must not be removed with the directory.
+/// Also if something stays mounted: that data may belong to somebody else, and must not be removed with the directory.
 fn unmount_below(root: &Path) -> io::Result<()> {
     // The kernel's table has no symbolic links in its paths.
     let root = match fs::canonicalize(root) {
@@ -152,20 +153,20 @@ fn unmount_below(root: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether something is mounted on `path`, which is made if it is not there.
+/// Whether `path` is a mount point. Creates the directory if it is missing.
 ///
 /// # Errors
-/// That of the file system.
+/// Any I/O error.
 pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     fs::create_dir_all(path)?;
     let path = fs::canonicalize(path)?;
     Ok(mounts_below(&path)?.contains(&path))
 }
 
-/// Whether something is mounted on `path`, if it is there.
+/// Whether `path` exists and is a mount point.
 ///
 /// # Errors
-/// That of the file system.
+/// Any I/O error.
 pub fn is_mounted(path: &Path) -> io::Result<bool> {
     match fs::canonicalize(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -186,7 +187,7 @@ pub(super) fn mounts_below(root: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(targets)
 }
 
-/// Unmounts `target`; one in use is detached, and goes with its last user.
+/// Unmounts `target`; lazily if it is busy.
 fn unmount(target: &Path) -> io::Result<()> {
     let result = match umount2(target, MntFlags::empty()) {
         Err(Errno::EBUSY) => umount2(target, MntFlags::MNT_DETACH),
@@ -199,10 +200,10 @@ fn unmount(target: &Path) -> io::Result<()> {
     }
 }
 
-/// Has the place of a volume lead to where the volume is.
+/// Makes `path` a symlink to `to`, replacing any other link there.
 ///
 /// # Errors
-/// That of the file system.
+/// Any I/O error.
 pub fn lead(place: &Path, to: &Path) -> io::Result<()> {
     if fs::read_link(place).is_ok_and(|found| found == to) {
         return Ok(());

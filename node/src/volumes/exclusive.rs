@@ -1,6 +1,7 @@
-//! Volumes that one pod alone may use (`ReadWriteOncePod`). The scheduler sees to that, too, but pods that name their node pass it by.
+//! Enforces `ReadWriteOncePod`. The scheduler does too, but pods that set `nodeName` bypass it.
 //!
-//! Always holds: a pod has such a volume while a file of the volume's name is in its directory, so the next agent knows it, too.
+//! Invariant: a pod holds such a volume while a file with the volume's name is in its directory, so this survives agent
+//! restarts.
 
 use std::fs;
 use std::io;
@@ -11,17 +12,17 @@ use parking_lot::Mutex;
 
 use super::PodDirs;
 
-/// Between looking at the other pods and writing the file.
+/// Held from checking the other pods until the file is written.
 static TURN: Mutex<()> = Mutex::new(());
 
 fn held_by(pod: &Path) -> PathBuf {
     pod.join("exclusive")
 }
 
-/// Gives `volume` to the pod, if it is for one pod alone.
+/// Acquires `volume` for the pod, if it is `ReadWriteOncePod`.
 ///
 /// # Errors
-/// The text for users, if another pod has it.
+/// A message for users if another pod holds it.
 pub fn take(dirs: &PodDirs, volume: &PersistentVolume) -> Result<(), String> {
     let mut modes = volume.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
     let Some(name) = volume.metadata.name.as_deref().filter(|_| modes.any(|mode| mode == "ReadWriteOncePod")) else {
@@ -39,10 +40,10 @@ pub fn take(dirs: &PodDirs, volume: &PersistentVolume) -> Result<(), String> {
     fs::create_dir_all(&own).and_then(|()| fs::write(own.join(name), b"")).map_err(|error| failed(&error))
 }
 
-/// Leaves the volumes of a pod that is over to others.
+/// Releases the `ReadWriteOncePod` volumes of a terminated pod.
 ///
 /// # Errors
-/// That of the file system.
+/// Any I/O error.
 pub fn release(dirs: &PodDirs) -> io::Result<()> {
     match fs::remove_dir_all(held_by(dirs.root())) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

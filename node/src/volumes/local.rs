@@ -1,17 +1,18 @@
-//! Directories of this machine that are volumes of claims, below the agent's data directory. The servers have them made and removed by name.
+//! The directories of locally provisioned PersistentVolumes, below the agent's data directory. Servers request their
+//! creation and removal by name.
 //!
-//! Always holds: a directory that is to be removed first gets another name, so that what is left of it after a crash is nobody's volume.
+//! Invariant: a directory is renamed before it is deleted, so that remains after a crash are never taken for a volume.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Names of directories that are being removed begin with it, and no volume's does.
+/// Name prefix of directories that are being deleted. No volume name starts with it.
 const REMOVED: &str = ".removed-";
 const NAME_MOST: usize = 253;
 
-/// The place of all of them.
+/// Returns the parent directory of all local volumes.
 fn shelf(data_dir: &Path) -> PathBuf {
     data_dir.join("local-volumes")
 }
@@ -19,16 +20,16 @@ fn shelf(data_dir: &Path) -> PathBuf {
 fn place(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-' || byte == b'.';
     if name.is_empty() || name.len() > NAME_MOST || name.starts_with('.') || !name.bytes().all(is_plain) {
-        let text = format!("{name:?} is no name of a volume");
+        let text = format!("{name:?} is not a valid volume name");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     Ok(shelf(data_dir).join(name))
 }
 
-/// Makes the directory of a volume, unless it is there, and returns its path.
+/// Creates the directory of a volume if it is missing, and returns its path.
 ///
 /// # Errors
-/// A name that is no object's; what the file system says.
+/// An invalid name, or any I/O error.
 pub fn make(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
     let path = place(data_dir, name)?;
     DirBuilder::new().recursive(true).mode(0o755).create(shelf(data_dir))?;
@@ -36,17 +37,17 @@ pub fn make(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(path),
         other => other?,
     }
-    // Whoever the pod runs as may write; nobody else reaches it through the directories above.
+    // Any user of the pod may write. The parent directories keep everybody else out.
     fs::set_permissions(&path, Permissions::from_mode(0o777))?;
-    // The volume is promised to a claim with the answer.
+    // The directory must be durable, because the response leads to binding a PVC.
     File::open(shelf(data_dir))?.sync_all()?;
     Ok(path)
 }
 
-/// Takes the directory of a volume away. What is in it goes later, by [`sweep`]. One that is not there is fine.
+/// Renames a volume's directory, so that [`sweep`] deletes it later. A missing one is not an error.
 ///
 /// # Errors
-/// A name that is no object's; what the file system says.
+/// An invalid name, or any I/O error.
 pub fn retire(data_dir: &Path, name: &str) -> io::Result<()> {
     let path = place(data_dir, name)?;
     match fs::rename(&path, shelf(data_dir).join(format!("{REMOVED}{name}"))) {
@@ -55,10 +56,10 @@ pub fn retire(data_dir: &Path, name: &str) -> io::Result<()> {
     }
 }
 
-/// Removes what [`retire`] has left, also before a restart. May take long.
+/// Deletes the directories that [`retire`] has renamed, also before a restart. May take long.
 ///
 /// # Errors
-/// What the file system says; the others are removed all the same.
+/// The first I/O error; the other directories are still deleted.
 pub fn sweep(data_dir: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(shelf(data_dir)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -69,7 +70,7 @@ pub fn sweep(data_dir: &Path) -> io::Result<()> {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(REMOVED) {
             let removed = fs::remove_dir_all(entry.path());
-            // Another sweep may be at it.
+            // Another sweep may be running.
             result = result.and(
                 removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }),
             );

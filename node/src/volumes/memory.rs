@@ -1,8 +1,7 @@
-//! A file system in memory for each volume that holds secrets, as upstream has it: what is written there reaches no disk
-//! and is gone with the machine.
+//! Mounts a tmpfs for each volume that holds secrets, as upstream does, so that they never reach a disk.
 //!
-//! Always holds: whether it is there is asked of the kernel and never remembered, so that an agent that died between any
-//! two steps is followed by one that goes on.
+//! Invariant: the mount state is always read from the kernel, so that a new agent can continue after a crash at any
+//! step.
 
 use std::fs;
 use std::io;
@@ -18,21 +17,22 @@ use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use super::Stage;
 use crate::limits;
 
-/// Keeps a node whose agent may not mount from saying so for every volume.
+/// Ensures that a missing mount permission is logged once, not for every volume.
 static REFUSAL_TOLD: Once = Once::new();
 
-/// True for volumes with files that are to be on no disk: keys of Secrets, and tokens.
+/// Whether the volume has files that must stay off disk: Secret keys and tokens.
 pub fn is_secret(volume: &Volume) -> bool {
     let mut sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
     volume.secret.is_some() || sources.any(|source| source.secret.is_some() || source.service_account_token.is_some())
 }
 
-/// Makes `target` a directory in memory, if it is not one already.
+/// Mounts a tmpfs at `target`, unless there is one.
 ///
-/// An agent that may not mount gets a plain directory. So does a volume that an earlier agent wrote to disk, for as long
-/// as containers may have that directory bound; at the pod's next start its files are removed.
+/// An agent that may not mount gets a plain directory. So does a volume that an earlier agent wrote to disk, for as
+/// long as containers may have it mounted; its files are removed at the pod's next start.
+///
 /// # Errors
-/// Whatever the file system says, except that mounting is not permitted.
+/// Any I/O error, except a missing permission to mount.
 pub fn ensure(target: &Path, stage: Stage) -> io::Result<()> {
     fs::create_dir_all(target)?;
     if is_mounted(target)? {
@@ -58,7 +58,7 @@ pub fn ensure(target: &Path, stage: Stage) -> io::Result<()> {
     }
 }
 
-/// True if `path` is the root of a file system in memory.
+/// Whether `path` is the root of a tmpfs.
 pub fn is_mounted(path: &Path) -> io::Result<bool> {
     let parent = path.parent().unwrap_or(path);
     let is_root = fs::metadata(path)?.dev() != fs::metadata(parent)?.dev();
@@ -111,7 +111,7 @@ mod tests {
             self.dirs.volume("v")
         }
 
-        /// Makes a volume with one secret key, and says what its file holds then.
+        /// Sets up a volume with one Secret key, and returns the content of its file.
         fn set_up(&self, data: &str, stage: Stage) -> String {
             let volume = volume(json!({ "name": "v", "secret": { "secretName": "s" } }));
             set_up(&self.dirs, &Pod::default(), &volume, Some(&payload(data)), stage).expect("made");
@@ -191,7 +191,7 @@ mod tests {
         if !mounts {
             return;
         }
-        // Between unmounting and removing; a new start of the machine looks the same.
+        // Between unmounting and removing; a reboot looks the same.
         unmount(&world.target());
         assert_eq!(fs::read_dir(world.target()).expect("list").count(), 0, "nothing below the mount");
         assert_eq!((world.set_up("2", Stage::Start), world.is_in_memory()), ("2".to_owned(), true));

@@ -1,8 +1,9 @@
-//! Volumes of pods on this machine: made before containers start, kept up to date, taken away with the pod.
+//! The volume manager: sets up a pod's volumes before its containers start, refreshes them, and removes them with the
+//! pod.
 //!
-//! [`dirs`] are a pod's places on this machine. [`payload`] decides which files a projected volume holds, [`memory`] keeps those of secrets off the disk, [`atomic`]
-//! swaps them in at once, [`subpath`] opens paths inside a volume without being led out of it. [`mounted`] mounts what claims are bound to; [`local`]
-//! keeps directories that outlive their pods.
+//! [`dirs`] has a pod's directories. [`payload`] computes the files of a projected volume, [`memory`] keeps secrets on
+//! a tmpfs, and [`atomic`] updates the files atomically. [`subpath`] opens subPaths safely. [`mounted`] mounts
+//! PersistentVolumes and NFS; [`local`] manages the directories of local volumes, which outlive their pods.
 
 mod atomic;
 mod dirs;
@@ -38,7 +39,7 @@ pub use dirs::{PodDirs, is_mount_point, is_mounted, lead};
 pub use payload::{Payload, PayloadError};
 pub use shared::{share, unshare};
 
-/// Why a volume is not there.
+/// Why a volume cannot be set up or mounted.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
     #[error("volume {volume}: {what}")]
@@ -71,12 +72,12 @@ pub enum VolumeError {
     },
 }
 
-/// When volumes are made ready.
+/// The phase in which volumes are set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The pod has no sandbox: nothing has its volumes bound.
+    /// The pod has no sandbox, so no container has its volumes mounted.
     Start,
-    /// Containers may have bound what is there.
+    /// The pod is running, and containers may have the volumes mounted.
     Refresh,
 }
 
@@ -123,7 +124,7 @@ pub fn set_up(
     }
 }
 
-/// The group that volumes are given to (`fsGroup`).
+/// Returns the pod's `fsGroup`.
 pub fn group_of(pod: &Pod) -> Option<u32> {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     u32::try_from(security?.fs_group?).ok()
@@ -140,9 +141,9 @@ fn empty_dir(
     let (in_memory, is_huge) = (medium == "Memory", huge_pages::is_medium(medium));
     if target.exists() {
         let is_there = if is_huge { is_mounted(target) } else { memory::is_mounted(target) };
-        let lost = (in_memory || is_huge) && !is_there.map_err(failed(volume, "look at directory"))?;
-        // What containers have bound stays; its content belongs to the pod. A new start of the machine took the file system
-        // in memory away, and left the directory it was on.
+        let lost = (in_memory || is_huge) && !is_there.map_err(failed(volume, "inspect directory"))?;
+        // Keep a directory that containers may have mounted; its content belongs to the pod. After a reboot, only the
+        // mount point of a tmpfs or hugetlbfs is left.
         if !lost || stage == Stage::Refresh {
             return Ok(());
         }
@@ -205,12 +206,12 @@ fn host_path(dirs: &PodDirs, volume: &str, source: &HostPathVolumeSource) -> Res
     }
 }
 
-/// What the runtime mounts by itself.
+/// The mount features that the runtime provides.
 #[derive(Clone, Debug, Default)]
 pub struct ByRuntime {
     /// References of the images that it mounts, by volume.
     pub images: BTreeMap<String, String>,
-    /// Whether it makes read-only also what is mounted below a volume.
+    /// Whether it supports recursive read-only mounts.
     pub recursive_read_only: bool,
 }
 
@@ -299,7 +300,7 @@ pub fn devices(dirs: &PodDirs, pod: &Pod, container: &Container) -> Result<Vec<D
     container.volume_devices.iter().flatten().map(device).collect()
 }
 
-/// Whether a mount is to be read-only with all that is mounted below it.
+/// Whether a mount is recursively read-only.
 fn recursive(mount: &VolumeMount, possible: bool) -> Result<bool, VolumeError> {
     let refused = |why| Err(VolumeError::Recursive { volume: mount.name.clone(), why });
     match mount.recursive_read_only.as_deref() {

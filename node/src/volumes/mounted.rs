@@ -1,6 +1,6 @@
-//! Volumes that are mounted into a pod's directory: what its claims are bound to, and file servers.
+//! Mounts non-CSI PersistentVolumes (local, hostPath, NFS) and inline NFS volumes into a pod's directory.
 //!
-//! Always holds: what is mounted already stays, so each step can be repeated; a file server that does not answer holds up its own pod only.
+//! Invariants: existing mounts stay, so each step is idempotent; an unresponsive NFS server blocks only its own pod.
 
 use std::fs;
 use std::io;
@@ -14,7 +14,7 @@ use nix::mount::{MsFlags, mount};
 use super::{PodDirs, VolumeError, failed, host_path, is_mount_point, ownership};
 use crate::{limits, program};
 
-/// Mounts the volume that the claim behind the pod's volume `name` is bound to. Blocks.
+/// Mounts the PersistentVolume `volume` as the pod's volume `name`. Blocks.
 pub fn claimed(dirs: &PodDirs, pod: &Pod, name: &str, volume: &PersistentVolume) -> Result<(), VolumeError> {
     let target = dirs.volume(name);
     let unsupported = || VolumeError::Unsupported { volume: name.to_owned() };
@@ -41,22 +41,22 @@ pub fn claimed(dirs: &PodDirs, pod: &Pod, name: &str, volume: &PersistentVolume)
         }
         (None, None) => return Err(unsupported()),
     };
-    if is_mount_point(&target).map_err(failed(name, "look at directory"))? {
+    if is_mount_point(&target).map_err(failed(name, "inspect directory"))? {
         return Ok(());
     }
-    // Before the mount: it tells whether this was done.
+    // Before the mount, because the mount marks the setup as complete.
     if let Some(group) = super::group_of(pod).filter(|_| is_local) {
         let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let policy = security.and_then(|security| security.fs_group_change_policy.as_deref());
         let given = ownership::give(&path, group, policy == Some("OnRootMismatch"));
-        given.map_err(failed(name, "give files to the pod's group"))?;
+        given.map_err(failed(name, "apply fsGroup"))?;
     }
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
     mount(Some(&path), &target, None::<&str>, flags, None::<&str>)
         .map_err(|error| failed(name, format!("mount {}", path.display()))(error.into()))
 }
 
-/// Has the pod's volume lead to a block device.
+/// Links the pod's volume to a block device.
 fn device(name: &str, path: &Path, target: &Path) -> Result<(), VolumeError> {
     if !fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device()) {
         let path = path.to_string_lossy().into_owned();
@@ -65,9 +65,9 @@ fn device(name: &str, path: &Path, target: &Path) -> Result<(), VolumeError> {
     super::lead(target, path).map_err(failed(name, "find its device"))
 }
 
-/// Mounts a directory of a file server, by the machine's own `mount`. Blocks a thread of a runtime.
+/// Mounts an NFS export with the host's `mount`. Blocks, and must run on a blocking thread of a tokio runtime.
 pub fn nfs(name: &str, source: &NFSVolumeSource, options: &[String], target: &Path) -> Result<(), VolumeError> {
-    if is_mount_point(target).map_err(failed(name, "look at directory"))? {
+    if is_mount_point(target).map_err(failed(name, "inspect directory"))? {
         return Ok(());
     }
     let (arguments, target) = (arguments(source, options), target.to_string_lossy());
@@ -93,7 +93,7 @@ fn arguments(source: &NFSVolumeSource, options: &[String]) -> Vec<String> {
         Ok(address) => format!("[{address}]"),
         Err(_) => source.server.clone(),
     };
-    // Nothing that a manifest names is taken for an option.
+    // `--` keeps values from the manifest from being parsed as options.
     arguments.extend(["--".to_owned(), format!("{server}:{}", source.path)]);
     arguments
 }

@@ -1,6 +1,6 @@
-//! Gives the files of a volume to the group of a pod (`fsGroup`), as the kubelet does.
+//! Applies a pod's `fsGroup` to the files of a volume, as the kubelet does.
 //!
-//! Always holds: links are changed, not what they lead to.
+//! Invariant: symlinks are changed, never their targets.
 
 use std::fs;
 use std::io;
@@ -11,14 +11,15 @@ const SETGID: u32 = 0o2000;
 const FOR_DIRECTORIES: u32 = SETGID | 0o070;
 const FOR_FILES: u32 = 0o060;
 
-/// Has `group` read and write everything in `root`. With `unless_right`, nothing is done if the directory itself is right already.
+/// Makes everything in `root` readable and writable by `group`. With `unless_right` (`OnRootMismatch`), does nothing if
+/// `root` itself already is.
 pub fn give(root: &Path, group: u32, unless_right: bool) -> io::Result<()> {
     let found = fs::symlink_metadata(root)?;
     let is_right = found.gid() == group && found.mode() & FOR_DIRECTORIES == FOR_DIRECTORIES;
     if unless_right && is_right {
         return Ok(());
     }
-    // The root last: it says whether all of it was done.
+    // Change the root last, because it marks the work as complete.
     let mut open = vec![root.to_owned()];
     while let Some(directory) = open.pop() {
         for entry in fs::read_dir(&directory)? {

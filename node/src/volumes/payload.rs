@@ -1,4 +1,4 @@
-//! Which files a projected volume holds: ConfigMap and Secret keys, downward fields, tokens. Pure.
+//! Computes the files of a projected volume: ConfigMap and Secret keys, downward API fields, tokens. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::pods::members;
 /// Mode of files whose spec names none.
 const MODE: i32 = 0o644;
 
-/// One file to be.
+/// One file to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
     pub data: Vec<u8>,
@@ -26,14 +26,14 @@ pub struct Payload {
     pub files: BTreeMap<String, File>,
 }
 
-/// A token a projected volume asks for.
+/// The audience and lifetime of a requested service account token.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TokenWish {
     pub audience: String,
     pub seconds: i64,
 }
 
-/// Why files cannot be made; the texts are what users of Kubernetes know.
+/// Why a volume's files cannot be computed. The messages are the kubelet's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadError {
     #[error("configmap \"{0}\" not found")]
@@ -64,14 +64,14 @@ pub fn token_wishes(volume: &Volume) -> Vec<TokenWish> {
         .collect()
 }
 
-/// What is known while files are made.
+/// The inputs of a volume's files.
 pub struct Known<'a> {
     pub sources: &'a dyn Sources,
     pub around: &'a Surroundings,
     pub tokens: &'a BTreeMap<TokenWish, String>,
 }
 
-/// The files of `volume`; `None` if its files are not the agent's to write.
+/// Returns the files of `volume`; `None` if it is not a projected volume.
 pub fn payload(pod: &Pod, volume: &Volume, known: &Known<'_>) -> Result<Option<Payload>, PayloadError> {
     let mut made = Payload::default();
     if let Some(source) = &volume.config_map {
@@ -194,8 +194,8 @@ fn projection(
     }
 }
 
-/// Tokens are secret: only who they are for may read them. That is the user whom all containers run as, and the pod's group
-/// (which gets its right when the file is written). Where neither is known the default mode holds, as upstream does.
+/// Returns the mode and owner of a token file. It is readable only by the user that all containers run as, and by the
+/// `fsGroup`, which is granted when the file is written. If neither is known, the default mode applies, as upstream.
 fn token_mode(pod: &Pod, default: Option<i32>) -> (u32, Option<u32>) {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let of_pod = security.and_then(|security| security.run_as_user);

@@ -1,4 +1,5 @@
-//! Makes mounts in the agent's data directory seen by containers that mount it, and theirs by the machine: storage drivers mount volumes so.
+//! Makes the agent's data directory a shared mount, so that mounts propagate between it and containers. CSI drivers
+//! depend on that.
 
 use std::fs;
 use std::io;
@@ -8,11 +9,11 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::dirs::mounts_below;
 
-/// Shares the mounts of the data directory. Where the machine shares all its mounts, as with systemd, nothing is done. True if the directory became
-/// a mount for it, which [`unshare`] ends.
+/// Makes the data directory a shared mount, unless it is on one already, as with systemd. Returns true if that took a
+/// new bind mount, which [`unshare`] removes.
 ///
 /// # Errors
-/// What the kernel says; also if an earlier agent's pods have mounts there, which could not be removed any more.
+/// Any mount error; also if an earlier agent's pods have mounts there, which could then not be removed.
 pub fn share(data_dir: &Path) -> io::Result<bool> {
     fs::create_dir_all(data_dir)?;
     let here = fs::canonicalize(data_dir)?;
@@ -24,9 +25,7 @@ pub fn share(data_dir: &Path) -> io::Result<bool> {
     let is_new = !mounts.contains(&here);
     if is_new {
         if !mounts.is_empty() {
-            return Err(io::Error::other(
-                "pods have volumes mounted there: start the machine anew, or move its pods away",
-            ));
+            return Err(io::Error::other("pods have volumes mounted there: reboot the machine, or drain the node"));
         }
         mount(Some(&here), &here, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     }
@@ -34,14 +33,14 @@ pub fn share(data_dir: &Path) -> io::Result<bool> {
     Ok(is_new)
 }
 
-/// Makes the data directory a plain one again, which can be removed, unless pods have volumes mounted there.
+/// Removes the bind mount, so that the data directory can be deleted, unless pods have volumes mounted there.
 ///
 /// # Errors
-/// What the kernel says.
+/// Any mount error.
 pub fn unshare(data_dir: &Path) -> io::Result<()> {
     let here = fs::canonicalize(data_dir)?;
     if mounts_below(&here)? == [here.clone()] {
-        // Files that are open stay so: they are the same ones in the plain directory.
+        // Open files stay valid: they are the same files in the underlying directory.
         umount2(&here, MntFlags::MNT_DETACH)?;
     }
     Ok(())
@@ -69,7 +68,7 @@ fn is_shared(table: &str, path: &Path) -> bool {
         let point = PathBuf::from(fields.nth(4)?.replace("\\040", " "));
         path.starts_with(&point).then(|| (point.components().count(), fields.any(|field| field.starts_with("shared:"))))
     });
-    // Of several mounts at one place the last one counts.
+    // Of several mounts at one path, the last one is on top.
     mounts.max_by_key(|(depth, _)| *depth).is_some_and(|(_, shared)| shared)
 }
 

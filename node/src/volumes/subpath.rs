@@ -1,6 +1,6 @@
-//! Opens a path inside a volume and binds it to a place of ours. The pod can write symbolic links into its volume; the
-//! kernel resolves the path so that none of them leads out (openat2 with RESOLVE_BENEATH), and what was opened is what is
-//! bound: nothing can be swapped in between.
+//! Bind-mounts a volume's subPath safely. The pod can create symlinks in its volume, so the kernel resolves the path
+//! beneath the volume (openat2 with RESOLVE_BENEATH). The opened descriptor is what is mounted, so nothing can be
+//! swapped in between.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! How the containers of a pod use its volumes. Pure.
+//! How the containers of a pod use its volumes. No I/O.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
@@ -16,10 +16,10 @@ pub fn is_used(pod: &Pod, name: &str) -> bool {
     of(pod, name) != (false, false)
 }
 
-/// Checks that containers take the pod's volume `name` as what `bound` is: a device, or files.
+/// Checks that containers use the pod's volume `name` according to the `volumeMode` of `bound`.
 ///
 /// # Errors
-/// Upstream's text, if one does not.
+/// Upstream's message if one does not.
 pub fn check_mode(pod: &Pod, name: &str, bound: &PersistentVolume) -> Result<(), String> {
     let is_block = bound.spec.as_ref().is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"));
     match (is_block, of(pod, name)) {

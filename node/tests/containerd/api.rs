@@ -1,4 +1,4 @@
-//! Just enough of an API for the agent's pods to report to: remembers statuses and events, answers references.
+//! A minimal API server for the agent's pods: records statuses and events, and serves referenced objects.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use world::World;
 
-/// The whole test has this long.
+/// Timeout of the whole test.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 #[test]
@@ -274,7 +274,7 @@ async fn containers_get_the_users_files_and_shares_they_ask_for(world: &World) {
     let mut pod = world::sleeper("strict", json!({}));
     pod["spec"]["securityContext"] = json!({ "supplementalGroupsPolicy": "Strict" });
     world.apply(pod);
-    // containerd before 2.0 would leave it out without a word.
+    // containerd before 2.0 would silently ignore it.
     let status = world.until("strict", |status| status["phase"].is_string() && status["phase"] != "Pending").await;
     assert!(status["reason"] == "SupplementalGroupsPolicyNotSupported" || status["phase"] == "Running", "{status}");
 }

@@ -1,4 +1,4 @@
-//! What the test runs in: a network namespace, a containerd, an agent's parts, and their end.
+//! The test fixture: a network namespace, a containerd, an agent's parts, and their cleanup.
 
 use std::future::Future;
 use std::net::Ipv4Addr;
@@ -33,7 +33,7 @@ pub const IMAGE: &str = "pintle.local/busybox:test";
 /// The same files; its programs run as the user `web`, whose id is 33.
 pub const NAMED_IMAGE: &str = "pintle.local/named:test";
 
-/// What this machine lacks, if anything.
+/// The prerequisite that this machine lacks, if any.
 pub fn missing() -> Option<String> {
     if !nix::unistd::Uid::effective().is_root() {
         return Some("needs root".to_owned());
@@ -69,7 +69,7 @@ pub fn run<F: Future<Output = ()>>(deadline: Duration, story: impl FnOnce(World)
     }
 }
 
-/// Gives the new namespace a loopback and a way out, as a worker's has: a pair of linked devices that leads nowhere.
+/// Gives the new namespace a loopback and a default route, as a node has, through a veth pair that leads nowhere.
 fn connect_namespace() {
     let commands = [
         "link set lo up",
@@ -146,7 +146,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         let socket = self.layout.socket();
-        // A failed story leaves pods behind; this thread has no runtime to ask while unwinding, another one has.
+        // A failed test leaves pods behind. This thread has no tokio runtime while it unwinds, so use another.
         let removal = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
             runtime.block_on(async {
@@ -339,7 +339,7 @@ impl World {
         links.filter(|link| link.path().exists()).map(|link| link.file_name().to_string_lossy().into_owned()).collect()
     }
 
-    /// What a command prints in a running container.
+    /// Runs a script in a running container and returns its output.
     pub async fn printed(&self, pod: &str, container: &str, script: &str) -> String {
         let id = self.container_id(pod, container).await;
         let command = ["sh", "-c", script].map(str::to_owned);
@@ -362,7 +362,7 @@ impl World {
         self.api.0.lock().events.clone()
     }
 
-    /// Waits for a status; the story's deadline ends a wait in vain, this one says what was seen.
+    /// Waits for a status. Unlike the test's overall deadline, this timeout reports the last status seen.
     pub async fn until(&self, name: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + Duration::from_secs(40);
         loop {
@@ -383,7 +383,7 @@ impl World {
         }
     }
 
-    /// The last thing a worker does is to remove the cgroups of its pod.
+    /// Waits until the pod's cgroups are gone, which is a pod worker's last step.
     pub async fn until_no_group_of(&self, uid: &str) {
         let group = self.cgroup("memory", &format!("burstable/pod{uid}"));
         let deadline = Instant::now() + Duration::from_secs(10);

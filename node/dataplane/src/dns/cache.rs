@@ -1,7 +1,7 @@
-//! Answers of other resolvers, kept as long as they say themselves and no longer than half a minute.
+//! Caches upstream DNS responses for their TTL, and for at most 30 seconds.
 //!
-//! Two generations: answers go into the young one; once it is full it becomes the old one, and what was old is forgotten.
-//! So the bound holds without looking for the least wanted entry.
+//! There are two generations. Responses go into the young one; when it is full, it replaces the old one. This bounds
+//! the cache without tracking the least recently used entry.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use pintle_base::clock::{self, Instant};
 
 use crate::limits;
 
-/// What an answer depends on.
+/// The cache key: the parts of a query that its response depends on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Question {
     query: Query,
@@ -21,7 +21,8 @@ pub struct Question {
 }
 
 impl Question {
-    /// `None` for what is asked anew each time: queries with options, whose answers may be meant for one client.
+    /// Returns `None` for uncacheable queries, such as those with EDNS options, whose responses may be specific to one
+    /// client.
     pub fn of(message: &Message) -> Option<Self> {
         let [query] = message.queries.as_slice() else { return None };
         let edns = message.edns.as_ref();
@@ -46,7 +47,7 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// The answer with what is left of its records' lifetimes, and with the id of whoever asked then.
+    /// Returns the cached response with its TTLs reduced by its age. It still has the id of the original query.
     pub fn get(&self, question: &Question) -> Option<Message> {
         let entry = self.young.get(question).or_else(|| self.old.get(question))?;
         let age = entry.since.elapsed();
@@ -74,8 +75,8 @@ impl Cache {
     }
 }
 
-/// Seconds an answer may be used; 0 if it may not be kept.
-// Rule: RFC 2308 for names and types that do not exist.
+/// Returns the seconds for which a response may be cached; 0 if it must not be.
+// Negative caching follows RFC 2308.
 fn lifetime(answer: &Message) -> u32 {
     let shortest = |records: &[Record]| records.iter().map(|record| record.ttl).min();
     match answer.metadata.response_code {

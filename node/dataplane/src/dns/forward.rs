@@ -1,7 +1,7 @@
-//! Passes queries for other names on to other resolvers: those of their domain, or the machine's.
+//! Forwards queries for names outside the cluster to a stub domain's resolvers, or to the host's.
 //!
-//! The first resolver that works is asked. One that does not answer is left out, and asked now and then in the background
-//! until it answers again: no query waits for it. With none left, all are asked at once.
+//! Queries go to the first healthy resolver. One that does not respond is skipped and probed in the background until it
+//! recovers, so that no query waits for it. If none is healthy, all are queried concurrently.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -23,24 +23,24 @@ use tokio::net::{TcpStream, UdpSocket};
 use super::cache::{Cache, Question};
 use crate::limits;
 
-/// All other resolvers, and what they said.
+/// The upstream resolvers and the cache of their responses.
 pub struct Forward {
-    /// The narrowest domain first; the last one is the root, which has the machine's resolvers.
+    /// Sorted most specific domain first. The last is the root, with the host's resolvers.
     domains: Vec<(Name, Vec<Arc<Resolver>>)>,
     cache: Mutex<Cache>,
-    /// Time a resolver has.
+    /// Timeout of one exchange with a resolver.
     patience: Duration,
     group: Group,
 }
 
 struct Resolver {
     address: SocketAddr,
-    /// It did not answer, and a task asks it until it does.
+    /// Set while the resolver is unresponsive and a background task probes it.
     silent: AtomicBool,
 }
 
 impl Forward {
-    /// Domains that are no names are left out.
+    /// Ignores stub domains that are not valid DNS names.
     pub fn new(upstreams: &[SocketAddr], stubs: &[(String, Vec<SocketAddr>)], group: &Group) -> Self {
         let resolver = |address: &SocketAddr| Arc::new(Resolver { address: *address, silent: AtomicBool::new(false) });
         let stub = |(domain, servers): &(String, Vec<SocketAddr>)| match Name::from_ascii(format!(
@@ -49,7 +49,7 @@ impl Forward {
         )) {
             Ok(name) if name.num_labels() > 0 => Some((name, servers.iter().map(resolver).collect())),
             _ => {
-                tracing::warn!(domain, "stub domain left out, it is no name");
+                tracing::warn!(domain, "ignoring a stub domain that is not a valid DNS name");
                 None
             }
         };
@@ -59,11 +59,11 @@ impl Forward {
         Self { domains, cache: Mutex::default(), patience: limits::DNS_UPSTREAM, group: group.clone() }
     }
 
-    /// The answer to `query` from the first resolver that gives one, or a server failure made from `reply`.
+    /// Returns the first upstream response to `query`, or a SERVFAIL built from `reply`.
     pub async fn ask(&self, query: &Message, reply: &Message, tcp: bool, room: usize) -> Option<Vec<u8>> {
         match self.answer(query, tcp).await {
             Some(answer) if answer.len() <= room => Some(answer),
-            // Too long for this client: it is to come back over TCP.
+            // Too long for this client, which should retry over TCP.
             Some(_) => {
                 let mut short = reply.clone();
                 short.metadata.truncation = true;
@@ -77,7 +77,7 @@ impl Forward {
         }
     }
 
-    /// The records of `name`, none if they cannot be had.
+    /// Returns the records of `name`; none if the lookup fails.
     pub async fn resolve(&self, name: &Name, kind: RecordType) -> Vec<Record> {
         let query = question(name.clone(), kind);
         let answer = self.answer(&query, false).await;
@@ -89,7 +89,7 @@ impl Forward {
         let kept = question.as_ref().and_then(|question| self.cache.lock().get(question));
         if let Some(mut kept) = kept {
             kept.metadata.id = query.metadata.id;
-            // As this client wrote the name: some compare letters.
+            // Echo the client's spelling of the name: some clients compare case.
             kept.queries.clone_from(&query.queries);
             kept.edns = kept.edns.filter(|_| query.edns.is_some());
             return kept.to_vec().ok();
@@ -105,7 +105,8 @@ impl Forward {
     async fn exchange(&self, query: &Message, tcp: bool) -> Option<Vec<u8>> {
         let name = query.queries.first()?.name();
         let (_, resolvers) = self.domains.iter().find(|(domain, _)| domain.zone_of(name))?;
-        // Others would see the answer too: the number that proves it is not left to the client.
+        // The response is cached for other clients, so the id that guards against spoofing must not be the client's
+        // choice.
         let mut query = query.clone();
         query.metadata.id = rng::below(1 << 16) as u16;
         let bytes = query.to_vec().ok()?;
@@ -115,8 +116,8 @@ impl Forward {
             match resolver.exchange(&query, &bytes, tcp, self.patience).await {
                 Ok(answer) => return Some(answer),
                 Err(error) => {
-                    tracing::debug!(resolver = %resolver.address, %error, "resolver does not answer");
-                    // Not all of them serve TCP.
+                    tracing::debug!(resolver = %resolver.address, %error, "resolver does not respond");
+                    // Not every resolver serves TCP.
                     if !tcp {
                         self.leave_out(resolver);
                     }
@@ -137,7 +138,7 @@ impl Forward {
         if resolver.silent.swap(true, Ordering::Relaxed) {
             return;
         }
-        tracing::info!(resolver = %resolver.address, "resolver does not answer, others are asked until it does");
+        tracing::info!(resolver = %resolver.address, "resolver does not respond; using the others until it recovers");
         let (resolver, patience) = (Arc::clone(resolver), self.patience);
         self.group.spawn_until_stopped("dns-resolver", async move {
             let mut backoff = Backoff::new(Duration::from_millis(500), limits::DNS_UPSTREAM_PAUSE);
@@ -150,7 +151,7 @@ impl Forward {
                 }
                 clock::sleep(backoff.next_delay()).await;
             }
-            tracing::info!(resolver = %resolver.address, "resolver answers again");
+            tracing::info!(resolver = %resolver.address, "resolver recovered");
             resolver.silent.store(false, Ordering::Relaxed);
         });
     }
@@ -164,7 +165,7 @@ fn question(name: Name, kind: RecordType) -> Message {
 }
 
 impl Resolver {
-    /// `bytes` are those of `query`.
+    /// `bytes` is the encoded `query`.
     async fn exchange(&self, query: &Message, bytes: &[u8], tcp: bool, patience: Duration) -> io::Result<Vec<u8>> {
         let exchange = async {
             match tcp {
@@ -183,11 +184,11 @@ impl Resolver {
         let mut buffer = vec![0; 4096];
         loop {
             socket.send(bytes).await?;
-            // One packet may get lost; of a resolver that is well two in a row hardly do.
+            // One packet may be lost, but a healthy resolver rarely loses two in a row.
             let repeat = clock::now() + repeat;
             while let Ok(received) = clock::timeout_at(repeat, socket.recv(&mut buffer)).await {
                 let count = received?;
-                // Anything else is not the answer to this question: somebody guesses.
+                // Ignore anything that does not match the query: it may be spoofed.
                 if answers(query, &buffer[..count]) {
                     buffer.truncate(count);
                     return Ok(buffer);
@@ -226,7 +227,7 @@ mod tests {
     use hickory_proto::rr::rdata::A;
     use std::sync::atomic::AtomicUsize;
 
-    /// Answers every name with the address 192.0.2.`last`, and counts.
+    /// Answers every name with the address 192.0.2.`last`, and counts the queries.
     async fn serve(socket: &UdpSocket, last: u8, asked: &AtomicUsize) {
         let mut buffer = vec![0; 4096];
         while let Ok((length, from)) = socket.recv_from(&mut buffer).await {

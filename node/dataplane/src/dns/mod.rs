@@ -1,10 +1,10 @@
-//! Cluster DNS on this node, answered from the agent's own view of services and endpoints.
+//! Cluster DNS on this node (the role of CoreDNS), served from the agent's cache of Services and EndpointSlices.
 //!
-//! Flow: query → [`zone`] (names of the cluster) or [`forward`] (all others) → answer, over UDP and TCP. I10: the view
-//! stays when no server can be reached, and begins with what a checkpoint holds.
+//! Flow: query → [`zone`] (cluster names) or [`forward`] (all others) → response, over UDP and TCP. The cache starts
+//! from the checkpoint and stays usable when no server is reachable (I10).
 //!
-//! Always holds: that a name does not exist is said only by a view known to be complete; until then it is a failure of
-//! the server, which resolvers ask again instead of remembering.
+//! Invariant: NXDOMAIN is returned only once the cache is known to be complete. Until then the response is SERVFAIL,
+//! which resolvers retry instead of caching.
 
 pub mod zone;
 
@@ -35,7 +35,7 @@ use forward::Forward;
 use places::Places;
 use zone::{Answer, Zone};
 
-/// Where and for what the server answers.
+/// The DNS server's address, cluster domain and upstream resolvers.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub address: Ipv4Addr,
@@ -43,14 +43,14 @@ pub struct Settings {
     pub domain: String,
     /// Resolvers for all other names.
     pub upstreams: Vec<SocketAddr>,
-    /// Domains that have resolvers of their own.
+    /// Stub domains, each with its own resolvers.
     pub stubs: Vec<(String, Vec<SocketAddr>)>,
 }
 
-/// The names as they are known now.
+/// A snapshot of the zone.
 struct View {
     zone: Zone,
-    /// Nothing is missing in it: it comes from complete lists, or no server said more in time.
+    /// Whether the zone was built from complete lists, or the wait for them timed out.
     complete: bool,
 }
 
@@ -97,12 +97,12 @@ fn serve(
     server
 }
 
-/// Serves again after each error: the address may come later than the agent.
+/// Restarts `serve` after each error, because the address may be assigned after the agent starts.
 async fn again<F: Future<Output = io::Error>>(transport: &'static str, serve: impl Fn() -> F) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         let error = serve().await;
-        tracing::warn!(transport, %error, "cluster DNS does not answer, will retry");
+        tracing::warn!(transport, %error, "cluster DNS is not serving, will retry");
         clock::sleep(backoff.next_delay()).await;
     }
 }
@@ -141,7 +141,7 @@ impl Server {
         loop {
             let (count, from) = match socket.recv_from(&mut buffer).await {
                 Ok(received) => received,
-                // An answer that could not be delivered is reported on the next receive: not this query's fault.
+                // An undeliverable response is reported on the next receive; the socket itself is fine.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
                 Err(error) => return error,
             };
@@ -152,7 +152,7 @@ impl Server {
                 if let Some(answer) = server.answer(&query, false).await
                     && let Err(error) = socket.send_to(&answer, from).await
                 {
-                    tracing::debug!(%error, "answer not sent");
+                    tracing::debug!(%error, "DNS response not sent");
                 }
             });
         }
@@ -197,11 +197,11 @@ impl Server {
         }
     }
 
-    /// The bytes to send back; `None` for what deserves no answer.
+    /// Returns the encoded response, or `None` if the message must be ignored.
     async fn answer(&self, bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
         let query = match Message::from_vec(bytes) {
             Ok(query) if query.metadata.message_type == MessageType::Query => query,
-            Ok(_) => return None, // never answer an answer
+            Ok(_) => return None, // never respond to a response
             Err(_) => return malformed(bytes),
         };
         let room = match (&query.edns, tcp) {
@@ -235,7 +235,7 @@ impl Server {
             Answer::NoData(_) | Answer::NoName(_) if !view.complete => {
                 reply.metadata.response_code = ResponseCode::ServFail;
             }
-            // An address may turn out to be the cluster's own.
+            // The address may yet turn out to belong to the cluster.
             Answer::Elsewhere if !view.complete && question.query_type() == RecordType::PTR => {
                 reply.metadata.response_code = ResponseCode::ServFail;
             }
@@ -259,7 +259,7 @@ impl Server {
         fit(reply, room)
     }
 
-    /// Adds the addresses behind an ExternalName, if they can be had.
+    /// Appends the address records of an ExternalName's target, if it resolves.
     async fn follow_alias(&self, zone: &Zone, reply: &mut Message) {
         let Some(question) = reply.queries.first().cloned() else { return };
         let Some(target) = zone::alias_of(&reply.answers, question.query_type()) else { return };
@@ -271,17 +271,17 @@ impl Server {
     }
 }
 
-/// Says that a query could not be read, if at least its id could.
+/// Builds a FORMERR response for an unparsable query, if at least its id is readable.
 fn malformed(bytes: &[u8]) -> Option<Vec<u8>> {
     let id = u16::from_be_bytes(*bytes.first_chunk::<2>()?);
-    // An answer (its first flag is set) is never answered: two servers could keep each other busy.
+    // Never respond to a response (QR bit set): two servers could keep each other busy.
     if bytes.get(2)? & 0x80 != 0 {
         return None;
     }
     Message::error_msg(id, OpCode::Query, ResponseCode::FormErr).to_vec().ok()
 }
 
-/// Cuts an answer down to the room there is and says so.
+/// Encodes a response within `max_size`. Drops additional records first, then answers, which sets the TC bit.
 fn fit(mut reply: Message, room: usize) -> Option<Vec<u8>> {
     let bytes = reply.to_vec().ok()?;
     if bytes.len() <= room {
@@ -340,7 +340,7 @@ mod tests {
         query.to_vec().expect("bytes")
     }
 
-    /// Asks until the server is up and knows its names.
+    /// Retries the query until the server is up and has its zone.
     async fn ask(address: SocketAddr, bytes: &[u8]) -> Message {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("bind");
         let mut buffer = vec![0; 4096];
@@ -356,7 +356,7 @@ mod tests {
         panic!("no answer");
     }
 
-    /// Connects as soon as the server listens: it may do so later than it answers over UDP.
+    /// Connects as soon as the server listens, which may be later for TCP than for UDP.
     async fn connect(address: SocketAddr) -> TcpStream {
         for _ in 0..100 {
             if let Ok(stream) = TcpStream::connect(address).await {
@@ -388,7 +388,7 @@ mod tests {
         group.stop(Duration::from_secs(5)).await.expect("stops");
     }
 
-    /// What the server says to a question now.
+    /// Returns the response code and the number of answers for `name`.
     async fn code(server: &Server, name: &str) -> (ResponseCode, usize) {
         let bytes = server.answer(&query(name, RecordType::A), false).await.expect("answer");
         let message = Message::from_vec(&bytes).expect("message");

@@ -1,5 +1,5 @@
-//! Places for work that waits for others: so many in all, and a share of them for each client, so that one pod cannot
-//! keep a node's other pods from resolving names.
+//! Limits concurrent DNS work, in total and per client, so that one pod cannot keep the node's other pods from
+//! resolving names.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// Cheap to clone; clones give out the same places.
+/// A pool of permits. Cheap to clone; clones share the pool.
 #[derive(Clone)]
 pub struct Places {
     all: usize,
@@ -15,7 +15,7 @@ pub struct Places {
     taken: Arc<Mutex<HashMap<IpAddr, usize>>>,
 }
 
-/// One place; free again when dropped.
+/// One permit, released on drop.
 pub struct Place {
     client: IpAddr,
     taken: Arc<Mutex<HashMap<IpAddr, usize>>>,
@@ -26,10 +26,10 @@ impl Places {
         Self { all, each, taken: Arc::default() }
     }
 
-    /// `None` if all are taken, or this client's share is.
+    /// Returns `None` if the pool or this client's share is exhausted.
     pub fn take(&self, client: IpAddr) -> Option<Place> {
         let mut taken = self.taken.lock();
-        // As many clients as places at most have an entry.
+        // The map has at most one entry per permit, which bounds the sum below.
         let own = taken.get(&client).copied().unwrap_or(0);
         if own >= self.each || taken.values().sum::<usize>() >= self.all {
             return None;

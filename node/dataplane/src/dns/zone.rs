@@ -1,7 +1,8 @@
-//! The names of the cluster and what they mean. Pure.
+//! The cluster's DNS zone. No I/O.
 //!
-//! Rule: Kubernetes DNS-based service discovery, version 1.1.0: `service.namespace.svc.zone` A, `_port._proto.service…`
-//! SRV, `host.service…` for endpoints, PTR for both, CNAME for ExternalName, `a-b-c-d.namespace.pod.zone` A, TXT `dns-version`.
+//! Follows the Kubernetes DNS-Based Service Discovery specification, version 1.1.0: `service.namespace.svc.zone` A,
+//! `_port._proto.service…` SRV, `host.service…` for endpoints, PTR for both, CNAME for ExternalName,
+//! `a-b-c-d.namespace.pod.zone` A, TXT `dns-version`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,7 +15,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::limits;
 
-/// What the zone says to a question.
+/// The result of a lookup in the zone.
 #[derive(Debug)]
 pub enum Answer {
     Records {
@@ -24,7 +25,7 @@ pub enum Answer {
     /// The name exists, but has no record of this type.
     NoData(Record),
     NoName(Record),
-    /// Not a name of the cluster.
+    /// The name is outside the cluster's zone.
     Elsewhere,
 }
 
@@ -38,7 +39,7 @@ enum Kind {
 #[derive(Debug)]
 struct ServiceEntry {
     kind: Kind,
-    /// (port name, protocol) to the service's own number.
+    /// The (name, protocol, number) of each Service port.
     ports: Vec<(String, &'static str, u16)>,
     endpoints: Vec<EndpointEntry>,
 }
@@ -51,7 +52,7 @@ struct EndpointEntry {
     ports: Vec<(String, &'static str, u16)>,
 }
 
-/// All names, as they were when it was built.
+/// An immutable snapshot of all cluster names.
 #[derive(Debug)]
 pub struct Zone {
     domain: Vec<String>,
@@ -73,7 +74,7 @@ fn lower_labels(name: &Name) -> Vec<String> {
     name.iter().map(|label| String::from_utf8_lossy(label).to_lowercase()).collect()
 }
 
-/// The target of an alias that answers a question for another type.
+/// Returns the CNAME target if `answers` is a single CNAME and the query was for another type.
 pub fn alias_of(answers: &[Record], asked: RecordType) -> Option<Name> {
     match (asked, answers) {
         (RecordType::CNAME, _) => None,
@@ -203,7 +204,7 @@ impl Zone {
         Record::from_rdata(self.origin.clone(), minimum, RData::SOA(soa))
     }
 
-    /// Answers a question.
+    /// Looks up the records of one name and type.
     pub fn answer(&self, name: &Name, kind: RecordType) -> Answer {
         let labels = lower_labels(name);
         if let Some(address) = reverse_address(name) {
@@ -244,7 +245,7 @@ impl Zone {
         }
     }
 
-    /// Names that only have names below them, and the two special ones.
+    /// Handles empty non-terminals, the zone apex and `dns-version`.
     fn empty(&self, labels: &[&str], name: &Name, kind: RecordType) -> Answer {
         let data = match (labels, kind) {
             (["dns-version"], RecordType::TXT | RecordType::ANY) => RData::TXT(TXT::new(vec!["1.1.0".to_owned()])),
@@ -257,7 +258,7 @@ impl Zone {
     fn look_up(&self, labels: &[&str]) -> Found {
         match labels {
             [] | ["svc" | "pod" | "dns-version"] => Found::Empty,
-            // Namespaces are known here by their services only, and pods have addresses in all of them.
+            // Only namespaces with Services are known here, but pod names resolve in every namespace.
             [namespace, "pod"] if is_label(namespace) => Found::Empty,
             [namespace, "svc"] => {
                 if self.services.contains_key(*namespace) {
@@ -312,7 +313,7 @@ impl Zone {
         }
     }
 
-    /// The servers behind a port, or behind all of them.
+    /// Returns the SRV targets of the `wanted` port, or of all ports.
     fn ports(&self, entry: &ServiceEntry, service: &str, namespace: &str, wanted: Option<(&str, &str)>) -> Vec<Server> {
         let fits = |name: &str, transport: &str| {
             wanted.is_none_or(|wanted| wanted == (name, transport)) && !(name.is_empty() && wanted.is_some())
@@ -343,7 +344,7 @@ impl Zone {
         servers
     }
 
-    /// SRV asked for the service's own name: every port of it.
+    /// Handles an SRV query for the Service's own name, which returns all of its ports.
     fn all_ports(&self, labels: &[&str], name: &Name) -> Answer {
         let [service, namespace, "svc"] = labels else { return Answer::NoData(self.soa()) };
         match self.services.get(*namespace).and_then(|all| all.get(*service)) {
@@ -379,7 +380,7 @@ impl Zone {
     }
 }
 
-/// True for what can be a namespace's name.
+/// Whether `name` is a valid namespace name.
 fn is_label(name: &str) -> bool {
     pintle_api::names::dns_label(name).is_empty()
 }
@@ -417,7 +418,7 @@ fn undashed(label: &str) -> Option<IpAddr> {
     label.replace('-', ".").parse().or_else(|_| label.replace('-', ":").parse()).ok()
 }
 
-/// The address that `d.c.b.a.in-addr.arpa`, or its longer kin in `ip6.arpa`, stands for.
+/// Parses the address of a reverse name in `in-addr.arpa` or `ip6.arpa`.
 fn reverse_address(name: &Name) -> Option<IpAddr> {
     let range = name.parse_arpa_name().ok()?;
     (range.prefix_len() == range.max_prefix_len()).then(|| range.addr())

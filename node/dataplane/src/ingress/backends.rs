@@ -1,4 +1,4 @@
-//! The pods behind the ports of Services, as requests are sent to them. Pure.
+//! Resolves Service ports to the pod addresses that requests are balanced over. No I/O.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,12 +11,12 @@ use pintle_client::Key;
 
 use crate::endpoints::{Reachable, Slices};
 
-/// How the pods behind a port are spoken to.
+/// The protocol used towards a backend's pods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Speech {
     #[default]
     Http,
-    /// HTTP/2 without TLS, as gRPC needs it.
+    /// HTTP/2 without TLS (h2c), which gRPC needs.
     Http2,
     Tls,
 }
@@ -25,15 +25,15 @@ pub enum Speech {
 #[derive(Debug, Default)]
 pub struct Backend {
     pub speech: Speech,
-    /// Those of pods that are ready.
+    /// The addresses of the ready pods.
     addresses: Vec<SocketAddr>,
-    /// Whether a client stays with its pod.
+    /// Whether the Service has `ClientIP` session affinity.
     is_sticky: bool,
     next: AtomicUsize,
 }
 
 impl Backend {
-    /// All pods, in the order in which they are to be tried for a client.
+    /// Returns all pod addresses, in the order to try them for `client`.
     pub fn in_turn(&self, client: IpAddr) -> impl Iterator<Item = SocketAddr> {
         let first = match self.is_sticky {
             true => {
@@ -48,22 +48,22 @@ impl Backend {
     }
 }
 
-/// Makes backends, each once.
+/// Builds backends, one per Service port.
 pub struct Backends<'a, F> {
     find: F,
     slices: &'a Slices<'a>,
-    /// The node and its zone.
+    /// This node's name and zone.
     place: (&'a str, &'a str),
     made: BTreeMap<(Key, String), Arc<Backend>>,
 }
 
 impl<'a, F: Fn(&Key) -> Option<Arc<Service>>> Backends<'a, F> {
-    /// `find` gives Services; `place` is the node and its zone.
+    /// `find` looks up Services; `topology` is this node's name and zone.
     pub fn new(find: F, slices: &'a Slices<'a>, place: (&'a str, &'a str)) -> Self {
         Self { find, slices, place, made: BTreeMap::new() }
     }
 
-    /// The port of a Service by name or number; without addresses if there is none.
+    /// Returns the backend for a Service port, given by name or number. It has no addresses if the port does not exist.
     pub fn get(&mut self, key: Key, port: String) -> Arc<Backend> {
         if let Some(made) = self.made.get(&(key.clone(), port.clone())) {
             return Arc::clone(made);
@@ -87,7 +87,7 @@ impl<'a, F: Fn(&Key) -> Option<Arc<Service>>> Backends<'a, F> {
     }
 }
 
-/// A port says what is spoken there by `appProtocol`. Many with TLS do not say it: they are known by their name or number.
+/// Reads the protocol from `appProtocol`. Many TLS ports do not set it, and are recognised by name or number.
 fn speech(port: &ServicePort) -> Speech {
     let told = port.app_protocol.as_deref().unwrap_or_default().to_ascii_lowercase();
     match told.as_str() {

@@ -1,7 +1,7 @@
-//! The certificates of Ingresses and Gateways: read from the Secrets that they name, and chosen by the name that a client asks for.
+//! Loads the TLS certificates of Ingresses and Gateways from their Secrets, and selects one by SNI.
 //!
-//! Always holds: a Secret that is broken or missing takes nothing away from other hosts; a client that asks for a name without a
-//! certificate gets one of our own making, which no browser trusts. Keys reach no log.
+//! Invariants: a broken or missing Secret does not affect other hosts; a host without a certificate gets a self-signed
+//! one; keys are never logged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -22,30 +22,30 @@ use super::gates::Port;
 use super::{Secrets, Views};
 use crate::{limits, tls};
 
-/// By name in small letters. That of a wildcard begins with a dot.
+/// Certificates by lower-case host name. A wildcard's name starts with a dot.
 type ByName = BTreeMap<String, Arc<CertifiedKey>>;
 
-/// Cheap to clone; clones are the same certificates.
+/// The loaded certificates. Cheap to clone; clones share them.
 #[derive(Clone)]
 pub struct Certificates {
-    /// Those of Ingresses.
+    /// The certificates of Ingresses, by host.
     known: Arc<RwLock<ByName>>,
-    /// All of them.
+    /// All certificates, by Secret.
     by_secret: Arc<RwLock<BTreeMap<Key, Arc<CertifiedKey>>>>,
     own: Arc<CertifiedKey>,
 }
 
 impl std::fmt::Debug for Certificates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Certificates").finish_non_exhaustive() // keys stay unprinted
+        f.debug_struct("Certificates").finish_non_exhaustive() // never print keys
     }
 }
 
 impl Certificates {
-    /// Knows none yet but its own one.
+    /// Starts with only the self-signed fallback certificate.
     ///
     /// # Errors
-    /// A text if that cannot be made.
+    /// A message if that cannot be generated.
     pub fn new() -> Result<Self, String> {
         let own = tls::own(Vec::new(), "pintle has no certificate for this name")?;
         Ok(Self { known: Arc::default(), by_secret: Arc::default(), own })
@@ -60,7 +60,7 @@ impl Certificates {
         Arc::clone(found.unwrap_or(&self.own))
     }
 
-    /// That of a port of a Gateway: of those that its listener has, the one for the name, or else the first.
+    /// Selects a certificate for a Gateway port: the listener's certificate that covers `name`, or else its first.
     fn find_at(&self, port: &Port, name: &str) -> Option<Arc<CertifiedKey>> {
         let name = name.to_ascii_lowercase();
         let known = self.by_secret.read();
@@ -80,11 +80,11 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-/// The certificates of a port of a Gateway.
+/// Resolves certificates for one Gateway port.
 #[derive(Debug)]
 pub struct AtPort {
     pub certificates: Certificates,
-    /// The port keeps this.
+    /// Weak, because the port owns this resolver.
     pub port: Weak<Port>,
 }
 
@@ -103,7 +103,7 @@ fn read(data: &BTreeMap<String, String>) -> Result<CertifiedKey, String> {
     tls::certified(chain, key)
 }
 
-/// The names that a certificate is for.
+/// Returns the certificate's DNS subject alternative names.
 fn names(certificate: &CertifiedKey) -> Vec<String> {
     let Some((_, parsed)) = certificate.cert.first().and_then(|der| X509Certificate::from_der(der).ok()) else {
         return Vec::new();
@@ -115,7 +115,7 @@ fn names(certificate: &CertifiedKey) -> Vec<String> {
         .collect()
 }
 
-/// Who gets which certificate: the older Ingress decides about a host.
+/// Maps hosts to certificates. The oldest Ingress that names a host wins.
 fn assign(served: &[Arc<Ingress>], read: &BTreeMap<Key, Arc<CertifiedKey>>) -> ByName {
     let mut by_name = ByName::new();
     for ingress in served {
@@ -133,11 +133,11 @@ fn assign(served: &[Arc<Ingress>], read: &BTreeMap<Key, Arc<CertifiedKey>>) -> B
     by_name
 }
 
-/// Keeps the certificates those of the Ingresses. Runs until dropped.
+/// Reloads the certificates when Ingresses, Gateways or their Secrets change. Runs until dropped.
 pub async fn follow(views: &Views, secrets: &dyn Secrets, certificates: &Certificates) {
     let mut changes = (views.ingresses.changes(), views.classes.changes(), views.services.changes());
     let mut told: BTreeMap<Key, String> = BTreeMap::new();
-    // What was asked for last, and when.
+    // The inputs and the time of the last load.
     let (mut last, mut at) = (None, clock::now());
     loop {
         let served = views.served();
@@ -145,7 +145,7 @@ pub async fn follow(views: &Views, secrets: &dyn Secrets, certificates: &Certifi
         let mut stamps = Vec::new();
         for service in views.services.in_namespace("kube-system") {
             let Some(annotations) = &service.metadata.annotations else { continue };
-            // Changes with each certificate: the agent may not watch Secrets.
+            // This annotation changes with each certificate. It is needed because the agent may not watch Secrets.
             stamps.extend(annotations.get(ingresses::CERTIFICATES).cloned());
             let names = annotations.get(SECRETS).into_iter().flat_map(|text| text.split(','));
             wanted
@@ -172,7 +172,7 @@ pub async fn follow(views: &Views, secrets: &dyn Secrets, certificates: &Certifi
     }
 }
 
-/// Reads the Secrets, and says once what is wrong with one.
+/// Reads the Secrets, and logs each distinct error once.
 async fn load(
     secrets: &dyn Secrets,
     wanted: impl Iterator<Item = &Key>,
@@ -188,7 +188,7 @@ async fn load(
             Ok(certificate) => drop(loaded.insert(key.clone(), Arc::new(certificate))),
             Err(error) => {
                 if told.get(key) != Some(&error) {
-                    tracing::warn!(secret = %key, error, "a certificate for clients from outside cannot be used");
+                    tracing::warn!(secret = %key, error, "cannot use the TLS Secret of an Ingress or Gateway");
                 }
                 wrong.insert(key.clone(), error);
             }

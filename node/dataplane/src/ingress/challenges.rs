@@ -1,6 +1,7 @@
-//! Answers to the challenges by which an authority for certificates checks that a host leads to this cluster (ACME, RFC 8555 §8.3). Pure.
+//! Serves ACME HTTP-01 challenges, by which a CA checks that a host points at this cluster (RFC 8555 §8.3). No I/O.
 //!
-//! Always holds: only tokens that the controller has published are answered. Requests for others go to pods, so that cert-manager works beside this.
+//! Invariant: only tokens that the controller has published are served. Other requests go to pods, so cert-manager
+//! works alongside.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +11,12 @@ use pintle_api::ingress::CHALLENGES;
 
 const PATH: &str = "/.well-known/acme-challenge/";
 
-/// Answers by their tokens.
+/// Key authorizations by token.
 #[derive(Debug, Default)]
 pub struct Challenges(BTreeMap<String, String>);
 
 impl Challenges {
-    /// Reads what the Services of `kube-system` tell.
+    /// Reads the challenges from the annotations of the Services in `kube-system`.
     pub fn of(services: &[Arc<Service>]) -> Self {
         let annotations = services.iter().flat_map(|service| service.metadata.annotations.iter().flatten());
         let answers =

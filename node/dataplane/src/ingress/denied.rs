@@ -1,4 +1,4 @@
-//! Which requests the paths of an Ingress cover when the Ingress is not served for its access restrictions. Pure.
+//! Matches requests against the paths of an Ingress that is denied because of its access restrictions. No I/O.
 //!
 //! These paths were written for another controller, and a request that slips past them may reach the same application
 //! through a broader rule. So they match at least what ingress-nginx would match.
@@ -41,7 +41,7 @@ impl DeniedPath {
     }
 }
 
-/// What every match of `pattern` starts with.
+/// Returns the prefix that every match of `pattern` starts with.
 fn literal_prefix(pattern: &str) -> &str {
     if has_top_level_alternative(pattern) {
         return "";
@@ -49,7 +49,7 @@ fn literal_prefix(pattern: &str) -> &str {
     let (literal, rest) = pattern.split_at(pattern.find(|c| c == '.' || PATTERN.contains(&c)).unwrap_or(0));
     let mut literal = literal.chars();
     if rest.starts_with(['*', '?', '{']) {
-        literal.next_back(); // it is optional
+        literal.next_back(); // the quantifier makes the last character optional
     }
     literal.as_str()
 }

@@ -1,4 +1,4 @@
-//! What the filters of a rule change in a request and its answer. Pure.
+//! Applies HTTPRoute filters (header modifiers, redirects, URL rewrites) to requests and responses. No I/O.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{StatusCode, header};
@@ -23,17 +23,17 @@ struct Headers {
     remove: Vec<HeaderName>,
 }
 
-/// What a rewritten request asks for; none where it stays.
+/// The rewritten host and path of a request. `None` leaves that part unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
     pub host: Option<HeaderValue>,
-    /// With the query.
+    /// Includes the query string.
     pub path: Option<String>,
 }
 
 impl Headers {
     fn take(&mut self, told: &api::HeaderChanges) {
-        // A route that could say where a message ends would let one request pass for two.
+        // A route that could change framing headers would allow request smuggling.
         let name = |name: &String| {
             name.parse::<HeaderName>().ok().filter(|name| !HOPS.contains(name) && name != header::CONTENT_LENGTH)
         };
@@ -80,7 +80,7 @@ impl Changes {
         self.answer.apply(headers);
     }
 
-    /// What a request for `path` asks for behind a rule for `prefix`.
+    /// Applies the URL rewrite to a request for `path` that matched `prefix`.
     pub fn target(&self, asked: &Asked<'_>, path: &str, prefix: &str) -> Target {
         let Some(rewrite) = &self.rewrite else { return Target::default() };
         let host = rewrite.hostname.as_deref().and_then(|host| host.parse().ok());
@@ -88,7 +88,7 @@ impl Changes {
         Target { host, path }
     }
 
-    /// Where the client is sent from `port`, if it is.
+    /// Returns the status and location of the redirect, if there is one. `port` is the listener's port.
     pub fn redirect(&self, asked: &Asked<'_>, path: &str, prefix: &str, port: u16) -> Option<(StatusCode, String)> {
         let api::Redirect { scheme, hostname, path: change, port: to, status_code } = self.redirect.as_ref()?;
         let own = if asked.is_tls { "https" } else { "http" };
@@ -107,7 +107,7 @@ fn with_query(path: &str, query: &str) -> String {
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
 }
 
-/// `prefix` is that of the rule which holds for `path`.
+/// Applies a path modifier. `prefix` is the prefix that `path` matched.
 fn changed(change: &PathChange, path: &str, prefix: &str) -> String {
     let new = match (&change.replace_full_path, &change.replace_prefix_match) {
         (Some(full), _) => full.clone(),
@@ -119,7 +119,7 @@ fn changed(change: &PathChange, path: &str, prefix: &str) -> String {
     if new.starts_with('/') { new } else { format!("/{new}") }
 }
 
-/// The header of a redirect; none if the address holds what no header can.
+/// Builds the `Location` header; `None` if `address` is not a valid header value.
 pub fn location(address: &str) -> Option<(HeaderName, HeaderValue)> {
     Some((header::LOCATION, address.parse().ok()?))
 }

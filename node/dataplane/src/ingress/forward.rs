@@ -1,7 +1,7 @@
-//! Sends a request on to a pod and the answer back, both as they come.
+//! Proxies a request to a pod and the response back, streaming both.
 //!
-//! Always holds: what a pod hears of its client is what this worker has seen, whatever the client says of itself; a request that a pod has begun
-//! to read is sent to no other one. Answers of our own name neither Services nor pods: anybody may read them.
+//! Invariants: forwarding headers state what this node observed, whatever the client sent; a request is not retried
+//! once a pod has begun to read it; the proxy's own responses are public, so they name no Services or pods.
 
 use std::future::Future;
 use std::io;
@@ -36,20 +36,20 @@ use crate::{limits, tls};
 
 pub type Answer = Response<Either<Incoming, Full<Bytes>>>;
 
-/// The connection that a request came by.
+/// The client connection that a request arrived on.
 #[derive(Clone)]
 pub struct Visit {
     pub client: SocketAddr,
-    /// The port of a Gateway that the client has reached; none for Ingresses.
+    /// The Gateway port that the client reached; `None` for Ingresses.
     pub gate: Option<Arc<Port>>,
     pub is_tls: bool,
-    /// The host that it named in the TLS handshake, in small letters.
+    /// The SNI host name, in lower case.
     pub server_name: Option<Arc<str>>,
-    /// Taken by the connection, whatever it becomes.
+    /// Counts against the connection limit, also after a protocol upgrade.
     pub place: Arc<OwnedSemaphorePermit>,
 }
 
-/// Headers that are about one connection only.
+/// Hop-by-hop headers.
 pub const HOPS: [HeaderName; 7] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -70,18 +70,18 @@ pub struct Forwarder {
 
 impl Forwarder {
     /// # Errors
-    /// A text if TLS cannot be set up.
+    /// A message if TLS cannot be set up.
     pub fn new() -> Result<Self, String> {
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(limits::INGRESS_IDLE);
         builder.pool_max_idle_per_host(limits::INGRESS_IDLE_CONNECTIONS);
-        // Pods have certificates of nobody, as kubelets and other ingress controllers know.
+        // Pod certificates are not verified, as with kubelets and other ingress controllers.
         let tls = TlsConnector::from(tls::unchecked().map_err(|error| error.to_string())?);
         let (http, tls) = (builder.build(Connector(None)), builder.build(Connector(Some(tls))));
         Ok(Self { http, http2: builder.http2_only(true).build(Connector(None)), tls })
     }
 
-    /// Answers a request by the rules of its Gateway, or those of `table`.
+    /// Routes a request by the rules of its Gateway, or else by `table`, and returns the response.
     pub async fn answer(&self, table: &Table, request: Request<Incoming>, visit: &Visit) -> Answer {
         let Some(host) = host_of(&request) else { return own(StatusCode::BAD_REQUEST, "the request names no host\n") };
         if let Some(answer) = table.challenges.answer(request.uri().path()) {
@@ -134,7 +134,7 @@ impl Forwarder {
         answer
     }
 
-    /// Sends a request to a pod of `backend`. `change` is about its headers.
+    /// Sends a request to a pod of `backend`. `change` modifies the request headers.
     async fn pass(
         &self,
         backend: &Backend,
@@ -192,7 +192,7 @@ impl Forwarder {
 }
 
 fn tell(error: &Error, address: SocketAddr) {
-    tracing::debug!(error = %pintle_base::error::Chain(error), %address, "a pod did not answer a request from outside");
+    tracing::debug!(error = %pintle_base::error::Chain(error), %address, "request to a backend pod failed");
 }
 
 fn own(status: StatusCode, text: impl Into<Bytes>) -> Answer {
@@ -202,7 +202,7 @@ fn own(status: StatusCode, text: impl Into<Bytes>) -> Answer {
     answer
 }
 
-/// The host and port that the client asks for.
+/// Returns the requested host and port, from the URI or the `Host` header.
 fn host_of<B>(request: &Request<B>) -> Option<HeaderValue> {
     match request.uri().authority() {
         Some(authority) => HeaderValue::from_str(authority.as_str()).ok(),
@@ -210,7 +210,7 @@ fn host_of<B>(request: &Request<B>) -> Option<HeaderValue> {
     }
 }
 
-/// A host in small letters, without its port.
+/// Returns the host in lower case, without its port.
 fn name_of(host: &HeaderValue) -> String {
     let text = String::from_utf8_lossy(host.as_bytes());
     let name = match text.rsplit_once(':') {
@@ -226,7 +226,7 @@ fn wants_upgrade(headers: &HeaderMap) -> bool {
         && connection.flat_map(|value| value.split(',')).any(|name| name.trim().eq_ignore_ascii_case("upgrade"))
 }
 
-/// Takes away what is about one connection.
+/// Removes hop-by-hop headers.
 fn end_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
@@ -238,7 +238,7 @@ fn end_hop(headers: &mut HeaderMap) {
     for name in named.iter().chain(&HOPS) {
         headers.remove(name);
     }
-    // gRPC asks in this way whether trailers arrive.
+    // gRPC needs `TE: trailers` to pass.
     if headers.get(header::TE).is_some_and(|te| te != "trailers") {
         headers.remove(header::TE);
     }
@@ -256,7 +256,7 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Says who asks, and for what.
+/// Replaces hop-by-hop and client-supplied forwarding headers with our own `X-Forwarded-*` headers.
 fn introduce(headers: &mut HeaderMap, host: &HeaderValue, visit: &Visit) {
     end_hop(headers);
     for name in FORWARDED {
@@ -275,7 +275,7 @@ fn introduce(headers: &mut HeaderMap, host: &HeaderValue, visit: &Visit) {
     headers.insert(header::HOST, host.clone());
 }
 
-/// The pod's answer for the client. Where both change the protocol, their connections become one.
+/// Converts the pod's response for the client. After a protocol upgrade, splices the two connections.
 fn pass_on(mut answer: Response<Incoming>, upgrade: Option<OnUpgrade>, visit: &Visit) -> Answer {
     let protocol = answer.headers().get(header::UPGRADE).cloned();
     end_hop(answer.headers_mut());
@@ -292,7 +292,7 @@ fn pass_on(mut answer: Response<Incoming>, upgrade: Option<OnUpgrade>, visit: &V
         tokio::spawn(async move {
             if let (Ok(client), Ok(pod)) = tokio::join!(client, pod) {
                 let (mut client, mut pod) = (TokioIo::new(client), TokioIo::new(pod));
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut pod).await; // either may leave
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut pod).await; // either side may disconnect
             }
             drop(place);
         });
@@ -301,7 +301,7 @@ fn pass_on(mut answer: Response<Incoming>, upgrade: Option<OnUpgrade>, visit: &V
     answer.map(Either::Left)
 }
 
-/// The body of a request, until a pod begins to read it.
+/// A request body that can be used for another attempt until a pod begins to read it.
 struct Held(Arc<Mutex<Option<Incoming>>>);
 
 impl Held {
@@ -359,7 +359,7 @@ impl Body for Lent {
     }
 }
 
-/// Connects to pods, with TLS if it has the means.
+/// Connects to pods, with TLS if it has a TLS connector.
 #[derive(Clone)]
 struct Connector(Option<TlsConnector>);
 

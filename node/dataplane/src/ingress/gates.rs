@@ -1,7 +1,8 @@
-//! What Gateways serve: which rule answers a request, and which Service. Pure.
+//! Gateway API routing: selects the HTTPRoute rule and the backend for a request. No I/O.
 //!
-//! Always holds: the most precise listener of the port decides, and of its rules the one with the most precise host, then path, then the most
-//! conditions, then the older one. A rule that leads nowhere answers with an error, and no other one in its place.
+//! Precedence: the port's most specific listener; among its rules the most specific host, then path, then the most
+//! conditions, then the oldest. A rule without a usable backend returns an error; it does not fall through to another
+//! rule.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,11 +24,11 @@ use super::backends::{Backend, Backends};
 use super::filters::{Changes, Target};
 use super::paths::{below, plain};
 
-/// The head of a request, as rules look at it.
+/// The parts of a request that rules match on.
 pub struct Asked<'r> {
-    /// In small letters, without a port.
+    /// In lower case, without a port.
     pub host: &'r str,
-    /// The host that the client named in the TLS handshake.
+    /// The SNI host name.
     pub server_name: Option<&'r str>,
     pub is_tls: bool,
     pub path: &'r str,
@@ -36,14 +37,14 @@ pub struct Asked<'r> {
     pub headers: &'r HeaderMap,
 }
 
-/// Why no rule answers, in a status and a sentence for anybody.
+/// The status and public message for a request that cannot be routed.
 pub type Refusal = (StatusCode, &'static str);
 
-/// The gates of all Gateways, by where clients reach them.
+/// The ports of all Gateways, by the address at which clients reach them.
 #[derive(Debug, Default)]
 pub struct Gates {
     by_address: BTreeMap<SocketAddr, Arc<Port>>,
-    /// At any address of the node.
+    /// A node port matches at any address of the node.
     by_node_port: BTreeMap<u16, Arc<Port>>,
 }
 
@@ -52,17 +53,17 @@ pub struct Gates {
 pub struct Port {
     pub number: u16,
     listeners: Vec<Listener>,
-    /// Made with the first connection that needs it.
+    /// Initialised by the first connection that needs it.
     pub tls: Tls,
 }
 
-/// TLS with the certificates of a port.
+/// The TLS acceptor with the certificates of a port.
 #[derive(Default)]
 pub struct Tls(pub OnceLock<Result<TlsAcceptor, String>>);
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").finish_non_exhaustive() // keys stay unprinted
+        f.debug_struct("Tls").finish_non_exhaustive() // never print keys
     }
 }
 
@@ -70,7 +71,7 @@ impl fmt::Debug for Tls {
 struct Listener {
     host: String,
     certificates: Option<Vec<Key>>,
-    /// The most precise first.
+    /// Sorted most specific first.
     sites: Vec<Site>,
 }
 
@@ -80,11 +81,11 @@ struct Site {
     ways: Vec<Way>,
 }
 
-/// A match of a rule.
+/// One match of an HTTPRoute rule.
 #[derive(Debug)]
 struct Way {
     when: Arc<HttpMatch>,
-    /// Without `/` at the end of a prefix.
+    /// A prefix has no trailing `/`.
     path: String,
     is_exact: bool,
     rule: Arc<Rule>,
@@ -94,20 +95,20 @@ struct Way {
 pub struct Rule {
     pub changes: Changes,
     legs: Vec<Leg>,
-    /// How long the answer may take to begin.
+    /// Timeout for the start of the response.
     pub patience: Option<Duration>,
 }
 
-/// One of the Services that a rule shares requests out to.
+/// One of a rule's weighted `backendRefs`.
 #[derive(Debug)]
 pub struct Leg {
     weight: u64,
-    /// None if the rule may not use it, or it is not there.
+    /// `None` if the reference is not permitted or the Service does not exist.
     backend: Option<Arc<Backend>>,
     pub changes: Changes,
 }
 
-/// Where a request goes.
+/// The rule and backend selected for a request.
 #[derive(Clone, Debug)]
 pub struct Passage {
     pub backend: Arc<Backend>,
@@ -122,16 +123,16 @@ impl Passage {
     }
 }
 
-/// What is done with a request.
+/// The result of routing a request.
 #[derive(Debug)]
 pub enum Verdict {
     Pass(Passage),
-    /// To another address.
+    /// Redirect with this status and location.
     Redirect(StatusCode, String),
 }
 
 impl Gates {
-    /// Adds a gate, which clients reach through `service`.
+    /// Adds a Gateway, which clients reach through `service`.
     pub fn add<F>(&mut self, service: &Service, gate: &gateways::Gate, backends: &mut Backends<'_, F>)
     where
         F: Fn(&Key) -> Option<Arc<Service>>,
@@ -150,7 +151,7 @@ impl Gates {
             outside.chain(spec.cluster_ips.iter().flatten()).filter_map(|address| address.parse().ok()).collect();
         for port in spec.ports.iter().flatten() {
             let Ok(number) = u16::try_from(port.port) else { continue };
-            // A port without a listener answers nothing, and is none of the Ingresses'.
+            // A port without a listener serves nothing; it must not fall through to the Ingresses.
             let mut listeners = ports.remove(&number).unwrap_or_default();
             listeners.sort_by_key(|listener| precision(&listener.host));
             let made = Arc::new(Port { number, listeners, tls: Tls::default() });
@@ -169,13 +170,13 @@ impl Gates {
     }
 }
 
-/// The more precise a host is, the sooner it comes.
+/// Sort key that puts more specific hosts first.
 fn precision(host: &str) -> Reverse<(bool, usize)> {
     Reverse((!host.is_empty() && !host.starts_with('*'), host.len()))
 }
 
 impl Listener {
-    /// `rules` are those of each route.
+    /// `rules` holds the compiled rules of each route.
     fn new(told: &gateways::Listener, rules: &[Vec<(Arc<Rule>, Vec<Arc<HttpMatch>>)>]) -> Self {
         let mut sites: BTreeMap<&str, Vec<Way>> = BTreeMap::new();
         for attached in &told.attached {
@@ -187,7 +188,7 @@ impl Listener {
         }
         let mut sites: Vec<Site> = sites.into_iter().map(|(host, ways)| Site { host: host.to_owned(), ways }).collect();
         sites.sort_by_key(|site| precision(&site.host));
-        // Routes came the oldest first, and keep that order where nothing else decides.
+        // Routes arrive oldest first, and the stable sort keeps that order for ties.
         sites.iter_mut().for_each(|site| site.ways.sort_by_key(Way::rank));
         let key = |text: &String| text.split_once('/').map(|(namespace, name)| Key::new(namespace, name));
         let certificates = told.certificates.as_ref().map(|all| all.iter().filter_map(key).collect());
@@ -217,7 +218,7 @@ impl Way {
     }
 }
 
-/// Of several conditions for one name only the first counts.
+/// Keeps only the first condition for each name.
 fn distinct(all: &[ValueMatch], is_same: fn(&str, &str) -> bool) -> impl Iterator<Item = &ValueMatch> {
     let is_first = move |at: usize, one: &ValueMatch| all[..at].iter().all(|other| !is_same(&other.name, &one.name));
     all.iter().enumerate().filter(move |(at, one)| is_first(*at, one)).map(|(_, one)| one)
@@ -233,7 +234,7 @@ fn has_parameter(query: &str, wanted: &ValueMatch) -> bool {
     pairs.find(|(name, _)| plain(name) == wanted.name).is_some_and(|(_, value)| plain(value) == wanted.value)
 }
 
-/// A rule, and its matches: without any it is for all requests.
+/// Compiles a rule and its matches. A rule without matches applies to all requests.
 fn compile<F>(told: &HttpRule, backends: &mut Backends<'_, F>) -> (Arc<Rule>, Vec<Arc<HttpMatch>>)
 where
     F: Fn(&Key) -> Option<Arc<Service>>,
@@ -252,7 +253,7 @@ where
     (Arc::new(rule), if matches.is_empty() { vec![Arc::default()] } else { matches })
 }
 
-/// Texts like `1h30m` or `100ms`; none is no limit.
+/// Parses durations such as `1h30m` or `100ms`. `None` means no timeout.
 fn duration(text: &str) -> Option<Duration> {
     let (mut rest, mut all) = (text, Duration::ZERO);
     while !rest.is_empty() {
@@ -278,14 +279,16 @@ impl Port {
         self.listeners.iter().position(|listener| covers(&listener.host, host))
     }
 
-    /// The Secrets with certificates for a client that asks for `host`.
+    /// Returns the certificate Secrets of the listener for `host`.
     pub fn certificates(&self, host: &str) -> &[Key] {
         let listener = self.listener(host).map(|at| &self.listeners[at]);
         listener.and_then(|listener| listener.certificates.as_deref()).unwrap_or_default()
     }
 
+    /// Routes a request.
+    ///
     /// # Errors
-    /// What the client is told if nothing is done with its request.
+    /// The status and message for the client if the request cannot be routed.
     pub fn judge(&self, asked: &Asked<'_>) -> Result<Verdict, Refusal> {
         const NOTHING: Refusal = (StatusCode::NOT_FOUND, "there is nothing here: no route is for this host and path\n");
         let at = self.listener(asked.host).ok_or(NOTHING)?;
@@ -293,7 +296,8 @@ impl Port {
         if listener.certificates.is_some() != asked.is_tls {
             return Err((StatusCode::BAD_REQUEST, "this port speaks HTTPS\n"));
         }
-        // A browser may use a connection for other hosts of its certificate. Here another listener has this one.
+        // A browser may reuse a connection for other hosts of its certificate, but this host belongs to another
+        // listener.
         if asked.server_name.is_some_and(|name| self.listener(name) != Some(at)) {
             return Err((StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own\n"));
         }
@@ -313,7 +317,7 @@ impl Port {
 }
 
 impl Rule {
-    /// One of the Services, by their weights.
+    /// Picks a backend at random, by weight.
     fn choose(&self) -> Option<(usize, Arc<Backend>)> {
         let all: u64 = self.legs.iter().map(|leg| leg.weight).sum();
         let mut drawn = if all > 0 { rng::below(all) } else { return None };
@@ -335,7 +339,7 @@ mod tests {
     use super::*;
     use crate::endpoints::Slices;
 
-    /// A gate whose Services have one pod each, at the port that their name ends with.
+    /// A Gateway port whose Services have one pod each, at the port that their name ends with.
     fn port(gate: Value) -> Arc<Port> {
         let slices: Vec<Arc<EndpointSlice>> = (1..9)
             .map(|number| {

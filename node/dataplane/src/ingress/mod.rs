@@ -1,8 +1,11 @@
-//! Serves Ingresses and Gateways: requests from outside go, by host and path, to the pods of Services.
+//! The Ingress and Gateway API proxy: routes external HTTP requests by host and path to the pods of Services.
 //!
-//! Flow: a Service for all Ingresses, or for a Gateway, leads clients to the agent of the worker that they have reached → [`serve`] (TLS with
-//! one of [`certificates`], HTTP) → [`table`] or [`gates`] (which Service) → [`forward`] (to one of its pods). Always holds: no server is asked about a request, so
-//! traffic goes on while all of them are dead; Ingresses of other classes are somebody else's.
+//! Flow: a Service (one for all Ingresses, one per Gateway) sends clients to the agent of the node they reached →
+//! [`serve`] (TLS with one of [`certificates`], HTTP) → [`table`] or [`gateway`] (selects the Service) → [`forward`]
+//! (to one of its pods).
+//!
+//! Invariants: no request needs a server, so traffic continues while all servers are down; Ingresses of other classes
+//! are ignored.
 
 mod backends;
 mod certificates;
@@ -40,7 +43,7 @@ use forward::Forwarder;
 use gates::Gates;
 use table::Table;
 
-/// What requests are answered by.
+/// The caches that routing is built from.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Views {
@@ -60,8 +63,8 @@ impl Views {
         Self { ingresses, classes, services, slices }
     }
 
-    /// The Ingresses of our classes, the oldest first: what two of them claim is the older one's.
-    /// Those with access restrictions are among them, because their paths must be denied.
+    /// Returns the Ingresses of our classes, oldest first, because the older one wins a conflict. Includes Ingresses
+    /// with access restrictions, because their paths must be denied.
     fn served(&self) -> Vec<Arc<Ingress>> {
         let mut served = self.ingresses.list();
         served.retain(|ingress| ingresses::is_ours(ingress, &self.classes));
@@ -70,16 +73,16 @@ impl Views {
     }
 }
 
-/// Where the TLS certificates of Ingresses and Gateways come from.
+/// The source of the TLS certificates of Ingresses and Gateways.
 pub trait Secrets: Send + Sync {
-    /// The data of a Secret, as it was at most `age` ago. An error is a text for the log.
+    /// Returns the data of a Secret, at most `age` old. The error is a message for the log.
     fn read<'a>(&'a self, key: &'a Key, age: Duration) -> BoxFuture<'a, Result<BTreeMap<String, String>, String>>;
 
     /// Names the Secrets in use, which must be readable also after a restart without a server.
     fn keep(&self, keys: BTreeSet<Key>);
 }
 
-/// What all connections share.
+/// State shared by all connections.
 struct Shared {
     table: RwLock<Arc<Table>>,
     gates: RwLock<Arc<Gates>>,
@@ -112,7 +115,7 @@ async fn run(
             Arc::new(Shared { table: RwLock::default(), gates: RwLock::default(), certificates, forwarder })
         }
         (Err(error), _) | (_, Err(error)) => {
-            tracing::error!(error, "Ingresses are not served on this worker");
+            tracing::error!(error, "Ingresses are not served on this node");
             return;
         }
     };
@@ -124,7 +127,7 @@ async fn run(
     );
 }
 
-/// The gates that Services tell of, each read once.
+/// Decoded Gateway configs from Service annotations, so that each is decoded once.
 #[derive(Default)]
 struct Told(BTreeMap<Key, (String, Option<Arc<gateways::Gate>>)>);
 
@@ -150,7 +153,7 @@ impl Told {
     }
 }
 
-/// Keeps table and gates equal to what the API says.
+/// Rebuilds the Ingress and Gateway routing tables whenever the caches change.
 async fn follow(views: &Views, mut topology: BoxStream<'static, (String, String)>, shared: &Shared) {
     let mut changes =
         (views.ingresses.changes(), views.classes.changes(), views.services.changes(), views.slices.changes());

@@ -1,14 +1,14 @@
-//! Paths of requests as rules compare them. Pure.
+//! Normalises and compares request paths. No I/O.
 
 use std::borrow::Cow;
 
-/// What a path has after a prefix, which ends where a part of the path does and has no `/` at its end.
+/// Strips `prefix` from `path` if it ends at a segment boundary. `prefix` has no trailing `/`.
 pub fn below<'p>(path: &'p str, prefix: &str) -> Option<&'p str> {
     path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// The path as the server behind will understand it: without `.` and `..`, and with letters that are written as numbers. Otherwise `/open/../closed`
-/// would pass as a path below `/open`.
+/// Normalises a path as the backend will: decodes percent-encoded unreserved characters, and resolves `.` and `..`.
+/// Otherwise `/open/../closed` would pass as a path below `/open`.
 pub fn plain(path: &str) -> Cow<'_, str> {
     if !path.contains('%') && !path.contains("/.") {
         return Cow::Borrowed(path);
@@ -17,7 +17,7 @@ pub fn plain(path: &str) -> Cow<'_, str> {
     while let Some(at) = rest.find('%') {
         text += &rest[..at];
         let code = rest.get(at + 1..at + 3).and_then(|digits| u8::from_str_radix(digits, 16).ok()).map(char::from);
-        // Others have a meaning that would change.
+        // Decoding reserved characters would change their meaning.
         match code.filter(|letter| letter.is_ascii_alphanumeric() || "-._~".contains(*letter)) {
             Some(letter) => {
                 text.push(letter);

@@ -1,6 +1,7 @@
-//! Takes connections, with and without TLS at the same port: the first byte tells which it is.
+//! Accepts TLS and plain connections on the same port; the first byte distinguishes them.
 //!
-//! Always holds: connections are bounded, and one that says nothing is closed; what one client does ends no other's.
+//! Invariants: the number of connections is bounded; a silent connection is closed; no client can end another's
+//! connection.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -25,9 +26,9 @@ use super::forward::Visit;
 use super::gates::{Gates, Port};
 use crate::{limits, tls};
 
-/// What a connection with TLS begins with: a handshake.
+/// The first byte of a TLS connection: the handshake record type.
 const HANDSHAKE: u8 = 22;
-/// What clients may speak with TLS.
+/// The ALPN protocols offered to clients.
 const PROTOCOLS: [&str; 2] = ["h2", "http/1.1"];
 
 /// Serves until it is dropped.
@@ -35,7 +36,7 @@ pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
     let tls = match tls::acceptor(Arc::new(shared.certificates.clone()), &PROTOCOLS) {
         Ok(tls) => tls,
         Err(error) => {
-            tracing::error!(%error, "Ingresses are not served on this worker");
+            tracing::error!(%error, "Ingresses are not served on this node");
             return;
         }
     };
@@ -59,20 +60,20 @@ pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
         let gate = reached(&stream, &shared.gates.read());
         let visit = Visit { client, gate, is_tls: false, server_name: None, place: Arc::new(place) };
         connections.spawn(async move {
-            // Who breaks off, or speaks no HTTP, needs no answer.
+            // A client that disconnects or does not speak HTTP needs no response.
             let _ = serve(stream, visit, shared, tls).await;
         });
     }
 }
 
-/// Tries until the address is free: an agent that is replaced may have it still.
+/// Retries until the address is free, because the previous agent may still hold it.
 async fn listen(address: SocketAddr) -> TcpListener {
     let (begun, mut told) = (clock::now(), false);
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
             Err(error) if !told && begun.elapsed() > Duration::from_secs(5) => {
-                tracing::error!(%error, %address, "Ingresses are not served on this worker, will retry; ingress-port sets another port");
+                tracing::error!(%error, %address, "Ingresses are not served on this node, will retry; ingress-port sets another port");
                 told = true;
             }
             Err(_) => (),
@@ -81,9 +82,9 @@ async fn listen(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// What a client has reached: a port of a Gateway, or the Ingresses.
+/// Returns the Gateway port that the client reached, or `None` for the Ingresses.
 fn reached(stream: &TcpStream, gates: &Gates) -> Option<Arc<Port>> {
-    // The address that the client asked for; the proxy's rules have replaced it.
+    // The original destination, before the service proxy's DNAT.
     let address = match stream.local_addr().ok()? {
         SocketAddr::V4(_) => SocketAddr::V4(SockaddrIn::from(getsockopt(stream, OriginalDst).ok()?).into()),
         SocketAddr::V6(_) => {
@@ -117,7 +118,7 @@ async fn serve(stream: TcpStream, mut visit: Visit, shared: Arc<Shared>, tls: Tl
     }
 }
 
-/// TLS with the certificates of a Gateway.
+/// Returns the TLS acceptor of a Gateway port.
 fn of_port(port: &Arc<Port>, certificates: &Certificates) -> Result<TlsAcceptor, String> {
     let make = || {
         let certificates = AtPort { certificates: certificates.clone(), port: Arc::downgrade(port) };
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
     use crate::endpoints::Slices;
 
-    /// A pod that answers each connection with the request's head, or changes the protocol and echoes.
+    /// A pod that responds with the request's head, or upgrades the protocol and echoes.
     async fn pod() -> SocketAddr {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("bound");
         let address = listener.local_addr().expect("address");
@@ -230,7 +231,7 @@ mod tests {
         address
     }
 
-    /// What comes back until the connection is closed.
+    /// Sends a request, and reads until the connection is closed.
     async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str, path: &str) -> String {
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nX-Forwarded-For: 9.9.9.9\r\n\r\n");

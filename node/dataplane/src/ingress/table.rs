@@ -1,8 +1,7 @@
-//! Which Service answers a request, and at which addresses its pods are. Pure.
+//! The Ingress routing table: maps host and path to a backend. No I/O.
 //!
-//! Always holds: the most precise host that has a rule for the path decides, and of its rules the one with the longest path; what the rules of
-//! two Ingresses both claim is the older one's. An Ingress with access restrictions keeps its hosts and paths, and
-//! their requests are denied.
+//! Precedence: the most specific host that has a rule for the path, then the longest path; the older Ingress wins a
+//! conflict. An Ingress with access restrictions keeps its hosts and paths, and their requests are denied.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,7 +17,7 @@ use super::challenges::Challenges;
 use super::denied::{self, DeniedPath};
 use super::paths::{below, plain};
 
-/// Where a request goes.
+/// The destination of a request.
 #[derive(Clone, Debug)]
 pub enum Route {
     Backend(Arc<Backend>),
@@ -74,17 +73,17 @@ impl Site {
 
 #[derive(Debug, Default)]
 pub struct Table {
-    /// Answered before any rule counts, also at Gateways.
+    /// ACME challenges, which take precedence over all rules, also at Gateways.
     pub challenges: Challenges,
-    /// By host, in small letters; one that begins with a dot is for all hosts with one more part, the empty one for all.
+    /// By lower-case host. A leading dot is a wildcard for one label, and the empty host matches all.
     sites: BTreeMap<String, Site>,
-    /// For requests that no rule is about.
+    /// The default backend, for requests that match no rule.
     default: Option<Route>,
     has_restrictions: bool,
 }
 
 impl Table {
-    /// Makes the table of the Ingresses `served`, the oldest first.
+    /// Builds the table from `served`, which is sorted oldest first.
     pub fn build<F>(served: &[Arc<Ingress>], backends: &mut Backends<'_, F>) -> Self
     where
         F: Fn(&Key) -> Option<Arc<Service>>,
@@ -130,7 +129,7 @@ impl Table {
         table
     }
 
-    /// The route of a request to `host`, in small letters and without a port.
+    /// Returns the route of a request. `host` is in lower case and has no port.
     pub fn find(&self, host: &str, path: &str) -> Option<&Route> {
         let decoded = self.has_restrictions.then(|| denied::decoded(path)).flatten();
         match decoded.and_then(|decoded| self.lookup(host, &decoded)) {
@@ -158,7 +157,7 @@ impl Table {
     }
 }
 
-/// The name under which the rules for a host are kept.
+/// Returns the table key for a host.
 fn site(host: &str) -> String {
     host.strip_prefix('*').unwrap_or(host).to_ascii_lowercase()
 }
@@ -202,7 +201,7 @@ mod tests {
 
     const DENIED: Option<u16> = Some(403);
 
-    /// The number of the Service that answers, or [`DENIED`].
+    /// The number of the selected Service, or [`DENIED`].
     fn answers(table: &Table, host: &str, path: &str) -> Option<u16> {
         let Route::Backend(backend) = table.find(host, path)? else { return DENIED };
         backend.in_turn(IpAddr::from([192, 0, 2, 1])).next().map(|address| address.port() - 8000)

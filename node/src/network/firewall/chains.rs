@@ -1,7 +1,7 @@
-//! pintle's chains in the iptables filter table, and the commands that put them there. Pure.
+//! pintle's chains in the iptables filter table, and the commands that put them there. No I/O.
 //!
 //! The chains override the firewall's default only. The jump to each comes after the operator's own rules, so an
-//! explicit deny still holds. An accept here does not skip other tables: NetworkPolicies apply as before.
+//! explicit deny still holds. An accept here does not skip other tables, so NetworkPolicies still apply.
 
 use std::collections::BTreeSet;
 

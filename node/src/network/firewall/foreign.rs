@@ -1,4 +1,4 @@
-//! Decides whether a forward chain in somebody else's nftables table blocks pods. Pure.
+//! Decides whether a forward chain in somebody else's nftables table blocks pods. No I/O.
 //!
 //! A drop in any table is final, and pintle does not edit such a table: its owner rewrites it, or has locked it. The
 //! node is NotReady only if the chain cannot accept any new connection; a chain that might is worth a warning.

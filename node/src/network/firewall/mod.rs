@@ -26,7 +26,7 @@ use foreign::Verdict;
 struct Findings {
     /// Pod traffic is blocked.
     problems: Vec<String>,
-    /// It may be.
+    /// Pod traffic may be blocked.
     warnings: Vec<String>,
 }
 

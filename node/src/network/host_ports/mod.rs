@@ -153,7 +153,7 @@ async fn ready_sandboxes(
     Ok(sandboxes)
 }
 
-/// The kernel's side.
+/// The state of the tables in the kernel.
 struct Tables {
     options: Arc<AgentOptions>,
     /// The mappings of the last successful load.
@@ -184,7 +184,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Notices changes that others made.
+    /// Detects changes that other processes made to the tables.
     async fn verify(&mut self) {
         if !self.is_current {
             return;

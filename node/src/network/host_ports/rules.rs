@@ -1,4 +1,4 @@
-//! Host ports as values, and their nftables table. Pure.
+//! Host port mappings and their nftables table. No I/O.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

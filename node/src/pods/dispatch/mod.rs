@@ -1,5 +1,7 @@
-//! Gives each pod of this node its worker, wakes workers when the runtime changed without them, and ends what no pod
-//! claims. Nothing is ended before the first complete list of pods has been seen, on no checkpoint's word (I10).
+//! Starts a worker for each pod of this node, wakes workers when the runtime's state changes (the kubelet's PLEG), and
+//! removes orphaned pods.
+//!
+//! Nothing is removed before the first complete pod list from a server; a checkpoint is not enough (I10).
 
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,23 +33,23 @@ struct Running {
 }
 
 impl Running {
-    /// True while the pod may use what it asked for. A pod that the API has forgotten does not count: the scheduler has
-    /// given its place away, and a pod that is refused for want of room is not tried again.
+    /// Whether the pod's requests count against the node. A pod deleted from the API does not count: the scheduler has
+    /// already reassigned its resources, and a pod that fails admission is not retried.
     fn counts(&self) -> bool {
         let wanted = self.wanted.borrow();
         !wanted.gone && !plan::is_over(&wanted.pod)
     }
 }
 
-/// When a runtime's silence is worth a line in the log.
+/// Rate-limits the log lines about an unresponsive runtime.
 #[derive(Debug, Default)]
 struct Silence {
-    /// None while it answers.
+    /// When the outage was last logged; `None` while the runtime responds.
     told: Option<clock::Instant>,
 }
 
 impl Silence {
-    /// True when the silence begins and ends, and once per [`limits::SILENCE_TOLD`] while it lasts.
+    /// True when an outage begins or ends, and once per [`limits::RUNTIME_DOWN_LOG_INTERVAL`] while it lasts.
     fn is_news(&mut self, answers: bool, now: clock::Instant) -> bool {
         if answers {
             return self.told.take().is_some();
@@ -60,20 +62,20 @@ impl Silence {
     }
 }
 
-/// See the module's text.
+/// The dispatcher, which owns the pod workers.
 pub struct Dispatch {
     context: Arc<Context>,
     pods: SharedReflector<Pod>,
     group: Group,
     workers: BTreeMap<String, Running>,
-    /// Workers report their end here.
+    /// Workers send their pod's uid here when they finish.
     ended: tokio::sync::mpsc::UnboundedSender<String>,
     ends: tokio::sync::mpsc::UnboundedReceiver<String>,
-    /// Pods whose end is confirmed but which the watch still shows.
+    /// Pods whose deletion is confirmed, but which the watch still shows.
     finished: BTreeSet<String>,
-    /// What the runtime showed of each pod last time.
+    /// A hash of each pod's runtime state at the last relist.
     shown: BTreeMap<String, u64>,
-    /// The runtime's [state](crate::runtime::Runtime::state) then, if no pod or worker has changed since.
+    /// The runtime's [state](crate::runtime::Runtime::state) at the last relist, if no pod or worker has changed since.
     state: Option<u64>,
     silence: Silence,
 }
@@ -127,7 +129,7 @@ impl Dispatch {
                     for uid in self.context.evictions.waiting() {
                         match self.workers.get(&uid) {
                             Some(running) => running.wake.notify_one(),
-                            // It is gone already.
+                            // The pod is already gone.
                             None => drop(self.context.evictions.take(&uid)),
                         }
                     }
@@ -154,17 +156,17 @@ impl Dispatch {
         }
         let socket = self.context.runtime.endpoint();
         match looked {
-            Ok(()) => tracing::info!(socket, "container runtime answers again"),
+            Ok(()) => tracing::info!(socket, "container runtime responds again"),
             Err(error) => tracing::warn!(
                 error = %Chain(error),
                 socket,
-                "container runtime does not answer, will retry: is the socket's path right, and what says `systemctl status containerd`?"
+                "container runtime does not respond, will retry; check the socket path and `systemctl status containerd`"
             ),
         }
     }
 
-    /// Removes directories of pods that went away while no agent ran, and what is left of removed volumes. What still has a sandbox is an
-    /// orphan and ends as one.
+    /// Removes the directories of pods that were deleted while no agent ran, and the remains of removed volumes. Pods
+    /// that still have a sandbox are terminated as orphans instead.
     async fn sweep(&self) {
         if !self.context.runtime.is_real() {
             return;
@@ -218,7 +220,7 @@ impl Dispatch {
                     }
                 }
                 None if self.finished.contains(&uid) => (),
-                // What only a checkpoint says to be ending is left as it is until a server says so.
+                // A deletion known only from the checkpoint waits until a server confirms it.
                 None if pod.metadata.deletion_timestamp.is_some() && !self.pods.is_ready() => (),
                 None => new.push((uid, pod)),
             }
@@ -232,7 +234,7 @@ impl Dispatch {
     }
 
     fn begin(&mut self, uid: String, pod: Arc<Pod>, gone: bool) {
-        // A pod of the checkpoint was taken in before: it is not refused now.
+        // A pod from the checkpoint was admitted before, so it skips admission.
         let others = self.pods.is_ready().then(|| self.context.others(&uid));
         let class = Qos::of(&pod);
         if !gone {
@@ -269,7 +271,7 @@ impl Dispatch {
         self.context.cgroups.set_burstable_shares(resources::shares_of(&burstable));
     }
 
-    /// Compares what the runtime runs with the last time and wakes the workers concerned.
+    /// Compares the runtime's state with the last relist, and wakes the affected workers.
     async fn relist(&mut self) -> Result<(), RuntimeError> {
         let (confirmed, state) = (self.pods.is_ready(), self.context.runtime.state());
         if state.is_some() && state == self.state {
@@ -277,7 +279,7 @@ impl Dispatch {
         }
         let sandboxes = self.context.runtime.sandboxes(None).await?;
         let containers = self.context.runtime.containers(None).await?;
-        // The list may have come, or grown, since workers were given out: a pod that it names is none to end.
+        // The pod list may have arrived or grown since workers were started. A listed pod is not an orphan.
         let listed: BTreeSet<String> = self.pods.list().iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
         let mut shown: BTreeMap<String, DefaultHasher> = BTreeMap::new();
         let mut orphans: BTreeMap<String, Pod> = BTreeMap::new();
@@ -304,7 +306,7 @@ impl Dispatch {
             tracing::info!(
                 uid,
                 pod = pod.metadata.name.as_deref().unwrap_or_default(),
-                "ending a pod that is assigned here no more"
+                "terminating a pod that is no longer bound to this node"
             );
             self.begin(uid, Arc::new(deleted(&pod)), true);
         }
@@ -312,7 +314,7 @@ impl Dispatch {
     }
 }
 
-/// Has drivers take back the volumes of a pod that is gone, once they are there, and removes what is left of it.
+/// Unpublishes the CSI volumes of a deleted pod, retrying until the drivers are available, and removes its remains.
 async fn take_back(context: Arc<Context>, dirs: PodDirs) {
     let mut backoff = Backoff::new(limits::PLUGINS_LOOK, limits::BACKOFF_MAX);
     while let Err(error) = context.drivers.release(&dirs).await {
@@ -332,7 +334,7 @@ async fn remove_cgroup(context: &Context, dirs: &PodDirs) {
     }
 }
 
-/// The pod as if its deletion had been asked for, with the grace of its spec.
+/// Returns the pod marked as deleted, with the grace period of its spec.
 fn deleted(pod: &Pod) -> Pod {
     let mut pod = pod.clone();
     let now = jiff::Timestamp::try_from(clock::wall()).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
@@ -340,7 +342,7 @@ fn deleted(pod: &Pod) -> Pod {
     pod
 }
 
-/// What can be known of a pod from its sandbox alone.
+/// Reconstructs a pod's identity from its sandbox.
 fn orphan(sandbox: &pintle_proto::cri_v1::PodSandbox) -> Pod {
     let mut pod = Pod::default();
     pod.metadata.name = sandbox.labels.get(label::POD_NAME).cloned();

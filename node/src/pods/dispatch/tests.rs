@@ -1,4 +1,4 @@
-//! Pods of a simulated node from assignment to confirmed deletion, against a server that is one function.
+//! Tests of a simulated node's pods from binding to confirmed deletion, against a stub server.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -22,7 +22,7 @@ use crate::runtime::{Runtime, SimulatedRuntime};
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// A deletion as it is confirmed; answered when the sender is used.
+/// A delete request. The server responds when the sender is used.
 type Deletion = (String, oneshot::Sender<()>);
 
 struct World {
@@ -57,7 +57,7 @@ impl World {
         world
     }
 
-    /// The same, its dispatcher left to the test.
+    /// Like `new`, but the test runs the dispatcher itself.
     fn idle(runtime: Arc<SimulatedRuntime>) -> (Self, Dispatch) {
         runtime.set_pod_cidr("10.244.1.0/24");
         let (sender, deletions) = mpsc::unbounded_channel();
@@ -159,7 +159,7 @@ async fn a_pod_that_comes_in_place_of_a_deleted_one_finds_its_room_free() {
     world.until_running("a").await;
     world.pods.apply(ending("a", "1"));
     let (_, reply) = clock::timeout(DEADLINE, world.deletions.recv()).await.expect("in time").expect("confirmed");
-    // The watch is faster than the answer to the deletion.
+    // The watch event arrives before the response to the deletion.
     world.pods.remove(ending("a", "1"));
     world.pods.apply(pod("b", "1"));
     world.until_running("b").await;
@@ -192,13 +192,13 @@ async fn a_checkpoint_keeps_pods_running_and_ends_none() {
     earlier.stop().await;
     runtime.stop_container(&a[0], Duration::ZERO).await.expect("crashes");
 
-    // The checkpoint is older than b, and knows that c is to end.
+    // The checkpoint predates b, and has c as being deleted.
     let world = World::new(Arc::clone(&runtime));
     runtime.run_sandbox(sandbox_of("s"), "").await.expect("sandbox");
     world.pods.seed(vec![pod("a", "100m"), ending("c", "100m")]);
     let again = world.until_running("a").await;
     assert_ne!(again, a[0], "it crashed");
-    clock::sleep(10 * limits::RELIST).await; // several looks at what runs
+    clock::sleep(10 * limits::RELIST).await; // several relists
     assert_eq!((world.running("b").await, world.running("c").await), (b, c), "nobody told that they end");
     assert_eq!(runtime.sandboxes(Some("s")).await.expect("list").len(), 1);
     assert_eq!(world.running("a").await, [again]);
@@ -226,7 +226,7 @@ async fn a_pod_of_the_list_is_no_orphan_while_it_has_no_worker_yet() {
     for uid in ["a", "stranger"] {
         runtime.run_sandbox(sandbox_of(uid), "").await.expect("sandbox");
     }
-    // The first complete list arrives after the last round of giving out workers, and the runtime is looked at first.
+    // The first complete list arrives after workers were last started, and the relist runs first.
     world.pods.replace(vec![pod("a", "1")]);
     dispatch.relist().await.expect("answers");
     assert_eq!(dispatch.workers.keys().collect::<Vec<_>>(), ["stranger"]);

@@ -1,8 +1,8 @@
-//! Decides what to do next about one pod: objects and facts in, actions out. No clock, no I/O.
+//! Computes the next actions for one pod (the kubelet's `computePodActions`). No clock, no I/O.
 //!
-//! Always holds: nothing starts before its sandbox and the init containers before it; a healthy container is never
-//! touched; a container that ended is started again only as its policy and its backoff allow, also when its sandbox is
-//! lost: then as much ends as the policy says, and what is over stays over.
+//! Invariants: nothing starts before its sandbox and the preceding init containers; a healthy container is never
+//! touched; an exited container restarts only as its restart policy and backoff allow. That also holds if the sandbox
+//! is lost: containers that have finished for good stay finished.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use super::resize::{self, Pending, Way};
 use super::seen::{ContainerSeen, Seen, State};
 use crate::limits;
 
-/// One step. Steps of a plan are done in order; the pod is looked at again afterwards.
+/// One step of a plan. Steps run in order, and the pod is synced again afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Ends everything: containers in their order, then the sandbox.
+    /// Stops all containers in order, then the sandbox.
     StopPod,
-    /// Stops and removes a sandbox that is not used any more, with what is left in it.
+    /// Stops and removes an unused sandbox, with the containers left in it.
     DropSandbox {
         id: String,
     },
-    /// Stops a sandbox whose records are still needed: they say which containers are over.
+    /// Stops a sandbox but keeps it, because its container records show which containers have finished.
     StopSandbox {
         id: String,
     },
@@ -54,12 +54,12 @@ pub enum StopReason {
     Liveness(String),
     Startup(String),
     SpecChanged,
-    /// It is to begin again with its new resources.
+    /// The resize policy requires a restart.
     Resized,
     Unknown,
 }
 
-/// What probes found out about one container.
+/// The probe results of one container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Probed {
     pub started: bool,
@@ -67,35 +67,35 @@ pub struct Probed {
     pub failed: Option<StopReason>,
 }
 
-/// Restarts of one container so far.
+/// The crash-loop backoff of one container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Crashes {
     delay: i64,
     last: i64,
 }
 
-/// The pod's end as the agent decided it, whatever its containers do.
+/// The agent's decision to terminate a pod, regardless of its containers' state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     pub reason: String,
     pub message: String,
-    /// The pod was never taken in.
+    /// The pod failed admission.
     pub rejected: bool,
-    /// The node sends it away to save itself, or because of the pod's own limits: seconds that it has at most.
+    /// The maximum grace period in seconds, if the pod is evicted for node pressure or for exceeding its own limits.
     pub evicted: Option<i64>,
 }
 
-/// What the worker remembers between looks. Everything in here may be lost without harm.
+/// The worker's state between syncs. All of it may be lost without harm.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
-    /// By container id.
+    /// Probe results, by container id.
     pub probed: BTreeMap<String, Probed>,
-    /// Why a container could not be started the last time: reason and message. By name.
+    /// The last failed start of each container, by name.
     pub trouble: BTreeMap<String, Trouble>,
     pub verdict: Option<Verdict>,
     /// Resources that running containers have, by id.
     pub given: BTreeMap<String, ResourceRequirements>,
-    /// Why the pod does not have the size of its spec.
+    /// Why a resize is pending.
     pub pending: Option<Pending>,
     crashes: BTreeMap<String, Crashes>,
 }
@@ -105,7 +105,7 @@ pub struct Memory {
 pub struct Trouble {
     pub reason: &'static str,
     pub message: String,
-    /// Not tried again before, nanoseconds since the epoch.
+    /// The end of the backoff, in nanoseconds since the epoch.
     pub until: i64,
     pub delay: i64,
 }
@@ -115,14 +115,14 @@ const MAX: i64 = limits::BACKOFF_MAX.as_nanos() as i64;
 const FORGET: i64 = limits::BACKOFF_FORGET.as_nanos() as i64;
 
 impl Memory {
-    /// The moment from which a container that ended at `finished` may run again, and its delay.
+    /// Returns the earliest restart time of a container that exited at `finished`, and its backoff.
     pub fn may_restart_at(&self, name: &str, finished: i64) -> Option<(i64, i64)> {
         let crashes = self.crashes.get(name)?;
         (finished.saturating_sub(crashes.last) <= FORGET)
             .then(|| (finished.saturating_add(crashes.delay), crashes.delay))
     }
 
-    /// A container that had ended at `finished` is being started again.
+    /// Records the restart of a container that exited at `finished`.
     pub fn restarted(&mut self, name: &str, finished: i64, now: i64) {
         let delay = match self.crashes.get(name) {
             Some(crashes) if finished.saturating_sub(crashes.last) <= FORGET => (crashes.delay * 2).min(MAX),
@@ -131,7 +131,7 @@ impl Memory {
         self.crashes.insert(name.to_owned(), Crashes { delay, last: now });
     }
 
-    /// A start failed; the next try waits twice as long as this one did.
+    /// Records a failed start, and doubles the backoff.
     pub fn failed(&mut self, name: &str, reason: &'static str, message: String, first: i64, now: i64) {
         let delay = self
             .trouble
@@ -142,7 +142,7 @@ impl Memory {
     }
 }
 
-/// What is to be done now, and when to look again at the latest.
+/// The actions to run now, and the latest time for the next sync.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub actions: Vec<Action>,
@@ -156,7 +156,7 @@ impl Plan {
     }
 }
 
-/// Whether a container that ended runs again. An init container that succeeded has done its work, whatever the policy.
+/// Whether an exited container is restarted. An init container that succeeded never is, whatever the policy.
 pub fn restarts(pod: &Pod, container: &Member<'_>, exit_code: i32) -> bool {
     match container.role {
         Role::Sidecar => true,
@@ -166,10 +166,10 @@ pub fn restarts(pod: &Pod, container: &Member<'_>, exit_code: i32) -> bool {
     }
 }
 
-/// The container's own rules and policy come before that of the pod.
+/// The container's own restart rules and policy take precedence over the pod's.
 fn policy_restarts(spec: Option<&PodSpec>, container: &Container, exit_code: i32) -> bool {
     let own = container.restart_policy.as_deref();
-    // Rules count only beside a policy of the container.
+    // Rules apply only if the container has its own restart policy.
     let rules = container.restart_policy_rules.iter().flatten().filter(|_| own.is_some());
     let matching = rules.into_iter().find(|rule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {
@@ -191,32 +191,32 @@ fn policy_restarts(spec: Option<&PodSpec>, container: &Container, exit_code: i32
     }
 }
 
-/// What has become of a container in the life of its pod.
+/// A container's progress over the lifetime of its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// It never ran, as far as anybody knows.
+    /// There is no record that it ever ran.
     NeverRan,
     Running,
     Ended(i32),
 }
 
-/// Exit code of a container whose end nobody saw: as if it had been killed.
+/// Exit code of a container whose exit was not observed: that of SIGKILL.
 pub const UNSEEN_END: i32 = 137;
 
-/// The runtime's record counts; where it has none, what the API was told before the record was lost.
+/// Uses the runtime's record of the container, or else its last status in the API.
 fn fate(pod: &Pod, seen: &Seen, container: &Member<'_>) -> Fate {
     let Some(latest) = seen.latest(&container.name) else { return told_fate(pod, &container.name) };
     match latest.state {
         State::Running => Fate::Running,
         State::Exited => Fate::Ended(latest.exit_code),
-        // In a sandbox that works it is stopped first, and then has an exit code.
+        // In a ready sandbox the container is stopped first, which gives it an exit code.
         State::Unknown if seen.current(&container.name).is_none() => Fate::Ended(UNSEEN_END),
         State::Unknown => Fate::Running,
         State::Created => Fate::NeverRan,
     }
 }
 
-/// What the API holds of the pod's containers.
+/// Returns the pod's container statuses in the API.
 fn told(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|status| {
         [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses]
@@ -235,13 +235,13 @@ fn told_fate(pod: &Pod, name: &str) -> Fate {
     }
 }
 
-/// True if an app or ephemeral container has ended and will not run again, whatever becomes of its sandbox.
+/// Whether an app or ephemeral container has exited and will not run again, even in a new sandbox.
 pub fn is_settled(pod: &Pod, seen: &Seen, container: &Member<'_>) -> bool {
     matches!(container.role, Role::App | Role::Ephemeral)
         && matches!(fate(pod, seen, container), Fate::Ended(code) if !restarts(pod, container, code))
 }
 
-/// How the pod as a whole ended, by its containers: `Some(true)` is success.
+/// Returns the pod's final result, if its containers have finished. `Some(true)` is success.
 pub fn outcome(pod: &Pod, seen: &Seen) -> Option<bool> {
     let fates: Vec<(Member<'_>, Fate)> = members::apps(pod).map(|app| (app.clone(), fate(pod, seen, &app))).collect();
     let began = fates.iter().any(|(_, fate)| *fate != Fate::NeverRan);
@@ -249,7 +249,8 @@ pub fn outcome(pod: &Pod, seen: &Seen) -> Option<bool> {
     if !began && members::init(pod).any(failed) {
         return Some(false);
     }
-    // Under `Never` nothing goes into a second sandbox once a container has run: what had no turn has failed.
+    // With `Never`, no second sandbox is created once a container has run, so containers that never started count as
+    // failed.
     let never = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) == Some("Never");
     let lost = never && began && seen.sandbox().is_none();
     let mut success = true;
@@ -263,7 +264,7 @@ pub fn outcome(pod: &Pod, seen: &Seen) -> Option<bool> {
     (!fates.is_empty()).then_some(success)
 }
 
-/// True if the API already holds a final phase.
+/// Whether the pod has a terminal phase in the API.
 pub fn is_over(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
@@ -294,7 +295,7 @@ pub fn plan(pod: &Pod, seen: &Seen, memory: &Memory, now: i64) -> Plan {
         }
     }
     prune(pod, seen, &mut plan);
-    // Whoever looks for the reason why a pod does not start must get in before it has started.
+    // Ephemeral containers start at once, so that a pod that does not start can be debugged.
     for container in members::ephemeral(pod) {
         tend(pod, &container, seen, memory, now, &mut plan);
     }
@@ -308,10 +309,10 @@ pub fn plan(pod: &Pod, seen: &Seen, memory: &Memory, now: i64) -> Plan {
     plan
 }
 
-/// Name under which trouble with the sandbox itself is remembered; no container can have it.
+/// The key for start failures of the sandbox itself. No container can have this name.
 pub const SANDBOX: &str = "";
 
-/// True if the sandbox has the only record that a container is over.
+/// Whether the sandbox holds the only record that a container has finished.
 fn holds_records(pod: &Pod, seen: &Seen, sandbox: &str) -> bool {
     members::apps(pod).any(|container| {
         is_settled(pod, seen, &container)
@@ -319,7 +320,7 @@ fn holds_records(pod: &Pod, seen: &Seen, sandbox: &str) -> bool {
     })
 }
 
-/// Ends what still runs without its sandbox; once it has ended, its exit codes say what the next sandbox is for.
+/// Stops containers that outlived their sandbox, then plans a new one. Their exit codes decide what runs in it.
 fn renew_sandbox(pod: &Pod, seen: &Seen, memory: &Memory, now: i64, plan: &mut Plan) {
     if seen.anything_runs() {
         plan.actions.push(Action::StopPod);
@@ -349,7 +350,7 @@ fn prune(pod: &Pod, seen: &Seen, plan: &mut Plan) {
     }
 }
 
-/// Works on init containers; true once the app containers' turn has come.
+/// Plans the init containers. Returns true once the app containers may start.
 fn init(pod: &Pod, seen: &Seen, memory: &Memory, now: i64, apps_began: bool, plan: &mut Plan) -> bool {
     for container in members::init(pod) {
         let current = seen.current(&container.name);
@@ -363,7 +364,7 @@ fn init(pod: &Pod, seen: &Seen, memory: &Memory, now: i64, apps_began: bool, pla
         }
         match current {
             Some(current) if current.exited() && current.exit_code == 0 => (),
-            // Once the apps began, initialization is over, whatever happened to its records.
+            // Once an app container has started, initialisation is complete, even if its records are lost.
             _ if apps_began => (),
             _ => {
                 tend(pod, &container, seen, memory, now, plan);
@@ -379,7 +380,7 @@ pub fn started(container: &Container, memory: &Memory, id: &str) -> bool {
     memory.probed.get(id).map_or(container.startup_probe.is_none(), |probed| probed.started)
 }
 
-/// Brings one container where it should be: running, or ended for good.
+/// Plans one container towards its desired state: running, or finished for good.
 fn tend(pod: &Pod, container: &Member<'_>, seen: &Seen, memory: &Memory, now: i64, plan: &mut Plan) {
     let start = |attempt| Action::Start { name: container.name.clone(), attempt };
     let Some(current) = seen.current(&container.name) else {
@@ -415,7 +416,7 @@ fn tend(pod: &Pod, container: &Member<'_>, seen: &Seen, memory: &Memory, now: i6
     }
 }
 
-/// Pushes the start, or the time to try it if the last one failed not long ago.
+/// Adds the action, or a wake-up time if it is in backoff.
 fn later(memory: &Memory, name: &str, now: i64, plan: &mut Plan, start: Action) {
     match memory.trouble.get(name) {
         Some(trouble) if trouble.until > now => plan.wake_at(trouble.until),

@@ -1,4 +1,4 @@
-//! Plans as stories: a pod, what the runtime shows, and the actions that follow.
+//! Tests of plans: a pod, its observed state, and the resulting actions.
 
 use super::*;
 use crate::pods::seen::SandboxSeen;
@@ -69,7 +69,7 @@ fn a_new_pod_begins_with_its_sandbox() {
     check(two(), &Seen::default(), "sandbox 0");
 }
 
-/// What was seen, after the sandbox has died.
+/// The observed state after the sandbox has died.
 fn lost(containers: &[&str]) -> Seen {
     let mut seen = seen(containers);
     seen.sandboxes[0].ready = false;

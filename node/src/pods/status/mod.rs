@@ -1,4 +1,4 @@
-//! The status of a pod, computed from what is seen and remembered. Pure.
+//! Computes a pod's status from its observed state and the worker's memory. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +15,16 @@ use super::resize;
 use super::resources::Qos;
 use super::seen::{ContainerSeen, Seen, State};
 
-/// What a status needs beside the pod.
+/// The inputs of a status, beside the pod.
 pub struct Facts<'a> {
     pub seen: &'a Seen,
     pub memory: &'a Memory,
     /// `containerd`, the prefix of container ids.
     pub runtime: &'a str,
     pub host_ips: &'a [String],
-    /// Last words of containers that ended, by id.
+    /// Termination messages of exited containers, by id.
     pub last_words: &'a BTreeMap<String, String>,
-    /// The status last handed over for sending: the API may not show it yet.
+    /// The status last queued for sending, which the API may not show yet.
     pub told: Option<&'a PodStatus>,
     /// Nanoseconds since the epoch.
     pub now: i64,
@@ -35,10 +35,10 @@ fn time(nanos: i64) -> Option<Time> {
     (nanos > 0).then(|| Timestamp::from_second(nanos / 1_000_000_000).ok().map(Time)).flatten()
 }
 
-/// Computes the whole status. Conditions that others own are kept as they are in `pod`.
+/// Computes the whole status. Conditions that others own are preserved from `pod`.
 ///
-/// Always holds: a final phase is told only when nothing of the pod runs any more, because whoever hears of it may start a
-/// replacement that needs what the pod had.
+/// Invariant: a terminal phase is reported only when nothing of the pod runs any more, because whoever sees it may
+/// start a replacement that needs the pod's resources.
 pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     let old = pod.status.clone().unwrap_or_default();
     if let Some(verdict) = facts.memory.verdict.as_ref().filter(|verdict| verdict.rejected) {
@@ -81,7 +81,7 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     status
 }
 
-/// The status of a pod that was never taken in: it has no containers to tell of.
+/// Returns the status of a pod that failed admission. It has no container statuses.
 fn rejected(pod: &Pod, old: &PodStatus, verdict: &Verdict, facts: &Facts<'_>) -> PodStatus {
     const OURS: [&str; 5] = ["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready", "PodScheduled"];
     let others = old.conditions.iter().flatten().filter(|condition| !OURS.contains(&condition.type_.as_str()));
@@ -138,7 +138,7 @@ fn phase_told(
             ("Failed", Some(verdict.reason.clone()), Some(verdict.message.clone()).filter(|text| !text.is_empty()))
         }
         None => match phase(pod, init, apps) {
-            // A deleted pod has an end, too: that its containers would have been started again says nothing any more.
+            // A deleted pod gets a terminal phase too, even if its containers would have been restarted.
             phase if over && !is_final(phase) => {
                 let done = apps.iter().all(|app| end_of(app.state.as_ref()).is_some_and(|end| end.exit_code == 0));
                 (if done && !apps.is_empty() { "Succeeded" } else { "Failed" }, None, None)
@@ -196,8 +196,8 @@ fn phase(pod: &Pod, init: &[ContainerStatus], apps: &[ContainerStatus]) -> &'sta
     }
 }
 
-/// Gives an end to what has none in a pod of which nothing runs any more: to apps whose turn had come, and to init containers
-/// up to the last one that began. What had no turn stays waiting.
+/// Marks containers as terminated in a pod that has stopped: the app containers if initialisation was complete, and the
+/// init containers up to the last one that started. The others stay waiting.
 fn conclude(pod: &Pod, init: &mut [ContainerStatus], apps: &mut [ContainerStatus]) {
     let touched = |status: &ContainerStatus| !waits(status) || end_of(status.last_state.as_ref()).is_some();
     let last_succeeded = members::init(pod).zip(init.iter()).last().is_none_or(|(member, status)| match member.role {
@@ -213,7 +213,7 @@ fn conclude(pod: &Pod, init: &mut [ContainerStatus], apps: &mut [ContainerStatus
     init[..begun].iter_mut().for_each(end_unseen);
 }
 
-/// The end of a container that nobody saw ending.
+/// Marks a container whose exit was not observed as terminated.
 fn end_unseen(status: &mut ContainerStatus) {
     let state = status.state.take().unwrap_or_default();
     if state.terminated.is_some() {
@@ -251,7 +251,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
         }
         let apps_began = || members::apps(pod).any(|app| facts.seen.current(&app.name).is_some());
         if container.role == Role::Init && apps_began() {
-            // Its record is lost, but the apps would not run if it had not done its work.
+            // Its record is lost, but the app containers would not be running if it had not succeeded.
             status.state = old.and_then(|old| old.state.clone()).filter(|state| state.terminated.is_some());
             status.state.get_or_insert_with(|| {
                 ended_state(ContainerStateTerminated {
@@ -263,7 +263,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
             return status;
         }
         status.state = Some(waiting(container, pod, facts));
-        // A sandbox was replaced: what the API knew of the earlier container is its past now.
+        // The sandbox was replaced, so the earlier container's status becomes the last state.
         status.last_state = old.and_then(past_of);
         return status;
     };
@@ -285,7 +285,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
     match latest.state {
         State::Running => {
             status.started = Some(plan::started(container, facts.memory, &latest.id));
-            // An init container is ready when it has done its work.
+            // An init container is ready only once it has succeeded.
             status.ready = container.role != Role::Init
                 && status.started == Some(true)
                 && facts
@@ -327,14 +327,14 @@ fn exited(pod: &Pod, container: &Member<'_>, latest: &ContainerSeen, facts: &Fac
     }
 }
 
-/// The text of a crash-loop wait.
+/// Returns the message for `CrashLoopBackOff`.
 fn crash_message(pod: &Pod, container: &Container, delay: i64) -> String {
     let seconds = delay / 1_000_000_000;
     let shown = if seconds < 60 { format!("{seconds}s") } else { format!("{}m{}s", seconds / 60, seconds % 60) };
     format!("back-off {shown} restarting failed container={} pod={}", container.name, identity(pod))
 }
 
-/// The text of the event about it. It names no time: events are counted as one as long as they say the same.
+/// Returns the message of the `BackOff` event. It has no duration, because only identical events are aggregated.
 pub fn crash_event(pod: &Pod, container: &Container) -> String {
     format!("Back-off restarting failed container {} in pod {}", container.name, identity(pod))
 }
@@ -432,7 +432,7 @@ fn conditions(pod: &Pod, status: &PodStatus, old: &PodStatus, facts: &Facts<'_>)
 
 const RESIZE: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
-/// Conditions that are there only while a pod does not have the size of its spec.
+/// Returns the resize conditions, which exist only while a resize is pending or in progress.
 fn resizing(pod: &Pod, facts: &Facts<'_>) -> Vec<Wanted> {
     let pending = facts.memory.pending.iter().map(|pending| Wanted {
         kind: RESIZE[0],

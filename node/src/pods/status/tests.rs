@@ -1,4 +1,4 @@
-//! Statuses: what was seen and remembered of a pod, and what the API is told.
+//! Tests of the status computed from a pod's observed state and the worker's memory.
 
 use super::*;
 use crate::pods::seen::SandboxSeen;
@@ -29,7 +29,7 @@ fn look(pod: &Pod, ready: bool, containers: Vec<ContainerSeen>, memory: &Memory)
     serde_json::to_value(compute(pod, &facts)).expect("value")
 }
 
-/// What a worker remembers that has ended the pod itself.
+/// The memory of a worker that has terminated the pod itself.
 fn ended(verdict: Verdict) -> Memory {
     let mut memory = Memory::default();
     memory.verdict = Some(verdict);
@@ -147,7 +147,7 @@ fn containers_that_never_ran() {
     let with_init = |policy: &str| json!({ "restartPolicy": policy, "initContainers": [{ "name": "i" }, { "name": "j" }], "containers": [{ "name": "a" }] });
     let plain = || json!({ "restartPolicy": "Never", "containers": [{ "name": "a" }] });
     let (failed, done) = (|| container("i", State::Exited, 1), || container("i", State::Exited, 0));
-    // (spec, whether it is deleted, what was seen, phase, states)
+    // (spec, whether it is deleted, observed containers, phase, states)
     let table = [
         (
             with_init("Never"),
