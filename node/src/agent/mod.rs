@@ -29,7 +29,6 @@ use crate::checkpoint::{Checkpoint, Restored, Secrets, kind};
 use crate::csi::Drivers;
 use crate::devices::Devices;
 use crate::join::Identity;
-use crate::kept_logs::KeptLogs;
 use crate::machine::heartbeat::Heartbeat;
 use crate::machine::lease::Pace;
 use crate::machine::readiness::Readiness;
@@ -42,10 +41,11 @@ use crate::pods::resources::Amounts;
 use crate::pods::{Context, Dispatch, NodePlace, Statuses};
 use crate::policies::Guard;
 use crate::pressure::{self, Pressed};
+use crate::retained_logs::KeptLogs;
 use crate::runtime::{CriRuntime, Runtime, SimulatedRuntime};
 use crate::streams::port::Port;
 use crate::streams::session::Sessions;
-use crate::{cgroups, checkpoint, csi, devices, manifests, stalls, streams, volumes};
+use crate::{cgroups, checkpoint, csi, devices, manifests, psi, streams, volumes};
 
 /// The runtime in use.
 #[derive(Clone)]
@@ -270,7 +270,7 @@ impl Agent {
         self.group.spawn_until_stopped("plugins", registry::run(Places::new(data_dir), hosts));
         let told = csi::object::run(Arc::clone(&self.drivers), self.client.clone(), nodes.clone());
         self.group.spawn_until_stopped("csi-node", told);
-        let room = csi::room::run(Arc::clone(&self.drivers), self.client.clone(), self.group.clone());
+        let room = csi::volume_limits::run(Arc::clone(&self.drivers), self.client.clone(), self.group.clone());
         self.group.spawn_until_stopped("csi-room", room);
     }
 
@@ -324,7 +324,7 @@ impl Agent {
             let pressure = pressure::run(Arc::clone(&context), pods.clone(), options.pressure.clone());
             self.group.spawn_until_stopped("pressure", pressure);
             let (own, cgroup_root) = (options.node_name.clone(), options.cgroup_root.clone());
-            let stalls = stalls::run(self.client.clone(), own, cgroup_root, views.nodes.clone(), pods.clone());
+            let stalls = psi::run(self.client.clone(), own, cgroup_root, views.nodes.clone(), pods.clone());
             self.group.spawn_until_stopped("stalls", stalls);
         }
         self.start_ingress(views, &context, network);

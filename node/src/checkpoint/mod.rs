@@ -6,7 +6,7 @@
 //! Invariants: only state that a server has confirmed is written; nothing is stopped or removed on the basis of a
 //! checkpoint alone; Secrets and tokens are written only to a tmpfs, never to disk.
 
-mod shelf;
+mod directory;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ use crate::options::AgentOptions;
 use crate::pods::Context;
 use crate::pods::references::Saved;
 use crate::pods::tokens::SavedToken;
-use shelf::Shelf;
+use directory::Shelf;
 
 /// Names of the files.
 pub mod kind {

@@ -10,8 +10,8 @@ pub mod driver;
 pub mod mounting;
 pub mod object;
 mod records;
-pub mod room;
 pub mod source;
+pub mod volume_limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -25,6 +25,9 @@ use tokio::sync::watch;
 use self::driver::{Driver, DriverError, Place};
 use crate::plugins::Places;
 use crate::plugins::registry::{Announced, Host};
+
+#[doc(hidden)]
+pub use crate::compat::csi::*;
 
 /// The CSI drivers of one node.
 pub struct Drivers {

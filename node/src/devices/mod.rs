@@ -7,7 +7,7 @@
 //! Invariant: a device has one user at a time, even across an agent restart, because the allocation is on disk before
 //! the container is created.
 
-pub mod shelf;
+pub mod allocator;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -31,10 +31,13 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use self::shelf::{Shelf, Wish};
+use self::allocator::{Shelf, Wish};
 use crate::limits;
 use crate::plugins::registry::{Announced, Host};
 use crate::plugins::{Places, channel};
+
+#[doc(hidden)]
+pub use crate::compat::devices::*;
 
 const DIRECTORY: &str = "device-plugins";
 const SOCKET: &str = "kubelet.sock";
@@ -258,7 +261,7 @@ async fn answered<T>(
 }
 
 /// Calls GetPreferredAllocation. The result is only advice, so errors are ignored.
-async fn prefer(client: &mut DevicePluginClient<Channel>, free: &shelf::Free, wanted: usize) -> Vec<String> {
+async fn prefer(client: &mut DevicePluginClient<Channel>, free: &allocator::Free, wanted: usize) -> Vec<String> {
     let request = api::ContainerPreferredAllocationRequest {
         available_device_i_ds: free.all().cloned().collect(),
         must_include_device_i_ds: free.first(wanted).cloned().collect(),

@@ -6,7 +6,7 @@ use pintle_proto::cri_v1 as api;
 
 use super::Context;
 use super::env::Sources;
-use super::logins::Logins;
+use super::keyring::Logins;
 use super::members::Member;
 use super::references::Loaded;
 use super::security::ImageUser;

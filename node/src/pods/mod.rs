@@ -8,17 +8,18 @@
 
 pub mod admission;
 pub mod config;
+mod csi_volumes;
 mod dispatch;
 pub mod downward;
-mod driven;
 pub mod env;
-mod growth;
+mod expansion;
 mod hooks;
 mod images;
+mod keyring;
 mod log_files;
-mod logins;
 pub mod members;
 mod names;
+pub mod observed;
 mod oom;
 mod plan;
 mod probers;
@@ -28,7 +29,6 @@ mod resize;
 pub mod resources;
 pub(crate) mod sandbox_metadata;
 mod security;
-pub mod seen;
 mod start;
 mod status;
 mod statuses;
@@ -56,17 +56,20 @@ pub use statuses::{PodId, Statuses};
 use crate::cgroups::Cgroups;
 use crate::csi::Drivers;
 use crate::devices::Devices;
-use crate::kept_logs::KeptLogs;
 use crate::policies::Guard;
 use crate::pressure::{Evictions, Pressed};
+use crate::retained_logs::KeptLogs;
 use crate::runtime::{Runtime, RuntimeError};
 use crate::usage::Usage;
 use admission::Claims;
 use config::NodeFacts;
+use observed::{SandboxSeen, Seen};
 use references::References;
 use resources::Amounts;
-use seen::{SandboxSeen, Seen};
 use tokens::Tokens;
+
+#[doc(hidden)]
+pub use crate::compat::pods::*;
 
 /// State shared by all pod workers.
 pub struct Context {
@@ -174,7 +177,7 @@ impl Context {
         }
         for container in self.runtime.containers(Some(uid)).await? {
             match self.runtime.container(&container.id).await {
-                Ok(status) => seen.containers.push(seen::container(status, &container.pod_sandbox_id)),
+                Ok(status) => seen.containers.push(observed::container(status, &container.pod_sandbox_id)),
                 Err(error) if error.is_not_found() => (),
                 Err(error) => return Err(error),
             }

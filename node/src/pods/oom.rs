@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::seen::Seen;
+use super::observed::Seen;
 
 const REASON: &str = "OOMKilled";
 /// The exit code after SIGKILL.
@@ -54,7 +54,7 @@ fn was_reported(pod: &Pod, id: &str) -> bool {
 mod tests {
     use serde_json::json;
 
-    use super::super::seen::{ContainerSeen, State};
+    use super::super::observed::{ContainerSeen, State};
     use super::*;
 
     fn reasons(kills: &mut OomKills, pod: &Pod, exits: &[(&str, i32)], count: u64) -> String {

@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use super::Context;
 use super::images::about;
 use super::members::{self, Member};
+use super::observed::{ContainerSeen, Seen};
 use super::plan::{Probed, StopReason};
 use super::probes::{self, Answer, Counter, Kind, Pace, Target};
-use super::seen::{ContainerSeen, Seen};
 
 type Found = Arc<Mutex<BTreeMap<String, Probed>>>;
 

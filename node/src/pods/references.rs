@@ -21,7 +21,7 @@ use pintle_client::object::controller_of;
 use tokio::sync::Notify;
 
 use super::env::{Data, Sources};
-use super::{growth, members};
+use super::{expansion, members};
 use crate::csi::source::{Policy, SecretName, Source};
 use crate::limits;
 
@@ -399,7 +399,7 @@ impl References {
             let text = serde_json::to_vec(&volume).map_err(kube::Error::SerdeError)?;
             data.insert(VOLUME.to_owned(), Bytes::from(text));
         }
-        if growth::is_due(&claim) {
+        if expansion::is_due(&claim) {
             data.insert(GROWS.to_owned(), Bytes::new());
         }
         Ok(Some(data))

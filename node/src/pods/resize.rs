@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequir
 
 use super::admission::{self, Host};
 use super::members;
-use super::seen::{ContainerSeen, Seen};
+use super::observed::{ContainerSeen, Seen};
 
 /// Why a resize is pending.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,8 +139,8 @@ pub fn way(
 #[cfg(test)]
 mod tests {
     use super::super::admission::Claims;
+    use super::super::observed::State;
     use super::super::resources::Amounts;
-    use super::super::seen::State;
     use super::*;
     use serde_json::{Value, json};
 

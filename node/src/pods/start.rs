@@ -19,18 +19,18 @@ use tokio::sync::{AcquireError, SemaphorePermit};
 
 use super::admission::{self, Claims, Host};
 use super::config::{self, Parts, ReadyMount};
+use super::csi_volumes::{self, Unready};
 use super::downward::Surroundings;
-use super::driven::{self, Unready};
 use super::images::{self, ImageHere, Trouble, Wish, about};
 use super::members::{self, Member, Role};
+use super::observed::{SandboxSeen, Seen};
 use super::probes::Target;
 use super::references::{Loaded, Part};
 use super::resources;
 use super::sandbox_metadata::Metadata;
 use super::security::Given;
-use super::seen::{SandboxSeen, Seen};
 use super::{Context, env, hooks, log_files, names, userns};
-use crate::devices::shelf::Wish as DeviceWish;
+use crate::devices::allocator::Wish as DeviceWish;
 use crate::limits;
 use crate::runtime::RuntimeError;
 use crate::volumes::payload::Known;
@@ -70,12 +70,12 @@ pub async fn volumes(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, stage: S
             volumes::uses::check_mode(pod, &volume.name, &bound)?;
             volumes::exclusive::take(dirs, &bound)?;
         }
-        if let Some(source) = driven::source(pod, volume, &loaded)? {
+        if let Some(source) = csi_volumes::source(pod, volume, &loaded)? {
             driven.insert(volume.name.clone());
             if !volumes::uses::is_used(pod, &volume.name) {
                 continue;
             }
-            let done = driven::set_up(context, pod, dirs, (volume, &source), &loaded, stage).await;
+            let done = csi_volumes::set_up(context, pod, dirs, (volume, &source), &loaded, stage).await;
             // An unavailable CSI driver must not block ConfigMap updates of a running pod.
             match stage {
                 Stage::Start => done?,

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 
 use super::images::about;
 use super::members::{self, Member, Role};
+use super::observed::{ContainerSeen, Seen};
 use super::plan::StopReason;
-use super::seen::{ContainerSeen, Seen};
 use super::start::target;
 use super::{Context, Wanted, config, hooks};
 use crate::limits;

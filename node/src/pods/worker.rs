@@ -19,14 +19,14 @@ use pintle_client::object::reference;
 use tokio::sync::{Notify, watch};
 
 use super::admission::{self, Claims, Host};
-use super::driven::Unready;
+use super::csi_volumes::Unready;
 use super::images::about;
 use super::members::{self, Member, Role};
+use super::observed::{ContainerSeen, Seen};
 use super::oom::OomKills;
 use super::plan::{self, Action, Memory, Plan, Verdict};
 use super::probers::Probers;
 use super::resize::Sizes;
-use super::seen::{ContainerSeen, Seen};
 use super::statuses::PodId;
 use super::{Context, Wanted, log_files, resize, resources, start, status, stop};
 use crate::cgroups::Limits;

@@ -27,7 +27,7 @@ use super::{api, forward, logs};
 use crate::limits;
 use crate::machine::lease::Pace;
 use crate::pods::Context;
-use crate::pods::seen::{ContainerSeen, SandboxSeen};
+use crate::pods::observed::{ContainerSeen, SandboxSeen};
 use crate::runtime::{Interactive, Wanted, channel, failure};
 
 /// Retry delay after a server has refused the session because of this agent's version.
@@ -500,7 +500,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::pods::seen::State;
+    use crate::pods::observed::State;
 
     /// Checks which of these instances (`+` running, `-` exited; newest first) is selected under this status.
     #[track_caller]

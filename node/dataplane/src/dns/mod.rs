@@ -10,7 +10,7 @@ pub mod zone;
 
 mod cache;
 mod forward;
-mod places;
+mod permits;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,7 +32,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::limits;
 use forward::Forward;
-use places::Places;
+use permits::Places;
 use zone::{Answer, Zone};
 
 /// The DNS server's address, cluster domain and upstream resolvers.

@@ -18,7 +18,7 @@ use rustls::sign::CertifiedKey;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::gates::Port;
+use super::gateway::Port;
 use super::{Secrets, Views};
 use crate::{limits, tls};
 

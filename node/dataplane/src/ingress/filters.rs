@@ -5,7 +5,7 @@ use http::{StatusCode, header};
 use pintle_client::gateways::api::{self, Filter, PathChange};
 
 use super::forward::HOPS;
-use super::gates::Asked;
+use super::gateway::Asked;
 use super::paths::below;
 
 #[derive(Debug, Default)]

@@ -30,7 +30,7 @@ use tokio_util::either::Either as Way;
 
 use super::backends::{Backend, Speech};
 use super::filters::{Target, location};
-use super::gates::{Asked, Port, Verdict};
+use super::gateway::{Asked, Port, Verdict};
 use super::table::{Route, Table};
 use crate::{limits, tls};
 

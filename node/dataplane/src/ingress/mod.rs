@@ -13,7 +13,7 @@ mod challenges;
 mod denied;
 mod filters;
 mod forward;
-mod gates;
+mod gateway;
 mod paths;
 mod serve;
 mod table;
@@ -40,7 +40,7 @@ use backends::Backends;
 use certificates::Certificates;
 use challenges::Challenges;
 use forward::Forwarder;
-use gates::Gates;
+use gateway::Gates;
 use table::Table;
 
 /// The caches that routing is built from.

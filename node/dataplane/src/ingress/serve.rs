@@ -23,7 +23,7 @@ use tokio_rustls::TlsAcceptor;
 use super::Shared;
 use super::certificates::{AtPort, Certificates};
 use super::forward::Visit;
-use super::gates::{Gates, Port};
+use super::gateway::{Gates, Port};
 use crate::{limits, tls};
 
 /// The first byte of a TLS connection: the handshake record type.

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, ResourceRequirements};
 
 use super::members::{self, Member, Role};
+use super::observed::{ContainerSeen, Seen, State};
 use super::resize::{self, Pending, Way};
-use super::seen::{ContainerSeen, Seen, State};
 use crate::limits;
 
 /// One step of a plan. Steps run in order, and the pod is synced again afterwards.

@@ -1,7 +1,7 @@
 //! Tests of plans: a pod, its observed state, and the resulting actions.
 
 use super::*;
-use crate::pods::seen::SandboxSeen;
+use crate::pods::observed::SandboxSeen;
 use serde_json::{Value, json};
 
 const SECOND: i64 = 1_000_000_000;

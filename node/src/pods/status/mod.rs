@@ -10,10 +10,10 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::members::{self, Member, Role};
+use super::observed::{ContainerSeen, Seen, State};
 use super::plan::{self, Memory, Verdict};
 use super::resize;
 use super::resources::Qos;
-use super::seen::{ContainerSeen, Seen, State};
 
 /// The inputs of a status, beside the pod.
 pub struct Facts<'a> {

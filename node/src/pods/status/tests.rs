@@ -1,7 +1,7 @@
 //! Tests of the status computed from a pod's observed state and the worker's memory.
 
 use super::*;
-use crate::pods::seen::SandboxSeen;
+use crate::pods::observed::SandboxSeen;
 use serde_json::{Value, json};
 
 /// The status of a pod whose sandbox works.

@@ -16,7 +16,7 @@ use pintle_client::claims::{claim_of, size_of};
 use pintle_client::object::reference;
 
 use super::references::{Loaded, SECRET_AGE};
-use super::{Context, growth};
+use super::{Context, expansion};
 use crate::csi::driver::Given;
 use crate::csi::mounting::Ownership;
 use crate::csi::source::{Policy, SecretName, Source, pod_info};
@@ -98,7 +98,7 @@ pub async fn set_up(
             Some(secret) => secret_of(context, secret).await,
             None => Ok(BTreeMap::new()),
         };
-        growth::grow(context, pod, dirs, source, (&claim, &size), secrets).await;
+        expansion::grow(context, pod, dirs, source, (&claim, &size), secrets).await;
     }
     Ok(())
 }
