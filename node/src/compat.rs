@@ -1,5 +1,26 @@
 //! Names of earlier releases, kept so that code written against them compiles.
 
+use std::path::Path;
+
+use crate::csi::Drivers;
+use crate::csi::driver::{Driver, DriverError, NodeInfo};
+use crate::csi::source::Policy;
+use crate::pods::Context;
+use crate::pods::observed::Observed;
+use crate::runtime::RuntimeError;
+
+pub mod admission {
+    #[deprecated(note = "renamed to `Allocation`")]
+    pub type Claims = crate::pods::admission::Allocation;
+}
+
+pub mod allocator {
+    #[deprecated(note = "renamed to `DeviceAllocator`")]
+    pub type Shelf = crate::devices::allocator::DeviceAllocator;
+    #[deprecated(note = "renamed to `DeviceRequest`")]
+    pub type Wish<'a> = crate::devices::allocator::DeviceRequest<'a>;
+}
+
 pub mod csi {
     pub use crate::csi::volume_limits as room;
 }
@@ -8,6 +29,156 @@ pub mod devices {
     pub use crate::devices::allocator as shelf;
 }
 
+pub mod downward {
+    #[deprecated(note = "renamed to `DownwardContext`")]
+    pub type Surroundings = crate::pods::downward::DownwardContext;
+}
+
+pub mod driver {
+    #[deprecated(note = "renamed to `MountParams`")]
+    pub type Given = crate::csi::driver::MountParams;
+    #[deprecated(note = "renamed to `NodeInfo`")]
+    pub type Place = crate::csi::driver::NodeInfo;
+}
+
+pub mod limits {
+    use std::time::Duration;
+
+    #[deprecated(note = "renamed to `RUNTIME_DOWN_LOG_INTERVAL`")]
+    pub const SILENCE_TOLD: Duration = crate::limits::RUNTIME_DOWN_LOG_INTERVAL;
+    #[deprecated(note = "renamed to `SIMULATED_SLOWDOWN`")]
+    pub const SIMULATED_CALM: u32 = crate::limits::SIMULATED_SLOWDOWN;
+    #[deprecated(note = "renamed to `REFERENCES_CACHED`")]
+    pub const REFERENCES_REMEMBERED: usize = crate::limits::REFERENCES_CACHED;
+    #[deprecated(note = "renamed to `NODE_READ_TIMEOUT`")]
+    pub const NODE_ASKED: Duration = crate::limits::NODE_READ_TIMEOUT;
+    #[deprecated(note = "renamed to `EVICTION_INTERVAL`")]
+    pub const PRESSURE_LOOK: Duration = crate::limits::EVICTION_INTERVAL;
+    #[deprecated(note = "renamed to `SHUTDOWN_STATUS_WAIT`")]
+    pub const SHUTDOWN_TOLD: Duration = crate::limits::SHUTDOWN_STATUS_WAIT;
+    #[deprecated(note = "renamed to `IMAGE_GC_INTERVAL`")]
+    pub const IMAGES_LOOK: Duration = crate::limits::IMAGE_GC_INTERVAL;
+    #[deprecated(note = "renamed to `STATIC_POD_INTERVAL`")]
+    pub const MANIFESTS_LOOK: Duration = crate::limits::STATIC_POD_INTERVAL;
+    #[deprecated(note = "renamed to `VOLUME_STATS_TIMEOUT`")]
+    pub const VOLUMES_LOOK: Duration = crate::limits::VOLUME_STATS_TIMEOUT;
+    #[deprecated(note = "renamed to `PLUGIN_SCAN_INTERVAL`")]
+    pub const PLUGINS_LOOK: Duration = crate::limits::PLUGIN_SCAN_INTERVAL;
+    #[deprecated(note = "renamed to `PLUGIN_REGISTRATION_TIMEOUT`")]
+    pub const PLUGIN_GREETING: Duration = crate::limits::PLUGIN_REGISTRATION_TIMEOUT;
+    #[deprecated(note = "renamed to `VOLUME_LIMIT_INTERVAL`")]
+    pub const DRIVER_ROOM_LOOK: Duration = crate::limits::VOLUME_LIMIT_INTERVAL;
+    #[deprecated(note = "renamed to `VOLUME_IN_USE_WAIT`")]
+    pub const IN_USE_TOLD: Duration = crate::limits::VOLUME_IN_USE_WAIT;
+}
+
+pub mod model {
+    #[deprecated(note = "renamed to `PortRoute`")]
+    pub type Way = crate::proxy::model::PortRoute;
+}
+
+pub mod nft {
+    use crate::nft::{Shape, Table};
+
+    #[deprecated(note = "renamed to `is_intact`")]
+    pub async fn stands<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> bool {
+        crate::nft::is_intact(table, expected).await
+    }
+}
+
+pub mod observed {
+    #[deprecated(note = "renamed to `ObservedContainer`")]
+    pub type ContainerSeen = crate::pods::observed::ObservedContainer;
+    #[deprecated(note = "renamed to `ObservedSandbox`")]
+    pub type SandboxSeen = crate::pods::observed::ObservedSandbox;
+    #[deprecated(note = "renamed to `Observed`")]
+    pub type Seen = crate::pods::observed::Observed;
+}
+
+pub mod payload {
+    use k8s_openapi::api::core::v1::Volume;
+
+    use crate::volumes::payload::{TokenSpec, token_specs};
+
+    #[deprecated(note = "renamed to `TokenSpec`")]
+    pub type TokenWish = TokenSpec;
+
+    #[deprecated(note = "renamed to `token_specs`")]
+    pub fn token_wishes(volume: &Volume) -> Vec<TokenSpec> {
+        token_specs(volume)
+    }
+}
+
+pub mod plugins {
+    #[deprecated(note = "renamed to `KubeletPaths`")]
+    pub type Places = crate::plugins::KubeletPaths;
+}
+
 pub mod pods {
     pub use crate::pods::observed as seen;
+
+    #[deprecated(note = "renamed to `NodeSetup`")]
+    pub type NodePlace = crate::pods::NodeSetup;
+}
+
+pub mod pressure {
+    #[deprecated(note = "renamed to `NodePressure`")]
+    pub type Pressed = crate::pressure::NodePressure;
+}
+
+pub mod registry {
+    pub use crate::plugins::registry::PluginHandler as Host;
+
+    #[deprecated(note = "renamed to `PluginInfo`")]
+    pub type Announced = crate::plugins::registry::PluginInfo;
+}
+
+pub mod signals {
+    #[deprecated(note = "renamed to `Observation`")]
+    pub type Room = crate::pressure::signals::Observation;
+    #[deprecated(note = "renamed to `Observations`")]
+    pub type Rooms = crate::pressure::signals::Observations;
+}
+
+pub mod usage {
+    #[deprecated(note = "renamed to `ContainerUsage`")]
+    pub type ContainerTaken = crate::usage::ContainerUsage;
+}
+
+pub mod volumes {
+    use std::io;
+    use std::path::Path;
+
+    #[deprecated(note = "renamed to `link_volume`")]
+    pub fn lead(place: &Path, to: &Path) -> io::Result<()> {
+        crate::volumes::link_volume(place, to)
+    }
+}
+
+impl Context {
+    #[deprecated(note = "renamed to `observe`")]
+    pub async fn look(&self, uid: &str) -> Result<Observed, RuntimeError> {
+        self.observe(uid).await
+    }
+}
+
+impl Driver {
+    #[deprecated(note = "renamed to `connect`")]
+    pub async fn meet(name: &str, socket: &Path) -> Result<(Self, NodeInfo), DriverError> {
+        Self::connect(name, socket).await
+    }
+}
+
+impl Drivers {
+    #[deprecated(note = "renamed to `refresh_volume_limit`")]
+    pub async fn ask_for_room(&self, name: &str) {
+        self.refresh_volume_limit(name).await;
+    }
+}
+
+impl Policy {
+    #[deprecated(note = "renamed to `has_mutable_volume_limit`")]
+    pub fn has_changing_room(&self) -> bool {
+        self.has_mutable_volume_limit()
+    }
 }

@@ -112,7 +112,7 @@ async fn run_on(
         .map_err(|source| AgentError::DataDir { path: options.data_dir.clone(), source })?;
     let token = group.token();
     let identity = tokio::select! {
-        identity = join_patiently(&options, group) => identity?,
+        identity = join_with_retry(&options, group) => identity?,
         () = token.cancelled() => return Ok(()),
     };
     let connection = connect(&options, &identity, group)?;
@@ -145,7 +145,7 @@ fn make_data_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Retries transient errors, because servers may come up after the agent.
-async fn join_patiently(options: &AgentOptions, group: &Group) -> Result<Identity, AgentError> {
+async fn join_with_retry(options: &AgentOptions, group: &Group) -> Result<Identity, AgentError> {
     static JOINS: Semaphore = Semaphore::const_new(limits::JOINS);
     let _turn = JOINS.acquire().await;
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));

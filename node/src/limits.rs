@@ -4,6 +4,9 @@ use std::time::Duration;
 
 pub use pintle_dataplane::limits::*;
 
+#[doc(hidden)]
+pub use crate::compat::limits::*;
+
 /// Heartbeat interval of a node's session, unless the cluster is large.
 pub const SESSION_BEAT: Duration = Duration::from_secs(1);
 /// Nodes of one process that join concurrently. Without a limit, thousands of simulated nodes would all time out.
@@ -41,11 +44,11 @@ pub const IMAGE_IMPORT: Duration = Duration::from_secs(600);
 pub const RELIST: Duration = Duration::from_secs(1);
 /// Interval between log lines about an unresponsive runtime: often enough to be at the end of the log, rarely enough
 /// not to drown the rest.
-pub const SILENCE_TOLD: Duration = Duration::from_secs(60);
+pub const RUNTIME_DOWN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// A pod worker syncs its pod at least this often.
 pub const RESYNC: Duration = Duration::from_secs(60);
 /// Factor by which a simulated node stretches its periodic syncs, because thousands share one CPU.
-pub const SIMULATED_CALM: u32 = 15;
+pub const SIMULATED_SLOWDOWN: u32 = 15;
 /// Retry interval of a deferred in-place resize.
 pub const RESIZE_RETRY: Duration = Duration::from_secs(10);
 /// Crash-loop and image-pull backoff.
@@ -67,7 +70,7 @@ pub const PROBE_OUTPUT: usize = 1024;
 /// Redirects an HTTP probe follows.
 pub const PROBE_REDIRECTS: usize = 10;
 /// ConfigMaps and Secrets cached per agent, so that restarts do not need a server (I10).
-pub const REFERENCES_REMEMBERED: usize = 2048;
+pub const REFERENCES_CACHED: usize = 2048;
 /// Timeout of a read from a server when a cached value could be used instead (I10).
 pub const REFERENCE_WAIT: Duration = Duration::from_secs(2);
 /// After such a timeout, cached values are used for this long without contacting a server.
@@ -136,11 +139,11 @@ pub const CHECKPOINT_RATE: u64 = 1 << 20;
 /// Longest pause after a file could not be written (a full disk).
 pub const CHECKPOINT_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for reading the Node from the API before the agent rejects a pod based on its cached copy.
-pub const NODE_ASKED: Duration = Duration::from_secs(5);
+pub const NODE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Deadline of one helper program (nft, ip, conntrack, ctr).
 pub const PROGRAM: Duration = Duration::from_secs(60);
 /// Interval at which eviction signals (memory, disk) are checked. The kubelet's default.
-pub const PRESSURE_LOOK: Duration = Duration::from_secs(10);
+pub const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a pressure condition stays set after the pressure ends. The kubelet's default transition period.
 pub const PRESSURE_HOLD: Duration = Duration::from_secs(300);
 /// Measuring the disk usage of pods takes at most 1/N of the time.
@@ -152,9 +155,9 @@ pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
 /// Grace period of an evicted pod, in seconds. The node needs its resources at once.
 pub const EVICTION_GRACE: i64 = 1;
 /// Time during node shutdown for the final pod statuses to reach a server.
-pub const SHUTDOWN_TOLD: Duration = Duration::from_secs(1);
+pub const SHUTDOWN_STATUS_WAIT: Duration = Duration::from_secs(1);
 /// Interval of image garbage collection while there is no disk pressure.
-pub const IMAGES_LOOK: Duration = Duration::from_secs(300);
+pub const IMAGE_GC_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum time since an image was pulled or used before it may be garbage collected.
 pub const IMAGE_AGE: Duration = Duration::from_secs(120);
 /// Age at which CPU and memory usage is sampled again, as in the kubelet.
@@ -164,22 +167,22 @@ pub const USAGE_WINDOW: Duration = Duration::from_secs(120);
 /// Concurrent connections to the kubelet port, and the size of its authorization cache.
 pub const KUBELET_CONNECTIONS: usize = 64;
 /// Interval at which static pod manifests are read.
-pub const MANIFESTS_LOOK: Duration = Duration::from_secs(10);
+pub const STATIC_POD_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for collecting volume stats. Servers wait 4 s for the whole response, of which the first sample takes one.
-pub const VOLUMES_LOOK: Duration = Duration::from_secs(2);
+pub const VOLUME_STATS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a network mount. `mount` itself would try for two minutes, and the pod retries anyway.
 pub const MOUNT: Duration = Duration::from_secs(30);
 /// Interval at which the plugin registration directory is scanned.
-pub const PLUGINS_LOOK: Duration = Duration::from_secs(1);
+pub const PLUGIN_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of plugins. A node has a handful.
 pub const PLUGINS: usize = 256;
 /// Timeout of a plugin's registration handshake.
-pub const PLUGIN_GREETING: Duration = Duration::from_secs(10);
+pub const PLUGIN_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a CSI call that mounts or unmounts a volume. The kubelet's value.
 pub const DRIVER_CALL: Duration = Duration::from_secs(120);
 /// Interval for checking whether a CSI driver's volume limit is due for a refresh. The shortest period that the API
 /// accepts.
-pub const DRIVER_ROOM_LOOK: Duration = Duration::from_secs(10);
+pub const VOLUME_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a pod waits for a notification that its volume is attached, before it checks again.
 pub const ATTACHMENT_WAIT: Duration = Duration::from_secs(5);
 /// Time after which a pod reports that it is waiting for a CSI call.
@@ -189,7 +192,7 @@ pub const DEVICES: usize = 4096;
 /// Timeout of a device plugin call for a container. The kubelet's value.
 pub const DEVICE_CALL: Duration = Duration::from_secs(30);
 /// Longest wait for `volumesInUse` to reach a server; the volume is then mounted anyway.
-pub const IN_USE_TOLD: Duration = Duration::from_secs(5);
+pub const VOLUME_IN_USE_WAIT: Duration = Duration::from_secs(5);
 /// Has no effect.
 pub const JOIN_BODY: usize = 1 << 20;
 /// Longest wait for a certificate to be signed.

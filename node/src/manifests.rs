@@ -49,19 +49,19 @@ pub async fn run(
     shutdown: Shutdown,
 ) {
     pods.ready().await;
-    let (mut changes, mut told) = (pods.changes(), BTreeMap::new());
+    let (mut changes, mut logged) = (pods.changes(), BTreeMap::new());
     loop {
         if let Some(own) = nodes.get(&Key::cluster(node.as_str())).filter(|_| !shutdown.has_begun()) {
             let (place, of) = (directory.clone(), Arc::clone(&own));
             let wanted = tokio::task::spawn_blocking(move || read(&place, &of)).await.unwrap_or_default();
-            for (file, error) in wanted.broken.iter().filter(|(file, error)| told.get(*file) != Some(*error)) {
+            for (file, error) in wanted.broken.iter().filter(|(file, error)| logged.get(*file) != Some(*error)) {
                 tracing::warn!(file, error, "cannot use a static pod manifest");
             }
             bring(&client, &pods.list(), &wanted).await;
-            told = wanted.broken;
+            logged = wanted.broken;
         }
         tokio::select! {
-            () = clock::sleep(limits::MANIFESTS_LOOK) => (),
+            () = clock::sleep(limits::STATIC_POD_INTERVAL) => (),
             () = changes.changed() => clock::sleep(limits::PROXY_SETTLE).await,
         }
     }

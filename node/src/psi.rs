@@ -68,11 +68,11 @@ pub async fn run(
     nodes: SharedReflector<Node>,
     pods: SharedReflector<Pod>,
 ) {
-    let mut meter = Meter::new(Kernel { root: PathBuf::from("/"), cgroup_root }, pods);
+    let mut sampler = Sampler::new(Kernel { root: PathBuf::from("/"), cgroup_root }, pods);
     let (api, key) = (Api::<Node>::all(client), Key::cluster(&name));
     loop {
         clock::sleep(PAUSE).await;
-        let wanted = meter.look().await;
+        let wanted = sampler.sample().await;
         let Some(node) = nodes.get(&key) else { continue };
         if node.metadata.annotations.as_ref().and_then(|all| all.get(ANNOTATION)) == wanted.as_ref() {
             continue;
@@ -85,24 +85,24 @@ pub async fn run(
 }
 
 /// State carried from one sample to the next.
-struct Meter {
+struct Sampler {
     kernel: Arc<Kernel>,
     pods: SharedReflector<Pod>,
-    note: Note,
+    report: Report,
     /// The previous reading, if there was pressure.
     earlier: Option<Reading>,
 }
 
-impl Meter {
+impl Sampler {
     fn new(kernel: Kernel, pods: SharedReflector<Pod>) -> Self {
-        Self { kernel: Arc::new(kernel), pods, note: Note::default(), earlier: None }
+        Self { kernel: Arc::new(kernel), pods, report: Report::default(), earlier: None }
     }
 
     /// Takes a sample and returns the desired annotation.
-    async fn look(&mut self) -> Option<String> {
-        self.note.press(self.read(Kernel::pressures).await);
+    async fn sample(&mut self) -> Option<String> {
+        self.report.press(self.read(Kernel::pressures).await);
         let earlier = self.earlier.take();
-        if self.note.is_calm() {
+        if self.report.is_calm() {
             return None;
         }
         let earlier = match earlier {
@@ -114,9 +114,9 @@ impl Meter {
             }
         };
         let latest = self.reading().await;
-        self.note.name(&latest.uses_since(&earlier));
+        self.report.name(&latest.uses_since(&earlier));
         self.earlier = Some(latest);
-        Some(self.note.text())
+        Some(self.report.text())
     }
 
     async fn reading(&self) -> Reading {
@@ -134,10 +134,10 @@ impl Meter {
 /// The counters of all pods at one moment, by uid.
 struct Reading {
     at: Instant,
-    pods: BTreeMap<String, Taken>,
+    pods: BTreeMap<String, PodUsage>,
 }
 
-struct Taken {
+struct PodUsage {
     /// The uid of the pod's controller.
     workload: Option<String>,
     amounts: Amounts,
@@ -145,7 +145,7 @@ struct Taken {
 
 impl Reading {
     /// Returns the usage of each pod that is in both readings.
-    fn uses_since(&self, earlier: &Self) -> Vec<Taken> {
+    fn uses_since(&self, earlier: &Self) -> Vec<PodUsage> {
         let seconds = self.at.saturating_duration_since(earlier.at).as_secs().max(1);
         let uses = self.pods.iter().filter_map(|(uid, now)| {
             let before = earlier.pods.get(uid)?;
@@ -153,7 +153,7 @@ impl Reading {
                 true => now.amounts[at].saturating_sub(before.amounts[at]) / seconds,
                 false => now.amounts[at],
             });
-            Some(Taken { workload: now.workload.clone(), amounts })
+            Some(PodUsage { workload: now.workload.clone(), amounts })
         });
         uses.collect()
     }
@@ -161,13 +161,13 @@ impl Reading {
 
 /// The contents of the annotation, for each of [`RESOURCES`]. No I/O.
 #[derive(Default)]
-struct Note {
+struct Report {
     /// One of [`STEPS`], or 0.
     steps: Amounts,
     named: [BTreeSet<String>; 3],
 }
 
-impl Note {
+impl Report {
     /// Updates the levels with hysteresis: a level is entered when the pressure reaches it, and left a quarter below
     /// it.
     fn press(&mut self, pressures: Amounts) {
@@ -186,7 +186,7 @@ impl Note {
 
     /// Names the workloads with a pod that uses at least half as much as the largest. A workload that is already named
     /// counts double, to avoid flapping between equals.
-    fn name(&mut self, uses: &[Taken]) {
+    fn name(&mut self, uses: &[PodUsage]) {
         for (at, resource) in RESOURCES.iter().enumerate().filter(|(at, _)| self.steps[*at] > 0) {
             let enough = (uses.iter().map(|pod| pod.amounts[at]).max().unwrap_or(0) / 2).max(resource.least);
             let weighed = uses.iter().filter_map(|pod| {
@@ -235,13 +235,13 @@ impl Kernel {
         })
     }
 
-    fn of_pod(&self, pod: &Pod) -> Option<(String, Taken)> {
+    fn of_pod(&self, pod: &Pod) -> Option<(String, PodUsage)> {
         let uid = pod.metadata.uid.clone()?;
         let workload = controller_of(&pod.metadata).map(|owner| owner.uid.clone()).filter(|uid| is_uid(uid));
         let cgroups = Cgroup::candidates(&self.cgroup_root, &uid);
         let mut counters = cgroups.iter().map(|cgroup| self.counters(&cgroup.path()));
         let amounts = counters.find(|amounts| *amounts != Amounts::default()).unwrap_or_default();
-        Some((uid, Taken { workload, amounts }))
+        Some((uid, PodUsage { workload, amounts }))
     }
 
     fn counters(&self, group: &str) -> Amounts {
@@ -290,9 +290,9 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn uses(pods: &[(&str, Amounts)]) -> Vec<Taken> {
+    fn uses(pods: &[(&str, Amounts)]) -> Vec<PodUsage> {
         let workload = |name: &str| (!name.is_empty()).then(|| name.to_owned());
-        pods.iter().map(|(name, amounts)| Taken { workload: workload(name), amounts: *amounts }).collect()
+        pods.iter().map(|(name, amounts)| PodUsage { workload: workload(name), amounts: *amounts }).collect()
     }
 
     fn write(kernel: &Kernel, files: &[(&str, &str)]) {
@@ -330,10 +330,10 @@ mod tests {
 
     #[test]
     fn a_pressure_that_wavers_keeps_its_step() {
-        let mut note = Note::default();
+        let mut report = Report::default();
         let steps = [9, 10, 8, 19, 41, 39, 31, 29, 100, 50, 7].map(|pressure| {
-            note.press([pressure, 0, 0]);
-            note.steps[0]
+            report.press([pressure, 0, 0]);
+            report.steps[0]
         });
         assert_eq!(steps, [0, 10, 10, 10, 40, 40, 40, 20, 80, 60, 0]);
     }
@@ -341,26 +341,26 @@ mod tests {
     /// The scheduler's tests read the same text.
     #[test]
     fn the_note_names_the_largest_users_of_what_is_short() {
-        let mut note = Note::default();
-        note.press([45, 12, 20]);
-        note.name(&uses(&[
+        let mut report = Report::default();
+        report.press([45, 12, 20]);
+        report.name(&uses(&[
             ("b-2", [2_000_000, MIB, 0]),
             ("a-1", [1_100_000, MIB, 0]),
             ("a-1", [1_000_000, MIB, 0]),
             ("c-3", [600_000, 100 * MIB, 50 * MIB]),
             ("", [1_500_000, MIB, 60 * MIB]),
         ]));
-        assert_eq!(note.text(), "cpu=40:a-1,b-2 memory=10 io=20:c-3");
+        assert_eq!(report.text(), "cpu=40:a-1,b-2 memory=10 io=20:c-3");
     }
 
     #[test]
     fn equal_workloads_do_not_take_turns() {
-        let mut note = Note::default();
-        note.press([10, 0, 0]);
+        let mut report = Report::default();
+        report.press([10, 0, 0]);
         let mut named = |cores: [u64; 5]| {
             let pods: Vec<_> = ["a", "b", "c", "d", "e"].into_iter().zip(cores.map(|n| [n * 100_000, 0, 0])).collect();
-            note.name(&uses(&pods));
-            note.text()
+            report.name(&uses(&pods));
+            report.text()
         };
         assert_eq!(named([11, 11, 11, 11, 10]), "cpu=10:a,b,c,d");
         assert_eq!(named([8, 10, 10, 10, 12]), "cpu=10:a,b,c,d");
@@ -405,20 +405,20 @@ mod tests {
             pods.apply(serde_json::from_value(pod).expect("pod"));
         };
         own("job");
-        let mut meter = Meter::new(kernel(&root, &[]), pods.clone());
-        assert_eq!(meter.look().await, None, "this kernel counts no stalls");
+        let mut sampler = Sampler::new(kernel(&root, &[]), pods.clone());
+        assert_eq!(sampler.sample().await, None, "this kernel counts no stalls");
         write(
-            &meter.kernel,
+            &sampler.kernel,
             &[("proc/pressure/cpu", &stalls("25.00")), ("CG/cpuacct/POD/cpuacct.usage", "9000000000")],
         );
-        assert_eq!(meter.look().await.as_deref(), Some("cpu=20"), "the pod was busy earlier only");
+        assert_eq!(sampler.sample().await.as_deref(), Some("cpu=20"), "the pod was busy earlier only");
         for (owner, nanos, want) in [("job", "69000000000", "cpu=20:job"), ("a io=80", "129000000000", "cpu=20")] {
             own(owner);
             clock::sleep(PAUSE).await;
-            write(&meter.kernel, &[("CG/cpuacct/POD/cpuacct.usage", nanos)]);
-            assert_eq!(meter.look().await.as_deref(), Some(want));
+            write(&sampler.kernel, &[("CG/cpuacct/POD/cpuacct.usage", nanos)]);
+            assert_eq!(sampler.sample().await.as_deref(), Some(want));
         }
-        write(&meter.kernel, &[("proc/pressure/cpu", &stalls("2.00"))]);
-        assert_eq!(meter.look().await, None);
+        write(&sampler.kernel, &[("proc/pressure/cpu", &stalls("2.00"))]);
+        assert_eq!(sampler.sample().await, None);
     }
 }

@@ -15,12 +15,12 @@ use pintle_logs::spool::Spool;
 use tokio::task::spawn_blocking;
 
 #[derive(Clone)]
-pub struct KeptLogs {
+pub struct RetainedLogs {
     spool: Arc<Spool>,
     follower: Arc<Follower>,
 }
 
-impl KeptLogs {
+impl RetainedLogs {
     /// Tails the files below `logs` into a spool of at most `bytes` below `data_dir`.
     ///
     /// # Errors

@@ -52,7 +52,8 @@ impl Shutdown {
         self.stage.send_replace(Stage::Asked);
         let mut stage = self.stage.subscribe();
         let _ =
-            clock::timeout(self.periods.all + limits::SHUTDOWN_TOLD, stage.wait_for(|at| *at == Stage::Ready)).await;
+            clock::timeout(self.periods.all + limits::SHUTDOWN_STATUS_WAIT, stage.wait_for(|at| *at == Stage::Ready))
+                .await;
     }
 
     pub fn has_begun(&self) -> bool {
@@ -68,7 +69,7 @@ impl Shutdown {
         end(&context, &pods, |pod| priority(pod) < CRITICAL, all.saturating_sub(critical)).await;
         end(&context, &pods, |_| true, critical).await;
         // Let the final statuses reach a server.
-        clock::sleep(limits::SHUTDOWN_TOLD / 2).await;
+        clock::sleep(limits::SHUTDOWN_STATUS_WAIT / 2).await;
         self.stage.send_replace(Stage::Ready);
         std::future::pending::<()>().await;
     }

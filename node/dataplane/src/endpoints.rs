@@ -96,16 +96,16 @@ pub struct Reachable {
 impl Reachable {
     pub fn of(port: &ServicePort, slices: &[&EndpointSlice], node: &str, zone: &str) -> Self {
         let seen = seen(port, slices);
-        let backs = |wanted: &dyn Fn(&Seen<'_>) -> bool| -> Vec<Back> {
+        let backs = |wanted: &dyn Fn(&EndpointState<'_>) -> bool| -> Vec<Back> {
             let found = seen.iter().filter(|(_, seen)| wanted(seen)).map(|(back, _)| *back);
             found.take(limits::ENDPOINTS_PER_PORT).collect()
         };
-        let local = |seen: &Seen<'_>| seen.0.node_name.as_deref() == Some(node);
-        let or_ending = |ready: Vec<Back>, here: &dyn Fn(&Seen<'_>) -> bool| match ready.is_empty() {
-            true => backs(&|seen| seen.is_ending() && here(seen)),
+        let local = |seen: &EndpointState<'_>| seen.0.node_name.as_deref() == Some(node);
+        let or_ending = |ready: Vec<Back>, here: &dyn Fn(&EndpointState<'_>) -> bool| match ready.is_empty() {
+            true => backs(&|seen| seen.is_terminating() && here(seen)),
             false => ready,
         };
-        let ready: Vec<&Seen<'_>> = seen.values().filter(|seen| seen.is_ready()).collect();
+        let ready: Vec<&EndpointState<'_>> = seen.values().filter(|seen| seen.is_ready()).collect();
         let near = preference(&ready, node, zone);
         Self {
             cluster: or_ending(backs(&|seen| seen.is_ready() && near.is_none_or(|near| near.holds(seen))), &|_| true),
@@ -116,9 +116,9 @@ impl Reachable {
 }
 
 #[derive(Clone, Copy)]
-struct Seen<'a>(&'a Endpoint);
+struct EndpointState<'a>(&'a Endpoint);
 
-impl<'a> Seen<'a> {
+impl<'a> EndpointState<'a> {
     fn is_ready(&self) -> bool {
         self.0.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false)
     }
@@ -127,7 +127,7 @@ impl<'a> Seen<'a> {
         self.0.conditions.as_ref().and_then(|conditions| conditions.serving) != Some(false)
     }
 
-    fn is_ending(&self) -> bool {
+    fn is_terminating(&self) -> bool {
         self.is_serving() && self.0.conditions.as_ref().and_then(|conditions| conditions.terminating) == Some(true)
     }
 
@@ -142,8 +142,8 @@ impl<'a> Seen<'a> {
     }
 }
 
-fn seen<'a>(port: &ServicePort, slices: &[&'a EndpointSlice]) -> BTreeMap<Back, Seen<'a>> {
-    let mut found = BTreeMap::<Back, Seen<'a>>::new();
+fn seen<'a>(port: &ServicePort, slices: &[&'a EndpointSlice]) -> BTreeMap<Back, EndpointState<'a>> {
+    let mut found = BTreeMap::<Back, EndpointState<'a>>::new();
     for slice in slices {
         let number = slice.ports.iter().flatten().find(|other| {
             other.name.as_deref().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
@@ -157,7 +157,7 @@ fn seen<'a>(port: &ServicePort, slices: &[&'a EndpointSlice]) -> BTreeMap<Back, 
             let Some(address) = address.filter(|address| Family::of(*address).name() == slice.address_type) else {
                 continue;
             };
-            let (back, new) = (Back { address, port: number }, Seen(endpoint));
+            let (back, new) = (Back { address, port: number }, EndpointState(endpoint));
             // An endpoint that moves from one slice to another is in both for a moment.
             if found.get(&back).is_none_or(|old| !old.is_ready() && new.is_ready()) {
                 found.insert(back, new);
@@ -169,13 +169,13 @@ fn seen<'a>(port: &ServicePort, slices: &[&'a EndpointSlice]) -> BTreeMap<Back, 
 
 /// A topology hint: the node or zone whose clients an endpoint is meant for.
 #[derive(Clone, Copy)]
-enum Near<'a> {
+enum Hint<'a> {
     Node(&'a str),
     Zone(&'a str),
 }
 
-impl Near<'_> {
-    fn holds(self, seen: &Seen<'_>) -> bool {
+impl Hint<'_> {
+    fn holds(self, seen: &EndpointState<'_>) -> bool {
         match self {
             Self::Node(name) => seen.nodes().contains(&name),
             Self::Zone(name) => seen.zones().contains(&name),
@@ -184,21 +184,22 @@ impl Near<'_> {
 }
 
 /// Returns the narrowest hint that applies to this node, or `None` if hints are missing or leave this node out.
-fn preference<'a>(ready: &[&Seen<'_>], node: &'a str, zone: &'a str) -> Option<Near<'a>> {
-    let hinted = |near: Near<'_>| {
+fn preference<'a>(ready: &[&EndpointState<'_>], node: &'a str, zone: &'a str) -> Option<Hint<'a>> {
+    let hinted = |near: Hint<'_>| {
         let all = ready.iter().all(|seen| match near {
-            Near::Node(_) => !seen.nodes().is_empty(),
-            Near::Zone(_) => !seen.zones().is_empty(),
+            Hint::Node(_) => !seen.nodes().is_empty(),
+            Hint::Zone(_) => !seen.zones().is_empty(),
         });
         all && ready.iter().any(|seen| near.holds(seen))
     };
-    [Near::Node(node), Near::Zone(zone)].into_iter().find(|near| hinted(*near))
+    [Hint::Node(node), Hint::Zone(zone)].into_iter().find(|near| hinted(*near))
 }
 
 /// Counts the ready endpoints on this node, regardless of port.
 pub fn ready_here(slices: &[&EndpointSlice], node: &str) -> usize {
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-    let here = endpoints.filter(|endpoint| endpoint.node_name.as_deref() == Some(node) && Seen(endpoint).is_ready());
+    let here =
+        endpoints.filter(|endpoint| endpoint.node_name.as_deref() == Some(node) && EndpointState(endpoint).is_ready());
     here.filter_map(|endpoint| endpoint.addresses.first()).collect::<BTreeSet<_>>().len()
 }
 

@@ -34,14 +34,14 @@ use crate::machine::lease::Pace;
 use crate::machine::readiness::Readiness;
 use crate::machine::{self, Machine, lease};
 use crate::options::{AgentOptions, AgentSettings, RuntimeChoice};
-use crate::plugins::{Places, registry};
+use crate::plugins::{KubeletPaths, registry};
 use crate::pods::config::{DnsSettings, HostResolver, NodeFacts};
 use crate::pods::references::{Kind, Saved};
 use crate::pods::resources::Amounts;
-use crate::pods::{Context, Dispatch, NodePlace, Statuses};
+use crate::pods::{Context, Dispatch, NodeSetup, Statuses};
 use crate::policies::Guard;
-use crate::pressure::{self, Pressed};
-use crate::retained_logs::KeptLogs;
+use crate::pressure::{self, NodePressure};
+use crate::retained_logs::RetainedLogs;
 use crate::runtime::{CriRuntime, Runtime, SimulatedRuntime};
 use crate::streams::port::Port;
 use crate::streams::session::Sessions;
@@ -93,7 +93,7 @@ pub struct Agent {
     /// How often the node's Lease is renewed; sessions set it.
     pace: watch::Sender<Pace>,
     /// The node's pressure conditions.
-    pressed: watch::Sender<Pressed>,
+    pressed: watch::Sender<NodePressure>,
     readiness: Readiness,
     drivers: Arc<Drivers>,
     devices: Arc<Devices>,
@@ -239,7 +239,7 @@ impl Agent {
             view.seed(objects);
         }
         view.follow(self.client.clone(), selection, &self.group);
-        self.checkpoint.keep(kind, &view, kept, &self.group);
+        self.checkpoint.track(kind, &view, kept, &self.group);
         view
     }
 
@@ -264,10 +264,10 @@ impl Agent {
                 tracing::warn!(%error, data_dir = %data_dir.display(), "storage drivers cannot mount volumes for pods");
             }
         }
-        let hosts: Vec<Arc<dyn registry::Host>> =
+        let hosts: Vec<Arc<dyn registry::PluginHandler>> =
             vec![Arc::clone(&self.drivers) as _, Arc::new(devices::Registered(Arc::clone(&self.devices)))];
         self.group.spawn_until_stopped("device-plugins", devices::serve(Arc::clone(&self.devices)));
-        self.group.spawn_until_stopped("plugins", registry::run(Places::new(data_dir), hosts));
+        self.group.spawn_until_stopped("plugins", registry::run(KubeletPaths::new(data_dir), hosts));
         let told = csi::object::run(Arc::clone(&self.drivers), self.client.clone(), nodes.clone());
         self.group.spawn_until_stopped("csi-node", told);
         let room = csi::volume_limits::run(Arc::clone(&self.drivers), self.client.clone(), self.group.clone());
@@ -296,7 +296,7 @@ impl Agent {
             *context.runtime_name.write() = version.split("://").next().unwrap_or_default().to_owned();
         }
         let context = Arc::new(context);
-        self.checkpoint.keep_references(Arc::clone(&context), pods.clone(), &self.group);
+        self.checkpoint.track_references(Arc::clone(&context), pods.clone(), &self.group);
         let sessions = Sessions::new(
             Arc::clone(&context),
             pods.clone(),
@@ -328,7 +328,7 @@ impl Agent {
             self.group.spawn_until_stopped("stalls", stalls);
         }
         self.start_ingress(views, &context, network);
-        let keeping = keep_logs(Arc::clone(options), Arc::clone(&context), pods.clone());
+        let keeping = retain_logs(Arc::clone(options), Arc::clone(&context), pods.clone());
         let (services, dispatch) =
             (views.services.clone(), Dispatch::new(Arc::clone(&context), pods.clone(), self.group.clone()));
         self.group.spawn_until_stopped("pods", async move {
@@ -340,7 +340,7 @@ impl Agent {
         context
     }
 
-    fn place(&self, nodes: SharedReflector<Node>, guard: Guard) -> NodePlace {
+    fn place(&self, nodes: SharedReflector<Node>, guard: Guard) -> NodeSetup {
         let options = &self.options;
         let capacity = self.machine.capacity(options.max_pods, &options.capacity);
         let allocatable = machine::allocatable(&capacity, &options.reserved, &options.pressure.thresholds);
@@ -364,7 +364,7 @@ impl Agent {
             seccomp_default: options.seccomp_default,
             sysctls: options.sysctls.clone(),
         };
-        NodePlace {
+        NodeSetup {
             name: options.node_name.clone(),
             data_dir: options.data_dir.clone(),
             host_ips: options.node_ips().map(|ip| ip.to_string()).collect(),
@@ -380,13 +380,13 @@ impl Agent {
 }
 
 /// Starts log retention once the pods that the logs belong to are known.
-async fn keep_logs(options: Arc<AgentOptions>, context: Arc<Context>, pods: SharedReflector<Pod>) {
+async fn retain_logs(options: Arc<AgentOptions>, context: Arc<Context>, pods: SharedReflector<Pod>) {
     if options.log_spool_bytes == 0 {
         return;
     }
     pods.known().await;
-    match KeptLogs::start(&options.log_dir, &options.data_dir, options.log_spool_bytes, pods).await {
-        Ok(kept) => drop(context.kept_logs.set(kept)),
+    match RetainedLogs::start(&options.log_dir, &options.data_dir, options.log_spool_bytes, pods).await {
+        Ok(kept) => drop(context.retained_logs.set(kept)),
         Err(error) => tracing::error!(%error, "container logs are not retained until the agent restarts"),
     }
 }

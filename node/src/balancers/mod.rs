@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use crate::network::{interface_of, ip};
 use crate::program::ProgramError;
 use crate::{checkpoint, limits, nft};
-use plan::Worker;
+use plan::Candidate;
 
 /// The interface that has the addresses. Its kind does not matter: packets never leave through it.
 pub(crate) const INTERFACE: &str = "pintle-lb";
@@ -60,9 +60,9 @@ pub async fn run(views: Views, own: String, addresses: Vec<IpAddr>) {
         let mut held: Option<BTreeSet<IpAddr>> = None;
         let mut verify = clock::ticker(limits::ROUTES_VERIFY);
         loop {
-            let workers: Vec<Worker> = views.nodes.list().iter().filter_map(|node| Worker::of(node)).collect();
+            let candidates: Vec<Candidate> = views.nodes.list().iter().filter_map(|node| Candidate::of(node)).collect();
             let services = views.services.list();
-            let ranks = plan::ranks(services.iter().map(|service| &**service), &views.slices.list(), &workers);
+            let ranks = plan::ranks(services.iter().map(|service| &**service), &views.slices.list(), &candidates);
             let watched = plan::watched(&ranks, &own);
             targets.send_if_modified(|targets| {
                 *targets != watched && {
@@ -115,7 +115,7 @@ async fn bring_all(wanted: &BTreeSet<IpAddr>, nodes: &[IpAddr]) -> Result<(), Pr
     }
     // Announcements run concurrently, because arping waits for a reply that never comes.
     futures::stream::iter(new)
-        .for_each_concurrent(limits::ANNOUNCEMENTS, |(interface, address)| neighbours::tell(interface, address))
+        .for_each_concurrent(limits::ANNOUNCEMENTS, |(interface, address)| neighbours::announce(interface, address))
         .await;
     outcome
 }
@@ -142,7 +142,7 @@ async fn bring(wanted: &BTreeSet<IpAddr>, node: IpAddr) -> Result<Vec<(String, I
     nft::load(closed(family, wanted)).await?;
     let outer = interface_of(node).await?.map(|interface| interface.name);
     if let Some(outer) = outer.as_ref().filter(|_| family == Family::V6) {
-        neighbours::answer(outer, wanted, &present).await?;
+        neighbours::set_proxy_ndp(outer, wanted, &present).await?;
     }
     for address in present.difference(wanted) {
         ip(&["address", "delete", &IpNet::from(*address).to_string(), "dev", INTERFACE]).await?;
@@ -176,7 +176,7 @@ fn closed(family: Family, held: &BTreeSet<IpAddr>) -> String {
 /// Whether the table of [`closed`] is still there. Without it, every port of the machine is open at the addresses.
 async fn is_closed(family: Family) -> bool {
     let shape = nft::Shape { chains: [("input".to_owned(), 1)].into(), ..nft::Shape::default() };
-    nft::stands(nft::Table(family, TABLE), &shape).await
+    nft::is_intact(nft::Table(family, TABLE), &shape).await
 }
 
 /// Reads `ip -json address show`.

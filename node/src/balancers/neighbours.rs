@@ -22,7 +22,11 @@ const HARDWARE: [u8; 2] = [2, 1];
 
 /// Enables proxy NDP on `interface` for the `wanted` addresses, and disables it for the rest of `before`. Unlike with
 /// ARP, the kernel does not reply for addresses of other interfaces by itself.
-pub async fn answer(interface: &str, wanted: &BTreeSet<IpAddr>, before: &BTreeSet<IpAddr>) -> Result<(), ProgramError> {
+pub async fn set_proxy_ndp(
+    interface: &str,
+    wanted: &BTreeSet<IpAddr>,
+    before: &BTreeSet<IpAddr>,
+) -> Result<(), ProgramError> {
     for address in before.difference(wanted) {
         // The entry may already be gone.
         let _ = ip(&["neighbour", "delete", "proxy", &address.to_string(), "dev", interface]).await;
@@ -40,7 +44,7 @@ pub async fn answer(interface: &str, wanted: &BTreeSet<IpAddr>, before: &BTreeSe
 }
 
 /// Announces that this node holds `address`, because neighbours cache the previous holder for a minute.
-pub async fn tell(interface: String, address: IpAddr) {
+pub async fn announce(interface: String, address: IpAddr) {
     let told = match address {
         IpAddr::V4(_) => {
             match program::run(

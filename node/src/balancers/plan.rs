@@ -22,14 +22,14 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// A node that may hold addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Worker {
+pub struct Candidate {
     pub name: String,
     pub address: Ipv4Addr,
     has_ipv6: bool,
     ready: bool,
 }
 
-impl Worker {
+impl Candidate {
     pub fn of(node: &Node) -> Option<Self> {
         let status = node.status.as_ref()?;
         let IpAddr::V4(address) = of_node(node, "InternalIP", Family::V4)? else { return None };
@@ -43,24 +43,25 @@ impl Worker {
 }
 
 /// The candidates for each announced address, best first.
-pub type Ranks = BTreeMap<IpAddr, Vec<Worker>>;
+pub type Ranks = BTreeMap<IpAddr, Vec<Candidate>>;
 
 pub fn ranks<'a>(
     services: impl IntoIterator<Item = &'a Service>,
     slices: &[impl AsRef<EndpointSlice>],
-    workers: &[Worker],
+    candidates: &[Candidate],
 ) -> Ranks {
     let mut ranks = Ranks::new();
     for service in services.into_iter().filter(|service| is_announced(service)) {
         let is_local = service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local");
         let serving = is_local.then(|| serving(service, slices));
-        let serves = |worker: &&Worker| serving.as_ref().is_none_or(|serving| serving.contains(worker.name.as_str()));
+        let serves =
+            |candidate: &&Candidate| serving.as_ref().is_none_or(|serving| serving.contains(candidate.name.as_str()));
         let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
         let ingress = status.and_then(|balancer| balancer.ingress.as_ref()).into_iter().flatten();
         for address in ingress.filter_map(|ingress| ingress.ip.as_deref()?.parse::<IpAddr>().ok()) {
-            let mut able: Vec<Worker> = workers.iter().filter(serves).cloned().collect();
-            able.retain(|worker| address.is_ipv4() || worker.has_ipv6);
-            able.sort_by_key(|worker| (Reverse(worker.ready), weight(address, &worker.name)));
+            let mut able: Vec<Candidate> = candidates.iter().filter(serves).cloned().collect();
+            able.retain(|candidate| address.is_ipv4() || candidate.has_ipv6);
+            able.sort_by_key(|candidate| (Reverse(candidate.ready), weight(address, &candidate.name)));
             able.truncate(limits::BALANCER_CANDIDATES);
             ranks.insert(address, able);
         }
@@ -69,12 +70,12 @@ pub fn ranks<'a>(
 }
 
 /// Spreads addresses over nodes by rendezvous hashing.
-fn weight(address: IpAddr, worker: &str) -> [u8; 32] {
+fn weight(address: IpAddr, candidate: &str) -> [u8; 32] {
     let hash = match address {
         IpAddr::V4(address) => Sha256::new_with_prefix(address.octets()),
         IpAddr::V6(address) => Sha256::new_with_prefix(address.octets()),
     };
-    hash.chain_update(worker).finalize().into()
+    hash.chain_update(candidate).finalize().into()
 }
 
 /// Returns the nodes that have a ready endpoint of the Service.
@@ -90,20 +91,20 @@ fn serving<'s>(service: &Service, slices: &'s [impl AsRef<EndpointSlice>]) -> BT
 
 /// Returns the addresses that `own` holds: those for which no better candidate is alive.
 pub fn held(ranks: &Ranks, own: &str, dead: &BTreeSet<Ipv4Addr>) -> BTreeSet<IpAddr> {
-    let is_first = |workers: &Vec<Worker>| {
-        workers
+    let is_first = |candidates: &Vec<Candidate>| {
+        candidates
             .iter()
-            .find(|worker| worker.name == own || !dead.contains(&worker.address))
+            .find(|candidate| candidate.name == own || !dead.contains(&candidate.address))
             .is_some_and(|first| first.name == own)
     };
-    ranks.iter().filter(|(_, workers)| is_first(workers)).map(|(address, _)| *address).collect()
+    ranks.iter().filter(|(_, candidates)| is_first(candidates)).map(|(address, _)| *address).collect()
 }
 
 /// Returns the nodes whose failure would move an address to `own`.
 pub fn watched(ranks: &Ranks, own: &str) -> BTreeSet<Ipv4Addr> {
-    let before = ranks.values().filter_map(|workers| {
-        let place = workers.iter().position(|worker| worker.name == own)?;
-        Some(workers[..place].iter().map(|worker| worker.address))
+    let before = ranks.values().filter_map(|candidates| {
+        let place = candidates.iter().position(|candidate| candidate.name == own)?;
+        Some(candidates[..place].iter().map(|candidate| candidate.address))
     });
     before.flatten().collect()
 }
@@ -133,32 +134,32 @@ mod tests {
 
     #[test]
     fn one_worker_has_an_address_and_the_next_one_takes_it_over() {
-        let workers: Vec<Worker> = (1..=3).filter_map(|last| Worker::of(&node(last, "True"))).collect();
+        let candidates: Vec<Candidate> = (1..=3).filter_map(|last| Candidate::of(&node(last, "True"))).collect();
         let services: Vec<Service> = (1..=40).map(|last| service(last, "Cluster", "True")).collect();
-        let ranks = ranks(&services, &[] as &[Arc<EndpointSlice>], &workers);
+        let ranks = ranks(&services, &[] as &[Arc<EndpointSlice>], &candidates);
         let with = |dead: &BTreeSet<Ipv4Addr>| {
-            let living = workers.iter().filter(|worker| !dead.contains(&worker.address));
-            living.map(|worker| held(&ranks, &worker.name, dead)).collect::<Vec<_>>()
+            let living = candidates.iter().filter(|candidate| !dead.contains(&candidate.address));
+            living.map(|candidate| held(&ranks, &candidate.name, dead)).collect::<Vec<_>>()
         };
         let all = with(&BTreeSet::new());
         assert_eq!(all.iter().map(BTreeSet::len).sum::<usize>(), 40, "each has one holder");
         assert!(all.iter().all(|held| held.len() > 5), "{all:?}");
-        let dead = BTreeSet::from([workers[0].address]);
+        let dead = BTreeSet::from([candidates[0].address]);
         let left = with(&dead);
         assert_eq!(left.iter().map(BTreeSet::len).sum::<usize>(), 40);
         assert!(all[1].is_subset(&left[0]) && all[2].is_subset(&left[1]), "nobody else's address moves");
-        assert_eq!(watched(&ranks, "w2"), BTreeSet::from([workers[0].address, workers[2].address]));
+        assert_eq!(watched(&ranks, "w2"), BTreeSet::from([candidates[0].address, candidates[2].address]));
     }
 
     #[test]
     fn only_workers_that_can_serve_are_asked() {
-        let workers: Vec<Worker> = [node(1, "False"), node(2, "True")].iter().filter_map(Worker::of).collect();
+        let candidates: Vec<Candidate> = [node(1, "False"), node(2, "True")].iter().filter_map(Candidate::of).collect();
         let none: &[Arc<EndpointSlice>] = &[];
         let first = |service: Service, slices: &[Arc<EndpointSlice>]| {
-            ranks([&service], slices, &workers)
+            ranks([&service], slices, &candidates)
                 .into_values()
                 .next()
-                .map(|workers| workers.into_iter().map(|worker| worker.name).collect::<Vec<_>>().join(" "))
+                .map(|candidates| candidates.into_iter().map(|candidate| candidate.name).collect::<Vec<_>>().join(" "))
         };
         assert_eq!(first(service(9, "Cluster", "True"), none).as_deref(), Some("w2 w1"));
         assert_eq!(first(service(9, "Cluster", "False"), none), None);
@@ -169,6 +170,6 @@ mod tests {
         assert_eq!(first(service(9, "Local", "True"), &[Arc::new(slice)]).as_deref(), Some("w1"));
         let mut excluded = node(3, "True");
         excluded.metadata.labels = Some([(EXCLUDED.to_owned(), String::new())].into());
-        assert_eq!(Worker::of(&excluded), None);
+        assert_eq!(Candidate::of(&excluded), None);
     }
 }

@@ -44,13 +44,13 @@ pub enum BadFile {
 
 /// A checkpoint directory. Cheap to clone; clones share it.
 #[derive(Clone, Debug)]
-pub struct Shelf {
+pub struct CheckpointDir {
     dir: PathBuf,
     /// Digests of the files' contents, so that unchanged content is not written again.
     written: Arc<Mutex<BTreeMap<&'static str, String>>>,
 }
 
-impl Shelf {
+impl CheckpointDir {
     /// Opens the directory, and creates it if it is missing.
     ///
     /// # Errors
@@ -165,10 +165,10 @@ mod tests {
 
     const KIND: &str = "words";
 
-    fn shelf() -> (tempfile::TempDir, Shelf) {
+    fn directory() -> (tempfile::TempDir, CheckpointDir) {
         let dir = tempfile::tempdir().expect("directory");
-        let shelf = Shelf::open(&dir.path().join("deep/checkpoint")).expect("opened");
-        (dir, shelf)
+        let directory = CheckpointDir::open(&dir.path().join("deep/checkpoint")).expect("opened");
+        (dir, directory)
     }
 
     fn words(text: &str) -> Vec<String> {
@@ -177,25 +177,25 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read_and_closed_to_others() {
-        let (_dir, shelf) = shelf();
-        assert_eq!(shelf.read::<Vec<String>>(KIND), None);
-        assert!(shelf.write(KIND, &words("a b")).expect("written") > 0);
-        assert_eq!(shelf.write(KIND, &words("a b")).expect("nothing to do"), 0);
-        shelf.write(KIND, &words("c")).expect("written");
-        assert_eq!(Shelf::open(&shelf.dir).expect("again").read(KIND), Some(words("c")));
+        let (_dir, directory) = directory();
+        assert_eq!(directory.read::<Vec<String>>(KIND), None);
+        assert!(directory.write(KIND, &words("a b")).expect("written") > 0);
+        assert_eq!(directory.write(KIND, &words("a b")).expect("nothing to do"), 0);
+        directory.write(KIND, &words("c")).expect("written");
+        assert_eq!(CheckpointDir::open(&directory.dir).expect("again").read(KIND), Some(words("c")));
         let mode = |path: &Path| fs::metadata(path).expect("there").permissions().mode() & 0o777;
-        assert_eq!((mode(&shelf.dir), mode(&shelf.path(KIND))), (0o700, 0o600));
-        assert_eq!(fs::read_dir(&shelf.dir).expect("list").count(), 1, "no partial file remains");
-        shelf.remove(KIND).expect("removed");
-        assert_eq!(shelf.read::<Vec<String>>(KIND), None);
-        assert!(shelf.write(KIND, &words("c")).expect("written") > 0, "it is gone, so it is written");
+        assert_eq!((mode(&directory.dir), mode(&directory.path(KIND))), (0o700, 0o600));
+        assert_eq!(fs::read_dir(&directory.dir).expect("list").count(), 1, "no partial file remains");
+        directory.remove(KIND).expect("removed");
+        assert_eq!(directory.read::<Vec<String>>(KIND), None);
+        assert!(directory.write(KIND, &words("c")).expect("written") > 0, "it is gone, so it is written");
     }
 
     #[test]
     fn a_file_cut_or_changed_anywhere_is_dropped() {
-        let (_dir, shelf) = shelf();
-        shelf.write(KIND, &words("some text")).expect("written");
-        let whole = fs::read(shelf.path(KIND)).expect("read");
+        let (_dir, directory) = directory();
+        directory.write(KIND, &words("some text")).expect("written");
+        let whole = fs::read(directory.path(KIND)).expect("read");
         assert!(parse::<Vec<String>>(&whole, KIND).is_ok());
         for length in 0..whole.len() {
             assert!(parse::<Vec<String>>(&whole[..length], KIND).is_err(), "cut at {length}");
@@ -205,16 +205,16 @@ mod tests {
             changed[place] ^= 0x11;
             assert!(parse::<Vec<String>>(&changed, KIND).is_err(), "changed at {place}");
         }
-        fs::write(shelf.path(KIND), &whole[..whole.len() - 1]).expect("cut");
-        assert_eq!(shelf.read::<Vec<String>>(KIND), None);
-        assert!(!shelf.path(KIND).exists(), "a bad file is removed");
+        fs::write(directory.path(KIND), &whole[..whole.len() - 1]).expect("cut");
+        assert_eq!(directory.read::<Vec<String>>(KIND), None);
+        assert!(!directory.path(KIND).exists(), "a bad file is removed");
     }
 
     #[test]
     fn other_kinds_versions_and_contents_are_refused() {
-        let (_dir, shelf) = shelf();
-        shelf.write(KIND, &words("x")).expect("written");
-        let text = fs::read_to_string(shelf.path(KIND)).expect("read");
+        let (_dir, directory) = directory();
+        directory.write(KIND, &words("x")).expect("written");
+        let text = fs::read_to_string(directory.path(KIND)).expect("read");
         assert!(matches!(parse::<Vec<String>>(text.as_bytes(), "other"), Err(BadFile::Header)));
         let newer = text.replacen(" 1 ", " 2 ", 1);
         assert!(matches!(parse::<Vec<String>>(newer.as_bytes(), KIND), Err(BadFile::Version(2))));
@@ -226,21 +226,21 @@ mod tests {
 
     #[test]
     fn links_and_open_directories_are_not_trusted() {
-        let (dir, shelf) = shelf();
+        let (dir, directory) = directory();
         let elsewhere = dir.path().join("elsewhere");
         fs::write(&elsewhere, "kept").expect("write");
-        std::os::unix::fs::symlink(&elsewhere, shelf.path(KIND)).expect("link");
-        assert_eq!(shelf.read::<Vec<String>>(KIND), None);
-        std::os::unix::fs::symlink(&elsewhere, shelf.path(KIND).with_added_extension("new")).expect("link");
-        assert!(shelf.write(KIND, &words("a")).is_err());
+        std::os::unix::fs::symlink(&elsewhere, directory.path(KIND)).expect("link");
+        assert_eq!(directory.read::<Vec<String>>(KIND), None);
+        std::os::unix::fs::symlink(&elsewhere, directory.path(KIND).with_added_extension("new")).expect("link");
+        assert!(directory.write(KIND, &words("a")).is_err());
         assert_eq!(fs::read_to_string(&elsewhere).expect("read"), "kept");
         let open = dir.path().join("open");
         fs::create_dir(&open).expect("mkdir");
         fs::set_permissions(&open, fs::Permissions::from_mode(0o777)).expect("mode");
-        Shelf::open(&open).expect("ours");
+        CheckpointDir::open(&open).expect("ours");
         assert_eq!(fs::metadata(&open).expect("there").permissions().mode() & 0o777, 0o700);
         std::os::unix::fs::symlink(&open, dir.path().join("link")).expect("link");
-        assert!(Shelf::open(&dir.path().join("link")).is_err());
-        assert!(Shelf::open(&elsewhere).is_err(), "a file is no directory");
+        assert!(CheckpointDir::open(&dir.path().join("link")).is_err());
+        assert!(CheckpointDir::open(&elsewhere).is_err(), "a file is no directory");
     }
 }

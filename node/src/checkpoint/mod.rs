@@ -33,7 +33,7 @@ use crate::options::AgentOptions;
 use crate::pods::Context;
 use crate::pods::references::Saved;
 use crate::pods::tokens::SavedToken;
-use directory::Shelf;
+use directory::CheckpointDir;
 
 /// Names of the files.
 pub mod kind {
@@ -101,9 +101,9 @@ pub struct Restored {
 /// The checkpoint of one agent. An unusable part is skipped with a warning, because the agent works without it.
 #[derive(Clone, Debug)]
 pub struct Checkpoint {
-    files: Option<Shelf>,
+    files: Option<CheckpointDir>,
     /// On a tmpfs, so it does not survive a reboot.
-    secrets: Option<Shelf>,
+    secrets: Option<CheckpointDir>,
 }
 
 impl Checkpoint {
@@ -111,11 +111,11 @@ impl Checkpoint {
         if !options.checkpoint {
             return Self { files: None, secrets: None };
         }
-        let files = usable(Shelf::open(&options.data_dir.join("checkpoint")), "the agent's state");
+        let files = usable(CheckpointDir::open(&options.data_dir.join("checkpoint")), "the agent's state");
         let in_memory = |dir: &PathBuf| {
-            let shelf = Shelf::open(dir)?;
+            let directory = CheckpointDir::open(dir)?;
             let refused = || io::Error::other(format!("{} is not on a file system in memory", dir.display()));
-            if is_memory(dir) { Ok(shelf) } else { Err(refused()) }
+            if is_memory(dir) { Ok(directory) } else { Err(refused()) }
         };
         let secrets = options.run_dir.as_ref().and_then(|dir| usable(in_memory(dir), "secrets of running pods"));
         Self { files, secrets }
@@ -144,14 +144,14 @@ impl Checkpoint {
     }
 
     /// Keeps the file of one kind in sync with the `wanted` objects of `reflector`, from its first confirmed list on.
-    pub fn keep<K: Reflected + Serialize>(
+    pub fn track<K: Reflected + Serialize>(
         &self,
         kind: &'static str,
         reflector: &SharedReflector<K>,
         wanted: impl Fn(&K) -> bool + Send + Sync + 'static,
         group: &Group,
     ) {
-        let Some(shelf) = self.files.clone() else { return };
+        let Some(directory) = self.files.clone() else { return };
         let (reflector, stop) = (reflector.clone(), group.token());
         group.spawn("checkpoint", async move {
             let mut changes = reflector.changes();
@@ -161,18 +161,18 @@ impl Checkpoint {
                 // Read the flag first, so that the final write includes every change made before the stop.
                 let last = stop.is_cancelled();
                 let objects: Vec<Arc<K>> = reflector.list().into_iter().filter(|object| wanted(object)).collect();
-                let shelf = shelf.clone();
-                let written = write(move || shelf.write(kind, &objects)).await;
+                let directory = directory.clone();
+                let written = write(move || directory.write(kind, &objects)).await;
                 if last {
                     return;
                 }
-                pace.keep(written, changes.changed(), &stop).await;
+                pace.track(written, changes.changed(), &stop).await;
             }
         });
     }
 
     /// Saves the objects that running pods reference: ConfigMaps on disk, Secrets and tokens on the tmpfs.
-    pub fn keep_references(&self, context: Arc<Context>, pods: SharedReflector<Pod>, group: &Group) {
+    pub fn track_references(&self, context: Arc<Context>, pods: SharedReflector<Pod>, group: &Group) {
         let (files, secrets, stop) = (self.files.clone(), self.secrets.clone(), group.token());
         group.spawn("checkpoint", async move {
             let mut changes = pods.changes();
@@ -183,10 +183,10 @@ impl Checkpoint {
                 let (config_maps, held) = gather(&context, &pods.list());
                 let (files, secrets) = (files.clone(), secrets.clone());
                 let written = write(move || {
-                    let public = files.map_or(Ok(0), |shelf| shelf.write(kind::CONFIG_MAPS, &config_maps));
-                    let private = secrets.map_or(Ok(0), |shelf| match held.is_empty() {
-                        true => shelf.remove(kind::SECRETS).map(|()| 0),
-                        false => shelf.write(kind::SECRETS, &held),
+                    let public = files.map_or(Ok(0), |directory| directory.write(kind::CONFIG_MAPS, &config_maps));
+                    let private = secrets.map_or(Ok(0), |directory| match held.is_empty() {
+                        true => directory.remove(kind::SECRETS).map(|()| 0),
+                        false => directory.write(kind::SECRETS, &held),
                     });
                     Ok(public? + private?)
                 });
@@ -201,7 +201,7 @@ impl Checkpoint {
                         () = context.tokens.changed() => (),
                     }
                 };
-                pace.keep(written, changed, &stop).await;
+                pace.track(written, changed, &stop).await;
             }
         });
     }
@@ -212,7 +212,7 @@ fn gather(context: &Context, pods: &[Arc<Pod>]) -> (Vec<Saved>, Secrets) {
     (config_maps, Secrets { secrets, tokens: context.tokens.saved(pods) })
 }
 
-fn usable(opened: io::Result<Shelf>, what: &str) -> Option<Shelf> {
+fn usable(opened: io::Result<CheckpointDir>, what: &str) -> Option<CheckpointDir> {
     opened
         .inspect_err(|error| tracing::warn!(%error, what, "not checkpointed; a restart without a server will lack it"))
         .ok()
@@ -234,7 +234,7 @@ impl Pace {
     }
 
     /// Waits until the next write is due, or the agent stops.
-    async fn keep(&mut self, written: io::Result<u64>, changed: impl Future<Output = ()>, stop: &CancellationToken) {
+    async fn track(&mut self, written: io::Result<u64>, changed: impl Future<Output = ()>, stop: &CancellationToken) {
         let pause = match written {
             Ok(bytes) => {
                 self.backoff.reset();

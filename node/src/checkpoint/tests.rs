@@ -20,7 +20,7 @@ use crate::pods::config::{DnsSettings, NodeFacts};
 use crate::pods::env::Sources;
 use crate::pods::references::{Kind, Part};
 use crate::pods::resources::Amounts;
-use crate::pods::{NodePlace, Statuses};
+use crate::pods::{NodeSetup, Statuses};
 use crate::policies::Guard;
 use crate::runtime::SimulatedRuntime;
 
@@ -68,7 +68,7 @@ async fn only_what_a_server_confirmed_is_written_and_the_last_change_too() {
     let world = World::new();
     let (group, view) = (Group::new("test"), SharedReflector::detached());
     view.seed(vec![service("old")]);
-    Checkpoint::open(&world.options()).keep(kind::SERVICES, &view, |_| true, &group);
+    Checkpoint::open(&world.options()).track(kind::SERVICES, &view, |_| true, &group);
     tokio::task::yield_now().await;
     assert!(Checkpoint::open(&world.options()).restore().services.is_none());
     view.replace(vec![service("a")]);
@@ -127,7 +127,7 @@ fn context(reachable: bool, group: &Group) -> Arc<Context> {
     });
     let client = kube::Client::new(service, "default");
     let (log_dir, dns) = ("/nowhere".into(), DnsSettings::default());
-    let place = NodePlace {
+    let place = NodeSetup {
         name: "w1".into(),
         data_dir: "/nowhere".into(),
         host_ips: Vec::new(),
@@ -156,8 +156,8 @@ async fn secrets_stay_in_memory_and_come_back_without_a_server() {
     let (earlier, pod) = (context(true, &group), Arc::new(pod()));
     pods.replace(vec![pod.as_ref().clone()]);
     let checkpoint = Checkpoint::open(&world.options());
-    checkpoint.keep(kind::PODS, &pods, |_| true, &group);
-    checkpoint.keep_references(Arc::clone(&earlier), pods.clone(), &group);
+    checkpoint.track(kind::PODS, &pods, |_| true, &group);
+    checkpoint.track_references(Arc::clone(&earlier), pods.clone(), &group);
     earlier.references.load(&pod, Part::Containers, Duration::ZERO).await.expect("loaded");
     let later = u64::try_from(clock::unix_seconds()).expect("after 1970") + 3600;
     let token = |uid: &str, expires| SavedToken {

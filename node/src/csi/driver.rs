@@ -18,6 +18,9 @@ use super::source::Source;
 use crate::limits;
 use crate::plugins::channel;
 
+#[doc(hidden)]
+pub use crate::compat::driver::*;
+
 /// Why a CSI call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DriverError {
@@ -40,7 +43,7 @@ impl DriverError {
 }
 
 /// A driver's view of this node: node ID, topology and volume limit.
-pub type Place = api::NodeGetInfoResponse;
+pub type NodeInfo = api::NodeGetInfoResponse;
 
 pub struct Driver {
     name: String,
@@ -52,7 +55,7 @@ pub struct Driver {
 
 /// The parameters of a mount, beside the volume's source.
 #[derive(Default)]
-pub struct Given {
+pub struct MountParams {
     /// The publish context, from the VolumeAttachment.
     pub context: BTreeMap<String, String>,
     pub secrets: BTreeMap<String, String>,
@@ -70,7 +73,7 @@ impl Driver {
     ///
     /// # Errors
     /// [`DriverError`] from either call.
-    pub async fn meet(name: &str, socket: &Path) -> Result<(Self, Place), DriverError> {
+    pub async fn connect(name: &str, socket: &Path) -> Result<(Self, NodeInfo), DriverError> {
         let mut driver = Self {
             name: name.to_owned(),
             client: NodeClient::new(channel(socket)),
@@ -81,11 +84,11 @@ impl Driver {
         let capabilities = client.node_get_capabilities(api::NodeGetCapabilitiesRequest {});
         let capabilities = driver.answer("NodeGetCapabilities", capabilities).await?.capabilities;
         driver.can = capabilities.into_iter().filter_map(|one| one.r#type.map(|Type::Rpc(rpc)| rpc.r#type)).collect();
-        let place = driver.place().await?;
-        Ok((driver, place))
+        let node_info = driver.node_info().await?;
+        Ok((driver, node_info))
     }
 
-    pub(super) async fn place(&self) -> Result<Place, DriverError> {
+    pub(super) async fn node_info(&self) -> Result<NodeInfo, DriverError> {
         self.answer("NodeGetInfo", self.client.clone().node_get_info(api::NodeGetInfoRequest {})).await
     }
 
@@ -138,7 +141,7 @@ impl Driver {
         api::VolumeCapability { access_type: Some(access), access_mode: Some(AccessMode { mode }) }
     }
 
-    pub async fn stage(&self, source: &Source, given: &Given, staging: &str) -> Result<(), DriverError> {
+    pub async fn stage(&self, source: &Source, given: &MountParams, staging: &str) -> Result<(), DriverError> {
         let request = api::NodeStageVolumeRequest {
             volume_id: source.handle.clone(),
             publish_context: given.context.clone().into_iter().collect(),
@@ -160,7 +163,7 @@ impl Driver {
     pub async fn publish(
         &self,
         source: &Source,
-        given: &Given,
+        given: &MountParams,
         staging: &str,
         target: &str,
     ) -> Result<(), DriverError> {

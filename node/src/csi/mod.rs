@@ -22,27 +22,27 @@ use parking_lot::{Mutex, RwLock};
 use pintle_client::attachments::unique_name;
 use tokio::sync::watch;
 
-use self::driver::{Driver, DriverError, Place};
-use crate::plugins::Places;
-use crate::plugins::registry::{Announced, Host};
+use self::driver::{Driver, DriverError, NodeInfo};
+use crate::plugins::KubeletPaths;
+use crate::plugins::registry::{PluginHandler, PluginInfo};
 
 #[doc(hidden)]
 pub use crate::compat::csi::*;
 
 /// The CSI drivers of one node.
 pub struct Drivers {
-    places: Places,
+    paths: KubeletPaths,
     data_dir: PathBuf,
     node_name: String,
     known: RwLock<BTreeMap<String, Arc<Driver>>>,
     /// Each driver's NodeGetInfo response, for the CSINode.
-    told: watch::Sender<BTreeMap<String, Place>>,
+    node_infos: watch::Sender<BTreeMap<String, NodeInfo>>,
     /// Volumes that are mounted, or about to be.
     in_use: watch::Sender<BTreeSet<String>>,
     /// The `volumesInUse` that the API server has accepted.
     reported: watch::Sender<BTreeSet<String>>,
     /// Per-volume locks, which serialise the calls for each volume.
-    turns: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl Drivers {
@@ -50,14 +50,14 @@ impl Drivers {
         let records = records::of_pods(&data_dir).into_iter().chain(records::staged(&data_dir));
         let in_use = records.map(|(_, record)| unique_name(&record.driver_name, &record.volume_handle)).collect();
         Self {
-            places: Places::new(&data_dir),
+            paths: KubeletPaths::new(&data_dir),
             data_dir,
             node_name: node_name.to_owned(),
             known: RwLock::default(),
-            told: watch::Sender::default(),
+            node_infos: watch::Sender::default(),
             in_use: watch::Sender::new(in_use),
             reported: watch::Sender::default(),
-            turns: Mutex::default(),
+            locks: Mutex::default(),
         }
     }
 
@@ -76,35 +76,35 @@ impl Drivers {
     }
 
     fn turn(&self, volume: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock();
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        if let Some(turn) = turns.get(volume).and_then(Weak::upgrade) {
+        let mut locks = self.locks.lock();
+        locks.retain(|_, turn| turn.strong_count() > 0);
+        if let Some(turn) = locks.get(volume).and_then(Weak::upgrade) {
             return turn;
         }
         let turn = Arc::default();
-        turns.insert(volume.to_owned(), Arc::downgrade(&turn));
+        locks.insert(volume.to_owned(), Arc::downgrade(&turn));
         turn
     }
 }
 
 #[async_trait]
-impl Host for Drivers {
+impl PluginHandler for Drivers {
     fn kind(&self) -> &'static str {
         "CSIPlugin"
     }
 
-    async fn take(&self, plugin: &Announced) -> Result<(), String> {
+    async fn take(&self, plugin: &PluginInfo) -> Result<(), String> {
         let name = &plugin.name;
         let is_first = |version: &String| version.trim_start_matches('v').split('.').next() == Some("1");
         if !plugin.versions.iter().any(is_first) {
             return Err(format!("CSI driver {name} speaks {:?}, none of which is 1.x", plugin.versions));
         }
-        let (driver, place) = Driver::meet(name, &plugin.socket).await.map_err(|error| error.to_string())?;
-        if place.node_id.is_empty() {
+        let (driver, node_info) = Driver::connect(name, &plugin.socket).await.map_err(|error| error.to_string())?;
+        if node_info.node_id.is_empty() {
             return Err(format!("CSI driver {name} returned an empty node ID"));
         }
         self.known.write().insert(name.clone(), Arc::new(driver));
-        self.told.send_modify(|told| drop(told.insert(name.clone(), place)));
+        self.node_infos.send_modify(|node_infos| drop(node_infos.insert(name.clone(), node_info)));
         Ok(())
     }
 
@@ -114,6 +114,6 @@ impl Host for Drivers {
 
     async fn forget(&self, name: &str) {
         self.known.write().remove(name);
-        self.told.send_modify(|told| drop(told.remove(name)));
+        self.node_infos.send_modify(|node_infos| drop(node_infos.remove(name)));
     }
 }

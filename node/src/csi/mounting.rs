@@ -20,11 +20,11 @@ use pintle_base::error::Chain;
 use pintle_client::attachments::{attachment_name, unique_name};
 
 use super::Drivers;
-use super::driver::{Driver, DriverError, Given};
+use super::driver::{Driver, DriverError, MountParams};
 use super::records::{self, Record};
 use super::source::Source;
 use crate::limits;
-use crate::volumes::{PodDirs, is_mounted, lead, ownership};
+use crate::volumes::{PodDirs, is_mounted, link_volume, ownership};
 
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
@@ -55,7 +55,7 @@ pub struct Ownership {
 }
 
 /// The paths of one volume for one pod.
-struct Spot {
+struct VolumePaths {
     /// The directory that holds the record.
     directory: PathBuf,
     target: PathBuf,
@@ -63,7 +63,7 @@ struct Spot {
 }
 
 impl Drivers {
-    fn spot(&self, dirs: &PodDirs, source: &Source) -> Spot {
+    fn spot(&self, dirs: &PodDirs, source: &Source) -> VolumePaths {
         let directory = records::place(dirs.root(), &source.name);
         let (target, staging) = match source.is_block {
             true => {
@@ -75,7 +75,7 @@ impl Drivers {
                 (directory.join("mount"), staging)
             }
         };
-        Spot { directory, target, staging }
+        VolumePaths { directory, target, staging }
     }
 
     /// Adds the volume to `volumesInUse` and waits until a server has accepted that. Continues after a timeout, because
@@ -84,8 +84,9 @@ impl Drivers {
         let volume = unique_name(&source.driver, &source.handle);
         self.in_use.send_if_modified(|in_use| in_use.insert(volume.clone()));
         let mut reported = self.reported.subscribe();
-        let told = clock::timeout(limits::IN_USE_TOLD, reported.wait_for(|reported| reported.contains(&volume))).await;
-        if told.is_err() {
+        let node_infos =
+            clock::timeout(limits::VOLUME_IN_USE_WAIT, reported.wait_for(|reported| reported.contains(&volume))).await;
+        if node_infos.is_err() {
             tracing::warn!(volume, "volume is mounted before a server knows that it is in use");
         }
     }
@@ -99,7 +100,7 @@ impl Drivers {
         dirs: &PodDirs,
         name: &str,
         source: &Source,
-        mut given: Given,
+        mut given: MountParams,
         ownership: Option<Ownership>,
     ) -> Result<(), MountError> {
         let driver = self.get(&source.driver)?;
@@ -113,7 +114,7 @@ impl Drivers {
             node_name: self.node_name.clone(),
             attachment: attachment_name(&source.driver, &source.handle, &self.node_name),
             volume_lifecycle_mode: if source.is_ephemeral { "Ephemeral" } else { "Persistent" }.to_owned(),
-            target_path: self.places.known(&spot.target),
+            target_path: self.paths.known(&spot.target),
         };
         let (directory, kept) = (spot.directory.clone(), record.clone());
         blocking(move || records::write(&directory, &kept)).await.map_err(failed("write the volume's mount record"))?;
@@ -125,19 +126,19 @@ impl Drivers {
         }
         let mut staging = String::new();
         if driver.stages() && !source.is_ephemeral {
-            staging = self.places.known(&spot.staging);
+            staging = self.paths.known(&spot.staging);
             self.stage(&driver, source, &given, &spot.staging, record).await?;
         }
         let parent = spot.target.parent().map(Path::to_owned).unwrap_or_default();
         blocking(move || fs::create_dir_all(parent)).await.map_err(failed("make the volume's directory"))?;
-        driver.publish(source, &given, &staging, &self.places.known(&spot.target)).await?;
+        driver.publish(source, &given, &staging, &self.paths.known(&spot.target)).await?;
         let (target, link) = (spot.target, dirs.volume(name));
         let ownership = ownership.filter(|_| !driver.gives_to_groups());
         let finished = blocking(move || {
             if let Some(Ownership { group, unless_right }) = ownership {
                 ownership::give(&target, group, unless_right)?;
             }
-            lead(&link, &target)
+            link_volume(&link, &target)
         });
         finished.await.map_err(failed("apply fsGroup and link the volume into the pod"))
     }
@@ -147,13 +148,13 @@ impl Drivers {
         &self,
         driver: &Driver,
         source: &Source,
-        given: &Given,
-        place: &Path,
+        given: &MountParams,
+        path: &Path,
         record: Record,
     ) -> Result<(), MountError> {
         let (directory, known) =
-            (records::staging(&self.data_dir, &source.driver, &source.handle), self.places.known(place));
-        let (paths, record) = ((place.to_owned(), directory.clone()), Record { target_path: known.clone(), ..record });
+            (records::staging(&self.data_dir, &source.driver, &source.handle), self.paths.known(path));
+        let (paths, record) = ((path.to_owned(), directory.clone()), Record { target_path: known.clone(), ..record });
         let made = blocking(move || {
             let is_first = records::read(&paths.1).is_none();
             fs::create_dir_all(paths.0).and_then(|()| records::write(&paths.1, &record)).map(|()| is_first)
@@ -162,8 +163,8 @@ impl Drivers {
         let staged = driver.stage(source, given, &known).await;
         // The driver may refuse to unstage a volume it never staged, which would then stay attached for ever.
         if is_first && staged.as_ref().is_err_and(DriverError::is_final) {
-            let place = place.to_owned();
-            if let Err(error) = blocking(move || clear(&place).and_then(|()| records::remove(&directory))).await {
+            let path = path.to_owned();
+            if let Err(error) = blocking(move || clear(&path).and_then(|()| records::remove(&directory))).await {
                 tracing::warn!(%error, volume = source.handle, "cannot clean up after a failed NodeStageVolume; the volume will be unstaged");
             }
         }
@@ -188,8 +189,8 @@ impl Drivers {
         let turn = self.turn(&unique_name(&source.driver, &source.handle));
         let _turn = turn.lock().await;
         let spot = self.spot(dirs, source);
-        let staging = if driver.stages() { self.places.known(&spot.staging) } else { String::new() };
-        driver.expand(source, secrets, bytes, &staging, &self.places.known(&spot.target)).await.map(|()| true)
+        let staging = if driver.stages() { self.paths.known(&spot.staging) } else { String::new() };
+        driver.expand(source, secrets, bytes, &staging, &self.paths.known(&spot.target)).await.map(|()| true)
     }
 
     /// Returns the pods that have CSI volumes mounted, including deleted pods.
@@ -217,7 +218,7 @@ impl Drivers {
             let driver = self.get(&record.driver_name)?;
             let turn = self.turn(&unique_name(&record.driver_name, &record.volume_handle));
             let _turn = turn.lock().await;
-            let target = self.places.here(Path::new(&record.target_path));
+            let target = self.paths.here(Path::new(&record.target_path));
             match driver.unpublish(&record.volume_handle, &record.target_path).await {
                 Err(DriverError::Refused { code: tonic::Code::NotFound, .. }) => (), // the check below verifies that it is unmounted
                 other => other?,
@@ -250,8 +251,8 @@ impl Drivers {
         }
         for (directory, staged) in staged.into_iter().filter(|(_, staged)| staged.is_same_volume(volume)) {
             driver.unstage(&staged.volume_handle, &staged.target_path).await?;
-            let place = self.places.here(Path::new(&staged.target_path));
-            let removed = blocking(move || clear(&place).and_then(|()| records::remove(&directory)));
+            let path = self.paths.here(Path::new(&staged.target_path));
+            let removed = blocking(move || clear(&path).and_then(|()| records::remove(&directory)));
             removed.await.map_err(failed("remove the directory in which the volume was staged"))?;
         }
         let volume = unique_name(&volume.driver_name, &volume.volume_handle);
@@ -263,7 +264,7 @@ impl Drivers {
     /// dropped.
     pub(super) async fn unstage_unused(&self, name: &str) {
         let Ok(driver) = self.get(name) else { return };
-        let mut backoff = Backoff::new(limits::PLUGINS_LOOK, limits::BACKOFF_MAX);
+        let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::BACKOFF_MAX);
         loop {
             let mut is_done = true;
             let staged = records::staged(&self.data_dir).into_iter().map(|(_, volume)| volume);
@@ -292,13 +293,13 @@ fn stays_staged(volume: &Record, error: &MountError) {
 ///
 /// # Errors
 /// Also if it is still mounted or not empty, because it may hold data.
-fn clear(place: &Path) -> io::Result<()> {
-    if is_mounted(place)? {
-        return Err(io::Error::other(format!("{} is still mounted", place.display())));
+fn clear(path: &Path) -> io::Result<()> {
+    if is_mounted(path)? {
+        return Err(io::Error::other(format!("{} is still mounted", path.display())));
     }
-    match fs::symlink_metadata(place) {
-        Ok(found) if found.is_dir() => fs::remove_dir(place),
-        Ok(_) => fs::remove_file(place),
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir(path),
+        Ok(_) => fs::remove_file(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }

@@ -16,17 +16,17 @@ use pintle_client::{Key, SharedReflector};
 use serde_json::json;
 
 use super::Drivers;
-use super::driver::Place;
+use super::driver::NodeInfo;
 
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 /// Keeps both objects up to date until the agent stops.
 pub async fn run(drivers: Arc<Drivers>, client: kube::Client, nodes: SharedReflector<Node>) {
-    let (mut told, mut changes) = (drivers.told.subscribe(), nodes.changes());
+    let (mut node_infos, mut changes) = (drivers.node_infos.subscribe(), nodes.changes());
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
     let mut last = None;
     loop {
-        let places = told.borrow_and_update().clone();
+        let places = node_infos.borrow_and_update().clone();
         let node = nodes.get(&Key::cluster(drivers.node_name.clone()));
         let uid = node.as_ref().and_then(|node| node.metadata.uid.clone());
         if let (Some(node), Some(uid)) = (node, uid) {
@@ -42,20 +42,20 @@ pub async fn run(drivers: Arc<Drivers>, client: kube::Client, nodes: SharedRefle
             }
         }
         tokio::select! {
-            changed = told.changed() => if changed.is_err() { return },
+            changed = node_infos.changed() => if changed.is_err() { return },
             () = changes.changed() => (),
         }
     }
 }
 
-async fn write(client: &kube::Client, node: &Node, places: &BTreeMap<String, Place>) -> Result<(), kube::Error> {
+async fn write(client: &kube::Client, node: &Node, node_infos: &BTreeMap<String, NodeInfo>) -> Result<(), kube::Error> {
     let name = node.metadata.name.clone().unwrap_or_default();
     let (nodes, objects): (Api<Node>, Api<CSINode>) = (Api::all(client.clone()), Api::all(client.clone()));
     // Patch the Node first: whoever sees a driver in the CSINode expects its topology labels.
-    if let Some(change) = node_change(node, places) {
+    if let Some(change) = node_change(node, node_infos) {
         nodes.patch(&name, &PatchParams::default(), &Patch::Merge(change)).await?;
     }
-    let wanted = object(node, places);
+    let wanted = object(node, node_infos);
     let known = objects.get_opt(&name).await?;
     if let Some(known) = known {
         let is_own = known.metadata.owner_references == wanted.metadata.owner_references;
@@ -73,7 +73,7 @@ async fn write(client: &kube::Client, node: &Node, places: &BTreeMap<String, Pla
     objects.create(&PostParams::default(), &wanted).await.map(drop)
 }
 
-fn object(node: &Node, places: &BTreeMap<String, Place>) -> CSINode {
+fn object(node: &Node, node_infos: &BTreeMap<String, NodeInfo>) -> CSINode {
     let name = node.metadata.name.clone().unwrap_or_default();
     let owner = OwnerReference {
         api_version: "v1".to_owned(),
@@ -82,14 +82,14 @@ fn object(node: &Node, places: &BTreeMap<String, Place>) -> CSINode {
         uid: node.metadata.uid.clone().unwrap_or_default(),
         ..OwnerReference::default()
     };
-    let drivers = places.iter().map(|(driver, place)| {
-        let keys = place.accessible_topology.iter().flat_map(|topology| topology.segments.keys().cloned());
+    let drivers = node_infos.iter().map(|(driver, node_info)| {
+        let keys = node_info.accessible_topology.iter().flat_map(|topology| topology.segments.keys().cloned());
         let mut keys: Vec<String> = keys.collect();
         keys.sort();
-        let most = i32::try_from(place.max_volumes_per_node).unwrap_or(i32::MAX);
+        let most = i32::try_from(node_info.max_volumes_per_node).unwrap_or(i32::MAX);
         CSINodeDriver {
             name: driver.clone(),
-            node_id: place.node_id.clone(),
+            node_id: node_info.node_id.clone(),
             topology_keys: Some(keys).filter(|keys| !keys.is_empty()),
             allocatable: (most > 0).then_some(VolumeNodeResources { count: Some(most) }),
         }
@@ -102,12 +102,12 @@ fn object(node: &Node, places: &BTreeMap<String, Place>) -> CSINode {
 
 /// Returns the patch that the Node needs, if any. An existing label keeps its value: an administrator may have set it,
 /// and volumes may depend on it.
-fn node_change(node: &Node, places: &BTreeMap<String, Place>) -> Option<serde_json::Value> {
+fn node_change(node: &Node, node_infos: &BTreeMap<String, NodeInfo>) -> Option<serde_json::Value> {
     let ids: BTreeMap<&str, &str> =
-        places.iter().map(|(name, place)| (name.as_str(), place.node_id.as_str())).collect();
+        node_infos.iter().map(|(name, node_info)| (name.as_str(), node_info.node_id.as_str())).collect();
     let ids = (!ids.is_empty()).then(|| json!(ids).to_string());
     let has = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(NODE_IDS));
-    let topologies = places.values().filter_map(|place| place.accessible_topology.as_ref());
+    let topologies = node_infos.values().filter_map(|node_info| node_info.accessible_topology.as_ref());
     let known = node.metadata.labels.clone().unwrap_or_default();
     let mut labels = BTreeMap::new();
     for (key, value) in topologies.flat_map(|topology| &topology.segments) {
@@ -133,8 +133,8 @@ mod tests {
     fn drivers_are_told_once_and_labels_are_not_taken_over() {
         let segments = [("zone", "a"), ("rack", "7")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let topology = Topology { segments: segments.into() };
-        let place = Place { node_id: "id".into(), max_volumes_per_node: 5, accessible_topology: Some(topology) };
-        let places = BTreeMap::from([("d".to_owned(), place)]);
+        let node_info = NodeInfo { node_id: "id".into(), max_volumes_per_node: 5, accessible_topology: Some(topology) };
+        let places = BTreeMap::from([("d".to_owned(), node_info)]);
         let node = |labels: serde_json::Value, ids: Option<&str>| -> Node {
             let annotations = json!({NODE_IDS: ids});
             let metadata = json!({"name": "n", "uid": "u", "labels": labels, "annotations": annotations});
@@ -146,11 +146,11 @@ mod tests {
         };
         let change = node_change(&node(json!({"zone": "b"}), None), &places).expect("a change");
         assert_eq!(change["metadata"], json!({"annotations": {NODE_IDS: r#"{"d":"id"}"#}, "labels": {"rack": "7"}}));
-        let told = node(json!({"zone": "a", "rack": "7"}), Some(r#"{"d":"id"}"#));
-        assert_eq!(node_change(&told, &places), None);
-        let gone = node_change(&told, &BTreeMap::new()).expect("a change");
+        let node_infos = node(json!({"zone": "a", "rack": "7"}), Some(r#"{"d":"id"}"#));
+        assert_eq!(node_change(&node_infos, &places), None);
+        let gone = node_change(&node_infos, &BTreeMap::new()).expect("a change");
         assert_eq!(gone["metadata"]["annotations"], json!({NODE_IDS: null}));
-        let object = object(&told, &places);
+        let object = object(&node_infos, &places);
         let driver = &object.spec.drivers[0];
         assert_eq!(driver.topology_keys.as_deref(), Some(&["rack".to_owned(), "zone".to_owned()][..]));
         assert_eq!(driver.allocatable.as_ref().and_then(|most| most.count), Some(5));

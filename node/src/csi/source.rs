@@ -103,7 +103,7 @@ impl Policy {
     }
 
     /// Whether the node's volume limit may change.
-    pub fn has_changing_room(&self) -> bool {
+    pub fn has_mutable_volume_limit(&self) -> bool {
         self.0.as_ref().is_some_and(|spec| spec.node_allocatable_update_period_seconds.is_some())
     }
 

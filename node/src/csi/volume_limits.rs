@@ -19,15 +19,15 @@ use crate::limits;
 
 /// Runs until the agent stops.
 pub async fn run(drivers: Arc<Drivers>, client: kube::Client, group: Group) {
-    if drivers.told.subscribe().wait_for(|told| !told.is_empty()).await.is_err() {
+    if drivers.node_infos.subscribe().wait_for(|node_infos| !node_infos.is_empty()).await.is_err() {
         return;
     }
     let objects = SharedReflector::<CSIDriver>::detached();
     objects.follow(client, Selection::all(), &group);
     let mut asked = BTreeMap::<String, Instant>::new();
     loop {
-        clock::sleep(limits::DRIVER_ROOM_LOOK).await;
-        let names: Vec<String> = drivers.told.borrow().keys().cloned().collect();
+        clock::sleep(limits::VOLUME_LIMIT_INTERVAL).await;
+        let names: Vec<String> = drivers.node_infos.borrow().keys().cloned().collect();
         asked.retain(|name, _| names.contains(name));
         let due = names.into_iter().filter(|name| {
             let seconds = objects
@@ -38,21 +38,23 @@ pub async fn run(drivers: Arc<Drivers>, client: kube::Client, group: Group) {
         });
         let due: Vec<String> = due.collect();
         asked.extend(due.iter().map(|name| (name.clone(), clock::now())));
-        futures::future::join_all(due.iter().map(|name| drivers.ask_for_room(name))).await;
+        futures::future::join_all(due.iter().map(|name| drivers.refresh_volume_limit(name))).await;
     }
 }
 
 impl Drivers {
     /// Reads a driver's volume limit again, for the CSINode. If the call fails, the previous limit stays.
-    pub async fn ask_for_room(&self, name: &str) {
+    pub async fn refresh_volume_limit(&self, name: &str) {
         let Ok(driver) = self.get(name) else { return };
-        let Ok(Ok(place)) = clock::timeout(limits::PLUGIN_GREETING, driver.place()).await else {
+        let Ok(Ok(node_info)) = clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, driver.node_info()).await else {
             tracing::warn!(driver = name, "cannot read a CSI driver's volume limit");
             return;
         };
-        let most = place.max_volumes_per_node;
-        self.told.send_if_modified(|told| {
-            told.get_mut(name).is_some_and(|known| std::mem::replace(&mut known.max_volumes_per_node, most) != most)
+        let most = node_info.max_volumes_per_node;
+        self.node_infos.send_if_modified(|node_infos| {
+            node_infos
+                .get_mut(name)
+                .is_some_and(|known| std::mem::replace(&mut known.max_volumes_per_node, most) != most)
         });
     }
 }

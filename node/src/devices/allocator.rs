@@ -12,11 +12,14 @@ use pintle_proto::device_plugins::ContainerAllocateResponse;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::allocator::*;
+
 const FILE: &str = "given.json";
 
 /// The devices that one container requests.
 #[derive(Clone, Debug)]
-pub struct Wish<'a> {
+pub struct DeviceRequest<'a> {
     /// The pod's uid.
     pub uid: &'a str,
     pub container: &'a str,
@@ -71,7 +74,7 @@ impl Free {
     }
 }
 
-pub struct Shelf {
+pub struct DeviceAllocator {
     directory: PathBuf,
     kept: Kept,
 }
@@ -85,7 +88,7 @@ struct Kept {
     given: Vec<Given>,
 }
 
-impl Shelf {
+impl DeviceAllocator {
     /// Loads the allocations of an earlier agent.
     pub fn open(directory: &Path) -> Self {
         let kept = match fs::read(directory.join(FILE)) {
@@ -115,7 +118,11 @@ impl Shelf {
     }
 
     /// Returns the Allocate response and the device ids of the container's existing allocation.
-    pub fn answer(&self, wish: &Wish<'_>, resource: &str) -> Option<(ContainerAllocateResponse, BTreeSet<String>)> {
+    pub fn answer(
+        &self,
+        wish: &DeviceRequest<'_>,
+        resource: &str,
+    ) -> Option<(ContainerAllocateResponse, BTreeSet<String>)> {
         let is_it =
             |given: &&Given| (&*given.uid, &*given.container, &*given.resource) == (wish.uid, wish.container, resource);
         let given = self.kept.given.iter().find(is_it)?;
@@ -123,7 +130,7 @@ impl Shelf {
         Some((ContainerAllocateResponse::decode(&*answer).ok()?, given.ids.clone()))
     }
 
-    pub fn free(&self, wish: &Wish<'_>, resource: &str, healthy: &BTreeSet<String>) -> Free {
+    pub fn free(&self, wish: &DeviceRequest<'_>, resource: &str, healthy: &BTreeSet<String>) -> Free {
         let of_resource = || self.kept.given.iter().filter(|given| given.resource == resource);
         let is_before = |given: &&Given| given.uid == wish.uid && wish.before.contains(&*given.container);
         let of =
@@ -141,7 +148,7 @@ impl Shelf {
     /// Any I/O error; nothing is allocated then.
     pub fn keep(
         &mut self,
-        wish: &Wish<'_>,
+        wish: &DeviceRequest<'_>,
         resource: &str,
         ids: BTreeSet<String>,
         answer: &ContainerAllocateResponse,
@@ -183,41 +190,49 @@ mod tests {
         ids.iter().map(|id| (*id).to_owned()).collect()
     }
 
-    fn wish<'a>(uid: &'a str, container: &'a str, before: &[&'a str]) -> Wish<'a> {
-        Wish { uid, container, before: before.iter().copied().collect(), amounts: BTreeMap::new() }
+    fn wish<'a>(uid: &'a str, container: &'a str, before: &[&'a str]) -> DeviceRequest<'a> {
+        DeviceRequest { uid, container, before: before.iter().copied().collect(), amounts: BTreeMap::new() }
     }
 
     #[test]
     fn a_device_has_one_user_also_for_the_next_agent() {
         let data = tempfile::tempdir().expect("directory");
-        let mut shelf = Shelf::open(data.path());
+        let mut allocator = DeviceAllocator::open(data.path());
         let answer =
             ContainerAllocateResponse { envs: [("A".to_owned(), "1".to_owned())].into(), ..Default::default() };
-        shelf.keep(&wish("u1", "c", &[]), "r", ids(&["a"]), &answer).expect("kept");
-        let mut shelf = Shelf::open(data.path());
-        assert_eq!(shelf.answer(&wish("u1", "c", &[]), "r"), Some((answer, ids(&["a"]))));
-        assert_eq!(shelf.answer(&wish("u1", "d", &[]), "r"), None);
-        shelf.know("r").expect("kept");
-        assert!(Shelf::open(data.path()).knows("r") && !shelf.knows("other"));
-        let free = |shelf: &Shelf, resource| shelf.free(&wish("u2", "c", &[]), resource, &ids(&["a", "b"])).count();
-        assert_eq!((free(&shelf, "r"), free(&shelf, "other")), (1, 2));
-        shelf.release("u1").expect("released");
-        assert_eq!(free(&Shelf::open(data.path()), "r"), 2);
+        allocator.keep(&wish("u1", "c", &[]), "r", ids(&["a"]), &answer).expect("kept");
+        let mut allocator = DeviceAllocator::open(data.path());
+        assert_eq!(allocator.answer(&wish("u1", "c", &[]), "r"), Some((answer, ids(&["a"]))));
+        assert_eq!(allocator.answer(&wish("u1", "d", &[]), "r"), None);
+        allocator.know("r").expect("kept");
+        assert!(DeviceAllocator::open(data.path()).knows("r") && !allocator.knows("other"));
+        let free = |allocator: &DeviceAllocator, resource| {
+            allocator.free(&wish("u2", "c", &[]), resource, &ids(&["a", "b"])).count()
+        };
+        assert_eq!((free(&allocator, "r"), free(&allocator, "other")), (1, 2));
+        allocator.release("u1").expect("released");
+        assert_eq!(free(&DeviceAllocator::open(data.path()), "r"), 2);
     }
 
     #[test]
     fn a_container_takes_over_what_those_before_it_had() {
         let data = tempfile::tempdir().expect("directory");
-        let mut shelf = Shelf::open(data.path());
+        let mut allocator = DeviceAllocator::open(data.path());
         let healthy = ids(&["a", "b", "c", "d"]);
-        shelf.keep(&wish("u1", "init", &[]), "r", ids(&["b"]), &ContainerAllocateResponse::default()).expect("kept");
-        let free = shelf.free(&wish("u1", "app", &["init"]), "r", &healthy);
+        allocator
+            .keep(&wish("u1", "init", &[]), "r", ids(&["b"]), &ContainerAllocateResponse::default())
+            .expect("kept");
+        let free = allocator.free(&wish("u1", "app", &["init"]), "r", &healthy);
         assert_eq!(free.choose(1, &[]), ids(&["b"]));
         assert_eq!(free.choose(2, &["d".to_owned(), "x".to_owned()]), ids(&["b", "d"]));
-        assert_eq!(shelf.free(&wish("u2", "app", &["init"]), "r", &healthy).count(), 3);
-        shelf
+        assert_eq!(allocator.free(&wish("u2", "app", &["init"]), "r", &healthy).count(), 3);
+        allocator
             .keep(&wish("u1", "app", &["init"]), "r", ids(&["b"]), &ContainerAllocateResponse::default())
             .expect("kept");
-        assert_eq!(shelf.free(&wish("u1", "other", &["init"]), "r", &healthy).count(), 3, "an app keeps what it has");
+        assert_eq!(
+            allocator.free(&wish("u1", "other", &["init"]), "r", &healthy).count(),
+            3,
+            "an app keeps what it has"
+        );
     }
 }

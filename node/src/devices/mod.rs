@@ -31,10 +31,10 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use self::allocator::{Shelf, Wish};
+use self::allocator::{DeviceAllocator, DeviceRequest};
 use crate::limits;
-use crate::plugins::registry::{Announced, Host};
-use crate::plugins::{Places, channel};
+use crate::plugins::registry::{PluginHandler, PluginInfo};
+use crate::plugins::{KubeletPaths, channel};
 
 #[doc(hidden)]
 pub use crate::compat::devices::*;
@@ -59,10 +59,10 @@ struct Plugin {
 
 /// The devices of one node.
 pub struct Devices {
-    places: Places,
+    paths: KubeletPaths,
     directory: PathBuf,
     plugins: Mutex<BTreeMap<String, Plugin>>,
-    shelf: Mutex<Shelf>,
+    allocator: Mutex<DeviceAllocator>,
     counts: watch::Sender<Counts>,
     group: Group,
 }
@@ -83,9 +83,9 @@ pub enum DeviceError {
 impl Devices {
     pub fn new(data_dir: &Path, group: Group) -> Arc<Self> {
         let directory = data_dir.join(DIRECTORY);
-        let shelf = Mutex::new(Shelf::open(&directory));
+        let allocator = Mutex::new(DeviceAllocator::open(&directory));
         let (plugins, counts) = (Mutex::default(), watch::Sender::default());
-        Arc::new(Self { places: Places::new(data_dir), directory, plugins, shelf, counts, group })
+        Arc::new(Self { paths: KubeletPaths::new(data_dir), directory, plugins, allocator, counts, group })
     }
 
     pub fn counts(&self) -> watch::Receiver<Counts> {
@@ -94,7 +94,7 @@ impl Devices {
 
     /// Whether a plugin has ever served `resource` here.
     pub fn knows(&self, resource: &str) -> bool {
-        self.shelf.lock().knows(resource)
+        self.allocator.lock().knows(resource)
     }
 
     fn count(&self) {
@@ -108,15 +108,16 @@ impl Devices {
     }
 
     /// Registers the plugin that serves `resource` at `socket`, and starts watching its devices.
-    async fn meet(self: &Arc<Self>, resource: &str, socket: &Path) -> Result<(), String> {
+    async fn add_plugin(self: &Arc<Self>, resource: &str, socket: &Path) -> Result<(), String> {
         if !resource.contains('/') || resource.len() > 253 {
             return Err(format!("{resource:?} is not an extended resource name"));
         }
         let mut client = DevicePluginClient::new(channel(socket));
-        let options = clock::timeout(limits::PLUGIN_GREETING, client.get_device_plugin_options(api::Empty {})).await;
+        let options =
+            clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, client.get_device_plugin_options(api::Empty {})).await;
         let options = options.map_err(|_| "it does not respond".to_owned())?;
         let options = options.map_err(|status| status.message().to_owned())?.into_inner();
-        self.shelf.lock().know(resource).map_err(|error| error.to_string())?;
+        self.allocator.lock().know(resource).map_err(|error| error.to_string())?;
         let term = {
             let mut plugins = self.plugins.lock();
             let before = plugins.remove(resource);
@@ -132,7 +133,7 @@ impl Devices {
 
     /// Runs ListAndWatch until the plugin registers again. Reconnects if the stream breaks.
     async fn follow(&self, resource: String, mut client: DevicePluginClient<Channel>, term: u64) {
-        let mut backoff = Backoff::new(limits::PLUGINS_LOOK, limits::DEVICE_CALL);
+        let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::DEVICE_CALL);
         loop {
             let ended = match client.list_and_watch(api::Empty {}).await {
                 Ok(stream) => {
@@ -185,7 +186,7 @@ impl Devices {
     ///
     /// # Errors
     /// [`DeviceError`]; the call can be retried.
-    pub async fn give(&self, wish: &Wish<'_>) -> Result<api::ContainerAllocateResponse, DeviceError> {
+    pub async fn give(&self, wish: &DeviceRequest<'_>) -> Result<api::ContainerAllocateResponse, DeviceError> {
         let mut needed = api::ContainerAllocateResponse::default();
         for (resource, wanted) in &wish.amounts {
             let turn = self.plugins.lock().get(resource).map(|plugin| Arc::clone(&plugin.turn)).unwrap_or_default();
@@ -195,16 +196,16 @@ impl Devices {
                     plugin.devices.iter().filter(|(_, healthy)| **healthy).map(|(id, _)| id.clone()).collect();
                 (plugin.client.clone(), plugin.options, healthy)
             });
-            let before = self.shelf.lock().answer(wish, resource);
+            let before = self.allocator.lock().answer(wish, resource);
             let (answer, before_start) = match (before, plugin) {
                 (Some((answer, ids)), plugin) => (answer, plugin.map(|(client, options, _)| (client, options, ids))),
-                (None, None) if self.shelf.lock().knows(resource) => {
+                (None, None) if self.allocator.lock().knows(resource) => {
                     return Err(DeviceError::Silent { resource: resource.clone() });
                 }
                 // No plugin manages this resource: an administrator added it to the Node.
                 (None, None) => continue,
                 (None, Some((mut client, options, healthy))) => {
-                    let free = self.shelf.lock().free(wish, resource, &healthy);
+                    let free = self.allocator.lock().free(wish, resource, &healthy);
                     if free.count() < *wanted {
                         let (resource, wanted, free) = (resource.clone(), *wanted, free.count());
                         return Err(DeviceError::Short { resource, wanted, free });
@@ -216,15 +217,15 @@ impl Devices {
                     let ids = free.choose(*wanted, &preferred);
                     let request = api::ContainerAllocateRequest { devices_ids: ids.iter().cloned().collect() };
                     let request = api::AllocateRequest { container_requests: vec![request] };
-                    let answer = answered(resource, client.allocate(request)).await?;
+                    let answer = call_plugin(resource, client.allocate(request)).await?;
                     let answer = answer.container_responses.into_iter().next().unwrap_or_default();
-                    self.shelf.lock().keep(wish, resource, ids.clone(), &answer)?;
+                    self.allocator.lock().keep(wish, resource, ids.clone(), &answer)?;
                     (answer, Some((client, options, ids)))
                 }
             };
             if let Some((mut client, _, ids)) = before_start.filter(|(_, options, _)| options.pre_start_required) {
                 let request = api::PreStartContainerRequest { devices_ids: ids.into_iter().collect() };
-                answered(resource, client.pre_start_container(request)).await?;
+                call_plugin(resource, client.pre_start_container(request)).await?;
             }
             needed.envs.extend(answer.envs);
             needed.annotations.extend(answer.annotations);
@@ -233,7 +234,7 @@ impl Devices {
             needed.cdi_devices.extend(answer.cdi_devices);
         }
         for path in needed.mounts.iter_mut().map(|mount| &mut mount.host_path) {
-            *path = self.places.here(Path::new(path)).to_string_lossy().into_owned();
+            *path = self.paths.here(Path::new(path)).to_string_lossy().into_owned();
         }
         Ok(needed)
     }
@@ -243,11 +244,11 @@ impl Devices {
     /// # Errors
     /// Any I/O error; the devices stay allocated then.
     pub fn release(&self, uid: &str) -> io::Result<()> {
-        self.shelf.lock().release(uid)
+        self.allocator.lock().release(uid)
     }
 }
 
-async fn answered<T>(
+async fn call_plugin<T>(
     resource: &str,
     answer: impl Future<Output = Result<Response<T>, Status>> + Send,
 ) -> Result<T, DeviceError> {
@@ -274,10 +275,10 @@ async fn prefer(client: &mut DevicePluginClient<Channel>, free: &allocator::Free
 }
 
 /// The Registration service that plugins call.
-struct Door(Arc<Devices>);
+struct RegistrationService(Arc<Devices>);
 
 #[tonic::async_trait]
-impl Registration for Door {
+impl Registration for RegistrationService {
     async fn register(&self, request: Request<api::RegisterRequest>) -> Result<Response<api::Empty>, Status> {
         let request = request.into_inner();
         if request.version != VERSION {
@@ -287,7 +288,7 @@ impl Registration for Door {
             return Err(Status::invalid_argument(format!("{:?} is not a valid socket name", request.endpoint)));
         }
         let socket = self.0.directory.join(&request.endpoint);
-        let met = self.0.meet(&request.resource_name, &socket).await;
+        let met = self.0.add_plugin(&request.resource_name, &socket).await;
         tracing::info!(resource = request.resource_name, refused = met.as_ref().err(), "a device plugin registers");
         met.map(|()| Response::new(api::Empty {})).map_err(Status::invalid_argument)
     }
@@ -301,7 +302,7 @@ pub async fn serve(devices: Arc<Devices>) {
             return tracing::warn!(%error, directory = %devices.directory.display(), "device plugins cannot register");
         }
     };
-    let server = tonic::transport::Server::builder().add_service(RegistrationServer::new(Door(devices)));
+    let server = tonic::transport::Server::builder().add_service(RegistrationServer::new(RegistrationService(devices)));
     if let Err(error) = server.serve_with_incoming(UnixListenerStream::new(listener)).await {
         tracing::warn!(error = %Chain(&error), "device plugins cannot register any more");
     }
@@ -322,16 +323,16 @@ fn listen(directory: &Path) -> io::Result<UnixListener> {
 pub struct Registered(pub Arc<Devices>);
 
 #[async_trait]
-impl Host for Registered {
+impl PluginHandler for Registered {
     fn kind(&self) -> &'static str {
         "DevicePlugin"
     }
 
-    async fn take(&self, plugin: &Announced) -> Result<(), String> {
+    async fn take(&self, plugin: &PluginInfo) -> Result<(), String> {
         if !plugin.versions.iter().any(|version| version == VERSION) {
             return Err(format!("it speaks {:?}, not {VERSION}", plugin.versions));
         }
-        self.0.meet(&plugin.name, &plugin.socket).await
+        self.0.add_plugin(&plugin.name, &plugin.socket).await
     }
 
     async fn forget(&self, _: &str) {} // its ListAndWatch stream ends by itself

@@ -25,10 +25,10 @@ use crate::csi::Drivers;
 use crate::devices::{Counts, Devices};
 use crate::limits;
 use crate::options::AgentOptions;
-use crate::pressure::Pressed;
+use crate::pressure::NodePressure;
 use crate::runtime::Runtime;
 
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_CHANGED: Duration = Duration::from_secs(10);
 const REPORT_ANYWAY: Duration = Duration::from_secs(300);
 /// Conditions that affect scheduling. Their changes are reported at once.
@@ -44,7 +44,7 @@ pub struct Heartbeat {
     /// Problems that other components report.
     pub readiness: Readiness,
     /// The node's pressure conditions.
-    pub pressed: watch::Receiver<Pressed>,
+    pub pressed: watch::Receiver<NodePressure>,
     pub drivers: Arc<Drivers>,
     pub devices: watch::Receiver<Counts>,
     pub plugins: Arc<Devices>,
@@ -87,7 +87,7 @@ async fn try_register(
 
 /// The last state that was reported to the API or logged.
 #[derive(Default)]
-struct Told {
+struct Reported {
     at: Option<clock::Instant>,
     gone: bool,
     /// The reported volumes in use and device counts.
@@ -101,7 +101,7 @@ impl Heartbeat {
     pub async fn run(mut self) {
         register(&self.options, &self.machine, &self.client, self.runtime.as_ref()).await;
         let mut changes = self.nodes.changes();
-        let mut told = Told::default();
+        let mut reported = Reported::default();
         let mut images = Vec::new();
         let mut images_read = None::<clock::Instant>;
         let mut in_use = self.drivers.in_use();
@@ -132,28 +132,30 @@ impl Heartbeat {
             node::offer_patched(&mut status, &old, |resource| self.plugins.knows(resource));
             let withdrawn = node::withdrawn(&old, &status);
             let owes = node::offers_more(&old, &status) || !withdrawn.is_empty();
-            let age = told.at.map(|at| at.elapsed());
+            let age = reported.at.map(|at| at.elapsed());
             let due = match age {
                 None => true,
                 // Pods wait for this.
-                Some(_) if told.plugged != plugged => true,
-                Some(age) if owes => age >= LOOK / 4,
-                Some(age) if URGENT.iter().any(|kind| state(&old, kind) != state(&status, kind)) => age >= LOOK / 4,
+                Some(_) if reported.plugged != plugged => true,
+                Some(age) if owes => age >= CHECK_INTERVAL / 4,
+                Some(age) if URGENT.iter().any(|kind| state(&old, kind) != state(&status, kind)) => {
+                    age >= CHECK_INTERVAL / 4
+                }
                 Some(age) => age >= REPORT_ANYWAY || (age >= REPORT_CHANGED && node::differs(&old, &status)),
             };
             if due {
-                self.report(&status, withdrawn, &mut told, plugged).await;
+                self.report(&status, withdrawn, &mut reported, plugged).await;
             }
             // Once its status is reported, a simulated node changes only through events that wake this loop.
             let is_settled = || !self.runtime.is_real() && !due && !node::differs(&old, &status) && !owes;
             let pause = match state(&status, "Ready") {
-                Some("True") if is_settled() => LOOK * limits::SIMULATED_CALM,
-                Some("True") => LOOK,
-                _ => LOOK / 10,
+                Some("True") if is_settled() => CHECK_INTERVAL * limits::SIMULATED_SLOWDOWN,
+                Some("True") => CHECK_INTERVAL,
+                _ => CHECK_INTERVAL / 10,
             };
             tokio::select! {
                 () = clock::sleep(pause) => (),
-                () = changes.changed() => clock::sleep(LOOK / 10).await,
+                () = changes.changed() => clock::sleep(CHECK_INTERVAL / 10).await,
                 true = async { self.pressed.changed().await.is_ok() } => (),
                 true = async { in_use.changed().await.is_ok() } => (),
                 true = async { self.devices.changed().await.is_ok() } => (),
@@ -162,18 +164,18 @@ impl Heartbeat {
         }
     }
 
-    async fn report(&self, status: &NodeStatus, withdrawn: Vec<&str>, told: &mut Told, plugged: Plugged) {
+    async fn report(&self, status: &NodeStatus, withdrawn: Vec<&str>, reported: &mut Reported, plugged: Plugged) {
         let api: Api<Node> = Api::all(self.client.clone());
         let mut body = json!({ "status": status });
         withdrawn.into_iter().for_each(|resource| body["status"]["allocatable"][resource] = json!(null));
         match api.patch_status(&self.options.node_name, &PatchParams::default(), &Patch::Merge(body)).await {
             Ok(_) => {
                 self.drivers.reported(plugged.0.clone());
-                *told = Told { at: Some(clock::now()), gone: false, plugged };
+                *reported = Reported { at: Some(clock::now()), gone: false, plugged };
             }
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 // The Node was deleted. Registering it again automatically would make it schedulable again.
-                if !std::mem::replace(&mut told.gone, true) {
+                if !std::mem::replace(&mut reported.gone, true) {
                     tracing::warn!("the node object was deleted; restart this agent to register the node again");
                 }
             }

@@ -13,7 +13,7 @@ use pintle_proto::cri_v1::Image;
 use super::{Machine, probe};
 use crate::limits;
 use crate::options::AgentOptions;
-use crate::pressure::Pressed;
+use crate::pressure::NodePressure;
 
 /// Taint that a cloud controller manager removes when it has initialised the Node.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
@@ -25,7 +25,7 @@ pub struct Situation {
     pub runtime_version: String,
     /// Why the node cannot run pods now; empty if it can.
     pub problems: Vec<String>,
-    pub pressed: Pressed,
+    pub pressed: NodePressure,
     pub images: Vec<ContainerImage>,
 }
 
@@ -287,7 +287,8 @@ mod tests {
 
     #[test]
     fn a_node_that_is_short_of_something_says_so() {
-        let situation = Situation { pressed: Pressed { disk: true, ..Pressed::default() }, ..Situation::default() };
+        let situation =
+            Situation { pressed: NodePressure { disk: true, ..NodePressure::default() }, ..Situation::default() };
         let status = status(&options(), &Machine::default(), &situation, &[], &at(1));
         let found = status.conditions.iter().flatten().filter(|condition| condition.status == "True");
         assert_eq!(found.map(|condition| condition.type_.as_str()).collect::<Vec<_>>(), ["DiskPressure", "Ready"]);

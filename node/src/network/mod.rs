@@ -169,7 +169,7 @@ pub(crate) async fn interface_of(address: IpAddr) -> Result<Option<Interface>, P
 pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<Node>) {
     nodes.ready().await;
     let mut changes = nodes.changes();
-    let (mut made, mut told) = (BTreeMap::new(), BTreeMap::new());
+    let (mut made, mut logged) = (BTreeMap::new(), BTreeMap::new());
     let mut verify = clock::now();
     let second = options.node_ipv6.map(|_| Family::V6);
     loop {
@@ -181,7 +181,7 @@ pub async fn follow_routes(options: Arc<AgentOptions>, nodes: SharedReflector<No
         let (all, mut has_failed) = (nodes.list(), false);
         for family in [Family::V4].into_iter().chain(second) {
             let (wanted, refused) = routes::wanted(family, &all, &options.node_name, &options.network.cluster_cidr);
-            if told.insert(family, refused.clone()).unwrap_or_default() != refused {
+            if logged.insert(family, refused.clone()).unwrap_or_default() != refused {
                 tracing::warn!(?refused, "no routes for these nodes: their pod CIDRs are invalid or overlap");
             }
             if made.get(&family) == Some(&wanted) {

@@ -126,7 +126,7 @@ pub async fn apply(family: Family, wanted: &Routes, end: Option<End>, always: bo
     // The routes survive `nft flush ruleset`; the tunnel's rule does not.
     let mut first_error = if right.is_empty() { None } else { tunnel::clamp_mss(family).await.err() };
     for (cidr, node) in wanted.iter().filter(|(cidr, node)| !stands(cidr, node)) {
-        if let Err(error) = lead(cidr, *node, end, always).await {
+        if let Err(error) = add_route(cidr, *node, end, always).await {
             // One unreachable node must not block the routes to the others.
             first_error.get_or_insert(error);
         }
@@ -140,7 +140,7 @@ pub async fn apply(family: Family, wanted: &Routes, end: Option<End>, always: bo
     first_error.map_or(Ok(()), Err)
 }
 
-async fn lead(cidr: &str, node: Peer, end: Option<End>, always: bool) -> Result<(), ProgramError> {
+async fn add_route(cidr: &str, node: Peer, end: Option<End>, always: bool) -> Result<(), ProgramError> {
     if !always {
         match ip(&["route", "replace", cidr, "via", &node.address.to_string(), "proto", PROTOCOL]).await {
             Err(_) if is_behind_router(node.address).await => (),
@@ -148,7 +148,7 @@ async fn lead(cidr: &str, node: Peer, end: Option<End>, always: bool) -> Result<
         }
     }
     match (end, cidr.parse()) {
-        (Some(end), Ok(block)) => end.lead(&block, node.end, PROTOCOL).await,
+        (Some(end), Ok(block)) => end.add_route(&block, node.end, PROTOCOL).await,
         _ => Ok(()), // this node has no pod CIDR yet, and so no pods
     }
 }

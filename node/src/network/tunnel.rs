@@ -47,7 +47,8 @@ pub fn hop(block: &IpNet) -> IpAddr {
 /// Loads the rule that clamps TCP's segment size to the tunnel's MTU, which pods do not know, unless it is there.
 pub async fn clamp_mss(family: Family) -> Result<(), ProgramError> {
     let table = nft::Table(family, TABLE);
-    if nft::stands(table, &nft::Shape { chains: [("forward".to_owned(), 1)].into(), ..nft::Shape::default() }).await {
+    if nft::is_intact(table, &nft::Shape { chains: [("forward".to_owned(), 1)].into(), ..nft::Shape::default() }).await
+    {
         return Ok(());
     }
     let clamp = format!(
@@ -91,7 +92,7 @@ impl End {
     }
 
     /// Routes `block` through the tunnel to `node`.
-    pub async fn lead(&self, block: &IpNet, node: Ipv4Addr, protocol: &str) -> Result<(), ProgramError> {
+    pub async fn add_route(&self, block: &IpNet, node: Ipv4Addr, protocol: &str) -> Result<(), ProgramError> {
         self.open().await?;
         let (other, hop, node) = (hardware(node), hop(block).to_string(), node.to_string());
         let place = ["fdb", "replace", &other, "dev", INTERFACE, "dst", &node, "self", "permanent"];

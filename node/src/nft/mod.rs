@@ -18,6 +18,9 @@ use sha2::{Digest, Sha256};
 
 pub use shape::Shape;
 
+#[doc(hidden)]
+pub use crate::compat::nft::*;
+
 use crate::limits;
 use crate::program::{self, ProgramError};
 
@@ -248,7 +251,7 @@ pub async fn listed<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> Result
 }
 
 /// Whether the kernel's table contains all of `expected`. True if that cannot be checked.
-pub async fn stands<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> bool {
+pub async fn is_intact<'t>(table: impl Into<Table<'t>>, expected: &Shape) -> bool {
     let table = table.into();
     match listed(table, expected).await {
         Ok(Some(found)) => found.holds(expected),

@@ -13,17 +13,20 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 
+#[doc(hidden)]
+pub use crate::compat::plugins::*;
+
 /// The kubelet's root directory, which plugins mount from the host and put their sockets in.
 const KUBELET: &str = "/var/lib/kubelet";
 
 /// Maps the kubelet's root directory, as plugins know it, to the agent's data directory. Their manifests then work
 /// unchanged, even if several agents share a machine or a kubelet ran there before.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct KubeletPaths {
     data_dir: PathBuf,
 }
 
-impl Places {
+impl KubeletPaths {
     pub fn new(data_dir: &Path) -> Self {
         Self { data_dir: data_dir.to_owned() }
     }
@@ -79,15 +82,15 @@ mod tests {
 
     #[test]
     fn a_kubelets_directory_is_the_agents() {
-        let places = Places::new(Path::new("/data/w1"));
+        let paths = KubeletPaths::new(Path::new("/data/w1"));
         for (known, here) in [
             ("/var/lib/kubelet", "/data/w1"),
             ("/var/lib/kubelet/plugins/d/csi.sock", "/data/w1/plugins/d/csi.sock"),
             ("/var/lib/kubelet-other", "/var/lib/kubelet-other"),
             ("/dev", "/dev"),
         ] {
-            assert_eq!(places.here(Path::new(known)), Path::new(here));
-            assert_eq!(places.known(Path::new(here)), known);
+            assert_eq!(paths.here(Path::new(known)), Path::new(here));
+            assert_eq!(paths.known(Path::new(here)), known);
         }
     }
 

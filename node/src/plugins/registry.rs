@@ -19,14 +19,17 @@ use pintle_proto::pluginregistration as api;
 use pintle_proto::pluginregistration::registration_client::RegistrationClient;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Places, channel};
+use super::{KubeletPaths, channel};
 use crate::limits;
+
+#[doc(hidden)]
+pub use crate::compat::registry::*;
 
 const DIRECTORY: &str = "plugins_registry";
 
 /// A plugin's GetInfo response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Announced {
+pub struct PluginInfo {
     pub name: String,
     /// The socket of the plugin's own service.
     pub socket: PathBuf,
@@ -35,12 +38,12 @@ pub struct Announced {
 
 /// Handles the plugins of one type.
 #[async_trait]
-pub trait Host: Send + Sync {
+pub trait PluginHandler: Send + Sync {
     /// The plugin type: `CSIPlugin` or `DevicePlugin`.
     fn kind(&self) -> &'static str;
 
     /// Registers a new or restarted plugin, or returns why it is rejected.
-    async fn take(&self, plugin: &Announced) -> Result<(), String>;
+    async fn take(&self, plugin: &PluginInfo) -> Result<(), String>;
 
     /// Runs background work for a registered plugin. Dropped when its socket is gone.
     async fn serve(&self, _name: &str) {}
@@ -51,22 +54,22 @@ pub trait Host: Send + Sync {
 
 /// Identifies a socket file, so that one recreated at the same path is noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark {
+struct SocketId {
     inode: u64,
     made: (i64, i64),
 }
 
 struct Known {
-    mark: Mark,
+    mark: SocketId,
     /// The index of its handler and its name, once it is registered.
     taken: Arc<Mutex<Option<(usize, String)>>>,
     /// One task per plugin, so that one that hangs blocks no other.
-    _greeting: AbortOnDropHandle<()>,
+    _registration: AbortOnDropHandle<()>,
 }
 
 /// Watches the registration directory until the agent stops.
-pub async fn run(places: Places, hosts: Vec<Arc<dyn Host>>) {
-    let root = places.root().to_owned();
+pub async fn run(paths: KubeletPaths, hosts: Vec<Arc<dyn PluginHandler>>) {
+    let root = paths.root().to_owned();
     let directory = root.join(DIRECTORY);
     // Plugin manifests expect all of these directories to exist.
     for directory in [&directory, &root.join("plugins"), &root.join("pods")] {
@@ -74,8 +77,8 @@ pub async fn run(places: Places, hosts: Vec<Arc<dyn Host>>) {
             tracing::warn!(%error, directory = %directory.display(), "cannot create a plugin directory; plugins cannot register");
         }
     }
-    let hosts: Arc<[Arc<dyn Host>]> = hosts.into();
-    let mut ticker = clock::ticker(limits::PLUGINS_LOOK);
+    let hosts: Arc<[Arc<dyn PluginHandler>]> = hosts.into();
+    let mut ticker = clock::ticker(limits::PLUGIN_SCAN_INTERVAL);
     let mut known: BTreeMap<PathBuf, Known> = BTreeMap::new();
     loop {
         ticker.tick().await;
@@ -92,34 +95,34 @@ pub async fn run(places: Places, hosts: Vec<Arc<dyn Host>>) {
         for (socket, mark) in sockets {
             if known.get(&socket).is_none_or(|known| known.mark != mark) {
                 let taken = Arc::default();
-                let greeting =
-                    greet_until_taken(places.clone(), Arc::clone(&hosts), socket.clone(), Arc::clone(&taken));
-                let _greeting = AbortOnDropHandle::new(tokio::spawn(greeting));
-                known.insert(socket, Known { mark, taken, _greeting });
+                let registration =
+                    register_with_retry(paths.clone(), Arc::clone(&hosts), socket.clone(), Arc::clone(&taken));
+                let _registration = AbortOnDropHandle::new(tokio::spawn(registration));
+                known.insert(socket, Known { mark, taken, _registration });
             }
         }
     }
 }
 
-async fn greet_until_taken(
-    places: Places,
-    hosts: Arc<[Arc<dyn Host>]>,
+async fn register_with_retry(
+    paths: KubeletPaths,
+    hosts: Arc<[Arc<dyn PluginHandler>]>,
     socket: PathBuf,
     taken: Arc<Mutex<Option<(usize, String)>>>,
 ) {
-    let mut backoff = Backoff::new(limits::PLUGINS_LOOK, Duration::from_secs(60));
-    let mut told = String::new();
+    let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, Duration::from_secs(60));
+    let mut logged = String::new();
     loop {
-        match greet(&places, &hosts, &socket).await {
+        match register(&paths, &hosts, &socket).await {
             Ok((host, name)) => {
                 tracing::info!(plugin = name, "plugin registered");
                 *taken.lock() = Some((host, name.clone()));
                 return hosts[host].serve(&name).await;
             }
             Err(error) => {
-                if error != told {
+                if error != logged {
                     tracing::warn!(error, socket = %socket.display(), "plugin registration failed, will retry");
-                    told = error;
+                    logged = error;
                 }
                 clock::sleep(backoff.next_delay()).await;
             }
@@ -128,7 +131,7 @@ async fn greet_until_taken(
 }
 
 /// Lists the sockets in the directory and its subdirectories.
-fn sockets(directory: &Path) -> BTreeMap<PathBuf, Mark> {
+fn sockets(directory: &Path) -> BTreeMap<PathBuf, SocketId> {
     let mut found = BTreeMap::new();
     let mut open = vec![(directory.to_owned(), 0)];
     while let Some((directory, depth)) = open.pop() {
@@ -140,7 +143,7 @@ fn sockets(directory: &Path) -> BTreeMap<PathBuf, Mark> {
             if meta.is_dir() && depth < 2 {
                 open.push((path, depth + 1));
             } else if meta.file_type().is_socket() {
-                found.insert(path, Mark { inode: meta.ino(), made: (meta.ctime(), meta.ctime_nsec()) });
+                found.insert(path, SocketId { inode: meta.ino(), made: (meta.ctime(), meta.ctime_nsec()) });
             }
         }
     }
@@ -148,26 +151,30 @@ fn sockets(directory: &Path) -> BTreeMap<PathBuf, Mark> {
 }
 
 /// Calls GetInfo, passes the plugin to its handler, and notifies it of the result.
-async fn greet(places: &Places, hosts: &[Arc<dyn Host>], socket: &Path) -> Result<(usize, String), String> {
+async fn register(
+    paths: &KubeletPaths,
+    hosts: &[Arc<dyn PluginHandler>],
+    socket: &Path,
+) -> Result<(usize, String), String> {
     let mut client = RegistrationClient::new(channel(socket));
-    let asked = clock::timeout(limits::PLUGIN_GREETING, client.get_info(api::InfoRequest {})).await;
+    let asked = clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, client.get_info(api::InfoRequest {})).await;
     let info = asked.map_err(|_| "it does not respond".to_owned())?.map_err(|status| status.message().to_owned())?;
     let info = info.into_inner();
     let host = hosts.iter().position(|host| host.kind() == info.r#type);
     let taken = match host {
         Some(host) => {
             let endpoint =
-                if info.endpoint.is_empty() { socket.to_owned() } else { places.here(Path::new(&info.endpoint)) };
-            let plugin = Announced { name: info.name.clone(), socket: endpoint, versions: info.supported_versions };
+                if info.endpoint.is_empty() { socket.to_owned() } else { paths.here(Path::new(&info.endpoint)) };
+            let plugin = PluginInfo { name: info.name.clone(), socket: endpoint, versions: info.supported_versions };
             hosts[host].take(&plugin).await.map(|()| (host, info.name))
         }
         None => Err(format!("plugins of type {:?} are not supported", info.r#type)),
     };
-    let told = api::RegistrationStatus {
+    let status = api::RegistrationStatus {
         plugin_registered: taken.is_ok(),
         error: taken.as_ref().err().cloned().unwrap_or_default(),
     };
     // A rejected plugin may exit at once, so errors are ignored.
-    let _ = clock::timeout(limits::PLUGIN_GREETING, client.notify_registration_status(told)).await;
+    let _ = clock::timeout(limits::PLUGIN_REGISTRATION_TIMEOUT, client.notify_registration_status(status)).await;
     taken
 }

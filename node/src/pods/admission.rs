@@ -14,7 +14,10 @@ use super::members;
 use super::plan::Verdict;
 use super::resources::{self, Amounts, CRITICAL, Qos};
 use super::security;
-use crate::pressure::Pressed;
+use crate::pressure::NodePressure;
+
+#[doc(hidden)]
+pub use crate::compat::admission::*;
 
 /// The node state that admission checks a pod against.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +25,7 @@ pub struct Host {
     /// The node's allocatable resources.
     pub allocatable: Amounts,
     /// The total allocation of all other pods.
-    pub others: Claims,
+    pub others: Allocation,
     /// This node's own object, if it is known.
     pub node: Option<Arc<Node>>,
     /// Whether the kernel has AppArmor.
@@ -31,7 +34,7 @@ pub struct Host {
     pub strict_groups: bool,
     pub sysctls: Allowed,
     /// The node's pressure conditions.
-    pub pressed: Pressed,
+    pub pressed: NodePressure,
 }
 
 impl Host {
@@ -47,13 +50,13 @@ impl Host {
 
 /// The node resources that one or more pods occupy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Claims {
+pub struct Allocation {
     /// The requests, plus one `pods` unit per pod.
     pub amounts: Amounts,
     pub ports: Vec<HostPort>,
 }
 
-impl Claims {
+impl Allocation {
     pub fn of(pod: &Pod) -> Self {
         let mut amounts = resources::pod_requests(pod);
         amounts.add(&Amounts::of([("pods", "1")]));
@@ -81,10 +84,10 @@ pub fn refusal(pod: &Pod, host: &Host) -> Option<Verdict> {
         .or_else(|| other_system(pod))
         .or_else(|| strict_groups(pod, host))
         .or_else(|| apparmor(pod, host))
-        .or_else(|| no_room(pod, host))
-        .or_else(|| elsewhere(pod, host))
+        .or_else(|| insufficient_resources(pod, host))
+        .or_else(|| affinity_mismatch(pod, host))
         .or_else(|| taken_port(pod, host))
-        .or_else(|| repelled(pod, host))
+        .or_else(|| untolerated_taint(pod, host))
         .map(refused)
 }
 
@@ -103,7 +106,7 @@ fn oversized(pod: &Pod) -> Option<Why> {
 /// Under node pressure only critical pods are admitted. Under memory pressure alone, so are pods that are not
 /// BestEffort or that tolerate the taint.
 fn pressed(pod: &Pod, host: &Host) -> Option<Why> {
-    let Pressed { memory, disk, pids } = host.pressed;
+    let NodePressure { memory, disk, pids } = host.pressed;
     let spec = pod.spec.as_ref()?;
     let bears = || {
         let taint = Taint {
@@ -150,7 +153,7 @@ fn apparmor(pod: &Pod, host: &Host) -> Option<Why> {
     (confined && !host.apparmor).then(|| ("AppArmor".to_owned(), text.to_owned()))
 }
 
-fn no_room(pod: &Pod, host: &Host) -> Option<Why> {
+fn insufficient_resources(pod: &Pod, host: &Host) -> Option<Why> {
     lack(pod, host).map(|(name, text)| (format!("OutOf{name}"), text))
 }
 
@@ -162,7 +165,7 @@ fn failed(rule: &str, why: &str) -> Option<Why> {
 }
 
 /// Rejects a pod whose node selector or required node affinity does not match.
-fn elsewhere(pod: &Pod, host: &Host) -> Option<Why> {
+fn affinity_mismatch(pod: &Pod, host: &Host) -> Option<Why> {
     let (spec, node) = (pod.spec.as_ref()?, host.node.as_ref()?);
     let none = BTreeMap::new();
     let (name, labels) = (node.metadata.name.as_deref()?, node.metadata.labels.as_ref().unwrap_or(&none));
@@ -186,7 +189,7 @@ fn taken_port(pod: &Pod, host: &Host) -> Option<Why> {
 }
 
 /// Rejects a pod that does not tolerate a `NoExecute` taint.
-fn repelled(pod: &Pod, host: &Host) -> Option<Why> {
+fn untolerated_taint(pod: &Pod, host: &Host) -> Option<Why> {
     let taints = host.node.as_ref()?.spec.as_ref()?.taints.as_ref()?;
     let tolerations = pod.spec.as_ref()?.tolerations.as_deref().unwrap_or_default();
     let is_repelled = taints.iter().any(|taint| taint.effect == "NoExecute" && !tolerates(tolerations, taint));
@@ -196,7 +199,7 @@ fn repelled(pod: &Pod, host: &Host) -> Option<Why> {
 /// Returns the first resource whose request does not fit, and the message for it.
 pub fn lack(pod: &Pod, host: &Host) -> Option<(String, String)> {
     const FIRST: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
-    let claims = Claims::of(pod).amounts;
+    let claims = Allocation::of(pod).amounts;
     let others = claims.names().filter(|name| !FIRST.contains(name));
     let lacking = FIRST.into_iter().chain(others).find_map(|name| {
         let requested = claims.milli(name).filter(|milli| *milli > 0)?;
@@ -330,8 +333,8 @@ mod tests {
         Host { allocatable: Amounts::of([("cpu", "2"), ("memory", "1Gi"), ("pods", "3")]), ..Host::default() }
     }
 
-    fn taken<const N: usize>(amounts: [(&str, &str); N]) -> Claims {
-        Claims { amounts: Amounts::of(amounts), ports: Vec::new() }
+    fn taken<const N: usize>(amounts: [(&str, &str); N]) -> Allocation {
+        Allocation { amounts: Amounts::of(amounts), ports: Vec::new() }
     }
 
     fn sysctl(name: &str) -> Value {
@@ -421,7 +424,7 @@ mod tests {
                 json!({ "containers": [{ "name": "a", "ports": [{ "containerPort": 80, "hostPort": port, "hostIP": ip }] }] }),
             )
         };
-        let host = Host { others: Claims::of(&port(8080, "10.0.0.1")), ..host() };
+        let host = Host { others: Allocation::of(&port(8080, "10.0.0.1")), ..host() };
         let host = host.with_node(Some(Arc::new(serde_json::from_value(node).expect("node"))));
         let zones = |values: Value| {
             let terms = json!([{ "matchExpressions": [{ "key": "zone", "operator": "In", "values": values }] }]);

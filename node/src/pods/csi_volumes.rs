@@ -17,12 +17,12 @@ use pintle_client::object::reference;
 
 use super::references::{Loaded, SECRET_AGE};
 use super::{Context, expansion};
-use crate::csi::driver::Given;
+use crate::csi::driver::MountParams;
 use crate::csi::mounting::Ownership;
 use crate::csi::source::{Policy, SecretName, Source, pod_info};
 use crate::limits;
 use crate::pressure::Eviction;
-use crate::volumes::payload::TokenWish;
+use crate::volumes::payload::TokenSpec;
 use crate::volumes::{PodDirs, Stage, group_of};
 
 /// Why a pod has to wait for its volumes.
@@ -110,17 +110,17 @@ async fn given(
     source: &Source,
     policy: &Policy,
     is_first: bool,
-) -> Result<Given, Unready> {
+) -> Result<MountParams, Unready> {
     let failed =
         |text: String| Unready::Failed(format!("MountVolume.SetUp failed for volume \"{}\" : {text}", source.name));
-    let mut given = Given { group: group_of(pod), ..Given::default() };
+    let mut given = MountParams { group: group_of(pod), ..MountParams::default() };
     if !source.is_ephemeral && policy.needs_attachment() {
         let name = attachment_name(&source.driver, &source.handle, &context.node_name);
         if is_first {
             let _ = clock::timeout(limits::ATTACHMENT_WAIT, until_attached(context, source)).await; // the VolumeAttachment decides
         }
         let attached = context.references.attachment(&name).await.map_err(|error| failed(Chain(&error).to_string()))?;
-        if attached.is_none() && policy.has_changing_room() {
+        if attached.is_none() && policy.has_mutable_volume_limit() {
             leave_if_full(context, pod, source, &name).await;
         }
         let waits = || Unready::Awaited(format!("waiting for volume \"{}\" to be attached to this node", source.name));
@@ -139,8 +139,8 @@ async fn given(
     let wishes = spec
         .into_iter()
         .flat_map(|spec| spec.token_requests.iter().flatten())
-        .map(|wish| TokenWish { audience: wish.audience.clone(), seconds: wish.expiration_seconds.unwrap_or(3600) });
-    let wishes: Vec<TokenWish> = wishes.collect();
+        .map(|wish| TokenSpec { audience: wish.audience.clone(), seconds: wish.expiration_seconds.unwrap_or(3600) });
+    let wishes: Vec<TokenSpec> = wishes.collect();
     if !wishes.is_empty() {
         let tokens =
             context.tokens.for_driver(pod, &wishes).await.map_err(|error| failed(Chain(&error).to_string()))?;
@@ -170,7 +170,7 @@ async fn leave_if_full(context: &Context, pod: &Pod, source: &Source, attachment
     let Some(error) = error.filter(|error| error.error_code == Some(tonic::Code::ResourceExhausted as i32)) else {
         return;
     };
-    context.drivers.ask_for_room(&source.driver).await;
+    context.drivers.refresh_volume_limit(&source.driver).await;
     let message = format!("Node has no room for volume \"{}\": {}", source.name, error.message.unwrap_or_default());
     let eviction = Eviction { reason: "VolumeAttachmentLimitExceeded", message, grace: 0 };
     context.evictions.ask(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);

@@ -7,9 +7,12 @@ use pintle_api::quantity::Quantity;
 
 use super::resources::{self, Amounts};
 
+#[doc(hidden)]
+pub use crate::compat::downward::*;
+
 /// Values that are not in the pod's own spec.
 #[derive(Clone, Debug, Default)]
-pub struct Surroundings {
+pub struct DownwardContext {
     pub node_name: String,
     pub host_ips: Vec<String>,
     pub pod_ips: Vec<String>,
@@ -31,7 +34,7 @@ pub enum DownwardError {
 }
 
 /// The text of `path`, for example `metadata.labels['app']`.
-pub fn field(pod: &Pod, path: &str, around: &Surroundings) -> Result<String, DownwardError> {
+pub fn field(pod: &Pod, path: &str, around: &DownwardContext) -> Result<String, DownwardError> {
     let meta = &pod.metadata;
     let spec = pod.spec.as_ref();
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
@@ -108,7 +111,7 @@ pub fn resource(
     pod: &Pod,
     own: Option<&Container>,
     selector: &ResourceFieldSelector,
-    around: &Surroundings,
+    around: &DownwardContext,
 ) -> Result<String, DownwardError> {
     let container = match selector.container_name.as_deref().filter(|name| !name.is_empty()) {
         None => own.ok_or_else(|| DownwardError::Container(String::new()))?,
@@ -155,8 +158,8 @@ mod tests {
         .expect("pod")
     }
 
-    fn around() -> Surroundings {
-        Surroundings {
+    fn around() -> DownwardContext {
+        DownwardContext {
             node_name: "n1".into(),
             host_ips: vec!["10.0.0.1".into()],
             pod_ips: vec!["10.244.0.2".into()],

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, Pod, Service};
 
-use super::downward::{self, DownwardError, Surroundings};
+use super::downward::{self, DownwardContext, DownwardError};
 
 /// The keys of one ConfigMap or Secret.
 pub type Data = BTreeMap<String, Bytes>;
@@ -40,7 +40,7 @@ pub fn environment(
     container: &Container,
     services: &BTreeMap<String, String>,
     sources: &dyn Sources,
-    around: &Surroundings,
+    around: &DownwardContext,
 ) -> Result<Variables, EnvError> {
     let mut made = Ordered::default();
     for source in container.env_from.iter().flatten() {
@@ -115,7 +115,7 @@ fn value_of(
     container: &Container,
     variable: &EnvVar,
     sources: &dyn Sources,
-    around: &Surroundings,
+    around: &DownwardContext,
     made: &Ordered,
     services: &BTreeMap<String, String>,
 ) -> Result<Option<Bytes>, EnvError> {
@@ -260,7 +260,7 @@ mod tests {
         };
         let sources = Fixed(data(&[("color", "red"), ("a=b", "never")]), data(&[("password", "s3cret")]));
         let services = services.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        let variables = environment(&pod, &container, &services, &sources, &Surroundings::default())?;
+        let variables = environment(&pod, &container, &services, &sources, &DownwardContext::default())?;
         let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
         Ok(variables.iter().map(|(name, value)| format!("{name}={}", text(value))).collect::<Vec<_>>().join(" "))
     }
@@ -292,7 +292,7 @@ mod tests {
             { "name": "TWO", "value": "<$(ONE)>" },
         ] });
         let container: Container = serde_json::from_value(container).expect("container");
-        let around = Surroundings::default();
+        let around = DownwardContext::default();
         let made = environment(&Pod::default(), &container, &BTreeMap::new(), &sources, &around).expect("made");
         let joined = Bytes::from_static(&[b'<', 0xff, 0x00, 0x7f, b'>']);
         assert_eq!(made, [("key".into(), key.clone()), ("ONE".into(), key), ("TWO".into(), joined)]);

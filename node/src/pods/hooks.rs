@@ -37,7 +37,7 @@ async fn try_run(handler: &LifecycleHandler, target: &Target, limit: Duration) -
         return Ok(());
     }
     if let Some(get) = &handler.http_get {
-        return tell(get, target).await;
+        return send_http(get, target).await;
     }
     if let Some(tcp) = &handler.tcp_socket {
         let port = probes::port(&tcp.port, &target.container).ok_or("port not found in the container")?;
@@ -48,7 +48,7 @@ async fn try_run(handler: &LifecycleHandler, target: &Target, limit: Duration) -
 }
 
 /// Sends the hook's HTTP request. Any response counts as success.
-async fn tell(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
+async fn send_http(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
     let port = probes::port(&get.port, &target.container).ok_or("port not found in the container")?;
     let host = get.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(&target.ip);
     let https = get.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
@@ -63,7 +63,7 @@ async fn tell(get: &HTTPGetAction, target: &Target) -> Result<(), String> {
             headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
             probes::http_status(host, port, path, false, &headers).await.map(|_| ())
         }
-        answer => answer.map(|_| ()),
+        response => response.map(|_| ()),
     }
 }
 
@@ -79,14 +79,14 @@ mod tests {
     use crate::runtime::SimulatedRuntime;
 
     /// Runs a hook against a server that sends `response` to each request.
-    async fn told(scheme: &str, answer: &'static str) -> Result<(), String> {
+    async fn told(scheme: &str, response: &'static str) -> Result<(), String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let port = listener.local_addr().expect("address").port();
         let server = tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut head = [0; 1024];
                 stream.read(&mut head).await.unwrap_or_default();
-                stream.write_all(answer.as_bytes()).await.unwrap_or_default();
+                stream.write_all(response.as_bytes()).await.unwrap_or_default();
             }
         });
         let get = serde_json::from_value(json!({ "port": port, "scheme": scheme })).expect("action");
@@ -96,16 +96,17 @@ mod tests {
             ip: "127.0.0.1".to_owned(),
             container: Container::default(),
         };
-        let told = tell(&get, &target).await;
+        let told = send_http(&get, &target).await;
         server.abort();
         told
     }
 
     #[tokio::test]
     async fn any_answer_to_a_hook_will_do() {
-        for answer in ["HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "HTTP/1.1 404 No\r\nContent-Length: 0\r\n\r\n"] {
-            assert_eq!(told("HTTP", answer).await, Ok(()), "{answer}");
-            assert_eq!(told("HTTPS", answer).await, Ok(()), "plain text where TLS was expected: {answer}");
+        for response in ["HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", "HTTP/1.1 404 No\r\nContent-Length: 0\r\n\r\n"]
+        {
+            assert_eq!(told("HTTP", response).await, Ok(()), "{response}");
+            assert_eq!(told("HTTPS", response).await, Ok(()), "plain text where TLS was expected: {response}");
         }
         assert!(told("HTTP", "nonsense\r\n\r\n").await.is_err());
     }

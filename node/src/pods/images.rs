@@ -6,7 +6,7 @@ use pintle_proto::cri_v1 as api;
 
 use super::Context;
 use super::env::Sources;
-use super::keyring::Logins;
+use super::keyring::Keyring;
 use super::members::Member;
 use super::references::Loaded;
 use super::security::ImageUser;
@@ -14,17 +14,17 @@ use crate::runtime::RuntimeError;
 
 /// An image that is present on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImageHere {
+pub struct PresentImage {
     /// The image reference to pass to CRI.
     pub reference: String,
     pub user: ImageUser,
 }
 
 /// Reason and message of a waiting container.
-pub type Trouble = (&'static str, String);
+pub type WaitingReason = (&'static str, String);
 
 /// An image that a container or an image volume needs.
-pub struct Wish<'a> {
+pub struct ImageRequest<'a> {
     pub image: Option<&'a str>,
     pub policy: Option<&'a str>,
     /// The object that pull events refer to.
@@ -35,7 +35,12 @@ pub struct Wish<'a> {
 ///
 /// # Errors
 /// [`WaitingReason`] for the status of the container that needs it.
-pub async fn ensure(context: &Context, pod: &Pod, wish: &Wish<'_>, loaded: &Loaded) -> Result<ImageHere, Trouble> {
+pub async fn ensure(
+    context: &Context,
+    pod: &Pod,
+    wish: &ImageRequest<'_>,
+    loaded: &Loaded,
+) -> Result<PresentImage, WaitingReason> {
     let name = wish.image.unwrap_or_default();
     if name.is_empty() || name.len() > 1024 || name.contains(char::is_whitespace) {
         return Err((
@@ -63,10 +68,10 @@ pub async fn ensure(context: &Context, pod: &Pod, wish: &Wish<'_>, loaded: &Load
 async fn pull(
     context: &Context,
     pod: &Pod,
-    wish: &Wish<'_>,
+    wish: &ImageRequest<'_>,
     name: &str,
     loaded: &Loaded,
-) -> Result<ImageHere, Trouble> {
+) -> Result<PresentImage, WaitingReason> {
     let started = pintle_base::clock::now();
     context.recorder.normal(wish.about.clone(), "Pulling", format!("Pulling image \"{name}\""));
     if let Err(error) = try_logins(context, name, logins(pod, loaded).of(name)).await {
@@ -99,8 +104,8 @@ async fn try_logins(context: &Context, name: &str, logins: Vec<api::AuthConfig>)
     Err(if errors.len() == 1 { errors.remove(0) } else { format!("[{}]", errors.join(", ")) })
 }
 
-fn logins(pod: &Pod, loaded: &Loaded) -> Logins {
-    let mut logins = Logins::default();
+fn logins(pod: &Pod, loaded: &Loaded) -> Keyring {
+    let mut logins = Keyring::default();
     let secrets = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
     secrets.filter_map(|secret| loaded.secret(&secret.name)).for_each(|secret| logins.add(secret));
     logins
@@ -113,13 +118,13 @@ pub fn about(pod: &Pod, container: &Member<'_>) -> k8s_openapi::api::core::v1::O
     about
 }
 
-fn here(name: &str, image: &api::Image) -> ImageHere {
+fn here(name: &str, image: &api::Image) -> PresentImage {
     let user = match &image.uid {
         Some(uid) => ImageUser::Id(uid.value),
         None if image.username.is_empty() => ImageUser::Id(0),
         None => ImageUser::Name(image.username.clone()),
     };
-    ImageHere { reference: if image.id.is_empty() { name.to_owned() } else { image.id.clone() }, user }
+    PresentImage { reference: if image.id.is_empty() { name.to_owned() } else { image.id.clone() }, user }
 }
 
 /// `Always` for the tag `latest`, as the API defaults it.

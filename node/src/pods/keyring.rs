@@ -14,9 +14,9 @@ const DEFAULT_REGISTRY: &str = "index.docker.io";
 
 /// All registry credentials in a pod's pull secrets.
 #[derive(Default)]
-pub struct Logins(Vec<(String, api::AuthConfig)>);
+pub struct Keyring(Vec<(String, api::AuthConfig)>);
 
-impl Logins {
+impl Keyring {
     /// Adds the credentials of one Secret, and skips invalid entries.
     pub fn add(&mut self, secret: &std::collections::BTreeMap<String, Bytes>) {
         let object = |key: &str| match serde_json::from_slice(secret.get(key)?) {
@@ -127,11 +127,11 @@ mod tests {
     use serde_json::json;
 
     /// A keyring in which each user name equals its key.
-    fn logins(field: &'static str, keys: &[&str]) -> Logins {
+    fn logins(field: &'static str, keys: &[&str]) -> Keyring {
         let entries: Map<String, Value> =
             keys.iter().map(|key| ((*key).to_owned(), json!({ "username": key, "password": "p" }))).collect();
         let value = if field == ".dockercfg" { Value::Object(entries) } else { json!({ "auths": entries }) };
-        let mut logins = Logins::default();
+        let mut logins = Keyring::default();
         logins.add(&[(field.to_owned(), Bytes::from(value.to_string()))].into());
         logins
     }
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn what_is_no_login_is_skipped() {
-        let mut logins = Logins::default();
+        let mut logins = Keyring::default();
         for text in ["[", "{}", "[]", "{\"auths\":[]}", "{\"auths\":{\"x\":1}}"] {
             logins.add(&[(".dockerconfigjson".to_owned(), Bytes::from(text))].into());
         }

@@ -57,13 +57,13 @@ use crate::cgroups::Cgroups;
 use crate::csi::Drivers;
 use crate::devices::Devices;
 use crate::policies::Guard;
-use crate::pressure::{Evictions, Pressed};
-use crate::retained_logs::KeptLogs;
+use crate::pressure::{Evictions, NodePressure};
+use crate::retained_logs::RetainedLogs;
 use crate::runtime::{Runtime, RuntimeError};
 use crate::usage::Usage;
-use admission::Claims;
+use admission::Allocation;
 use config::NodeFacts;
-use observed::{SandboxSeen, Seen};
+use observed::{Observed, ObservedSandbox};
 use references::References;
 use resources::Amounts;
 use tokens::Tokens;
@@ -90,7 +90,7 @@ pub struct Context {
     pub statuses: Statuses,
     pub usage: Usage,
     /// Set before the first pod is synced, if the node retains logs.
-    pub(crate) kept_logs: OnceLock<KeptLogs>,
+    pub(crate) retained_logs: OnceLock<RetainedLogs>,
     pub(crate) cgroups: Cgroups,
     pub starts: Semaphore,
     /// Storage drivers.
@@ -99,9 +99,9 @@ pub struct Context {
     pub guard: Guard,
     pub evictions: Evictions,
     /// The node's pressure conditions.
-    pub pressed: watch::Sender<Pressed>,
+    pub pressed: watch::Sender<NodePressure>,
     /// The resources and host ports allocated to each pod, by uid.
-    pub claims: Mutex<BTreeMap<String, Claims>>,
+    pub claims: Mutex<BTreeMap<String, Allocation>>,
     client: kube::Client,
 }
 
@@ -112,13 +112,13 @@ impl Context {
         recorder: Recorder,
         services: SharedReflector<Service>,
         runtime: Arc<dyn Runtime>,
-        node: NodePlace,
+        node: NodeSetup,
     ) -> Self {
         let usage = Usage::new(Arc::clone(&runtime), &node.name);
         Self {
             usage,
             cgroups: Cgroups::new(&node.facts.cgroup_root, &node.allocatable, node.facts.memory_bound),
-            kept_logs: OnceLock::new(),
+            retained_logs: OnceLock::new(),
             node_name: node.name,
             data_dir: node.data_dir,
             host_ips: node.host_ips,
@@ -150,8 +150,8 @@ impl Context {
     }
 
     /// Returns the total allocation of all pods except the one with this uid.
-    pub fn others(&self, uid: &str) -> Claims {
-        let mut total = Claims::default();
+    pub fn others(&self, uid: &str) -> Allocation {
+        let mut total = Allocation::default();
         for (_, claims) in self.claims.lock().iter().filter(|(other, _)| *other != uid) {
             total.add(claims);
         }
@@ -161,35 +161,35 @@ impl Context {
     /// Reads this node's Node from the API; `None` on an error or timeout.
     pub async fn fresh_node(&self) -> Option<Arc<Node>> {
         let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = clock::timeout(crate::limits::NODE_ASKED, nodes.get(&self.node_name)).await;
+        let node = clock::timeout(crate::limits::NODE_READ_TIMEOUT, nodes.get(&self.node_name)).await;
         node.ok()?.ok().map(Arc::new)
     }
 
     /// Lists the runtime's sandboxes and containers of the pod with this uid, newest first.
-    pub async fn look(&self, uid: &str) -> Result<Seen, RuntimeError> {
-        let mut seen = Seen::default();
+    pub async fn observe(&self, uid: &str) -> Result<Observed, RuntimeError> {
+        let mut observed = Observed::default();
         for sandbox in self.runtime.sandboxes(Some(uid)).await? {
             match self.runtime.sandbox(&sandbox.id).await {
-                Ok(found) => seen.sandboxes.push(sandbox_seen(found)),
+                Ok(found) => observed.sandboxes.push(observed_sandbox(found)),
                 Err(error) if error.is_not_found() => (),
                 Err(error) => return Err(error),
             }
         }
         for container in self.runtime.containers(Some(uid)).await? {
             match self.runtime.container(&container.id).await {
-                Ok(status) => seen.containers.push(observed::container(status, &container.pod_sandbox_id)),
+                Ok(status) => observed.containers.push(observed::container(status, &container.pod_sandbox_id)),
                 Err(error) if error.is_not_found() => (),
                 Err(error) => return Err(error),
             }
         }
-        seen.sandboxes.sort_by_key(|sandbox| std::cmp::Reverse((sandbox.ready, sandbox.created_at)));
-        seen.containers.sort_by_key(|container| std::cmp::Reverse((container.attempt, container.created_at)));
-        Ok(seen)
+        observed.sandboxes.sort_by_key(|sandbox| std::cmp::Reverse((sandbox.ready, sandbox.created_at)));
+        observed.containers.sort_by_key(|container| std::cmp::Reverse((container.attempt, container.created_at)));
+        Ok(observed)
     }
 }
 
 /// The node's identity, directories and shared components, from which a [`Context`] is built.
-pub struct NodePlace {
+pub struct NodeSetup {
     pub name: String,
     pub data_dir: PathBuf,
     pub host_ips: Vec<String>,
@@ -199,14 +199,14 @@ pub struct NodePlace {
     pub drivers: Arc<Drivers>,
     pub devices: Arc<Devices>,
     pub guard: Guard,
-    pub pressed: watch::Sender<Pressed>,
+    pub pressed: watch::Sender<NodePressure>,
 }
 
-fn sandbox_seen(found: crate::runtime::Sandbox) -> SandboxSeen {
+fn observed_sandbox(found: crate::runtime::Sandbox) -> ObservedSandbox {
     let status = found.status;
     let network = status.network.unwrap_or_default();
     let ips = std::iter::once(network.ip).chain(network.additional_ips.into_iter().map(|ip| ip.ip));
-    SandboxSeen {
+    ObservedSandbox {
         id: status.id,
         ready: status.state == pintle_proto::cri_v1::PodSandboxState::SandboxReady as i32,
         attempt: status.metadata.map_or(0, |metadata| metadata.attempt),

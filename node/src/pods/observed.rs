@@ -6,9 +6,12 @@ use pintle_proto::cri_v1 as api;
 
 use crate::runtime::label;
 
+#[doc(hidden)]
+pub use crate::compat::observed::*;
+
 /// A pod sandbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SandboxSeen {
+pub struct ObservedSandbox {
     pub id: String,
     pub ready: bool,
     pub attempt: u32,
@@ -32,7 +35,7 @@ pub enum State {
 
 /// One container, running or ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ContainerSeen {
+pub struct ObservedContainer {
     pub id: String,
     pub name: String,
     pub sandbox_id: String,
@@ -53,7 +56,7 @@ pub struct ContainerSeen {
     pub log_path: PathBuf,
 }
 
-impl ContainerSeen {
+impl ObservedContainer {
     pub fn running(&self) -> bool {
         self.state == State::Running
     }
@@ -65,40 +68,40 @@ impl ContainerSeen {
 
 /// All sandboxes and containers of one pod, newest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
-    pub sandboxes: Vec<SandboxSeen>,
-    pub containers: Vec<ContainerSeen>,
+pub struct Observed {
+    pub sandboxes: Vec<ObservedSandbox>,
+    pub containers: Vec<ObservedContainer>,
 }
 
-impl Seen {
+impl Observed {
     /// The sandbox new containers go into.
-    pub fn sandbox(&self) -> Option<&SandboxSeen> {
+    pub fn sandbox(&self) -> Option<&ObservedSandbox> {
         self.sandboxes.iter().find(|sandbox| sandbox.ready)
     }
 
     /// The newest container of this name.
-    pub fn latest(&self, name: &str) -> Option<&ContainerSeen> {
+    pub fn latest(&self, name: &str) -> Option<&ObservedContainer> {
         self.containers.iter().find(|container| container.name == name)
     }
 
     /// The newest container of this name inside the current sandbox.
-    pub fn current(&self, name: &str) -> Option<&ContainerSeen> {
+    pub fn current(&self, name: &str) -> Option<&ObservedContainer> {
         let sandbox = self.sandbox()?;
         self.latest(name).filter(|container| container.sandbox_id == sandbox.id)
     }
 
     /// The container of this name that ended before `than`.
-    pub fn before(&self, than: &ContainerSeen) -> Option<&ContainerSeen> {
+    pub fn before(&self, than: &ObservedContainer) -> Option<&ObservedContainer> {
         self.containers.iter().find(|other| other.name == than.name && other.id != than.id && other.exited())
     }
 
     pub fn anything_runs(&self) -> bool {
-        self.sandbox().is_some() || self.containers.iter().any(ContainerSeen::running)
+        self.sandbox().is_some() || self.containers.iter().any(ObservedContainer::running)
     }
 }
 
 /// Reads a container's state from the runtime's status.
-pub fn container(status: api::ContainerStatus, sandbox_id: &str) -> ContainerSeen {
+pub fn container(status: api::ContainerStatus, sandbox_id: &str) -> ObservedContainer {
     let label = |name: &str| status.labels.get(name).cloned().unwrap_or_default();
     let note = |name: &str| status.annotations.get(name).cloned();
     let metadata = status.metadata.clone().unwrap_or_default();
@@ -109,7 +112,7 @@ pub fn container(status: api::ContainerStatus, sandbox_id: &str) -> ContainerSee
         Ok(api::ContainerState::ContainerUnknown) | Err(_) => State::Unknown,
     };
     let attempt = note(label::RESTART_COUNT).and_then(|text| text.parse().ok()).unwrap_or(metadata.attempt);
-    ContainerSeen {
+    ObservedContainer {
         name: label(label::CONTAINER_NAME),
         sandbox_id: sandbox_id.to_owned(),
         attempt,

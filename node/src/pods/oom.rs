@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::observed::Seen;
+use super::observed::Observed;
 
 const REASON: &str = "OOMKilled";
 /// The exit code after SIGKILL.
@@ -23,16 +23,16 @@ pub(super) struct OomKills {
 }
 
 impl OomKills {
-    /// Corrects the reasons in `seen`. `count` reads the kernel's counter of OOM kills in the pod.
-    pub(super) fn correct(&mut self, pod: &Pod, seen: &mut Seen, count: impl FnOnce() -> u64) {
-        self.exited.retain(|id, _| seen.containers.iter().any(|container| container.id == *id));
-        let has_new_exit = seen.containers.iter().any(|one| one.exited() && !self.exited.contains_key(&one.id));
+    /// Corrects the reasons in `observed`. `count` reads the kernel's counter of OOM kills in the pod.
+    pub(super) fn correct(&mut self, pod: &Pod, observed: &mut Observed, count: impl FnOnce() -> u64) {
+        self.exited.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
+        let has_new_exit = observed.containers.iter().any(|one| one.exited() && !self.exited.contains_key(&one.id));
         let mut has_risen = false;
         if has_new_exit || self.count.is_none() {
             let now = count();
             has_risen = self.count.replace(now).is_some_and(|before| now > before);
         }
-        for container in seen.containers.iter_mut().filter(|container| container.exited()) {
+        for container in observed.containers.iter_mut().filter(|container| container.exited()) {
             let decide = || container.exit_code == KILLED && (has_risen || was_reported(pod, &container.id));
             if *self.exited.entry(container.id.clone()).or_insert_with(decide) {
                 REASON.clone_into(&mut container.reason);
@@ -54,20 +54,20 @@ fn was_reported(pod: &Pod, id: &str) -> bool {
 mod tests {
     use serde_json::json;
 
-    use super::super::observed::{ContainerSeen, State};
+    use super::super::observed::{ObservedContainer, State};
     use super::*;
 
     fn reasons(kills: &mut OomKills, pod: &Pod, exits: &[(&str, i32)], count: u64) -> String {
-        let exited = |(id, exit_code): &(&str, i32)| ContainerSeen {
+        let exited = |(id, exit_code): &(&str, i32)| ObservedContainer {
             id: (*id).to_owned(),
             state: State::Exited,
             exit_code: *exit_code,
             reason: "Error".to_owned(),
-            ..ContainerSeen::default()
+            ..ObservedContainer::default()
         };
-        let mut seen = Seen { containers: exits.iter().map(exited).collect(), ..Seen::default() };
-        kills.correct(pod, &mut seen, || count);
-        seen.containers.into_iter().map(|container| container.reason).collect::<Vec<_>>().join(" ")
+        let mut observed = Observed { containers: exits.iter().map(exited).collect(), ..Observed::default() };
+        kills.correct(pod, &mut observed, || count);
+        observed.containers.into_iter().map(|container| container.reason).collect::<Vec<_>>().join(" ")
     }
 
     #[test]

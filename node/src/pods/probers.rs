@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use super::Context;
 use super::images::about;
 use super::members::{self, Member};
-use super::observed::{ContainerSeen, Seen};
+use super::observed::{Observed, ObservedContainer};
 use super::plan::{Probed, StopReason};
-use super::probes::{self, Answer, Counter, Kind, Pace, Target};
+use super::probes::{self, Counter, Kind, ProbeResult, Target, Timing};
 
 type Found = Arc<Mutex<BTreeMap<String, Probed>>>;
 
@@ -34,7 +34,7 @@ pub struct Probers {
 struct Stops {
     all: CancellationToken,
     /// Stops the liveness and startup probes, whose failure kills the container.
-    deadly: CancellationToken,
+    liveness_and_startup: CancellationToken,
 }
 
 impl Drop for Probers {
@@ -61,9 +61,9 @@ impl Probers {
 
     /// Stops the liveness and startup probes of a terminating pod. Readiness probes continue, because Services still
     /// send traffic to a terminating container that is ready.
-    pub fn stop_deadly(&mut self) {
-        for stops in self.running.values().filter(|stops| !stops.deadly.is_cancelled()) {
-            stops.deadly.cancel();
+    pub fn stop_liveness_and_startup(&mut self) {
+        for stops in self.running.values().filter(|stops| !stops.liveness_and_startup.is_cancelled()) {
+            stops.liveness_and_startup.cancel();
         }
         for probed in self.found.lock().values_mut() {
             (probed.started, probed.failed) = (true, None);
@@ -71,9 +71,9 @@ impl Probers {
     }
 
     /// Starts probes of containers that run and stops those of containers that do not.
-    pub fn follow(&mut self, pod: &Arc<Pod>, seen: &Seen) {
+    pub fn follow(&mut self, pod: &Arc<Pod>, observed: &Observed) {
         let alive: BTreeSet<&str> =
-            seen.containers.iter().filter(|one| one.running()).map(|one| one.id.as_str()).collect();
+            observed.containers.iter().filter(|one| one.running()).map(|one| one.id.as_str()).collect();
         self.running.retain(|id, stops| {
             let keep = alive.contains(id.as_str());
             if !keep {
@@ -83,15 +83,15 @@ impl Probers {
         });
         self.found.lock().retain(|id, _| alive.contains(id.as_str()));
         for container in members::init(pod).chain(members::apps(pod)) {
-            if let Some(current) = seen.current(&container.name).filter(|current| current.running())
+            if let Some(current) = observed.current(&container.name).filter(|current| current.running())
                 && !self.running.contains_key(&current.id)
             {
-                self.begin(pod, &container, current, seen);
+                self.begin(pod, &container, current, observed);
             }
         }
     }
 
-    fn begin(&mut self, pod: &Arc<Pod>, container: &Member<'_>, current: &ContainerSeen, seen: &Seen) {
+    fn begin(&mut self, pod: &Arc<Pod>, container: &Member<'_>, current: &ObservedContainer, observed: &Observed) {
         let probes = [
             (Kind::Startup, &container.startup_probe),
             (Kind::Liveness, &container.liveness_probe),
@@ -109,8 +109,8 @@ impl Probers {
         };
         self.found.lock().insert(current.id.clone(), first);
         let all = self.group.token().child_token();
-        let stops = Stops { deadly: all.child_token(), all };
-        let ip = seen.sandbox().and_then(|sandbox| sandbox.ips.first().cloned());
+        let stops = Stops { liveness_and_startup: all.child_token(), all };
+        let ip = observed.sandbox().and_then(|sandbox| sandbox.ips.first().cloned());
         let ip = ip.or_else(|| self.context.host_ips.first().cloned()).unwrap_or_default();
         for (kind, probe) in probes {
             let Some(probe) = probe.clone() else { continue };
@@ -130,7 +130,7 @@ impl Probers {
                 probe,
                 target,
             };
-            let stop = if kind == Kind::Readiness { stops.all.clone() } else { stops.deadly.clone() };
+            let stop = if kind == Kind::Readiness { stops.all.clone() } else { stops.liveness_and_startup.clone() };
             self.group.spawn("probe", async move {
                 tokio::select! {
                     () = stop.cancelled() => (),
@@ -165,7 +165,7 @@ struct Task {
 
 impl Task {
     async fn run(self) {
-        let pace = Pace::of(&self.probe);
+        let pace = Timing::of(&self.probe);
         let mut counter = Counter::new(pace);
         clock::sleep(pace.delay).await;
         if self.adopted_agent_restart() {
@@ -173,13 +173,13 @@ impl Task {
         }
         loop {
             if self.is_due() {
-                let answer = probes::ask(&self.probe, &self.target, pace.timeout).await;
-                if let Answer::Failure(text) = &answer {
+                let outcome = probes::run(&self.probe, &self.target, pace.timeout).await;
+                if let ProbeResult::Failure(text) = &outcome {
                     let text = format!("{} probe failed: {text}", self.kind.word());
                     self.context.recorder.warning(self.about.clone(), "Unhealthy", text);
                 }
-                if let Some(result) = counter.take(answer == Answer::Success)
-                    && self.record(result, &answer)
+                if let Some(result) = counter.take(outcome == ProbeResult::Success)
+                    && self.record(result, &outcome)
                 {
                     return;
                 }
@@ -199,10 +199,10 @@ impl Task {
     }
 
     /// Records a result. Returns true if this probe is finished.
-    fn record(&self, success: bool, answer: &Answer) -> bool {
-        let text = match answer {
-            Answer::Success => String::new(),
-            Answer::Failure(text) => text.clone(),
+    fn record(&self, success: bool, outcome: &ProbeResult) -> bool {
+        let text = match outcome {
+            ProbeResult::Success => String::new(),
+            ProbeResult::Failure(text) => text.clone(),
         };
         let mut found = self.found.lock();
         let Some(probed) = found.get_mut(&self.target.container_id) else { return true };

@@ -46,14 +46,14 @@ pub struct Target {
 
 /// The result of one probe attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ProbeResult {
     Success,
     Failure(String),
 }
 
 /// A probe's timing and thresholds, with Kubernetes' defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pace {
+pub struct Timing {
     pub delay: Duration,
     pub period: Duration,
     pub timeout: Duration,
@@ -61,7 +61,7 @@ pub struct Pace {
     pub failures: i32,
 }
 
-impl Pace {
+impl Timing {
     pub fn of(probe: &Probe) -> Self {
         let seconds = |value: Option<i32>, default: u64| {
             Duration::from_secs(value.and_then(|value| u64::try_from(value).ok()).unwrap_or(default))
@@ -79,13 +79,13 @@ impl Pace {
 /// Counts consecutive probe results against the thresholds. No I/O.
 #[derive(Debug)]
 pub struct Counter {
-    pace: Pace,
+    pace: Timing,
     last: Option<bool>,
     run: i32,
 }
 
 impl Counter {
-    pub fn new(pace: Pace) -> Self {
+    pub fn new(pace: Timing) -> Self {
         Self { pace, last: None, run: 0 }
     }
 
@@ -102,15 +102,15 @@ impl Counter {
 }
 
 /// Probes once.
-pub async fn ask(probe: &Probe, target: &Target, timeout: Duration) -> Answer {
-    match clock::timeout(timeout + Duration::from_millis(500), try_ask(probe, target, timeout)).await {
-        Ok(Ok(())) => Answer::Success,
-        Ok(Err(text)) => Answer::Failure(text),
-        Err(_) => Answer::Failure(format!("probe did not respond within {timeout:?}")),
+pub async fn run(probe: &Probe, target: &Target, timeout: Duration) -> ProbeResult {
+    match clock::timeout(timeout + Duration::from_millis(500), try_run(probe, target, timeout)).await {
+        Ok(Ok(())) => ProbeResult::Success,
+        Ok(Err(text)) => ProbeResult::Failure(text),
+        Err(_) => ProbeResult::Failure(format!("probe did not respond within {timeout:?}")),
     }
 }
 
-async fn try_ask(probe: &Probe, target: &Target, timeout: Duration) -> Result<(), String> {
+async fn try_run(probe: &Probe, target: &Target, timeout: Duration) -> Result<(), String> {
     if let Some(exec) = &probe.exec {
         return exec_probe(exec.command.as_deref().unwrap_or_default(), target, timeout).await;
     }
@@ -321,7 +321,7 @@ mod tests {
     fn results_change_after_enough_equal_answers() {
         let probe: Probe =
             serde_json::from_value(json!({ "failureThreshold": 2, "successThreshold": 2 })).expect("probe");
-        let mut counter = Counter::new(Pace::of(&probe));
+        let mut counter = Counter::new(Timing::of(&probe));
         let results: Vec<_> =
             [true, true, false, true, false, false].into_iter().map(|answer| counter.take(answer)).collect();
         assert_eq!(results, [None, Some(true), None, None, None, Some(false)]);

@@ -95,7 +95,7 @@ impl std::fmt::Debug for Saved {
     }
 }
 
-struct Remembered {
+struct CacheEntry {
     /// When it was read; `None` if it was restored from a checkpoint.
     at: Option<Instant>,
     /// `None` if the object does not exist.
@@ -105,7 +105,7 @@ struct Remembered {
 /// The cache. One per agent.
 pub struct References {
     client: kube::Client,
-    known: Mutex<BTreeMap<(Kind, String, String), Remembered>>,
+    known: Mutex<BTreeMap<(Kind, String, String), CacheEntry>>,
     changed: Notify,
     /// When a read from a server last timed out.
     silent: Mutex<Option<Instant>>,
@@ -177,9 +177,9 @@ impl References {
     /// Seeds the cache from a checkpoint. These entries are used until a server returns newer ones.
     pub fn restore(&self, kind: Kind, saved: Vec<Saved>) {
         let mut known = self.known.lock();
-        for Saved { namespace, name, data } in saved.into_iter().take(limits::REFERENCES_REMEMBERED) {
+        for Saved { namespace, name, data } in saved.into_iter().take(limits::REFERENCES_CACHED) {
             let data: Data = data.into_iter().map(|(key, value)| (key, Bytes::from(value.0))).collect();
-            let remembered = Remembered { at: None, data: Some(Arc::new(data)) };
+            let remembered = CacheEntry { at: None, data: Some(Arc::new(data)) };
             let prefixed =
                 PREFIXES.iter().find_map(|(kind, prefix)| Some((*kind, name.strip_prefix(prefix)?.to_owned())));
             let (kind, name) = match prefixed {
@@ -334,11 +334,11 @@ impl References {
             (Ok(data), _) => {
                 let data = data.map(Arc::new);
                 let mut known = self.known.lock();
-                if known.len() >= limits::REFERENCES_REMEMBERED && !known.contains_key(&key) {
+                if known.len() >= limits::REFERENCES_CACHED && !known.contains_key(&key) {
                     let oldest = known.iter().min_by_key(|(_, entry)| entry.at).map(|(key, _)| key.clone());
                     oldest.map(|oldest| known.remove(&oldest));
                 }
-                known.insert(key, Remembered { at: Some(clock::now()), data: data.clone() });
+                known.insert(key, CacheEntry { at: Some(clock::now()), data: data.clone() });
                 self.changed.notify_one();
                 Ok(data)
             }

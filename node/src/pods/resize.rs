@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequir
 
 use super::admission::{self, Host};
 use super::members;
-use super::observed::{ContainerSeen, Seen};
+use super::observed::{Observed, ObservedContainer};
 
 /// Why a resize is pending.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,8 +40,8 @@ impl Sizes {
     pub fn of(pod: &Pod) -> Self {
         let mut sizes = of_spec(pod);
         for status in statuses(pod).filter(|status| status.container_id.is_some()) {
-            if let (Some(size), Some(told)) = (sizes.get_mut(&status.name), &status.resources) {
-                size.clone_from(told);
+            if let (Some(size), Some(reported)) = (sizes.get_mut(&status.name), &status.resources) {
+                size.clone_from(reported);
             }
         }
         Self(sizes)
@@ -81,9 +81,13 @@ impl Sizes {
 }
 
 /// The pod with the resources that its running containers still have; `None` if they are those of its spec.
-pub fn as_running(pod: &Arc<Pod>, seen: &Seen, given: &BTreeMap<String, ResourceRequirements>) -> Option<Arc<Pod>> {
+pub fn as_running(
+    pod: &Arc<Pod>,
+    observed: &Observed,
+    given: &BTreeMap<String, ResourceRequirements>,
+) -> Option<Arc<Pod>> {
     let mut sizes = Sizes(of_spec(pod));
-    for running in seen.containers.iter().filter(|container| container.running()) {
+    for running in observed.containers.iter().filter(|container| container.running()) {
         if let (Some(size), Some(has)) = (sizes.0.get_mut(&running.name), given.get(&running.id)) {
             size.clone_from(has);
         }
@@ -92,34 +96,34 @@ pub fn as_running(pod: &Arc<Pod>, seen: &Seen, given: &BTreeMap<String, Resource
 }
 
 /// Fills in the resources of running containers that `given` lacks, from the pod's status or else its spec.
-pub fn adopt(given: &mut BTreeMap<String, ResourceRequirements>, pod: &Pod, seen: &Seen) {
-    given.retain(|id, _| seen.containers.iter().any(|container| container.id == *id));
-    for running in seen.containers.iter().filter(|container| container.running()) {
+pub fn adopt(given: &mut BTreeMap<String, ResourceRequirements>, pod: &Pod, observed: &Observed) {
+    given.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
+    for running in observed.containers.iter().filter(|container| container.running()) {
         if given.contains_key(&running.id) {
             continue;
         }
         let is_same =
             |status: &&ContainerStatus| status.container_id.as_deref().is_some_and(|id| id.ends_with(&running.id));
-        let told = statuses(pod).find(is_same).and_then(|status| status.resources.clone());
-        let size = told.or_else(|| members::find(pod, &running.name)?.resources.clone()).unwrap_or_default();
+        let reported = statuses(pod).find(is_same).and_then(|status| status.resources.clone());
+        let size = reported.or_else(|| members::find(pod, &running.name)?.resources.clone()).unwrap_or_default();
         given.insert(running.id.clone(), size);
     }
 }
 
 /// How a running container is resized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum ResizeAction {
     InPlace,
     Restart,
 }
 
 /// Returns the resize action that a running container needs, if any. `given` holds the current resources by container
 /// id.
-pub fn way(
+pub fn action(
     container: &Container,
-    current: &ContainerSeen,
+    current: &ObservedContainer,
     given: &BTreeMap<String, ResourceRequirements>,
-) -> Option<Way> {
+) -> Option<ResizeAction> {
     let (has, wants) = (given.get(&current.id)?, container.resources.clone().unwrap_or_default());
     let changed = |name: &str| {
         let of = |size: &ResourceRequirements| {
@@ -133,12 +137,12 @@ pub fn way(
     }
     let mut policies = container.resize_policy.iter().flatten();
     let restart = policies.any(|policy| policy.restart_policy == "RestartContainer" && changed(&policy.resource_name));
-    Some(if restart { Way::Restart } else { Way::InPlace })
+    Some(if restart { ResizeAction::Restart } else { ResizeAction::InPlace })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::admission::Claims;
+    use super::super::admission::Allocation;
     use super::super::observed::State;
     use super::super::resources::Amounts;
     use super::*;
@@ -152,7 +156,7 @@ mod tests {
         Arc::new(serde_json::from_value(pod).expect("pod"))
     }
 
-    fn told(cpu: &str) -> Value {
+    fn reported(cpu: &str) -> Value {
         json!({ "containerStatuses": [{ "name": "a", "containerID": "containerd://a0", "restartCount": 0, "image": "",
             "imageID": "", "ready": true, "resources": { "requests": { "cpu": cpu } } }] })
     }
@@ -166,7 +170,7 @@ mod tests {
     fn a_size_that_does_not_fit_leaves_the_old_one() {
         let host = Host {
             allocatable: Amounts::of([("cpu", "2"), ("pods", "10")]),
-            others: Claims { amounts: Amounts::of([("cpu", "1")]), ports: Vec::new() },
+            others: Allocation { amounts: Amounts::of([("cpu", "1")]), ports: Vec::new() },
             ..Host::default()
         };
         for (cpu, reason) in [("1", None), ("1500m", Some("Deferred")), ("3", Some("Infeasible"))] {
@@ -176,25 +180,29 @@ mod tests {
             assert_eq!(sizes.take(&pod, &host).map(|pending| pending.reason), reason, "{cpu}");
             assert_eq!(requested(&sizes.hold(&pod)), if reason.is_none() { cpu } else { "500m" });
         }
-        let later = Sizes::of(&pod("3", told("500m")));
-        assert_eq!(requested(&later.hold(&pod("3", told("500m")))), "500m", "the next agent knows it from the API");
+        let later = Sizes::of(&pod("3", reported("500m")));
+        assert_eq!(requested(&later.hold(&pod("3", reported("500m")))), "500m", "the next agent knows it from the API");
     }
 
     #[test]
     fn containers_are_resized_in_place_or_started_again() {
-        let running =
-            ContainerSeen { id: "a0".into(), name: "a".into(), state: State::Running, ..ContainerSeen::default() };
-        let seen = Seen { containers: vec![running.clone()], ..Seen::default() };
+        let running = ObservedContainer {
+            id: "a0".into(),
+            name: "a".into(),
+            state: State::Running,
+            ..ObservedContainer::default()
+        };
+        let observed = Observed { containers: vec![running.clone()], ..Observed::default() };
         let mut given = BTreeMap::new();
-        let of = |pod: &Pod, given: &BTreeMap<_, _>| way(&members::find(pod, "a").expect("there"), &running, given);
-        adopt(&mut given, &pod("1", told("500m")), &seen);
+        let of = |pod: &Pod, given: &BTreeMap<_, _>| action(&members::find(pod, "a").expect("there"), &running, given);
+        adopt(&mut given, &pod("1", reported("500m")), &observed);
         assert_eq!(of(&pod("500m", json!({})), &given), None);
-        assert_eq!(of(&pod("1", json!({})), &given), Some(Way::InPlace));
+        assert_eq!(of(&pod("1", json!({})), &given), Some(ResizeAction::InPlace));
         let mut larger = Pod::clone(&pod("500m", json!({})));
         let size = json!({ "requests": { "cpu": "500m" }, "limits": { "memory": "1Gi" } });
         larger.spec.as_mut().expect("spec").containers[0].resources = serde_json::from_value(size).expect("size");
-        assert_eq!(of(&larger, &given), Some(Way::Restart));
-        adopt(&mut given, &larger, &Seen::default());
+        assert_eq!(of(&larger, &given), Some(ResizeAction::Restart));
+        adopt(&mut given, &larger, &Observed::default());
         assert!(given.is_empty(), "what is gone is forgotten");
     }
 }

@@ -17,20 +17,20 @@ use pintle_proto::cri_v1 as api;
 use pintle_proto::device_plugins::ContainerAllocateResponse;
 use tokio::sync::{AcquireError, SemaphorePermit};
 
-use super::admission::{self, Claims, Host};
+use super::admission::{self, Allocation, Host};
 use super::config::{self, Parts, ReadyMount};
 use super::csi_volumes::{self, Unready};
-use super::downward::Surroundings;
-use super::images::{self, ImageHere, Trouble, Wish, about};
+use super::downward::DownwardContext;
+use super::images::{self, ImageRequest, PresentImage, WaitingReason, about};
 use super::members::{self, Member, Role};
-use super::observed::{SandboxSeen, Seen};
+use super::observed::{Observed, ObservedSandbox};
 use super::probes::Target;
 use super::references::{Loaded, Part};
 use super::resources;
 use super::sandbox_metadata::Metadata;
 use super::security::Given;
 use super::{Context, env, hooks, log_files, names, userns};
-use crate::devices::allocator::Wish as DeviceWish;
+use crate::devices::allocator::DeviceRequest;
 use crate::limits;
 use crate::runtime::RuntimeError;
 use crate::volumes::payload::Known;
@@ -39,11 +39,11 @@ use crate::volumes::{self, ByRuntime, PodDirs, Stage};
 /// Maximum age of referenced objects when a pod starts: fresh enough to see what was applied together with it.
 const START_AGE: Duration = Duration::from_secs(2);
 
-fn around(context: &Context, sandbox: Option<&SandboxSeen>, pod: &Pod) -> Surroundings {
+fn around(context: &Context, sandbox: Option<&ObservedSandbox>, pod: &Pod) -> DownwardContext {
     let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
     let pod_ips =
         if on_host { context.host_ips.clone() } else { sandbox.map(|sandbox| sandbox.ips.clone()).unwrap_or_default() };
-    Surroundings {
+    DownwardContext {
         node_name: context.node_name.clone(),
         host_ips: context.host_ips.clone(),
         pod_ips,
@@ -133,7 +133,9 @@ async fn handler(context: &Context, pod: &Pod) -> Result<String, String> {
 
 /// Sets up the volumes, then creates the sandbox.
 pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt: u32) -> Result<(), Unready> {
-    volumes(context, pod, dirs, Stage::Start).await.inspect_err(|unready| tell(context, pod, unready))?;
+    volumes(context, pod, dirs, Stage::Start)
+        .await
+        .inspect_err(|unready| record_mount_failure(context, pod, unready))?;
     run_sandbox(context, pod, dirs, attempt).await.map_err(|text| {
         let text = format!("Failed to create pod sandbox: {text}");
         context.recorder.warning(reference(pod.as_ref()), "FailedCreatePodSandBox", text.clone());
@@ -141,7 +143,7 @@ pub async fn sandbox(context: &Context, pod: &Arc<Pod>, dirs: &PodDirs, attempt:
     })
 }
 
-fn tell(context: &Context, pod: &Pod, unready: &Unready) {
+fn record_mount_failure(context: &Context, pod: &Pod, unready: &Unready) {
     if let Unready::Failed(text) = unready {
         context.recorder.warning(reference(pod), "FailedMount", text.clone());
     }
@@ -172,7 +174,7 @@ async fn run_sandbox(context: &Context, pod: &Pod, dirs: &PodDirs, attempt: u32)
 
 /// A container that is ready to be created and started.
 pub struct Prepared<'a> {
-    sandbox: &'a SandboxSeen,
+    sandbox: &'a ObservedSandbox,
     config: api::ContainerConfig,
     sandbox_config: api::PodSandboxConfig,
     _turn: Result<SemaphorePermit<'a>, AcquireError>,
@@ -187,17 +189,18 @@ pub async fn prepare<'a>(
     pod: &Arc<Pod>,
     container: &Member<'_>,
     dirs: &PodDirs,
-    seen: &'a Seen,
+    observed: &'a Observed,
     attempt: u32,
-) -> Result<Option<Prepared<'a>>, Trouble> {
-    let Some(sandbox) = seen.sandbox() else { return Ok(None) };
+) -> Result<Option<Prepared<'a>>, WaitingReason> {
+    let Some(sandbox) = observed.sandbox() else { return Ok(None) };
     let config_error = |text: String| {
         context.recorder.warning(about(pod, container), "Failed", format!("Error: {text}"));
         ("CreateContainerConfigError", text)
     };
     if container.role == Role::Ephemeral && lacks_volume(pod, container, dirs) {
-        let ready =
-            volumes(context, pod, dirs, Stage::Refresh).await.inspect_err(|unready| tell(context, pod, unready));
+        let ready = volumes(context, pod, dirs, Stage::Refresh)
+            .await
+            .inspect_err(|unready| record_mount_failure(context, pod, unready));
         ready.map_err(|unready| ("ContainerCreating", unready.to_string()))?;
     }
     if !sandbox.ips.is_empty() {
@@ -209,7 +212,7 @@ pub async fn prepare<'a>(
         .load(pod, Part::Containers, START_AGE)
         .await
         .map_err(|error| config_error(Chain(&error).to_string()))?;
-    let wish = Wish {
+    let wish = ImageRequest {
         image: container.image.as_deref(),
         policy: container.image_pull_policy.as_deref(),
         about: about(pod, container),
@@ -219,7 +222,7 @@ pub async fn prepare<'a>(
     let mut given = given(context, pod, dirs, &handler).await.map_err(config_error)?;
     let mut sandbox_config = config::sandbox(pod, sandbox.attempt, &context.facts, &given)
         .map_err(|error| config_error(error.to_string()))?;
-    given.target = target_of(pod, container, seen).map_err(config_error)?;
+    given.target = target_of(pod, container, observed).map_err(config_error)?;
     let environment =
         environment(context, pod, container, &loaded, sandbox).map_err(|error| config_error(error.to_string()))?;
     let termination = dirs.termination(&container.name, attempt);
@@ -279,7 +282,7 @@ async fn needed(context: &Context, pod: &Pod, container: &Member<'_>) -> Result<
     });
     let before = members::init(pod).filter(|member| member.role == Role::Init && container.role != Role::Init);
     let before: Vec<String> = before.map(|member| member.name.clone()).collect();
-    let wish = DeviceWish {
+    let wish = DeviceRequest {
         uid: pod.metadata.uid.as_deref().unwrap_or_default(),
         container: &container.name,
         before: before.iter().map(String::as_str).collect(),
@@ -292,7 +295,12 @@ async fn needed(context: &Context, pod: &Pod, container: &Member<'_>) -> Result<
 }
 
 /// [`images::ensure`], with the events that name the reason of a failure.
-async fn ensure(context: &Context, pod: &Pod, wish: &Wish<'_>, loaded: &Loaded) -> Result<ImageHere, Trouble> {
+async fn ensure(
+    context: &Context,
+    pod: &Pod,
+    wish: &ImageRequest<'_>,
+    loaded: &Loaded,
+) -> Result<PresentImage, WaitingReason> {
     images::ensure(context, pod, wish, loaded).await.inspect_err(|(reason, text)| {
         if *reason != "ErrImagePull" {
             context.recorder.warning(wish.about.clone(), "Failed", text.clone());
@@ -302,13 +310,13 @@ async fn ensure(context: &Context, pod: &Pod, wish: &Wish<'_>, loaded: &Loaded) 
 }
 
 /// Returns the id of an ephemeral container's target container.
-fn target_of(pod: &Pod, container: &Member<'_>, seen: &Seen) -> Result<Option<String>, String> {
+fn target_of(pod: &Pod, container: &Member<'_>, observed: &Observed) -> Result<Option<String>, String> {
     let mut specs = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
     let spec = specs.find(|spec| container.role == Role::Ephemeral && spec.name == container.name);
     let Some(name) = spec.and_then(|spec| spec.target_container_name.as_deref()).filter(|name| !name.is_empty()) else {
         return Ok(None);
     };
-    match seen.current(name) {
+    match observed.current(name) {
         Some(target) if target.running() => Ok(Some(target.id.clone())),
         Some(_) => Err(format!("target container {name} not running")),
         None => Err(format!("unable to find target container {name}")),
@@ -323,7 +331,7 @@ async fn by_runtime(
     dirs: &PodDirs,
     loaded: &Loaded,
     handler: &str,
-) -> Result<ByRuntime, Trouble> {
+) -> Result<ByRuntime, WaitingReason> {
     let mounts = container.volume_mounts.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let images = volumes.filter_map(|volume| Some((&volume.name, volume.image.as_ref()?)));
@@ -335,7 +343,7 @@ async fn by_runtime(
     let features = context.runtime.features().await.map_err(|error| ("CreateContainerError", error.to_string()))?;
     by_runtime.recursive_read_only = features.recursive_read_only.contains(handler);
     for (name, source) in images {
-        let wish = Wish {
+        let wish = ImageRequest {
             image: source.reference.as_deref(),
             policy: source.pull_policy.as_deref(),
             about: about(pod, container),
@@ -368,7 +376,7 @@ pub async fn launch(
     pod: &Pod,
     container: &Member<'_>,
     prepared: Prepared<'_>,
-) -> Result<String, Trouble> {
+) -> Result<String, WaitingReason> {
     let Prepared { sandbox, config, sandbox_config, _turn } = prepared;
     let log = Path::new(&sandbox_config.log_directory).join(&config.log_path);
     let id = context.runtime.create_container(&sandbox.id, config, sandbox_config).await.map_err(|error| {
@@ -394,7 +402,7 @@ fn environment(
     pod: &Pod,
     container: &Member<'_>,
     loaded: &Loaded,
-    sandbox: &SandboxSeen,
+    sandbox: &ObservedSandbox,
 ) -> Result<env::Variables, env::EnvError> {
     let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links) != Some(false);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -412,7 +420,7 @@ fn files(
     pod: &Pod,
     container: &Member<'_>,
     dirs: &PodDirs,
-    sandbox: &SandboxSeen,
+    sandbox: &ObservedSandbox,
     mut mounts: Vec<ReadyMount>,
     termination: &Path,
 ) -> Result<Vec<ReadyMount>, String> {
@@ -459,9 +467,9 @@ fn node_hosts() -> std::io::Result<String> {
 }
 
 /// Runs the postStart hook. If it fails, the container is stopped, and its restart policy applies.
-pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, seen: &Seen, id: String) {
+pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, observed: &Observed, id: String) {
     let Some(hook) = container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref()) else { return };
-    let target = target(context, container, seen.sandbox(), id.clone());
+    let target = target(context, container, observed.sandbox(), id.clone());
     let Err(text) = hooks::run(hook, &target, limits::POST_START).await else { return };
     // A hook's output may be secret, so it goes to the node's log and not into the event.
     tracing::warn!(container = %container.name, error = text, "postStart hook failed");
@@ -473,14 +481,14 @@ pub async fn post_start(context: &Context, pod: &Pod, container: &Member<'_>, se
 }
 
 /// Builds the target of a container's hooks and probes.
-pub fn target(context: &Context, container: &Container, sandbox: Option<&SandboxSeen>, id: String) -> Target {
+pub fn target(context: &Context, container: &Container, sandbox: Option<&ObservedSandbox>, id: String) -> Target {
     let ip = sandbox.and_then(|sandbox| sandbox.ips.first().cloned());
     let ip = ip.or_else(|| context.host_ips.first().cloned()).unwrap_or_default();
     Target { runtime: Arc::clone(&context.runtime), container_id: id, ip, container: container.clone() }
 }
 
 /// Gathers the node state for admitting `pod`. `others` is the allocation of all other pods.
-pub async fn host(context: &Context, pod: &Pod, others: Claims) -> Result<Host, RuntimeError> {
+pub async fn host(context: &Context, pod: &Pod, others: Allocation) -> Result<Host, RuntimeError> {
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let strict = security.is_some_and(|security| security.supplemental_groups_policy.is_some());
     let own = context.nodes.get(&Key::cluster(context.node_name.clone()));

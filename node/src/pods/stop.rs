@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::images::about;
 use super::members::{self, Member, Role};
-use super::observed::{ContainerSeen, Seen};
+use super::observed::{Observed, ObservedContainer};
 use super::plan::StopReason;
 use super::start::target;
 use super::{Context, Wanted, config, hooks};
@@ -43,7 +43,7 @@ async fn expired(mut deadline: watch::Receiver<Instant>) {
 struct Ending<'a> {
     context: &'a Context,
     pod: &'a Pod,
-    seen: &'a Seen,
+    observed: &'a Observed,
     /// The end of the grace period.
     deadline: watch::Receiver<Instant>,
     /// Names of the containers that still run.
@@ -55,7 +55,7 @@ impl Ending<'_> {
     async fn stop(
         &self,
         spec: Option<&Member<'_>>,
-        current: &ContainerSeen,
+        current: &ObservedContainer,
         before: BTreeSet<String>,
     ) -> Result<(), RuntimeError> {
         self.pre_stop(spec, current).await;
@@ -72,14 +72,14 @@ impl Ending<'_> {
         Ok(())
     }
 
-    async fn pre_stop(&self, spec: Option<&Member<'_>>, current: &ContainerSeen) {
+    async fn pre_stop(&self, spec: Option<&Member<'_>>, current: &ObservedContainer) {
         let hook = spec.and_then(|spec| Some((spec, spec.lifecycle.as_ref()?.pre_stop.as_ref()?)));
         let Some((spec, hook)) = hook else { return };
         let left = self.deadline.borrow().saturating_duration_since(clock::now());
         if left.is_zero() {
             return;
         }
-        let target = target(self.context, spec, self.seen.sandbox(), current.id.clone());
+        let target = target(self.context, spec, self.observed.sandbox(), current.id.clone());
         let ended = tokio::select! {
             ended = hooks::run(hook, &target, left) => ended,
             () = expired(self.deadline.clone()) => return,
@@ -108,8 +108,14 @@ impl Ending<'_> {
 }
 
 /// Stops one container that is to be replaced.
-pub async fn one(context: &Context, pod: &Pod, seen: &Seen, id: &str, why: &StopReason) -> Result<(), RuntimeError> {
-    let Some(current) = seen.containers.iter().find(|container| container.id == id) else { return Ok(()) };
+pub async fn one(
+    context: &Context,
+    pod: &Pod,
+    observed: &Observed,
+    id: &str,
+    why: &StopReason,
+) -> Result<(), RuntimeError> {
+    let Some(current) = observed.containers.iter().find(|container| container.id == id) else { return Ok(()) };
     let spec = members::find(pod, &current.name);
     let mut grace = config::grace(pod);
     if let Some(spec) = &spec {
@@ -130,7 +136,7 @@ pub async fn one(context: &Context, pod: &Pod, seen: &Seen, id: &str, why: &Stop
         context.recorder.normal(about(pod, spec), "Killing", text);
     }
     let (_fixed, deadline) = watch::channel(clock::now() + seconds(grace));
-    let ending = Ending { context, pod, seen, deadline, running: watch::Sender::default() };
+    let ending = Ending { context, pod, observed, deadline, running: watch::Sender::default() };
     ending.stop(spec.as_ref(), current, BTreeSet::new()).await
 }
 
@@ -148,15 +154,15 @@ fn before(pod: &Pod, member: &Member<'_>) -> BTreeSet<String> {
 pub async fn pod(
     context: &Context,
     wanted: &mut watch::Receiver<Wanted>,
-    seen: &Seen,
+    observed: &Observed,
     most: i64,
 ) -> Result<(), RuntimeError> {
     let pod = Arc::clone(&wanted.borrow().pod);
     let mut grace = config::grace(&pod).min(most);
     let (moved, deadline) = watch::channel(clock::now() + seconds(grace));
-    let running: Vec<&ContainerSeen> = seen.containers.iter().filter(|container| container.running()).collect();
+    let running: Vec<&ObservedContainer> = observed.containers.iter().filter(|container| container.running()).collect();
     let names = running.iter().map(|one| one.name.clone()).collect();
-    let ending = Ending { context, pod: &pod, seen, deadline, running: watch::Sender::new(names) };
+    let ending = Ending { context, pod: &pod, observed, deadline, running: watch::Sender::new(names) };
     let mut stopping: FuturesUnordered<_> = running
         .into_iter()
         .map(|one| {
@@ -194,7 +200,7 @@ pub async fn pod(
     if let Some(error) = failed {
         return Err(error);
     }
-    for sandbox in &seen.sandboxes {
+    for sandbox in &observed.sandboxes {
         context.runtime.stop_sandbox(&sandbox.id).await?;
     }
     Ok(())

@@ -16,7 +16,7 @@ use pintle_base::clock;
 use tokio::sync::{Notify, watch};
 
 use crate::limits;
-use crate::volumes::payload::{TokenWish, token_wishes};
+use crate::volumes::payload::{TokenSpec, token_specs};
 
 /// Why a token could not be obtained.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +64,7 @@ impl Held {
 /// The tokens in use. One per agent.
 pub struct Tokens {
     client: kube::Client,
-    held: Mutex<BTreeMap<(String, TokenWish), Held>>,
+    held: Mutex<BTreeMap<(String, TokenSpec), Held>>,
     changed: Notify,
     /// Notifies the pod workers to rewrite their volumes.
     all_renewed: watch::Sender<()>,
@@ -80,7 +80,7 @@ impl Tokens {
         let time = |seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
         let mut held = self.held.lock();
         for saved in saved {
-            let wish = TokenWish { audience: saved.audience, seconds: saved.seconds };
+            let wish = TokenSpec { audience: saved.audience, seconds: saved.seconds };
             if let (Some(renew_at), Some(expires)) = (time(saved.renew_at), time(saved.expires))
                 && expires > clock::wall()
             {
@@ -113,11 +113,11 @@ impl Tokens {
 
     /// Returns the tokens for all volumes of `pod`, renewing those that are due. If renewal fails, the old token is
     /// used until it expires.
-    pub async fn of(&self, pod: &Pod) -> Result<BTreeMap<TokenWish, String>, TokenError> {
+    pub async fn of(&self, pod: &Pod) -> Result<BTreeMap<TokenSpec, String>, TokenError> {
         let mut tokens = BTreeMap::new();
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-            for wish in token_wishes(volume) {
+            for wish in token_specs(volume) {
                 let token = self.get(pod, &uid, &wish).await?;
                 tokens.insert(wish, token);
             }
@@ -126,7 +126,7 @@ impl Tokens {
     }
 
     /// Returns the tokens for a CSI driver's `tokenRequests`, as the JSON that drivers expect.
-    pub async fn for_driver(&self, pod: &Pod, wishes: &[TokenWish]) -> Result<String, TokenError> {
+    pub async fn for_driver(&self, pod: &Pod, wishes: &[TokenSpec]) -> Result<String, TokenError> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let mut tokens = serde_json::Map::new();
         for wish in wishes {
@@ -176,7 +176,7 @@ impl Tokens {
         self.held.lock().retain(|(other, _), _| other != uid);
     }
 
-    async fn get(&self, pod: &Pod, uid: &str, wish: &TokenWish) -> Result<String, TokenError> {
+    async fn get(&self, pod: &Pod, uid: &str, wish: &TokenSpec) -> Result<String, TokenError> {
         let key = (uid.to_owned(), wish.clone());
         let now = clock::wall();
         let old = self.held.lock().get(&key).map(|held| (held.token.clone(), held.renew_at, held.expires));
@@ -206,7 +206,7 @@ impl Tokens {
         }
     }
 
-    async fn request(&self, pod: &Pod, wish: &TokenWish) -> Result<(String, Duration), TokenError> {
+    async fn request(&self, pod: &Pod, wish: &TokenSpec) -> Result<(String, Duration), TokenError> {
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let account = pod
             .spec
@@ -224,11 +224,11 @@ impl Tokens {
             TokenRequestSpec { audiences, bound_object_ref: Some(bound), expiration_seconds: Some(wish.seconds) };
         let request = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), &namespace);
-        let answer = match api.create_token_request(&account, &PostParams::default(), &request).await {
-            Ok(answer) => answer,
+        let response = match api.create_token_request(&account, &PostParams::default(), &request).await {
+            Ok(response) => response,
             Err(source) => return Err(TokenError::Request { namespace, account, source }),
         };
-        let status = answer.status.unwrap_or_default();
+        let status = response.status.unwrap_or_default();
         let Some(token) = status.token.filter(|token| !token.is_empty()) else {
             return Err(TokenError::Empty { namespace, account });
         };
@@ -267,9 +267,9 @@ mod tests {
                 let status = json!({ "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure" });
                 (500, status)
             };
-            let answer = Response::builder().status(code).header("Content-Type", "application/json");
-            let answer = answer.body(Full::new(Bytes::from(body.to_string()))).expect("response");
-            std::future::ready(Ok::<_, Infallible>(answer))
+            let response = Response::builder().status(code).header("Content-Type", "application/json");
+            let response = response.body(Full::new(Bytes::from(body.to_string()))).expect("response");
+            std::future::ready(Ok::<_, Infallible>(response))
         });
         (kube::Client::new(service, "default"), asked)
     }

@@ -18,11 +18,11 @@ use pintle_base::task::Group;
 use pintle_client::object::reference;
 use tokio::sync::{Notify, watch};
 
-use super::admission::{self, Claims, Host};
+use super::admission::{self, Allocation, Host};
 use super::csi_volumes::Unready;
 use super::images::about;
 use super::members::{self, Member, Role};
-use super::observed::{ContainerSeen, Seen};
+use super::observed::{Observed, ObservedContainer};
 use super::oom::OomKills;
 use super::plan::{self, Action, Memory, Plan, Verdict};
 use super::probers::Probers;
@@ -41,13 +41,13 @@ use crate::volumes::{PodDirs, Stage, exclusive};
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 /// Sync interval while an init container runs. The whole pod waits for its exit, and the runtime is relisted only once
 /// a second.
-const INIT_LOOK: Duration = Duration::from_millis(100);
+const INIT_SYNC_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the API may show another status than was sent before it is sent again.
 const RESTORE_AFTER: Duration = Duration::from_secs(2);
 
 /// Why a sync failed. The next sync retries.
 #[derive(Debug, thiserror::Error)]
-enum RoundError {
+enum SyncError {
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
     #[error("remove the files and cgroups of a terminated pod")]
@@ -77,14 +77,14 @@ pub struct Worker {
     probers: Probers,
     oom_kills: OomKills,
     /// The status last queued for sending.
-    told: Option<PodStatus>,
+    reported: Option<PodStatus>,
     /// The pod's resource version at which a status overwritten by others was last restored.
     restored: Option<String>,
-    last_words: BTreeMap<String, String>,
+    termination_messages: BTreeMap<String, String>,
     refreshed: clock::Instant,
     token_renewals: watch::Receiver<()>,
     /// The allocation of the other pods when this one arrived; `None` once it has been admitted.
-    others: Option<Claims>,
+    others: Option<Allocation>,
     /// The final status, set when cleanup begins.
     parting: Option<PodStatus>,
     /// The resources allocated to the pod's containers.
@@ -108,7 +108,7 @@ impl Worker {
         context: Arc<Context>,
         wanted: watch::Receiver<Wanted>,
         wake: Arc<Notify>,
-        others: Option<Claims>,
+        others: Option<Allocation>,
         group: &Group,
     ) -> Option<Self> {
         let id = PodId::of(&wanted.borrow().pod);
@@ -124,9 +124,9 @@ impl Worker {
             memory: Memory::default(),
             probers,
             oom_kills: OomKills::default(),
-            told: None,
+            reported: None,
             restored: None,
-            last_words: BTreeMap::new(),
+            termination_messages: BTreeMap::new(),
             refreshed: clock::now(),
             others,
             parting: None,
@@ -142,7 +142,7 @@ impl Worker {
     pub async fn run(mut self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         // The last error logged, because an unavailable runtime fails every pod every few seconds.
-        let mut told = String::new();
+        let mut logged = String::new();
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
             // Boxed, so that an idle worker does not hold the memory of a sync's future.
@@ -150,22 +150,22 @@ impl Worker {
                 Ok(Next::End) => return,
                 Ok(next) => {
                     backoff.reset();
-                    told.clear();
+                    logged.clear();
                     if let Next::Wait(pod, limit) = next {
                         self.wait(&pod, limit).await;
                     }
                 }
                 Err(error) => {
-                    if let RoundError::Volumes(cause) = &error {
+                    if let SyncError::Volumes(cause) = &error {
                         let text = format!("UnmountVolume.TearDown failed : {}", Chain(cause));
                         self.context.recorder.warning(reference(wanted.pod.as_ref()), "FailedUnmount", text);
                     }
                     let error = Chain(&error).to_string();
-                    if error == told {
+                    if error == logged {
                         tracing::debug!(pod = %self.id.name, namespace = %self.id.namespace, error, "pod sync failed");
                     } else {
                         tracing::warn!(pod = %self.id.name, namespace = %self.id.namespace, error, "pod sync failed, will retry");
-                        told = error;
+                        logged = error;
                     }
                     self.pause(backoff.next_delay()).await;
                 }
@@ -182,57 +182,57 @@ impl Worker {
 
     /// Syncs the pod once.
     #[tracing::instrument(skip_all, fields(pod = %self.id.name, namespace = %self.id.namespace))]
-    async fn round(&mut self, wanted: &Wanted) -> Result<Next, RoundError> {
-        let seen = self.look(&wanted.pod).await?;
-        let pod = &self.sized(&wanted.pod, &seen).await?;
-        if let Some(status) = self.parting.clone().filter(|_| !seen.anything_runs()) {
-            Box::pin(self.clean_up(wanted, &seen, status)).await?;
+    async fn round(&mut self, wanted: &Wanted) -> Result<Next, SyncError> {
+        let observed = self.observe(&wanted.pod).await?;
+        let pod = &self.sized(&wanted.pod, &observed).await?;
+        if let Some(status) = self.parting.clone().filter(|_| !observed.anything_runs()) {
+            Box::pin(self.clean_up(wanted, &observed, status)).await?;
             return Ok(Next::End);
         }
-        self.judge(pod, &seen).await?;
+        self.decide_termination(pod, &observed).await?;
         let ending = pod.metadata.deletion_timestamp.is_some();
-        self.probers.follow(pod, &seen);
+        self.probers.follow(pod, &observed);
         if ending || self.memory.verdict.is_some() {
-            self.probers.stop_deadly();
+            self.probers.stop_liveness_and_startup();
         }
         self.memory.probed = self.probers.found();
-        let plan = plan::plan(pod, &seen, &self.memory, nanos());
-        self.read_last_words(pod, &seen).await;
-        let status = self.report(pod, &seen);
+        let plan = plan::plan(pod, &observed, &self.memory, nanos());
+        self.read_termination_messages(pod, &observed).await;
+        let status = self.report(pod, &observed);
         if !plan.actions.is_empty() {
-            Box::pin(self.act(pod, &seen, plan)).await?;
+            Box::pin(self.act(pod, &observed, plan)).await?;
             return Ok(Next::Round);
         }
         if ending || wanted.gone {
-            Box::pin(self.clean_up(wanted, &seen, status)).await?;
+            Box::pin(self.clean_up(wanted, &observed, status)).await?;
             return Ok(Next::End);
         }
         if self.settle() {
             return Ok(Next::Round);
         }
         // Release a terminated pod's volumes early: another node may need them while its object still exists.
-        if !self.released && plan::is_over(pod) && !seen.anything_runs() {
+        if !self.released && plan::is_over(pod) && !observed.anything_runs() {
             self.context.drivers.release(&self.dirs).await?;
-            self.context.devices.release(&self.id.uid).map_err(RoundError::Devices)?;
-            exclusive::release(&self.dirs).map_err(RoundError::Traces)?;
+            self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;
+            exclusive::release(&self.dirs).map_err(SyncError::Traces)?;
             if self.context.runtime.is_real() {
-                self.context.cgroups.remove_pod(&self.id.uid).await.map_err(RoundError::Traces)?;
+                self.context.cgroups.remove_pod(&self.id.uid).await.map_err(SyncError::Traces)?;
             }
             self.released = true;
         }
-        Ok(Next::Wait(Arc::clone(pod), self.longest_wait(pod, &seen, &plan)))
+        Ok(Next::Wait(Arc::clone(pod), self.longest_wait(pod, &observed, &plan)))
     }
 
-    async fn look(&mut self, pod: &Pod) -> Result<Seen, RuntimeError> {
-        let mut seen = self.context.look(&self.id.uid).await?;
+    async fn observe(&mut self, pod: &Pod) -> Result<Observed, RuntimeError> {
+        let mut observed = self.context.observe(&self.id.uid).await?;
         if self.context.runtime.is_real() {
-            self.oom_kills.correct(pod, &mut seen, || self.context.cgroups.oom_kills(&self.id.uid));
+            self.oom_kills.correct(pod, &mut observed, || self.context.cgroups.oom_kills(&self.id.uid));
         }
-        Ok(seen)
+        Ok(observed)
     }
 
     /// Returns the pod with its allocated resources: those of its spec, if they fit.
-    async fn sized(&mut self, pod: &Arc<Pod>, seen: &Seen) -> Result<Arc<Pod>, RuntimeError> {
+    async fn sized(&mut self, pod: &Arc<Pod>, observed: &Observed) -> Result<Arc<Pod>, RuntimeError> {
         let sizes = self.sizes.get_or_insert_with(|| Sizes::of(pod));
         if self.limits.is_none() && self.context.runtime.is_real() {
             self.limits = Some(self.context.cgroups.limits(&sizes.hold(pod)));
@@ -243,22 +243,22 @@ impl Worker {
             self.memory.pending = sizes.take(pod, &host);
             let held = sizes.hold(pod);
             if let Some(claims) = self.context.claims.lock().get_mut(&self.id.uid) {
-                *claims = Claims::of(&held);
+                *claims = Allocation::of(&held);
             }
         }
         let held = sizes.hold(pod);
-        resize::adopt(&mut self.memory.given, &held, seen);
+        resize::adopt(&mut self.memory.given, &held, observed);
         if self.context.runtime.is_real() {
-            Box::pin(self.resize_cgroup(&held, seen)).await;
+            Box::pin(self.resize_cgroup(&held, observed)).await;
         }
         Ok(held)
     }
 
     /// Raises the limits of the pod's cgroup before its containers grow, and lowers them after they have shrunk.
-    async fn resize_cgroup(&mut self, pod: &Arc<Pod>, seen: &Seen) {
+    async fn resize_cgroup(&mut self, pod: &Arc<Pod>, observed: &Observed) {
         let cgroups = &self.context.cgroups;
         let mut limits = cgroups.limits(pod);
-        if let Some(running) = resize::as_running(pod, seen, &self.memory.given) {
+        if let Some(running) = resize::as_running(pod, observed, &self.memory.given) {
             limits = limits.covering(&cgroups.limits(&running));
         }
         self.limits_refused = false;
@@ -276,7 +276,7 @@ impl Worker {
     }
 
     /// Decides whether the agent itself terminates the pod: on eviction, failed admission or `activeDeadlineSeconds`.
-    async fn judge(&mut self, pod: &Pod, seen: &Seen) -> Result<(), RuntimeError> {
+    async fn decide_termination(&mut self, pod: &Pod, observed: &Observed) -> Result<(), RuntimeError> {
         if self.memory.verdict.is_some() || plan::is_over(pod) {
             return Ok(());
         }
@@ -290,7 +290,7 @@ impl Worker {
             let began = |status: &PodStatus| {
                 status.container_statuses.iter().flatten().any(|container| container.container_id.is_some())
             };
-            if seen.sandboxes.is_empty() && !pod.status.as_ref().is_some_and(began) {
+            if observed.sandboxes.is_empty() && !pod.status.as_ref().is_some_and(began) {
                 let host = start::host(&self.context, pod, others.clone()).await?;
                 self.memory.verdict = admission::refusal(pod, &host);
                 // The agent's copy of the node may lack labels that the scheduler has seen.
@@ -317,41 +317,41 @@ impl Worker {
         Ok(())
     }
 
-    fn report(&mut self, pod: &Pod, seen: &Seen) -> PodStatus {
+    fn report(&mut self, pod: &Pod, observed: &Observed) -> PodStatus {
         let runtime = self.context.runtime_name.read().clone();
         let facts = status::Facts {
-            seen,
+            observed,
             memory: &self.memory,
             runtime: &runtime,
             host_ips: &self.context.host_ips,
-            last_words: &self.last_words,
-            told: self.told.as_ref(),
+            termination_messages: &self.termination_messages,
+            reported: self.reported.as_ref(),
             now: nanos(),
         };
         let mut status = status::compute(pod, &facts);
-        if let Some(told) = &self.told {
-            keep_times(&mut status, told);
+        if let Some(reported) = &self.reported {
+            keep_times(&mut status, reported);
         }
         let known = pod.status.as_ref() == Some(&status);
-        if self.told.as_ref() != Some(&status) && !(self.told.is_none() && known) {
+        if self.reported.as_ref() != Some(&status) && !(self.reported.is_none() && known) {
             self.context.statuses.post(self.id.clone(), status.clone());
         }
-        self.told = Some(status.clone());
+        self.reported = Some(status.clone());
         status
     }
 
-    async fn act(&mut self, pod: &Arc<Pod>, seen: &Seen, plan: Plan) -> Result<(), RuntimeError> {
+    async fn act(&mut self, pod: &Arc<Pod>, observed: &Observed, plan: Plan) -> Result<(), RuntimeError> {
         for action in plan.actions {
             match action {
-                Action::StopPod => self.stop(pod, seen).await?,
+                Action::StopPod => self.stop(pod, observed).await?,
                 Action::DropSandbox { id } => {
                     self.context.runtime.stop_sandbox(&id).await?;
                     self.context.runtime.remove_sandbox(&id).await?;
                 }
                 Action::StopSandbox { id } => self.context.runtime.stop_sandbox(&id).await?,
-                Action::Remove { id } => self.remove(pod, seen, &id).await?,
+                Action::Remove { id } => self.remove(pod, observed, &id).await?,
                 Action::Resize { id, name } => self.resize(pod, &id, &name).await,
-                Action::Stop { id, why, .. } => stop::one(&self.context, pod, seen, &id, &why).await?,
+                Action::Stop { id, why, .. } => stop::one(&self.context, pod, observed, &id, &why).await?,
                 Action::RunSandbox { attempt } => {
                     let starting = start::sandbox(&self.context, pod, &self.dirs, attempt);
                     let Some(result) = until_deleted(&mut self.wanted, starting).await else { return Ok(()) };
@@ -366,7 +366,7 @@ impl Worker {
                     self.refreshed = clock::now();
                 }
                 Action::Start { name, attempt } => {
-                    if !self.start(pod, seen, &name, attempt).await {
+                    if !self.start(pod, observed, &name, attempt).await {
                         return Ok(());
                     }
                 }
@@ -377,19 +377,19 @@ impl Worker {
 
     /// Stops the pod, and keeps reporting its status meanwhile, because container readiness decides where Services send
     /// traffic.
-    async fn stop(&mut self, pod: &Pod, seen: &Seen) -> Result<(), RuntimeError> {
+    async fn stop(&mut self, pod: &Pod, observed: &Observed) -> Result<(), RuntimeError> {
         let (context, wake, mut wanted) = (Arc::clone(&self.context), Arc::clone(&self.wake), self.wanted.clone());
         let most = self.memory.verdict.as_ref().and_then(|verdict| verdict.evicted).unwrap_or(i64::MAX);
-        let mut stopping = pin!(stop::pod(&context, &mut wanted, seen, most));
+        let mut stopping = pin!(stop::pod(&context, &mut wanted, observed, most));
         loop {
             tokio::select! {
                 stopped = &mut stopping => return stopped,
                 () = wake.notified() => {
                     // A later sync reports the status; an error here must not cancel the stop.
-                    let Ok(seen) = self.look(pod).await else { continue };
+                    let Ok(observed) = self.observe(pod).await else { continue };
                     self.memory.probed = self.probers.found();
-                    self.read_last_words(pod, &seen).await;
-                    self.report(pod, &seen);
+                    self.read_termination_messages(pod, &observed).await;
+                    self.report(pod, &observed);
                 }
             }
         }
@@ -406,12 +406,12 @@ impl Worker {
     }
 
     /// Removes a terminated container and its log.
-    async fn remove(&self, pod: &Pod, seen: &Seen, id: &str) -> Result<(), RuntimeError> {
+    async fn remove(&self, pod: &Pod, observed: &Observed, id: &str) -> Result<(), RuntimeError> {
         self.context.runtime.remove_container(id).await?;
-        if let Some(gone) = seen.containers.iter().find(|container| container.id == id)
+        if let Some(gone) = observed.containers.iter().find(|container| container.id == id)
             && self.context.runtime.is_real()
         {
-            self.keep_logs(&gone.log_path).await;
+            self.retain_logs(&gone.log_path).await;
             let links = self.context.facts.log_links.as_deref();
             if let Err(error) = log_files::remove(links, pod, &gone.name, id, &gone.log_path) {
                 tracing::warn!(%error, container = %gone.name, "log of a removed container remains");
@@ -421,11 +421,11 @@ impl Worker {
     }
 
     /// Starts a container; false if the pod's deletion came in between.
-    async fn start(&mut self, pod: &Arc<Pod>, seen: &Seen, name: &str, attempt: u32) -> bool {
+    async fn start(&mut self, pod: &Arc<Pod>, observed: &Observed, name: &str, attempt: u32) -> bool {
         let Some(container) = members::find(pod, name) else { return true };
         let context = Arc::clone(&self.context);
-        let ended = seen.current(name).filter(|current| current.exited()).map(|current| current.finished_at);
-        let preparing = start::prepare(&context, pod, &container, &self.dirs, seen, attempt);
+        let ended = observed.current(name).filter(|current| current.exited()).map(|current| current.finished_at);
+        let preparing = start::prepare(&context, pod, &container, &self.dirs, observed, attempt);
         let result = match until_deleted(&mut self.wanted, preparing).await {
             None => return false,
             Some(Ok(None)) => return true,
@@ -442,7 +442,7 @@ impl Worker {
             Ok(id) => {
                 self.note(name, Ok(()), first);
                 self.memory.given.insert(id.clone(), container.resources.clone().unwrap_or_default());
-                let hook = start::post_start(&context, pod, &container, seen, id);
+                let hook = start::post_start(&context, pod, &container, observed, id);
                 until_deleted(&mut self.wanted, hook).await.is_some()
             }
             Err(trouble) => {
@@ -484,10 +484,10 @@ impl Worker {
         news
     }
 
-    fn longest_wait(&self, pod: &Pod, seen: &Seen, plan: &Plan) -> Duration {
+    fn longest_wait(&self, pod: &Pod, observed: &Observed, plan: &Plan) -> Duration {
         let now = nanos();
         let until = |at: i64| Duration::from_nanos(u64::try_from(at.saturating_sub(now)).unwrap_or(0));
-        let mut limit = limits::RESYNC * if self.context.runtime.is_real() { 1 } else { limits::SIMULATED_CALM };
+        let mut limit = limits::RESYNC * if self.context.runtime.is_real() { 1 } else { limits::SIMULATED_SLOWDOWN };
         for at in
             plan.wake.into_iter().chain(deadline(pod).filter(|_| self.memory.verdict.is_none() && !plan::is_over(pod)))
         {
@@ -496,8 +496,8 @@ impl Worker {
         if self.memory.pending.is_some() || self.limits_refused {
             limit = limit.min(limits::RESIZE_RETRY);
         }
-        if initializing(pod, seen) {
-            limit = limit.min(INIT_LOOK);
+        if initializing(pod, observed) {
+            limit = limit.min(INIT_SYNC_INTERVAL);
         }
         limit
     }
@@ -505,7 +505,7 @@ impl Worker {
     async fn wait(&mut self, pod: &Arc<Pod>, mut limit: Duration) {
         // Somebody else may have changed the status, such as a controller that considered this node dead. Our own
         // update has normally come back after `RESTORE_AFTER`; resend at most once per resource version.
-        let foreign = pod.status != self.told && self.restored != pod.metadata.resource_version;
+        let foreign = pod.status != self.reported && self.restored != pod.metadata.resource_version;
         if foreign {
             limit = limit.min(RESTORE_AFTER);
         }
@@ -515,7 +515,7 @@ impl Worker {
             () = clock::sleep(limit) => {
                 if foreign && limit == RESTORE_AFTER {
                     self.restored.clone_from(&pod.metadata.resource_version);
-                    self.told = None;
+                    self.reported = None;
                 }
             }
             () = self.wake.notified() => (),
@@ -535,10 +535,10 @@ impl Worker {
     }
 
     /// Reads the termination message of each exited container, once.
-    async fn read_last_words(&mut self, pod: &Pod, seen: &Seen) {
-        self.last_words.retain(|id, _| seen.containers.iter().any(|container| container.id == *id));
-        for ended in seen.containers.iter().filter(|container| container.exited()) {
-            if self.last_words.contains_key(&ended.id) {
+    async fn read_termination_messages(&mut self, pod: &Pod, observed: &Observed) {
+        self.termination_messages.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
+        for ended in observed.containers.iter().filter(|container| container.exited()) {
+            if self.termination_messages.contains_key(&ended.id) {
                 continue;
             }
             let spec = members::find(pod, &ended.name);
@@ -550,23 +550,23 @@ impl Worker {
                 let written = file.and_then(|file| last_bytes(&file, limits::TERMINATION_MESSAGE)).unwrap_or_default();
                 if written.is_empty() && from_log { logs::tail_text(&log) } else { written }
             });
-            self.last_words.insert(ended.id.clone(), words.await.unwrap_or_default());
+            self.termination_messages.insert(ended.id.clone(), words.await.unwrap_or_default());
         }
     }
 
     /// Removes everything of the pod from this node, then confirms its deletion to the API.
-    async fn clean_up(&mut self, wanted: &Wanted, seen: &Seen, status: PodStatus) -> Result<(), RoundError> {
+    async fn clean_up(&mut self, wanted: &Wanted, observed: &Observed, status: PodStatus) -> Result<(), SyncError> {
         // Save the status first: a retry would no longer observe what is removed below.
         self.parting = Some(status.clone());
-        for sandbox in &seen.sandboxes {
+        for sandbox in &observed.sandboxes {
             self.context.runtime.stop_sandbox(&sandbox.id).await?;
             self.context.runtime.remove_sandbox(&sandbox.id).await?;
         }
         self.context.tokens.forget(&self.id.uid);
         if self.context.runtime.is_real() {
             self.context.drivers.release(&self.dirs).await?;
-            self.context.devices.release(&self.id.uid).map_err(RoundError::Devices)?;
-            self.remove_traces(&wanted.pod).await.map_err(RoundError::Traces)?;
+            self.context.devices.release(&self.id.uid).map_err(SyncError::Devices)?;
+            self.remove_traces(&wanted.pod).await.map_err(SyncError::Traces)?;
         }
         if !wanted.gone {
             self.context.statuses.finish(self.id.clone(), status).await;
@@ -574,8 +574,8 @@ impl Worker {
         Ok(())
     }
 
-    async fn keep_logs(&self, leaving: &std::path::Path) {
-        if let Some(kept) = self.context.kept_logs.get() {
+    async fn retain_logs(&self, leaving: &std::path::Path) {
+        if let Some(kept) = self.context.retained_logs.get() {
             kept.catch_up(leaving.to_owned()).await;
         }
     }
@@ -583,7 +583,7 @@ impl Worker {
     /// Removes files and cgroups.
     async fn remove_traces(&self, pod: &Pod) -> io::Result<()> {
         let (dirs, logs) = (self.dirs.clone(), super::config::log_directory(&self.context.facts, pod));
-        self.keep_logs(&logs).await;
+        self.retain_logs(&logs).await;
         // Earlier versions kept all logs below the data directory.
         let earlier = logs.file_name().map(|name| self.context.data_dir.join("logs").join(name));
         self.context.cgroups.remove_pod(&self.id.uid).await?;
@@ -597,13 +597,16 @@ impl Worker {
 }
 
 /// Preserves the timestamps that were already reported.
-fn keep_times(status: &mut PodStatus, told: &PodStatus) {
-    if told.start_time.is_some() {
-        status.start_time.clone_from(&told.start_time);
+fn keep_times(status: &mut PodStatus, reported: &PodStatus) {
+    if reported.start_time.is_some() {
+        status.start_time.clone_from(&reported.start_time);
     }
     for condition in status.conditions.iter_mut().flatten() {
-        let old =
-            told.conditions.iter().flatten().find(|old| old.type_ == condition.type_ && old.status == condition.status);
+        let old = reported
+            .conditions
+            .iter()
+            .flatten()
+            .find(|old| old.type_ == condition.type_ && old.status == condition.status);
         if let Some(old) = old {
             condition.last_transition_time.clone_from(&old.last_transition_time);
         }
@@ -611,10 +614,10 @@ fn keep_times(status: &mut PodStatus, told: &PodStatus) {
 }
 
 /// Whether a regular (non-sidecar) init container is running.
-fn initializing(pod: &Pod, seen: &Seen) -> bool {
+fn initializing(pod: &Pod, observed: &Observed) -> bool {
     members::init(pod)
         .filter(|container| container.role == Role::Init)
-        .any(|container| seen.current(&container.name).is_some_and(ContainerSeen::running))
+        .any(|container| observed.current(&container.name).is_some_and(ObservedContainer::running))
 }
 
 /// The end of `activeDeadlineSeconds`, nanoseconds since the epoch.

@@ -51,7 +51,7 @@ struct Inner {
     places: Mutex<BTreeMap<String, (Vec<IpAddr>, u64)>>,
     asked: watch::Sender<u64>,
     /// The latest generation whose rules are loaded; `None` while the policies are unknown.
-    stands: watch::Sender<Option<u64>>,
+    loaded_generation: watch::Sender<Option<u64>>,
     /// Set once a wait for the first policies has timed out, so that later pods do not wait.
     silent: AtomicBool,
     /// Whether a policy isolates a pod of this node.
@@ -75,7 +75,7 @@ impl Guard {
         let inner = Inner {
             places: Mutex::default(),
             asked: watch::Sender::new(0),
-            stands: watch::Sender::new(None),
+            loaded_generation: watch::Sender::new(None),
             silent: AtomicBool::new(false),
             isolates: AtomicBool::new(false),
             readiness,
@@ -115,12 +115,16 @@ impl Guard {
                 }
             }
         };
-        let is_unknown = || inner.stands.borrow().is_none();
+        let is_unknown = || inner.loaded_generation.borrow().is_none();
         if inner.silent.load(Ordering::Relaxed) && is_unknown() {
             return Ok(());
         }
-        let mut stands = inner.stands.subscribe();
-        let waited = clock::timeout(limits::POLICY_WAIT, stands.wait_for(|stands| *stands >= Some(turn))).await;
+        let mut loaded_generation = inner.loaded_generation.subscribe();
+        let waited = clock::timeout(
+            limits::POLICY_WAIT,
+            loaded_generation.wait_for(|loaded_generation| *loaded_generation >= Some(turn)),
+        )
+        .await;
         if waited.is_ok() {
             // Without br_netfilter, traffic between the pods of this node bypasses the rules.
             let bypassed = kernel::problem(&inner.readiness).filter(|_| inner.isolates.load(Ordering::Relaxed));
@@ -156,7 +160,7 @@ pub async fn run(views: Views, guard: Guard) {
     loop {
         if verify_at <= clock::now() {
             if let Some(tables) = &loaded
-                && !stand(tables).await
+                && !are_intact(tables).await
             {
                 tracing::warn!("the table of network policies was changed by another program, loading it again");
                 loaded = None;
@@ -179,7 +183,7 @@ pub async fn run(views: Views, guard: Guard) {
         alarm.clear();
         let isolates = !wanted.is_empty();
         inner.isolates.store(isolates, Ordering::Relaxed);
-        inner.stands.send_replace(Some(turn));
+        inner.loaded_generation.send_replace(Some(turn));
         loaded = Some(wanted);
         let settle = tokio::select! {
             () = policies.changed() => true,
@@ -243,9 +247,9 @@ fn transaction(loaded: Option<&Tables>, wanted: &Tables) -> String {
     nft::families().iter().map(step).collect()
 }
 
-async fn stand(tables: &Tables) -> bool {
+async fn are_intact(tables: &Tables) -> bool {
     for (family, content) in tables {
-        if !nft::stands(Table(*family, model::TABLE), &model::shape(*family, content)).await {
+        if !nft::is_intact(Table(*family, model::TABLE), &model::shape(*family, content)).await {
             return false;
         }
     }

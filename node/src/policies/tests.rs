@@ -116,6 +116,6 @@ async fn while_nothing_is_known_of_policies_pods_start_late_but_start() {
     assert_eq!(began.elapsed(), limits::POLICY_WAIT, "only the first one waits");
     // From then on, the pod waits while the kernel rejects the rules.
     let Some(inner) = &guard.policies else { panic!("it guards") };
-    inner.stands.send_replace(Some(0));
+    inner.loaded_generation.send_replace(Some(0));
     assert!(guard.admit("u", &["10.244.0.5".to_owned()]).await.is_err());
 }

@@ -13,10 +13,10 @@ use crate::runtime::{Runtime, RuntimeError};
 
 /// When each image first appeared, and when it was last used.
 #[derive(Debug, Default)]
-pub struct Images(BTreeMap<String, Seen>);
+pub struct Images(BTreeMap<String, ImageUse>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Seen {
+struct ImageUse {
     used: Option<Instant>,
     /// `None` if the image was present when the agent started.
     came: Option<Instant>,
@@ -31,7 +31,7 @@ pub struct Freed {
 
 impl Images {
     /// Records which images are in use, and returns the removable ones.
-    pub async fn look(&mut self, runtime: &dyn Runtime, pods: &[&Pod]) -> Result<Vec<Image>, RuntimeError> {
+    pub async fn record_use(&mut self, runtime: &dyn Runtime, pods: &[&Pod]) -> Result<Vec<Image>, RuntimeError> {
         let images = runtime.images().await?;
         let used = in_use(runtime, pods).await?;
         self.note(&images, &used, clock::now());
@@ -43,7 +43,7 @@ impl Images {
         self.0.retain(|id, _| images.iter().any(|image| image.id == *id));
         for image in images {
             let seen = self.0.entry(image.id.clone());
-            let seen = seen.or_insert(Seen { used: None, came: (!is_first).then_some(now) });
+            let seen = seen.or_insert(ImageUse { used: None, came: (!is_first).then_some(now) });
             if used.contains(&image.id) {
                 seen.used = Some(now);
             }
@@ -52,7 +52,7 @@ impl Images {
 
     /// Removes unused images, least recently used first, until `wanted` bytes are freed.
     pub async fn collect(&mut self, runtime: &dyn Runtime, pods: &[&Pod], wanted: u64) -> Result<Freed, RuntimeError> {
-        let unused = self.look(runtime, pods).await?;
+        let unused = self.record_use(runtime, pods).await?;
         let mut freed = Freed::default();
         for image in self.in_turn(unused, clock::now()) {
             if freed.bytes >= wanted {

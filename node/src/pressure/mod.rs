@@ -25,11 +25,14 @@ use pintle_client::{Key, SharedReflector};
 use crate::limits;
 use crate::pods::{Context, config};
 use crate::runtime::RuntimeError;
-use crate::usage::ContainerTaken;
+use crate::usage::ContainerUsage;
 use crate::volumes::PodDirs;
 use images::Images;
 use plan::Candidate;
-use signals::{Resource, Rooms, Shortage, Signal, Thresholds};
+use signals::{Observations, Resource, Shortage, Signal, Thresholds};
+
+#[doc(hidden)]
+pub use crate::compat::pressure::*;
 
 /// The thresholds for eviction and image garbage collection.
 #[derive(Clone, Debug)]
@@ -70,7 +73,7 @@ impl Settings {
 
 /// The node's pressure conditions: each is set while its resource is short, and for a while afterwards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pressed {
+pub struct NodePressure {
     pub memory: bool,
     pub disk: bool,
     pub pids: bool,
@@ -105,13 +108,13 @@ impl Evictions {
     }
 }
 
-struct Keeper {
+struct EvictionManager {
     context: Arc<Context>,
     pods: SharedReflector<Pod>,
     settings: Settings,
     images: Images,
-    images_place: Option<PathBuf>,
-    images_looked: Option<Instant>,
+    image_fs: Option<PathBuf>,
+    last_image_gc: Option<Instant>,
     /// When the pods' ephemeral storage limits are checked next.
     limits_due: Instant,
     /// When each resource was last short.
@@ -122,48 +125,48 @@ struct Keeper {
 
 /// Runs the eviction manager until dropped.
 pub async fn run(context: Arc<Context>, pods: SharedReflector<Pod>, settings: Settings) {
-    let mut keeper = Keeper {
+    let mut manager = EvictionManager {
         context,
         pods,
         settings,
         images: Images::default(),
-        images_place: None,
-        images_looked: None,
+        image_fs: None,
+        last_image_gc: None,
         limits_due: clock::now(),
         pressed: BTreeMap::new(),
         crossed: BTreeMap::new(),
     };
-    keeper.pods.ready().await;
+    manager.pods.ready().await;
     loop {
-        if let Err(error) = keeper.look().await {
+        if let Err(error) = manager.check().await {
             tracing::debug!(error = %Chain(&error), "eviction check failed, will retry");
         }
-        clock::sleep(limits::PRESSURE_LOOK).await;
+        clock::sleep(limits::EVICTION_INTERVAL).await;
     }
 }
 
-impl Keeper {
-    async fn look(&mut self) -> Result<(), RuntimeError> {
+impl EvictionManager {
+    async fn check(&mut self) -> Result<(), RuntimeError> {
         if self.limits_due <= clock::now() {
             let began = clock::now();
-            self.keep_limits().await?;
+            self.enforce_storage_limits().await?;
             // Measure less often if there are many files.
             self.limits_due = clock::now() + began.elapsed() * limits::PRESSURE_SHARE;
         }
         if self.settings.is_none() {
             return Ok(());
         }
-        if self.images_place.is_none() {
-            self.images_place = self.context.runtime.image_store().await?;
+        if self.image_fs.is_none() {
+            self.image_fs = self.context.runtime.image_store().await?;
         }
-        let mut rooms = self.read();
-        self.tell(&rooms);
-        if self.images_looked.is_none_or(|at| at.elapsed() >= limits::IMAGES_LOOK) {
-            self.images_looked = Some(clock::now());
-            self.collect_images(&rooms).await?;
-            rooms = self.read();
+        let mut observations = self.read();
+        self.update_conditions(&observations);
+        if self.last_image_gc.is_none_or(|at| at.elapsed() >= limits::IMAGE_GC_INTERVAL) {
+            self.last_image_gc = Some(clock::now());
+            self.collect_images(&observations).await?;
+            observations = self.read();
         }
-        let Some(mut short) = self.shortages(&rooms).first().copied() else { return Ok(()) };
+        let Some(mut short) = self.shortages(&observations).first().copied() else { return Ok(()) };
         let called = short.signal.called();
         if let Some(node) = self.context.nodes.get(&Key::cluster(self.context.node_name.clone())) {
             self.context.recorder.warning(
@@ -179,21 +182,21 @@ impl Keeper {
             if freed.images > 0 {
                 tracing::warn!(?freed, called, "the disk is full: removed all images that are not used");
             }
-            let rooms = self.read();
-            let left = self.shortages(&rooms).into_iter().find(|one| one.signal == short.signal);
+            let observations = self.read();
+            let left = self.shortages(&observations).into_iter().find(|one| one.signal == short.signal);
             let Some(still) = left else { return Ok(()) };
             short = still;
         }
-        self.send_away(short).await
+        self.reclaim(short).await
     }
 
     /// Returns the crossed hard thresholds, then the soft ones whose grace period is over. Hard ones come first,
     /// because they give pods no grace.
-    fn shortages(&mut self, rooms: &Rooms) -> Vec<Shortage> {
+    fn shortages(&mut self, observations: &Observations) -> Vec<Shortage> {
         let Soft { thresholds, patience, grace } = &self.settings.soft;
-        let soft = thresholds.shortages(rooms);
+        let soft = thresholds.shortages(observations);
         self.crossed.retain(|signal, _| soft.iter().any(|short| short.signal == *signal));
-        let mut found = self.settings.thresholds.shortages(rooms);
+        let mut found = self.settings.thresholds.shortages(observations);
         for short in soft {
             let since = *self.crossed.entry(short.signal).or_insert_with(clock::now);
             let is_hard = found.iter().any(|hard| hard.signal == short.signal);
@@ -204,27 +207,28 @@ impl Keeper {
         found
     }
 
-    fn read(&self) -> Rooms {
-        signals::read(&self.context.data_dir, self.images_place.as_deref())
+    fn read(&self) -> Observations {
+        signals::read(&self.context.data_dir, self.image_fs.as_deref())
     }
 
     /// Sets the Node's pressure conditions. They stay set for a while, so that pods do not return at once.
-    fn tell(&mut self, rooms: &Rooms) {
-        for short in self.shortages(rooms) {
+    fn update_conditions(&mut self, observations: &Observations) {
+        for short in self.shortages(observations) {
             self.pressed.insert(short.signal.resource(), clock::now());
         }
         let is = |resource| self.pressed.get(&resource).is_some_and(|at| at.elapsed() < limits::PRESSURE_HOLD);
-        let now = Pressed { memory: is(Resource::Memory), disk: is(Resource::Disk), pids: is(Resource::Pids) };
+        let now = NodePressure { memory: is(Resource::Memory), disk: is(Resource::Disk), pids: is(Resource::Pids) };
         self.context.pressed.send_if_modified(|pressed| std::mem::replace(pressed, now) != now);
     }
 
-    async fn collect_images(&mut self, rooms: &Rooms) -> Result<(), RuntimeError> {
+    async fn collect_images(&mut self, observations: &Observations) -> Result<(), RuntimeError> {
         let pods = self.pods.list();
         let pods: Vec<&Pod> = pods.iter().map(|pod| &**pod).collect();
-        let wanted =
-            rooms.get(&Signal::ImageDisk).map_or(0, |room| surplus(room.left, room.whole, self.settings.images));
+        let wanted = observations
+            .get(&Signal::ImageDisk)
+            .map_or(0, |observation| surplus(observation.left, observation.whole, self.settings.images));
         if wanted == 0 {
-            return self.images.look(&*self.context.runtime, &pods).await.map(|_| ());
+            return self.images.record_use(&*self.context.runtime, &pods).await.map(|_| ());
         }
         let freed = self.images.collect(&*self.context.runtime, &pods, wanted).await?;
         tracing::info!(?freed, wanted, "image garbage collection removed unused images");
@@ -241,10 +245,10 @@ impl Keeper {
     }
 
     /// Evicts pods that exceed their ephemeral storage limits.
-    async fn keep_limits(&self) -> Result<(), RuntimeError> {
+    async fn enforce_storage_limits(&self) -> Result<(), RuntimeError> {
         let pods = self.pods.list();
         let limited: Vec<&Pod> =
-            pods.iter().map(|pod| &**pod).filter(|pod| plan::is_limited(pod) && plan::may_go(pod)).collect();
+            pods.iter().map(|pod| &**pod).filter(|pod| plan::is_limited(pod) && plan::is_evictable(pod)).collect();
         if limited.is_empty() {
             return Ok(());
         }
@@ -256,9 +260,9 @@ impl Keeper {
         Ok(())
     }
 
-    async fn send_away(&self, short: Shortage) -> Result<(), RuntimeError> {
+    async fn reclaim(&self, short: Shortage) -> Result<(), RuntimeError> {
         let pods = self.pods.list();
-        let there: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(|pod| plan::may_go(pod)).collect();
+        let there: Vec<&Pod> = pods.iter().map(|pod| &**pod).filter(|pod| plan::is_evictable(pod)).collect();
         let candidates = self.candidates(&there, short.signal.resource()).await?;
         let Some(chosen) = plan::first(&candidates, short.signal.resource()) else {
             tracing::warn!(
@@ -296,7 +300,7 @@ impl Keeper {
         for pod in pods {
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             let own = || containers.iter().filter(|container| container.pod_uid == uid);
-            let of = |amount: fn(&ContainerTaken) -> u64| own().map(|one| (one.name.clone(), amount(one))).collect();
+            let of = |amount: fn(&ContainerUsage) -> u64| own().map(|one| (one.name.clone(), amount(one))).collect();
             let space = match (resource, PodDirs::new(&self.context.data_dir, uid)) {
                 (Resource::Disk, Some(dirs)) => {
                     let (pod, logs) = ((*pod).clone(), config::log_directory(&self.context.facts, pod));

@@ -62,7 +62,7 @@ fn priority(pod: &Pod) -> i32 {
 }
 
 /// Whether the pod may be evicted.
-pub fn may_go(pod: &Pod) -> bool {
+pub fn is_evictable(pod: &Pod) -> bool {
     priority(pod) < CRITICAL && !crate::pods::is_over(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
@@ -72,7 +72,7 @@ pub fn first<'c, 'p>(candidates: &'c [Candidate<'p>], resource: Resource) -> Opt
         let (taken, asked) = (one.taken(resource), units(&resources::pod_requests(one.pod), resource));
         (taken <= asked, priority(one.pod), Reverse(i128::from(taken) - i128::from(asked)))
     };
-    candidates.iter().filter(|one| may_go(one.pod)).min_by_key(rank)
+    candidates.iter().filter(|one| is_evictable(one.pod)).min_by_key(rank)
 }
 
 /// Returns the eviction message for the pod's status.

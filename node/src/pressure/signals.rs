@@ -11,6 +11,9 @@ use pintle_api::quantity::Quantity;
 
 use crate::limits;
 
+#[doc(hidden)]
+pub use crate::compat::signals::*;
+
 /// A resource that eviction reclaims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
@@ -93,12 +96,12 @@ impl Signal {
 
 /// The available and total amount of a signal: bytes, inodes or PIDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Room {
+pub struct Observation {
     pub left: u64,
     pub whole: u64,
 }
 
-pub type Rooms = BTreeMap<Signal, Room>;
+pub type Observations = BTreeMap<Signal, Observation>;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Amount {
@@ -197,11 +200,11 @@ impl Thresholds {
     }
 
     /// Returns the crossed thresholds.
-    pub fn shortages(&self, rooms: &Rooms) -> Vec<Shortage> {
-        let found = rooms.iter().map(|(signal, room)| Shortage {
+    pub fn shortages(&self, observations: &Observations) -> Vec<Shortage> {
+        let found = observations.iter().map(|(signal, observation)| Shortage {
             signal: *signal,
-            least: self.least(*signal, room.whole),
-            left: room.left,
+            least: self.least(*signal, observation.whole),
+            left: observation.left,
             grace: limits::EVICTION_GRACE,
         });
         found.filter(|found| found.left < found.least).collect()
@@ -209,38 +212,38 @@ impl Thresholds {
 }
 
 /// Reads all signals, and skips those that cannot be read.
-pub fn read(data: &Path, images: Option<&Path>) -> Rooms {
-    let mut rooms = Rooms::new();
+pub fn read(data: &Path, images: Option<&Path>) -> Observations {
+    let mut observations = Observations::new();
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let (whole, left) = memory(&text("/proc/meminfo"));
     if whole > 0 {
-        rooms.insert(Signal::Memory, Room { left, whole });
+        observations.insert(Signal::Memory, Observation { left, whole });
     }
-    if let Some(room) =
+    if let Some(observation) =
         processes(&text("/proc/sys/kernel/pid_max"), &text("/proc/sys/kernel/threads-max"), &text("/proc/loadavg"))
     {
-        rooms.insert(Signal::Pids, room);
+        observations.insert(Signal::Pids, observation);
     }
     for (path, disk, inodes) in
         [(Some(data), Signal::Disk, Signal::Inodes), (images, Signal::ImageDisk, Signal::ImageInodes)]
     {
         let Some(found) = path.and_then(|path| nix::sys::statvfs::statvfs(path).ok()) else { continue };
         let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
-        rooms.insert(disk, Room { left: bytes(found.blocks_available()), whole: bytes(found.blocks()) });
+        observations.insert(disk, Observation { left: bytes(found.blocks_available()), whole: bytes(found.blocks()) });
         // Some file systems allocate inodes dynamically, and report zero.
         if found.files() > 0 {
-            rooms.insert(inodes, Room { left: found.files_available(), whole: found.files() });
+            observations.insert(inodes, Observation { left: found.files_available(), whole: found.files() });
         }
     }
-    rooms
+    observations
 }
 
 /// Returns the PID capacity, and how much of it is available according to `/proc/loadavg`.
-fn processes(numbers: &str, threads: &str, load: &str) -> Option<Room> {
+fn processes(numbers: &str, threads: &str, load: &str) -> Option<Observation> {
     let number = |text: &str| text.trim().parse::<u64>().ok();
     let whole = number(numbers)?.min(number(threads)?);
     let there = number(load.split_ascii_whitespace().nth(3)?.split_once('/')?.1)?;
-    Some(Room { left: whole.saturating_sub(there), whole })
+    Some(Observation { left: whole.saturating_sub(there), whole })
 }
 
 /// Parses the total and the available memory from `/proc/meminfo`.
@@ -263,14 +266,15 @@ mod tests {
 
     #[test]
     fn too_little_is_an_amount_or_a_part() {
-        let room = |left, whole| Room { left, whole };
-        let rooms = Rooms::from([
-            (Signal::Memory, room(99 << 20, 4 << 30)),
-            (Signal::Disk, room(4, 100)),
-            (Signal::Inodes, room(9, 100)),
+        let observation = |left, whole| Observation { left, whole };
+        let observations = Observations::from([
+            (Signal::Memory, observation(99 << 20, 4 << 30)),
+            (Signal::Disk, observation(4, 100)),
+            (Signal::Inodes, observation(9, 100)),
         ]);
-        let short =
-            |thresholds: Thresholds| thresholds.shortages(&rooms).iter().map(|found| found.signal).collect::<Vec<_>>();
+        let short = |thresholds: Thresholds| {
+            thresholds.shortages(&observations).iter().map(|found| found.signal).collect::<Vec<_>>()
+        };
         assert_eq!(short(Thresholds::new(&BTreeMap::new()).expect("the usual")), [Signal::Memory, Signal::Disk]);
         assert_eq!(short(Thresholds::new(&given("memory.available", "0")).expect("off")), [Signal::Disk]);
         assert_eq!(short(Thresholds::new(&given("nodefs.available", "3.5%")).expect("less")), [Signal::Memory]);
@@ -293,12 +297,15 @@ mod tests {
 
     #[test]
     fn the_machine_is_read() {
-        let rooms = read(Path::new("/"), None);
-        assert!(rooms[&Signal::Memory].whole > 0 && rooms[&Signal::Disk].whole > 0, "{rooms:?}");
+        let observations = read(Path::new("/"), None);
+        assert!(observations[&Signal::Memory].whole > 0 && observations[&Signal::Disk].whole > 0, "{observations:?}");
         assert_eq!(memory("MemTotal: 100 kB\nMemFree: 1 kB\nMemAvailable:   40 kB\n"), (102_400, 40_960));
         assert_eq!(memory("MemTotal: many kB"), (0, 0));
-        assert!(rooms[&Signal::Pids].left > 0);
-        assert_eq!(processes("32768\n", "1000\n", "0.1 0.2 0.3 2/400 77\n"), Some(Room { left: 600, whole: 1000 }));
+        assert!(observations[&Signal::Pids].left > 0);
+        assert_eq!(
+            processes("32768\n", "1000\n", "0.1 0.2 0.3 2/400 77\n"),
+            Some(Observation { left: 600, whole: 1000 })
+        );
         assert_eq!(processes("32768", "1000", ""), None);
     }
 }

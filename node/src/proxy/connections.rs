@@ -34,12 +34,12 @@ fn udp(front: &Front) -> Option<(Option<IpAddr>, u16)> {
 /// Returns the entries that become stale when the model changes from `before` to `after`.
 pub fn stale(before: &Model, after: &Model) -> Vec<Stale> {
     let mut stale = Vec::new();
-    for (front, way) in before {
+    for (front, route) in before {
         let Some((address, port)) = udp(front) else { continue };
-        let kept = after.get(front).map(|way| way.serving.as_slice()).unwrap_or_default();
-        let gone = way.serving.iter().filter(|back| !kept.contains(back));
+        let kept = after.get(front).map(|route| route.serving.as_slice()).unwrap_or_default();
+        let gone = route.serving.iter().filter(|back| !kept.contains(back));
         stale.extend(gone.map(|back| Stale { address, port, endpoint: Some(back.address) }));
-        if way.serving.is_empty() && !kept.is_empty() {
+        if route.serving.is_empty() && !kept.is_empty() {
             stale.push(Stale { address, port, endpoint: None });
         }
     }
@@ -50,15 +50,15 @@ pub fn stale(before: &Model, after: &Model) -> Vec<Stale> {
 ///
 /// A remote server may use the same number as a node port, so for node ports only translated flows count.
 pub fn stale_flows(listing: &str, model: &Model) -> BTreeSet<Stale> {
-    let fronts: BTreeMap<_, _> = model.iter().filter_map(|(front, way)| Some((udp(front)?, way))).collect();
+    let fronts: BTreeMap<_, _> = model.iter().filter_map(|(front, route)| Some((udp(front)?, route))).collect();
     let stale = |line: &str| {
         let flow = Flow::parse(line)?;
-        let (address, way) = match fronts.get(&(Some(flow.to), flow.port)) {
-            Some(way) => (Some(flow.to), way),
+        let (address, route) = match fronts.get(&(Some(flow.to), flow.port)) {
+            Some(route) => (Some(flow.to), route),
             None => (None, fronts.get(&(None, flow.port)).filter(|_| flow.answers.address != flow.to)?),
         };
         let found = Stale { address, port: flow.port, endpoint: Some(flow.answers.address) };
-        (!way.serving.contains(&flow.answers)).then_some(found)
+        (!route.serving.contains(&flow.answers)).then_some(found)
     };
     listing.lines().filter_map(stale).collect()
 }
@@ -128,15 +128,15 @@ fn forgetting(stale: &Stale) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::model::Way;
+    use super::super::model::PortRoute;
     use super::*;
 
     fn endpoint(last: u8) -> IpAddr {
         IpAddr::from([10, 244, 0, last])
     }
 
-    fn way(serving: &[u8]) -> Way {
-        Way {
+    fn route(serving: &[u8]) -> PortRoute {
+        PortRoute {
             protocol: Protocol::Udp,
             backs: Vec::new(),
             inside: None,
@@ -155,7 +155,7 @@ mod tests {
             [(Front::Address(address, Protocol::Udp, 53), Some(address)), (Front::Node(Protocol::Udp, 53), None)]
         {
             let stale = |before: &[u8], after: &[u8]| {
-                let found = stale(&Model::from([(front, way(before))]), &Model::from([(front, way(after))]));
+                let found = stale(&Model::from([(front, route(before))]), &Model::from([(front, route(after))]));
                 assert!(found.iter().all(|stale| (stale.address, stale.port) == (of, 53)), "{found:?}");
                 found.iter().map(|stale| stale.endpoint).collect::<Vec<_>>()
             };
@@ -163,15 +163,15 @@ mod tests {
             assert_eq!(stale(&[], &[1]), [None]);
             assert!(stale(&[1], &[1]).is_empty());
         }
-        let tcp = Model::from([(Front::Node(Protocol::Tcp, 53), way(&[1]))]);
+        let tcp = Model::from([(Front::Node(Protocol::Tcp, 53), route(&[1]))]);
         assert!(stale(&tcp, &Model::new()).is_empty());
     }
 
     #[test]
     fn a_listing_is_compared_with_what_should_be() {
         let model = Model::from([
-            (Front::Address(IpAddr::from([10, 96, 0, 5]), Protocol::Udp, 53), way(&[1])),
-            (Front::Node(Protocol::Udp, 30053), way(&[1])),
+            (Front::Address(IpAddr::from([10, 96, 0, 5]), Protocol::Udp, 53), route(&[1])),
+            (Front::Node(Protocol::Udp, 30053), route(&[1])),
         ]);
         let stale = |to: &str, port: u16, from: &str, answers: u16| {
             let line = format!(

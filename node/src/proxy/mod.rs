@@ -88,7 +88,7 @@ impl Proxy {
         let (mut service_changes, mut slice_changes) = (self.services.changes(), self.slices.changes());
         let mut setting_changes = self.settings.clone();
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-        if !self.confirmed() && self.stands().await {
+        if !self.confirmed() && self.is_intact().await {
             self.table = Table::Adopted;
         }
         let mut verify = clock::now() + limits::PROXY_VERIFY;
@@ -129,7 +129,7 @@ impl Proxy {
         let (services, slices) = (self.services.list(), self.slices.list());
         let checks = model::health_checks(&services, &slices, &settings.node_name);
         if matches!(self.table, Table::Adopted) && !self.confirmed() {
-            self.tell(checks);
+            self.publish_health(checks);
             return Ok(());
         }
         let wanted = model::build(&services, &slices, &settings);
@@ -148,12 +148,12 @@ impl Proxy {
         };
         connections::forget(self.family, &stale).await;
         self.table = Table::Loaded(Box::new(settings), wanted);
-        self.tell(checks);
+        self.publish_health(checks);
         Ok(())
     }
 
     /// Reports the proxy as healthy, so that load balancers may send traffic.
-    fn tell(&self, checks: BTreeMap<u16, HealthCheck>) {
+    fn publish_health(&self, checks: BTreeMap<u16, HealthCheck>) {
         let now = Health { proxy: true, checks };
         self.health.send_if_modified(|health| {
             *health != now && {
@@ -166,7 +166,7 @@ impl Proxy {
     /// Checks that the table is still as loaded. Returns the time of the next check.
     async fn verify(&mut self) -> Instant {
         let began = clock::now();
-        if !self.stands().await {
+        if !self.is_intact().await {
             tracing::warn!("the table of service rules was changed by another process, loading it again");
             self.table = Table::Unknown;
         }
@@ -174,12 +174,12 @@ impl Proxy {
         clock::now() + pause.clamp(limits::PROXY_VERIFY, limits::PROXY_VERIFY_MAX)
     }
 
-    async fn stands(&self) -> bool {
+    async fn is_intact(&self) -> bool {
         let expected = match &self.table {
             Table::Loaded(settings, model) => ruleset::shape(settings, model),
             Table::Unknown | Table::Adopted => ruleset::foundation(&self.settings.borrow().of(self.family)),
         };
-        nft::stands(nft::Table(self.family, ruleset::TABLE), &expected).await
+        nft::is_intact(nft::Table(self.family, ruleset::TABLE), &expected).await
     }
 }
 

@@ -16,6 +16,9 @@ pub use super::endpoints::{Back, Protocol};
 use super::endpoints::{Reachable, Slices, ready_here};
 use super::settings::Settings;
 
+#[doc(hidden)]
+pub use crate::compat::model::*;
+
 /// Services with one of these labels are not proxied.
 const NOT_OURS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
 
@@ -30,7 +33,7 @@ pub enum Front {
 
 /// The endpoints and options of one frontend.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Way {
+pub struct PortRoute {
     pub protocol: Protocol,
     pub backs: Vec<Back>,
     /// The endpoints for traffic from pods and from this node, which `externalTrafficPolicy: Local` does not restrict.
@@ -49,7 +52,7 @@ pub struct Way {
 }
 
 /// All frontends.
-pub type Model = BTreeMap<Front, Way>;
+pub type Model = BTreeMap<Front, PortRoute>;
 
 /// The data for one Service's health check node port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +67,7 @@ pub struct HealthCheck {
 /// it.
 pub fn build(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], settings: &Settings) -> Model {
     let slices = Slices::of(slices);
-    let taken = Taken::of(services, &slices, settings);
+    let taken = ReservedAddresses::of(services, &slices, settings);
     let mut model = Model::new();
     for service in in_order(services) {
         let Some(spec) = &service.spec else { continue };
@@ -123,7 +126,7 @@ fn is_local(policy: &Option<String>) -> bool {
 }
 
 /// Addresses that Services may not take over.
-struct Taken<'a> {
+struct ReservedAddresses<'a> {
     /// The Service, cluster and pod CIDRs.
     ranges: Vec<IpNet>,
     cluster_ips: BTreeSet<IpAddr>,
@@ -132,7 +135,7 @@ struct Taken<'a> {
     settings: &'a Settings,
 }
 
-impl<'a> Taken<'a> {
+impl<'a> ReservedAddresses<'a> {
     fn of(services: &[Arc<Service>], slices: &Slices<'_>, settings: &'a Settings) -> Self {
         let texts = [&settings.service_cidr, &settings.cluster_cidr, &settings.pod_cidr];
         let dns = settings.dns_address.parse::<IpAddr>().ok();
@@ -172,7 +175,7 @@ fn add(
     spec: &ServiceSpec,
     cluster_ip: IpAddr,
     slices: &[&EndpointSlice],
-    taken: &Taken<'_>,
+    taken: &ReservedAddresses<'_>,
     settings: &Settings,
     model: &mut Model,
 ) {
@@ -188,7 +191,7 @@ fn add(
         };
         let found = Reachable::of(port, slices, &settings.node_name, &settings.zone);
         let anywhere = !found.cluster.is_empty();
-        let way = |local: bool| Way {
+        let route = |local: bool| PortRoute {
             protocol,
             backs: if local { found.local.clone() } else { found.cluster.clone() },
             inside: None,
@@ -199,17 +202,17 @@ fn add(
             serving: if protocol == Protocol::Udp { found.serving.clone() } else { Vec::new() },
         };
         let local = is_local(&spec.external_traffic_policy);
-        let outside = Way { masquerade: !local, inside: local.then(|| found.cluster.clone()), ..way(local) };
-        let mut serve = |front, way| {
-            model.entry(front).or_insert(way);
+        let outside = PortRoute { masquerade: !local, inside: local.then(|| found.cluster.clone()), ..route(local) };
+        let mut serve = |front, route| {
+            model.entry(front).or_insert(route);
         };
-        serve(Front::Address(cluster_ip, protocol, number), way(is_local(&spec.internal_traffic_policy)));
+        serve(Front::Address(cluster_ip, protocol, number), route(is_local(&spec.internal_traffic_policy)));
         for address in &external {
             serve(Front::Address(*address, protocol, number), outside.clone());
         }
         for address in &balancers {
             let sources = with_own(&allowed, settings.node_ip, *address);
-            serve(Front::Address(*address, protocol, number), Way { sources, ..outside.clone() });
+            serve(Front::Address(*address, protocol, number), PortRoute { sources, ..outside.clone() });
         }
         if let Some(node_port) = port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0) {
             serve(Front::Node(protocol, node_port), outside);
@@ -300,16 +303,16 @@ mod tests {
             let backs: Vec<String> = backs.iter().map(|back| format!("{}:{}", back.address, back.port)).collect();
             format!("[{}]", backs.join(" "))
         };
-        let line = |(front, way): (&Front, &Way)| {
+        let line = |(front, route): (&Front, &PortRoute)| {
             let front = match front {
                 Front::Address(address, protocol, port) => format!("{address}:{port}/{}", protocol.name()),
                 Front::Node(protocol, port) => format!("node:{port}/{}", protocol.name()),
             };
-            let inside = way.inside.as_ref().map(|backs| format!(" inside {}", list(backs))).unwrap_or_default();
-            let masquerade = if way.masquerade { " masquerade" } else { "" };
-            let drops = if way.drop_empty && way.backs.is_empty() { " drop" } else { "" };
-            let sources: String = way.sources.iter().map(|range| format!(" from {range}")).collect();
-            format!("{front} -> {}{inside}{masquerade}{drops}{sources}", list(&way.backs))
+            let inside = route.inside.as_ref().map(|backs| format!(" inside {}", list(backs))).unwrap_or_default();
+            let masquerade = if route.masquerade { " masquerade" } else { "" };
+            let drops = if route.drop_empty && route.backs.is_empty() { " drop" } else { "" };
+            let sources: String = route.sources.iter().map(|range| format!(" from {range}")).collect();
+            format!("{front} -> {}{inside}{masquerade}{drops}{sources}", list(&route.backs))
         };
         model.iter().map(line).collect()
     }

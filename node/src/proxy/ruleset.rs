@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 
 use ipnet::IpNet;
 
-use super::model::{Back, Front, Model, Way};
+use super::model::{Back, Front, Model, PortRoute};
 pub use super::settings::Settings;
 use crate::nft::{self, Content, Shape, Table, digest};
 
@@ -58,28 +58,28 @@ fn key(front: &Front) -> (&'static str, String) {
 /// Returns the part of the table that depends on Services.
 fn content(settings: &Settings, model: &Model) -> Content {
     let mut content = Content::default();
-    for (front, way) in model {
+    for (front, route) in model {
         let (map, key) = key(front);
-        if way.backs.is_empty() {
+        if route.backs.is_empty() {
             let map = if map == "services" { "empty-services" } else { "empty-nodeports" };
-            let verdict = if way.drop_empty { "drop" } else { "goto refuse" };
+            let verdict = if route.drop_empty { "drop" } else { "goto refuse" };
             content.elements.insert((map.to_owned(), key.clone()), verdict.to_owned());
         }
-        if !way.backs.is_empty() || way.inside.as_ref().is_some_and(|inside| !inside.is_empty()) {
+        if !route.backs.is_empty() || route.inside.as_ref().is_some_and(|inside| !inside.is_empty()) {
             content.elements.insert((map.to_owned(), key), format!("goto {}", front_name(front)));
-            add_chains(&mut content, settings, front, way);
+            add_chains(&mut content, settings, front, route);
         }
     }
     content
 }
 
-fn add_chains(content: &mut Content, settings: &Settings, front: &Front, way: &Way) {
+fn add_chains(content: &mut Content, settings: &Settings, front: &Front, route: &PortRoute) {
     let (ip, mut rules) = (nft::header(settings.family), Vec::new());
-    if !way.sources.is_empty() {
-        let sources: Vec<String> = way.sources.iter().map(ToString::to_string).collect();
+    if !route.sources.is_empty() {
+        let sources: Vec<String> = route.sources.iter().map(ToString::to_string).collect();
         rules.push(format!("{ip} saddr != {{ {} }} drop", sources.join(", ")));
     }
-    if let Some(inside) = way.inside.as_ref().filter(|inside| !inside.is_empty()) {
+    if let Some(inside) = route.inside.as_ref().filter(|inside| !inside.is_empty()) {
         let name = inside_name(front);
         if !settings.cluster_cidr.is_empty() {
             rules.push(format!("{ip} saddr {} goto {name}", settings.cluster_cidr));
@@ -87,25 +87,25 @@ fn add_chains(content: &mut Content, settings: &Settings, front: &Front, way: &W
         // If the frontend's address is local, it is also the source of this node's own traffic to it.
         rules.push(format!("fib saddr type local meta mark set meta mark or {MASQUERADE}"));
         rules.push(format!("fib saddr type local goto {name}"));
-        content.chains.insert(name, spread(ip, front, way, inside));
+        content.chains.insert(name, spread(ip, front, route, inside));
     }
-    if way.masquerade {
+    if route.masquerade {
         rules.push(format!("meta mark set meta mark or {MASQUERADE}"));
     }
-    rules.extend(spread(ip, front, way, &way.backs));
+    rules.extend(spread(ip, front, route, &route.backs));
     content.chains.insert(front_name(front), rules);
     let pods = settings.pod_cidr.parse::<IpNet>().ok();
-    for back in way.backs.iter().chain(way.inside.iter().flatten()) {
+    for back in route.backs.iter().chain(route.inside.iter().flatten()) {
         let address = back.address;
         if pods.is_none_or(|pods| pods.contains(&address)) {
             content.elements.insert((HAIRPINS.to_owned(), format!("{address} . {address}")), String::new());
         }
-        let Some(seconds) = way.affinity else { continue };
+        let Some(seconds) = route.affinity else { continue };
         let name = back_name(front, back);
         let set = clients_name(&name, seconds);
         let rules = vec![
             format!("update @{set} {{ {ip} saddr }}"),
-            format!("meta l4proto {} dnat to {}", way.protocol.name(), SocketAddr::new(address, back.port)),
+            format!("meta l4proto {} dnat to {}", route.protocol.name(), SocketAddr::new(address, back.port)),
         ];
         content.clients.insert(set, seconds);
         content.chains.insert(name, rules);
@@ -113,15 +113,16 @@ fn add_chains(content: &mut Content, settings: &Settings, front: &Front, way: &W
 }
 
 /// Returns the rules that pick one of `backs`: by session affinity, or else round-robin. `ip` is `ip` or `ip6`.
-fn spread(ip: &str, front: &Front, way: &Way, backs: &[Back]) -> Vec<String> {
+fn spread(ip: &str, front: &Front, route: &PortRoute, backs: &[Back]) -> Vec<String> {
     let turn = |what: Vec<String>| {
         let turns: Vec<String> = what.iter().enumerate().map(|(turn, what)| format!("{turn} : {what}")).collect();
         format!("{{ {} }}", turns.join(", "))
     };
     let count = backs.len();
-    let Some(seconds) = way.affinity else {
+    let Some(seconds) = route.affinity else {
         let places = backs.iter().map(|back| format!("{} . {}", back.address, back.port)).collect();
-        let rule = format!("meta l4proto {} dnat to numgen inc mod {count} map {}", way.protocol.name(), turn(places));
+        let rule =
+            format!("meta l4proto {} dnat to numgen inc mod {count} map {}", route.protocol.name(), turn(places));
         return (count > 0).then_some(rule).into_iter().collect();
     };
     let names: Vec<String> = backs.iter().map(|back| back_name(front, back)).collect();
@@ -229,9 +230,9 @@ mod tests {
         Front::Address(IpAddr::from([10, 96, 0, 5]), Protocol::Tcp, 80)
     }
 
-    fn way(lasts: &[u8], affinity: Option<u32>) -> Way {
+    fn route(lasts: &[u8], affinity: Option<u32>) -> PortRoute {
         let backs = lasts.iter().map(|last| Back { address: IpAddr::from([10, 244, 0, *last]), port: 8080 }).collect();
-        Way {
+        PortRoute {
             protocol: Protocol::Tcp,
             backs,
             inside: None,
@@ -244,7 +245,7 @@ mod tests {
     }
 
     fn model(lasts: &[u8]) -> Model {
-        Model::from([(front(), way(lasts, None))])
+        Model::from([(front(), route(lasts, None))])
     }
 
     fn settings() -> Settings {
@@ -265,7 +266,7 @@ mod tests {
             text.contains(&format!("add rule ip pintle {} meta l4proto tcp {turns}", front_name(&front()))),
             "{text}"
         );
-        let text = complete(&settings(), &Model::from([(front(), way(&[2, 3], Some(60)))]));
+        let text = complete(&settings(), &Model::from([(front(), route(&[2, 3], Some(60)))]));
         assert!(
             text.contains(&format!("add rule ip pintle {} numgen inc mod 2 vmap {{ 0 : goto", front_name(&front()))),
             "{text}"
@@ -295,7 +296,7 @@ mod tests {
 
     #[test]
     fn another_affinity_timeout_reaches_the_kernel() {
-        let model = |seconds| Model::from([(front(), way(&[2], Some(seconds)))]);
+        let model = |seconds| Model::from([(front(), route(&[2], Some(seconds)))]);
         let (before, after) = (model(10_800), model(60));
         let text = difference(&settings(), &before, &after);
         assert!(text.contains("timeout 60s"), "{text}");
@@ -307,29 +308,34 @@ mod tests {
     #[test]
     fn the_kernel_takes_every_step_and_ends_where_a_complete_load_ends() {
         let node = Front::Node(Protocol::Udp, 30053);
-        let inside = |lasts: &[u8]| Some(way(lasts, None).backs);
+        let inside = |lasts: &[u8]| Some(route(lasts, None).backs);
         let steps: Vec<Model> = vec![
             model(&[]),
             Model::from([
-                (front(), way(&[2], Some(10_800))),
-                (node, Way { protocol: Protocol::Udp, masquerade: true, ..way(&[2, 3], None) }),
+                (front(), route(&[2], Some(10_800))),
+                (node, PortRoute { protocol: Protocol::Udp, masquerade: true, ..route(&[2, 3], None) }),
             ]),
             model(&[2, 3, 4]),
             Model::new(),
             Model::from([
-                (front(), way(&[3, 4], Some(60))),
-                (node, Way { protocol: Protocol::Udp, drop_empty: true, ..way(&[], None) }),
+                (front(), route(&[3, 4], Some(60))),
+                (node, PortRoute { protocol: Protocol::Udp, drop_empty: true, ..route(&[], None) }),
             ]),
             Model::from([
-                (front(), Way { sources: vec!["192.0.2.0/24".parse().expect("range")], ..way(&[3], None) }),
+                (front(), PortRoute { sources: vec!["192.0.2.0/24".parse().expect("range")], ..route(&[3], None) }),
                 (
                     node,
-                    Way { protocol: Protocol::Udp, drop_empty: true, inside: inside(&[2, 3]), ..way(&[], Some(60)) },
+                    PortRoute {
+                        protocol: Protocol::Udp,
+                        drop_empty: true,
+                        inside: inside(&[2, 3]),
+                        ..route(&[], Some(60))
+                    },
                 ),
             ]),
             Model::from([
-                (front(), Way { inside: inside(&[3, 4]), ..way(&[3], None) }),
-                (node, Way { protocol: Protocol::Udp, inside: inside(&[2, 3]), ..way(&[2], Some(60)) }),
+                (front(), PortRoute { inside: inside(&[3, 4]), ..route(&[3], None) }),
+                (node, PortRoute { protocol: Protocol::Udp, inside: inside(&[2, 3]), ..route(&[2], Some(60)) }),
             ]),
         ];
         let mut texts = vec![complete(&settings(), &steps[0])];
@@ -354,9 +360,9 @@ mod tests {
         let model = Model::from([
             (
                 Front::Address("fd01::5".parse().expect("address"), Protocol::Tcp, 80),
-                Way { backs: backs.clone(), sources, ..way(&[], None) },
+                PortRoute { backs: backs.clone(), sources, ..route(&[], None) },
             ),
-            (Front::Node(Protocol::Tcp, 30080), Way { inside: Some(backs), ..way(&[], Some(60)) }),
+            (Front::Node(Protocol::Tcp, 30080), PortRoute { inside: Some(backs), ..route(&[], Some(60)) }),
         ]);
         let texts = [complete(&settings, &Model::new()), difference(&settings, &Model::new(), &model)];
         let Some(table) = loaded(Table(Family::V6, TABLE), &texts) else { return };

@@ -141,8 +141,8 @@ fn namespace_path(info: &HashMap<String, String>) -> Option<PathBuf> {
 impl Runtime for CriRuntime {
     async fn version(&self) -> Result<String, RuntimeError> {
         let request = api::VersionRequest { version: "v1".to_owned() };
-        let answer = call("Version", limits::RUNTIME_CALL, self.runtime.clone().version(request)).await?;
-        Ok(format!("{}://{}", answer.runtime_name, answer.runtime_version))
+        let response = call("Version", limits::RUNTIME_CALL, self.runtime.clone().version(request)).await?;
+        Ok(format!("{}://{}", response.runtime_name, response.runtime_version))
     }
 
     fn is_real(&self) -> bool {
@@ -155,8 +155,8 @@ impl Runtime for CriRuntime {
 
     async fn conditions(&self) -> Result<Vec<api::RuntimeCondition>, RuntimeError> {
         let request = api::StatusRequest { verbose: false };
-        let answer = call("Status", limits::RUNTIME_CALL, self.runtime.clone().status(request)).await?;
-        Ok(answer.status.unwrap_or_default().conditions)
+        let response = call("Status", limits::RUNTIME_CALL, self.runtime.clone().status(request)).await?;
+        Ok(response.status.unwrap_or_default().conditions)
     }
 
     async fn features(&self) -> Result<Features, RuntimeError> {
@@ -197,31 +197,31 @@ impl Runtime for CriRuntime {
     async fn stop_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
         let request = api::StopPodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        let answer = call("StopPodSandbox", limits::RUNTIME_SANDBOX_CALL, client.stop_pod_sandbox(request)).await;
-        gone_is_fine(answer.map(|_| ()))
+        let response = call("StopPodSandbox", limits::RUNTIME_SANDBOX_CALL, client.stop_pod_sandbox(request)).await;
+        gone_is_fine(response.map(|_| ()))
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
         let request = api::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        let answer = call("RemovePodSandbox", limits::RUNTIME_SANDBOX_CALL, client.remove_pod_sandbox(request)).await;
-        gone_is_fine(answer.map(|_| ()))
+        let response = call("RemovePodSandbox", limits::RUNTIME_SANDBOX_CALL, client.remove_pod_sandbox(request)).await;
+        gone_is_fine(response.map(|_| ()))
     }
 
     async fn sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<api::PodSandbox>, RuntimeError> {
         let filter = api::PodSandboxFilter { label_selector: of_pod(pod_uid), ..Default::default() };
         let request = api::ListPodSandboxRequest { filter: Some(filter) };
-        let answer =
+        let response =
             call("ListPodSandbox", limits::RUNTIME_CALL, self.runtime.clone().list_pod_sandbox(request)).await?;
-        Ok(answer.items)
+        Ok(response.items)
     }
 
     async fn sandbox(&self, id: &str) -> Result<Sandbox, RuntimeError> {
         let request = api::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: true };
         let mut client = self.runtime.clone();
-        let answer = call("PodSandboxStatus", limits::RUNTIME_CALL, client.pod_sandbox_status(request)).await?;
-        let network_namespace = namespace_path(&answer.info);
-        let status = answer.status.ok_or(RuntimeError::Incomplete { call: "PodSandboxStatus", field: "status" })?;
+        let response = call("PodSandboxStatus", limits::RUNTIME_CALL, client.pod_sandbox_status(request)).await?;
+        let network_namespace = namespace_path(&response.info);
+        let status = response.status.ok_or(RuntimeError::Incomplete { call: "PodSandboxStatus", field: "status" })?;
         Ok(Sandbox { status, network_namespace })
     }
 
@@ -237,8 +237,8 @@ impl Runtime for CriRuntime {
             sandbox_config: Some(sandbox),
         };
         let mut client = self.runtime.clone();
-        let answer = call("CreateContainer", limits::RUNTIME_SANDBOX_CALL, client.create_container(request)).await?;
-        Ok(answer.container_id)
+        let response = call("CreateContainer", limits::RUNTIME_SANDBOX_CALL, client.create_container(request)).await?;
+        Ok(response.container_id)
     }
 
     async fn start_container(&self, id: &str) -> Result<(), RuntimeError> {
@@ -258,30 +258,30 @@ impl Runtime for CriRuntime {
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
         let request = api::RemoveContainerRequest { container_id: id.to_owned() };
         let mut client = self.runtime.clone();
-        let answer = call("RemoveContainer", limits::RUNTIME_CALL, client.remove_container(request)).await;
-        gone_is_fine(answer.map(|_| ()))
+        let response = call("RemoveContainer", limits::RUNTIME_CALL, client.remove_container(request)).await;
+        gone_is_fine(response.map(|_| ()))
     }
 
     async fn containers(&self, pod_uid: Option<&str>) -> Result<Vec<api::Container>, RuntimeError> {
         let filter = api::ContainerFilter { label_selector: of_pod(pod_uid), ..Default::default() };
         let request = api::ListContainersRequest { filter: Some(filter) };
-        let answer =
+        let response =
             call("ListContainers", limits::RUNTIME_CALL, self.runtime.clone().list_containers(request)).await?;
-        Ok(answer.containers)
+        Ok(response.containers)
     }
 
     async fn usage(&self) -> Result<Vec<api::ContainerStats>, RuntimeError> {
         let request = api::ListContainerStatsRequest::default();
         let mut client = self.runtime.clone();
-        let answer = call("ListContainerStats", limits::RUNTIME_CALL, client.list_container_stats(request)).await?;
-        Ok(answer.stats)
+        let response = call("ListContainerStats", limits::RUNTIME_CALL, client.list_container_stats(request)).await?;
+        Ok(response.stats)
     }
 
     async fn container(&self, id: &str) -> Result<api::ContainerStatus, RuntimeError> {
         let request = api::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
         let mut client = self.runtime.clone();
-        let answer = call("ContainerStatus", limits::RUNTIME_CALL, client.container_status(request)).await?;
-        answer.status.ok_or(RuntimeError::Incomplete { call: "ContainerStatus", field: "status" })
+        let response = call("ContainerStatus", limits::RUNTIME_CALL, client.container_status(request)).await?;
+        response.status.ok_or(RuntimeError::Incomplete { call: "ContainerStatus", field: "status" })
     }
 
     async fn resize_container(&self, id: &str, size: api::LinuxContainerResources) -> Result<(), RuntimeError> {
@@ -291,8 +291,8 @@ impl Runtime for CriRuntime {
             ..Default::default()
         };
         let mut client = self.runtime.clone();
-        let answer = client.update_container_resources(request);
-        call("UpdateContainerResources", limits::RUNTIME_CALL, answer).await.map(|_| ())
+        let response = client.update_container_resources(request);
+        call("UpdateContainerResources", limits::RUNTIME_CALL, response).await.map(|_| ())
     }
 
     async fn reopen_log(&self, id: &str) -> Result<(), RuntimeError> {
@@ -307,13 +307,13 @@ impl Runtime for CriRuntime {
         let mut client = self.runtime.clone();
         // The runtime enforces the timeout itself; ours only guards against a runtime that hangs.
         let guard = limit.saturating_add(limits::RUNTIME_CALL);
-        let answer = match call("ExecSync", guard, client.exec_sync(request)).await {
+        let response = match call("ExecSync", guard, client.exec_sync(request)).await {
             Err(RuntimeError::Refused { message, .. }) if message.contains("timeout") => {
                 return Err(RuntimeError::Deadline { call: "ExecSync", limit });
             }
             other => other?,
         };
-        Ok(CommandOutput { stdout: answer.stdout, stderr: answer.stderr, exit_code: answer.exit_code })
+        Ok(CommandOutput { stdout: response.stdout, stderr: response.stderr, exit_code: response.exit_code })
     }
 
     async fn exec(&self, id: &str, command: &[String], wanted: Wanted) -> Result<Interactive, RuntimeError> {
@@ -326,8 +326,8 @@ impl Runtime for CriRuntime {
             // A terminal has one output: the runtime refuses a separate stderr.
             stderr: wanted.stderr && !wanted.tty,
         };
-        let answer = call("Exec", limits::RUNTIME_CALL, self.runtime.clone().exec(request)).await?;
-        spdy::open(&answer.url, wanted).await.map_err(RuntimeError::Stream)
+        let response = call("Exec", limits::RUNTIME_CALL, self.runtime.clone().exec(request)).await?;
+        spdy::open(&response.url, wanted).await.map_err(RuntimeError::Stream)
     }
 
     async fn attach(&self, id: &str, wanted: Wanted) -> Result<Interactive, RuntimeError> {
@@ -338,15 +338,15 @@ impl Runtime for CriRuntime {
             stdout: wanted.stdout,
             stderr: wanted.stderr && !wanted.tty,
         };
-        let answer = call("Attach", limits::RUNTIME_CALL, self.runtime.clone().attach(request)).await?;
-        spdy::open(&answer.url, wanted).await.map_err(RuntimeError::Stream)
+        let response = call("Attach", limits::RUNTIME_CALL, self.runtime.clone().attach(request)).await?;
+        spdy::open(&response.url, wanted).await.map_err(RuntimeError::Stream)
     }
 
     async fn image(&self, name: &str) -> Result<Option<api::Image>, RuntimeError> {
         let image = api::ImageSpec { image: name.to_owned(), ..Default::default() };
         let request = api::ImageStatusRequest { image: Some(image), verbose: false };
-        let answer = call("ImageStatus", limits::RUNTIME_CALL, self.images.clone().image_status(request)).await?;
-        Ok(answer.image.filter(|image| !image.id.is_empty()))
+        let response = call("ImageStatus", limits::RUNTIME_CALL, self.images.clone().image_status(request)).await?;
+        Ok(response.image.filter(|image| !image.id.is_empty()))
     }
 
     async fn mount_image(&self, reference: &str, target: &Path) -> Result<(), RuntimeError> {
@@ -359,28 +359,29 @@ impl Runtime for CriRuntime {
         let image = api::ImageSpec { image: name.to_owned(), ..Default::default() };
         let request = api::PullImageRequest { image: Some(image), auth, sandbox_config: None };
         match self.images.clone().pull_image(request).await {
-            Ok(answer) => Ok(answer.into_inner().image_ref),
+            Ok(response) => Ok(response.into_inner().image_ref),
             Err(status) => Err(error_of("PullImage", &status)),
         }
     }
 
     async fn images(&self) -> Result<Vec<api::Image>, RuntimeError> {
         let request = api::ListImagesRequest { filter: None };
-        let answer = call("ListImages", limits::RUNTIME_CALL, self.images.clone().list_images(request)).await?;
-        Ok(answer.images)
+        let response = call("ListImages", limits::RUNTIME_CALL, self.images.clone().list_images(request)).await?;
+        Ok(response.images)
     }
 
     async fn remove_image(&self, id: &str) -> Result<(), RuntimeError> {
         let image = api::ImageSpec { image: id.to_owned(), ..Default::default() };
         let request = api::RemoveImageRequest { image: Some(image) };
-        let answer = call("RemoveImage", limits::RUNTIME_SANDBOX_CALL, self.images.clone().remove_image(request)).await;
-        gone_is_fine(answer.map(|_| ()))
+        let response =
+            call("RemoveImage", limits::RUNTIME_SANDBOX_CALL, self.images.clone().remove_image(request)).await;
+        gone_is_fine(response.map(|_| ()))
     }
 
     async fn image_store(&self) -> Result<Option<PathBuf>, RuntimeError> {
         let request = api::ImageFsInfoRequest {};
-        let answer = call("ImageFsInfo", limits::RUNTIME_CALL, self.images.clone().image_fs_info(request)).await?;
-        let place = answer.image_filesystems.into_iter().find_map(|found| found.fs_id);
+        let response = call("ImageFsInfo", limits::RUNTIME_CALL, self.images.clone().image_fs_info(request)).await?;
+        let place = response.image_filesystems.into_iter().find_map(|found| found.fs_id);
         Ok(place.map(|place| PathBuf::from(place.mountpoint)).filter(|path| path.is_absolute()))
     }
 }

@@ -24,7 +24,7 @@ use super::{CommandOutput, Features, Interactive, Runtime, RuntimeError, Sandbox
 const STOPPED: i32 = 143;
 
 #[derive(Default)]
-struct Books {
+struct State {
     /// With dual stack: a sandbox has the address in this block that ends with its IPv4 address.
     second: Option<ipnet::IpNet>,
     sandboxes: BTreeMap<String, Box<SimulatedSandbox>>,
@@ -57,7 +57,7 @@ struct SimulatedContainer {
 /// A container runtime that executes nothing.
 #[derive(Default)]
 pub struct SimulatedRuntime {
-    books: Mutex<Books>,
+    state: Mutex<State>,
 }
 
 fn nanos() -> i64 {
@@ -69,7 +69,7 @@ fn matches(labels: &HashMap<String, String>, pod_uid: Option<&str>) -> bool {
     pod_uid.is_none_or(|uid| labels.get(label::POD_UID).is_some_and(|other| other == uid))
 }
 
-impl Books {
+impl State {
     /// Allocates the next free address round-robin, as host-local does, so that addresses are not reused at once.
     fn allocate(&mut self, owner: &str) -> Option<Ipv4Addr> {
         let (first, last) = self.range?;
@@ -108,8 +108,8 @@ impl SimulatedRuntime {
             Some((first + 2, first + size - 2)) // .0 is the network, .1 the gateway, the last one broadcast
         };
         if let Some(range) = parse() {
-            let mut books = self.books.lock();
-            (books.range, books.second) = (Some(range), Family::V6.part(cidr).and_then(|block| block.parse().ok()));
+            let mut state = self.state.lock();
+            (state.range, state.second) = (Some(range), Family::V6.part(cidr).and_then(|block| block.parse().ok()));
         }
     }
 
@@ -154,9 +154,9 @@ impl Runtime for SimulatedRuntime {
     }
 
     fn state(&self) -> Option<u64> {
-        let (mut books, now, mut hasher) = (self.books.lock(), nanos(), DefaultHasher::new());
-        books.sandboxes.values().for_each(|sandbox| (sandbox.created_at, sandbox.ready).hash(&mut hasher));
-        for container in books.containers.values_mut() {
+        let (mut state, now, mut hasher) = (self.state.lock(), nanos(), DefaultHasher::new());
+        state.sandboxes.values().for_each(|sandbox| (sandbox.created_at, sandbox.ready).hash(&mut hasher));
+        for container in state.containers.values_mut() {
             container.pass(now);
             (container.created_at, container.state).hash(&mut hasher);
         }
@@ -165,7 +165,7 @@ impl Runtime for SimulatedRuntime {
 
     async fn run_sandbox(&self, config: api::PodSandboxConfig, _handler: &str) -> Result<String, RuntimeError> {
         let id = rng::uuid().replace('-', "");
-        let mut books = self.books.lock();
+        let mut state = self.state.lock();
         let network = config.linux.as_ref().and_then(|linux| linux.security_context.as_ref());
         let network = network.and_then(|context| context.namespace_options.as_ref()).map(|options| options.network);
         let address = if network == Some(api::NamespaceMode::Node as i32) {
@@ -175,22 +175,22 @@ impl Runtime for SimulatedRuntime {
                 call: "RunPodSandbox",
                 message: "no IP addresses available in range".to_owned(),
             };
-            Some(books.allocate(&id).ok_or_else(refused)?)
+            Some(state.allocate(&id).ok_or_else(refused)?)
         };
         let sandbox = SimulatedSandbox { config, address, ready: true, created_at: nanos() };
-        books.sandboxes.insert(id.clone(), Box::new(sandbox));
+        state.sandboxes.insert(id.clone(), Box::new(sandbox));
         Ok(id)
     }
 
     async fn stop_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
-        let mut books = self.books.lock();
-        let Some(sandbox) = books.sandboxes.get_mut(id) else { return Ok(()) };
+        let mut state = self.state.lock();
+        let Some(sandbox) = state.sandboxes.get_mut(id) else { return Ok(()) };
         sandbox.ready = false;
         if let Some(address) = sandbox.address.take() {
-            books.used.remove(&u32::from(address));
+            state.used.remove(&u32::from(address));
         }
         let now = nanos();
-        for container in books.containers.values_mut().filter(|container| container.sandbox_id == id) {
+        for container in state.containers.values_mut().filter(|container| container.sandbox_id == id) {
             container.stop(now);
         }
         Ok(())
@@ -198,15 +198,15 @@ impl Runtime for SimulatedRuntime {
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
         self.stop_sandbox(id).await?;
-        let mut books = self.books.lock();
-        books.sandboxes.remove(id);
-        books.containers.retain(|_, container| container.sandbox_id != id);
+        let mut state = self.state.lock();
+        state.sandboxes.remove(id);
+        state.containers.retain(|_, container| container.sandbox_id != id);
         Ok(())
     }
 
     async fn sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<api::PodSandbox>, RuntimeError> {
-        let books = self.books.lock();
-        let ours = books.sandboxes.iter().filter(|(_, sandbox)| matches(&sandbox.config.labels, pod_uid));
+        let state = self.state.lock();
+        let ours = state.sandboxes.iter().filter(|(_, sandbox)| matches(&sandbox.config.labels, pod_uid));
         Ok(ours
             .map(|(id, sandbox)| api::PodSandbox {
                 id: id.clone(),
@@ -221,9 +221,9 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn sandbox(&self, id: &str) -> Result<Sandbox, RuntimeError> {
-        let books = self.books.lock();
+        let state = self.state.lock();
         let missing = || RuntimeError::NotFound { call: "PodSandboxStatus", message: id.to_owned() };
-        let sandbox = books.sandboxes.get(id).ok_or_else(missing)?;
+        let sandbox = state.sandboxes.get(id).ok_or_else(missing)?;
         let ip = sandbox.address.map(|address| address.to_string()).unwrap_or_default();
         let status = api::PodSandboxStatus {
             id: id.to_owned(),
@@ -232,7 +232,7 @@ impl Runtime for SimulatedRuntime {
             created_at: sandbox.created_at,
             network: Some(api::PodSandboxNetworkStatus {
                 ip,
-                additional_ips: books.second_address(sandbox).into_iter().collect(),
+                additional_ips: state.second_address(sandbox).into_iter().collect(),
             }),
             labels: sandbox.config.labels.clone(),
             annotations: sandbox.config.annotations.clone(),
@@ -247,8 +247,8 @@ impl Runtime for SimulatedRuntime {
         config: api::ContainerConfig,
         _sandbox: api::PodSandboxConfig,
     ) -> Result<String, RuntimeError> {
-        let mut books = self.books.lock();
-        if !books.sandboxes.get(sandbox_id).is_some_and(|sandbox| sandbox.ready) {
+        let mut state = self.state.lock();
+        if !state.sandboxes.get(sandbox_id).is_some_and(|sandbox| sandbox.ready) {
             return Err(RuntimeError::NotFound { call: "CreateContainer", message: sandbox_id.to_owned() });
         }
         let id = rng::uuid().replace('-', "");
@@ -263,27 +263,27 @@ impl Runtime for SimulatedRuntime {
             finished_at: 0,
             exit_code: 0,
         };
-        books.containers.insert(id.clone(), Box::new(container));
+        state.containers.insert(id.clone(), Box::new(container));
         Ok(id)
     }
 
     async fn start_container(&self, id: &str) -> Result<(), RuntimeError> {
-        let mut books = self.books.lock();
-        let container = books.container("StartContainer", id)?;
+        let mut state = self.state.lock();
+        let container = state.container("StartContainer", id)?;
         container.state = api::ContainerState::ContainerRunning;
         container.started_at = nanos();
         Ok(())
     }
 
     async fn stop_container(&self, id: &str, _grace: Duration) -> Result<(), RuntimeError> {
-        if let Some(container) = self.books.lock().containers.get_mut(id) {
+        if let Some(container) = self.state.lock().containers.get_mut(id) {
             container.stop(nanos());
         }
         Ok(())
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
-        self.books.lock().containers.remove(id);
+        self.state.lock().containers.remove(id);
         Ok(())
     }
 
@@ -307,10 +307,10 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn containers(&self, pod_uid: Option<&str>) -> Result<Vec<api::Container>, RuntimeError> {
-        let mut books = self.books.lock();
+        let mut state = self.state.lock();
         let now = nanos();
-        books.containers.values_mut().for_each(|container| container.pass(now));
-        let ours = books.containers.iter().filter(|(_, container)| matches(&container.config.labels, pod_uid));
+        state.containers.values_mut().for_each(|container| container.pass(now));
+        let ours = state.containers.iter().filter(|(_, container)| matches(&container.config.labels, pod_uid));
         Ok(ours
             .map(|(id, container)| api::Container {
                 id: id.clone(),
@@ -328,8 +328,8 @@ impl Runtime for SimulatedRuntime {
     }
 
     async fn container(&self, id: &str) -> Result<api::ContainerStatus, RuntimeError> {
-        let mut books = self.books.lock();
-        let container = books.container("ContainerStatus", id)?;
+        let mut state = self.state.lock();
+        let container = state.container("ContainerStatus", id)?;
         container.pass(nanos());
         let exited = container.state == api::ContainerState::ContainerExited;
         Ok(api::ContainerStatus {

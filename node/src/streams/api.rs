@@ -38,7 +38,7 @@ pub async fn serve(connection: impl AsyncRead + AsyncWrite + Unpin, pods: Shared
                     volume(method, name.to_owned(), data_dir).await
                 }
                 None if path == "/kept/logs" && method == Method::GET => {
-                    kept_logs(request.uri().query(), &context).await
+                    retained_logs(request.uri().query(), &context).await
                 }
                 None => shown(method, path, &pods, &context).await,
             })
@@ -61,7 +61,9 @@ async fn used(path: &str, context: &Context, pods: &SharedReflector<Pod>) -> Opt
     let (usage, data_dir) = (&context.usage, &context.data_dir);
     let text = |text: String| response(StatusCode::OK, METRICS, text);
     let answered = match path.trim_end_matches('/') {
-        "/stats/summary" => usage.summary(data_dir, pods.list()).await.map(|summary| told(StatusCode::OK, &summary)),
+        "/stats/summary" => {
+            usage.summary(data_dir, pods.list()).await.map(|summary| json_response(StatusCode::OK, &summary))
+        }
         "/metrics" => Ok(text(usage.kubelet(data_dir, pods.list()).await)),
         "/metrics/resource" => usage.resources().await.map(text),
         "/metrics/cadvisor" => usage.whole_cadvisor(&context.facts.cgroup_root, pods.list()).await.map(text),
@@ -80,8 +82,10 @@ async fn used(path: &str, context: &Context, pods: &SharedReflector<Pod>) -> Opt
 }
 
 /// Returns the spooled log lines after the cursor, which is the whole query string.
-async fn kept_logs(cursor: Option<&str>, context: &Context) -> Reply {
-    let Some(kept) = context.kept_logs.get() else { return plain(StatusCode::NOT_FOUND, "this node keeps no logs\n") };
+async fn retained_logs(cursor: Option<&str>, context: &Context) -> Reply {
+    let Some(kept) = context.retained_logs.get() else {
+        return plain(StatusCode::NOT_FOUND, "this node keeps no logs\n");
+    };
     match kept.page(cursor.unwrap_or_default().to_owned()).await {
         Ok(page) => response(StatusCode::OK, "application/octet-stream", page),
         Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &format!("read the spool of logs: {error}\n")),
@@ -105,11 +109,11 @@ async fn volume(method: &Method, name: String, data_dir: Option<PathBuf>) -> Rep
         _ => return refused(StatusCode::METHOD_NOT_ALLOWED),
     };
     let Some(data_dir) = data_dir else {
-        return told(StatusCode::OK, &json!({ "path": format!("/simulated/{name}") }));
+        return json_response(StatusCode::OK, &json!({ "path": format!("/simulated/{name}") }));
     };
     let done = tokio::task::spawn_blocking(move || work(data_dir, &name)).await;
     match done.map_err(io::Error::other).flatten() {
-        Ok(answer) => told(StatusCode::OK, &answer),
+        Ok(answer) => json_response(StatusCode::OK, &answer),
         Err(error) => {
             let code = match error.kind() {
                 io::ErrorKind::InvalidInput => StatusCode::BAD_REQUEST,
@@ -117,7 +121,7 @@ async fn volume(method: &Method, name: String, data_dir: Option<PathBuf>) -> Rep
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
             let message = format!("directory of the volume: {error}");
-            told(
+            json_response(
                 code,
                 &json!({ "kind": "Status", "apiVersion": "v1", "status": "Failure", "message": message,
                 "reason": "", "code": code.as_u16() }),
@@ -129,7 +133,7 @@ async fn volume(method: &Method, name: String, data_dir: Option<PathBuf>) -> Rep
 fn answer(method: &Method, path: &str, pods: &SharedReflector<Pod>) -> Reply {
     match (method, path.trim_end_matches('/')) {
         (&Method::GET | &Method::HEAD, "/healthz") => response(StatusCode::OK, TEXT, "ok".to_owned()),
-        (&Method::GET | &Method::HEAD, "/pods") => told(
+        (&Method::GET | &Method::HEAD, "/pods") => json_response(
             StatusCode::OK,
             &json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods.list() }),
         ),
@@ -142,7 +146,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 /// The content type of the Prometheus text format.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-fn told(code: StatusCode, what: &Value) -> Reply {
+fn json_response(code: StatusCode, what: &Value) -> Reply {
     response(code, "application/json", what.to_string())
 }
 

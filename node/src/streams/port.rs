@@ -47,7 +47,7 @@ const PARTS: [(&str, &str, Option<&str>); 5] = [
 ];
 
 /// How long an authorization decision is cached: (allowed, denied).
-const HOLDS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(10));
+const CACHE_TTL: (Duration, Duration) = (Duration::from_secs(120), Duration::from_secs(10));
 
 pub struct Port {
     pub client: kube::Client,
@@ -78,21 +78,21 @@ impl Port {
                 return;
             }
         };
-        let places = Arc::new(Semaphore::new(limits::KUBELET_CONNECTIONS));
+        let permits = Arc::new(Semaphore::new(limits::KUBELET_CONNECTIONS));
         let mut connections = JoinSet::new();
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
                 Some(_) = connections.join_next() => continue,
             };
-            let (Ok((stream, _)), Ok(place)) = (accepted, Arc::clone(&places).try_acquire_owned()) else {
+            let (Ok((stream, _)), Ok(permit)) = (accepted, Arc::clone(&permits).try_acquire_owned()) else {
                 clock::sleep(Duration::from_millis(50)).await;
                 continue;
             };
             let (port, tls) = (Arc::clone(&self), tls.clone());
             connections.spawn(async move {
                 port.serve(stream, tls).await;
-                drop(place);
+                drop(permit);
             });
         }
     }
@@ -117,7 +117,7 @@ impl Port {
             token.and_then(|value| value.split_once(' ')).filter(|(kind, _)| kind.eq_ignore_ascii_case("bearer"));
         let path = request.uri().path();
         let code = match token {
-            Some((_, token)) => self.judge(token.trim(), path).await,
+            Some((_, token)) => self.authorize(token.trim(), path).await,
             None => StatusCode::UNAUTHORIZED,
         };
         if code == StatusCode::OK {
@@ -131,7 +131,7 @@ impl Port {
     }
 
     /// Returns OK if the token's user may read `path`.
-    async fn judge(&self, token: &str, path: &str) -> StatusCode {
+    async fn authorize(&self, token: &str, path: &str) -> StatusCode {
         let part = parts(path).next().unwrap_or_default();
         let place: [u8; 32] = Sha256::new().chain_update(part).chain_update([0]).chain_update(token).finalize().into();
         let known = self.known.lock().get(&place).copied();
@@ -147,7 +147,7 @@ impl Port {
             }
             Err(_) => return StatusCode::SERVICE_UNAVAILABLE,
         };
-        let holds = if code == StatusCode::OK { HOLDS.0 } else { HOLDS.1 };
+        let holds = if code == StatusCode::OK { CACHE_TTL.0 } else { CACHE_TTL.1 };
         let mut known = self.known.lock();
         known.retain(|_, (until, _)| *until > clock::now());
         if known.len() < limits::KUBELET_CONNECTIONS {

@@ -27,7 +27,7 @@ use super::{api, forward, logs};
 use crate::limits;
 use crate::machine::lease::Pace;
 use crate::pods::Context;
-use crate::pods::observed::{ContainerSeen, SandboxSeen};
+use crate::pods::observed::{ObservedContainer, ObservedSandbox};
 use crate::runtime::{Interactive, Wanted, channel, failure};
 
 /// Retry delay after a server has refused the session because of this agent's version.
@@ -96,12 +96,12 @@ impl Sessions {
         let hello = AgentMessage { message: Some(agent_message::Message::Hello(hello)) };
         out.send(hello).await.map_err(|_| tonic::Status::internal("session queue closed"))?;
         let mut client: Client = NodeClient::new(self.connection.clone());
-        let mut wishes = client.session(ReceiverStream::new(messages)).await?.into_inner();
+        let mut requests = client.session(ReceiverStream::new(messages)).await?.into_inner();
         let (mut beats, mut server) = (clock::ticker(limits::SESSION_BEAT), self.connection.current());
         server.mark_unchanged();
         loop {
             let next = tokio::select! {
-                next = wishes.message() => next?,
+                next = requests.message() => next?,
                 // The old connection drains for a while, but the streams of this session would go to the new server.
                 Ok(()) = server.changed() => return Err(tonic::Status::unavailable("the connection was replaced")),
                 _ = beats.tick() => {
@@ -152,19 +152,19 @@ impl Sessions {
         let Some(kind) = open.kind.clone() else {
             return Err(Refusal(400, "BadRequest", "stream of no known kind".to_owned()));
         };
-        if let open::Kind::Connect(wish) = &kind
+        if let open::Kind::Connect(request) = &kind
             && open.pod.is_empty()
         {
-            return self.node(open.stream_id, wish).await;
+            return self.node(open.stream_id, request).await;
         }
         let pod = self.pods.get(&Key::new(open.namespace.clone(), open.pod.clone()));
         let pod = pod.filter(|pod| open.pod_uid.is_empty() || pod.metadata.uid.as_deref() == Some(&open.pod_uid));
         let missing = || Refusal(404, "NotFound", format!("pod \"{}\" does not run on this node", open.pod));
         let pod = pod.ok_or_else(missing)?;
         match kind {
-            open::Kind::PortForward(wish) => {
+            open::Kind::PortForward(request) => {
                 let sandbox = self.sandbox(&pod).await?;
-                let port = u16::try_from(wish.port).ok().filter(|port| *port > 0);
+                let port = u16::try_from(request.port).ok().filter(|port| *port > 0);
                 let port = port.ok_or_else(|| Refusal(400, "BadRequest", "port out of range".to_owned()))?;
                 let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
                 // CRI does not require a runtime to report the namespace, and the host's loopback must not stand in for
@@ -182,30 +182,32 @@ impl Sessions {
                 });
                 self.forward(open.stream_id, connected).await
             }
-            open::Kind::Connect(wish) => {
+            open::Kind::Connect(request) => {
                 let sandbox = self.sandbox(&pod).await?;
                 // A hostNetwork pod has the node's addresses, and the runtime reports none.
                 let own = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
-                if !own && !sandbox.ips.contains(&wish.address) {
-                    let text = format!("{} is not an address of pod {}", wish.address, open.pod);
+                if !own && !sandbox.ips.contains(&request.address) {
+                    let text = format!("{} is not an address of pod {}", request.address, open.pod);
                     return Err(Refusal(503, "ServiceUnavailable", text));
                 }
-                let stream = dial(&wish, own).await?;
+                let stream = dial(&request, own).await?;
                 self.forward(open.stream_id, Ok(stream)).await
             }
-            open::Kind::Logs(wish) => {
-                let (path, running) = self.log_of(&pod, &open.container, &wish).await?;
-                self.logs(open.stream_id, path, running, &wish).await
+            open::Kind::Logs(request) => {
+                let (path, running) = self.log_of(&pod, &open.container, &request).await?;
+                self.logs(open.stream_id, path, running, &request).await
             }
-            open::Kind::Exec(wish) => {
+            open::Kind::Exec(request) => {
                 let container = self.running(&pod, &open.container).await?;
-                let wanted = Wanted { stdin: wish.stdin, stdout: wish.stdout, stderr: wish.stderr, tty: wish.tty };
-                let started = self.context.runtime.exec(&container.id, &wish.command, wanted).await;
+                let wanted =
+                    Wanted { stdin: request.stdin, stdout: request.stdout, stderr: request.stderr, tty: request.tty };
+                let started = self.context.runtime.exec(&container.id, &request.command, wanted).await;
                 self.interact(open.stream_id, started.map_err(|error| internal(Chain(&error).to_string()))?).await
             }
-            open::Kind::Attach(wish) => {
+            open::Kind::Attach(request) => {
                 let container = self.running(&pod, &open.container).await?;
-                let wanted = Wanted { stdin: wish.stdin, stdout: wish.stdout, stderr: wish.stderr, tty: wish.tty };
+                let wanted =
+                    Wanted { stdin: request.stdin, stdout: request.stdout, stderr: request.stderr, tty: request.tty };
                 let started = self.context.runtime.attach(&container.id, wanted).await;
                 self.interact(open.stream_id, started.map_err(|error| internal(Chain(&error).to_string()))?).await
             }
@@ -214,22 +216,22 @@ impl Sessions {
     }
 
     /// The pod's sandbox, for connections into it.
-    async fn sandbox(&self, pod: &Pod) -> Result<SandboxSeen, Refusal> {
+    async fn sandbox(&self, pod: &Pod) -> Result<ObservedSandbox, Refusal> {
         if !self.context.runtime.is_real() {
             let text = "this node is simulated: nothing listens in its pods".to_owned();
             return Err(Refusal(503, "ServiceUnavailable", text));
         }
-        let seen = self.context.look(pod.metadata.uid.as_deref().unwrap_or_default()).await;
-        let seen = seen.map_err(|error| Refusal(500, "InternalError", Chain(&error).to_string()))?;
-        let sandbox = seen.sandbox().cloned();
+        let observed = self.context.observe(pod.metadata.uid.as_deref().unwrap_or_default()).await;
+        let observed = observed.map_err(|error| Refusal(500, "InternalError", Chain(&error).to_string()))?;
+        let sandbox = observed.sandbox().cloned();
         sandbox.ok_or_else(|| Refusal(400, "BadRequest", "pod has no running sandbox".to_owned()))
     }
 
     /// Connects to a port of this node or, for port 0, to the agent's own API.
-    async fn node(&self, stream_id: u64, wish: &Connect) -> Result<(), Refusal> {
+    async fn node(&self, stream_id: u64, request: &Connect) -> Result<(), Refusal> {
         let internal = |status: tonic::Status| Refusal(500, "InternalError", status.message().to_owned());
-        if wish.port != 0 {
-            let stream = dial(wish, true).await?;
+        if request.port != 0 {
+            let stream = dial(request, true).await?;
             return self.forward(stream_id, Ok(stream)).await.map_err(internal);
         }
         let (ours, theirs) = tokio::io::duplex(limits::FRAME_BYTES);
@@ -254,26 +256,34 @@ impl Sessions {
             .ok_or_else(|| Refusal(400, "BadRequest", format!("container {asked} is not valid for pod {pod_name}")))
     }
 
-    async fn instances(&self, pod: &Pod, name: &str) -> Result<Vec<ContainerSeen>, Refusal> {
+    async fn instances(&self, pod: &Pod, name: &str) -> Result<Vec<ObservedContainer>, Refusal> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let seen =
-            self.context.look(uid).await.map_err(|error| Refusal(500, "InternalError", Chain(&error).to_string()))?;
-        Ok(seen.containers.into_iter().filter(|container| container.name == name).collect())
+        let observed = self
+            .context
+            .observe(uid)
+            .await
+            .map_err(|error| Refusal(500, "InternalError", Chain(&error).to_string()))?;
+        Ok(observed.containers.into_iter().filter(|container| container.name == name).collect())
     }
 
-    async fn running(&self, pod: &Pod, asked: &str) -> Result<ContainerSeen, Refusal> {
+    async fn running(&self, pod: &Pod, asked: &str) -> Result<ObservedContainer, Refusal> {
         let name = Self::container_name(pod, asked)?;
-        let found = self.instances(pod, &name).await?.into_iter().find(ContainerSeen::running);
+        let found = self.instances(pod, &name).await?.into_iter().find(ObservedContainer::running);
         found.ok_or_else(|| Refusal(400, "BadRequest", format!("container not found (\"{name}\")")))
     }
 
     /// Returns the requested log file, and whether its container is running.
-    async fn log_of(&self, pod: &Pod, asked: &str, wish: &Logs) -> Result<(PathBuf, watch::Receiver<bool>), Refusal> {
+    async fn log_of(
+        &self,
+        pod: &Pod,
+        asked: &str,
+        request: &Logs,
+    ) -> Result<(PathBuf, watch::Receiver<bool>), Refusal> {
         let name = Self::container_name(pod, asked)?;
         let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
         let instances = self.instances(pod, &name).await?;
-        let Some(chosen) = meant(pod, &name, &instances, wish.previous) else {
-            let text = if wish.previous {
+        let Some(chosen) = meant(pod, &name, &instances, request.previous) else {
+            let text = if request.previous {
                 format!("previous terminated container \"{name}\" in pod \"{pod_name}\" not found")
             } else {
                 format!("container \"{name}\" in pod \"{pod_name}\" is waiting to start: ContainerCreating")
@@ -281,7 +291,7 @@ impl Sessions {
             return Err(Refusal(400, "BadRequest", text));
         };
         let (alive, running) = watch::channel(chosen.running());
-        if wish.follow && chosen.running() {
+        if request.follow && chosen.running() {
             let (runtime, id) = (Arc::clone(&self.context.runtime), chosen.id.clone());
             self.group.spawn_until_stopped("log-follow", async move {
                 let mut ticker = clock::ticker(limits::RELIST);
@@ -311,8 +321,8 @@ impl Sessions {
         let first = Frame { stream_id, channel: 0, data: Bytes::new() };
         out.send(first).await.map_err(|_| tonic::Status::internal("stream queue closed"))?;
         let mut client: Client = NodeClient::new(self.connection.clone());
-        let answers = client.stream(ReceiverStream::new(frames)).await?.into_inner();
-        Ok((out, answers))
+        let incoming = client.stream(ReceiverStream::new(frames)).await?.into_inner();
+        Ok((out, incoming))
     }
 
     async fn logs(
@@ -320,23 +330,23 @@ impl Sessions {
         stream_id: u64,
         path: PathBuf,
         running: watch::Receiver<bool>,
-        wish: &Logs,
+        request: &Logs,
     ) -> Result<(), tonic::Status> {
-        let (out, mut answers) = self.call(stream_id).await?;
+        let (out, mut incoming) = self.call(stream_id).await?;
         if !self.context.runtime.is_real() {
             let data = Bytes::from_static(b"this node is simulated: its containers write no logs\n");
             let sent = out.send(Frame { stream_id: 0, channel: channel::STDOUT, data }).await;
-            finish(out, answers).await;
+            finish(out, incoming).await;
             return sent.map_err(|_| tonic::Status::cancelled("reader is gone"));
         }
         let now = clock::unix_seconds();
-        let ago = wish.since_seconds.and_then(|seconds| Timestamp::from_second(now.saturating_sub(seconds)).ok());
+        let ago = request.since_seconds.and_then(|seconds| Timestamp::from_second(now.saturating_sub(seconds)).ok());
         let options = logs::Options {
-            follow: wish.follow,
-            timestamps: wish.timestamps,
-            since: wish.since_time.parse().ok().or(ago),
-            tail: wish.tail_lines.map(|lines| u64::try_from(lines).unwrap_or(0)),
-            limit: wish.limit_bytes.map(|bytes| u64::try_from(bytes).unwrap_or(0)),
+            follow: request.follow,
+            timestamps: request.timestamps,
+            since: request.since_time.parse().ok().or(ago),
+            tail: request.tail_lines.map(|lines| u64::try_from(lines).unwrap_or(0)),
+            limit: request.limit_bytes.map(|bytes| u64::try_from(bytes).unwrap_or(0)),
         };
         let (pieces_out, mut pieces) = mpsc::channel::<logs::Piece>(4);
         let reading = logs::stream(path, options, running, pieces_out);
@@ -354,7 +364,7 @@ impl Sessions {
         };
         let ended = tokio::select! {
             (result, ()) = async { tokio::join!(reading, writing) } => Some(result),
-            () = drain(&mut answers) => None,
+            () = drain(&mut incoming) => None,
         };
         if let Some(Err(error)) = &ended {
             let data = Bytes::from(failure(&format!("read the log: {error}")));
@@ -362,16 +372,16 @@ impl Sessions {
             let _ = out.send(Frame { stream_id: 0, channel: channel::ERROR, data }).await;
         }
         if ended.is_some() {
-            finish(out, answers).await;
+            finish(out, incoming).await;
         }
         Ok(())
     }
 
     async fn interact(&self, stream_id: u64, mut started: Interactive) -> Result<(), tonic::Status> {
-        let (out, mut answers) = self.call(stream_id).await?;
+        let (out, mut incoming) = self.call(stream_id).await?;
         let input = started.input;
         let towards = async {
-            while let Ok(Some(frame)) = answers.message().await {
+            while let Ok(Some(frame)) = incoming.message().await {
                 if input.send((frame.channel, frame.data)).await.is_err() {
                     break;
                 }
@@ -393,7 +403,7 @@ impl Sessions {
             () = out.closed() => false,
         };
         if ended {
-            finish(out, answers).await;
+            finish(out, incoming).await;
         }
         Ok(())
     }
@@ -405,20 +415,20 @@ impl Sessions {
         stream_id: u64,
         connected: Result<impl AsyncRead + AsyncWrite, String>,
     ) -> Result<(), tonic::Status> {
-        let (out, mut answers) = self.call(stream_id).await?;
+        let (out, mut incoming) = self.call(stream_id).await?;
         let stream = match connected {
             Ok(stream) => stream,
             Err(why) => {
                 // The requester may be gone already.
                 let data = Bytes::from(failure(&why));
                 let _ = out.send(Frame { stream_id: 0, channel: channel::ERROR, data }).await;
-                finish(out, answers).await;
+                finish(out, incoming).await;
                 return Ok(());
             }
         };
         let (mut reader, mut writer) = tokio::io::split(stream);
         let towards = async {
-            while let Ok(Some(frame)) = answers.message().await {
+            while let Ok(Some(frame)) = incoming.message().await {
                 // Ignore write errors: a peer that has stopped reading may still send.
                 let _ = match frame.channel {
                     channel::STDIN => writer.write_all(&frame.data).await,
@@ -441,7 +451,7 @@ impl Sessions {
             () = towards => (),
         }
         drop((reader, writer));
-        finish(out, answers).await;
+        finish(out, incoming).await;
         Ok(())
     }
 }
@@ -452,9 +462,9 @@ fn beat(pace: Pace) -> Duration {
 }
 
 /// Connects to the target of a proxied request. With `own`, it must be an address of this node.
-async fn dial(wish: &Connect, own: bool) -> Result<TcpStream, Refusal> {
-    let port = u16::try_from(wish.port).ok().filter(|port| *port > 0);
-    let address = port.and_then(|port| forward::address(&wish.address, port));
+async fn dial(request: &Connect, own: bool) -> Result<TcpStream, Refusal> {
+    let port = u16::try_from(request.port).ok().filter(|port| *port > 0);
+    let address = port.and_then(|port| forward::address(&request.address, port));
     let address = address.ok_or_else(|| Refusal(400, "BadRequest", "no address to connect to".to_owned()))?;
     forward::connect_to(address, own).await.map_err(|error| {
         let text = format!("error trying to reach service: dial tcp {address}: {}", forward::why(&error));
@@ -466,7 +476,12 @@ async fn dial(wish: &Connect, own: bool) -> Result<TcpStream, Refusal> {
 ///
 /// As upstream, `previous` means the last state in the pod's status, which in a crash loop is the newest instance. If
 /// that instance is not here, the status is stale, and the last one that exited before the newest is used.
-fn meant<'a>(pod: &Pod, name: &str, instances: &'a [ContainerSeen], previous: bool) -> Option<&'a ContainerSeen> {
+fn meant<'a>(
+    pod: &Pod,
+    name: &str,
+    instances: &'a [ObservedContainer],
+    previous: bool,
+) -> Option<&'a ObservedContainer> {
     let (newest, earlier) = instances.split_first()?;
     if !previous {
         return Some(newest);
@@ -484,15 +499,15 @@ fn meant<'a>(pod: &Pod, name: &str, instances: &'a [ContainerSeen], previous: bo
 }
 
 /// Reads the server's side of a stream to its end.
-async fn drain(answers: &mut tonic::Streaming<Frame>) {
-    while let Ok(Some(_)) = answers.message().await {}
+async fn drain(incoming: &mut tonic::Streaming<Frame>) {
+    while let Ok(Some(_)) = incoming.message().await {}
 }
 
 /// Ends our side of a stream and waits until the server has ended its own. Dropping the call earlier would reset the
 /// stream, and take away frames that are still on their way.
-async fn finish(out: mpsc::Sender<Frame>, mut answers: tonic::Streaming<Frame>) {
+async fn finish(out: mpsc::Sender<Frame>, mut incoming: tonic::Streaming<Frame>) {
     drop(out);
-    drain(&mut answers).await;
+    drain(&mut incoming).await;
 }
 
 #[cfg(test)]
@@ -507,14 +522,14 @@ mod tests {
     fn check(status: Value, instances: &str, want: [Option<&str>; 2]) {
         let status = json!({ "status": { "containerStatuses": [{ "name": "a" }, status] } });
         let pod: Pod = serde_json::from_value(status).expect("pod");
-        let instances: Vec<ContainerSeen> = instances
+        let instances: Vec<ObservedContainer> = instances
             .split(' ')
             .filter(|word| !word.is_empty())
-            .map(|word| ContainerSeen {
+            .map(|word| ObservedContainer {
                 id: word[1..].to_owned(),
                 name: "main".to_owned(),
                 state: if word.starts_with('+') { State::Running } else { State::Exited },
-                ..ContainerSeen::default()
+                ..ObservedContainer::default()
             })
             .collect();
         let of = |previous| meant(&pod, "main", &instances, previous).map(|instance| instance.id.as_str());

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use super::machine::{disks, interfaces};
-use super::sample::ContainerTaken;
+use super::sample::ContainerUsage;
 use super::text::{Families, escaped};
 use crate::cgroups::{Cgroup, Hierarchy};
 
@@ -39,7 +39,7 @@ const NETWORK: [(&str, usize); 6] = [
 ];
 
 /// Reads the metrics below `root`, which is `/` except in tests. Each container comes with its labels.
-pub fn read(root: &Path, cgroup_root: &str, containers: &[(ContainerTaken, String)]) -> String {
+pub fn read(root: &Path, cgroup_root: &str, containers: &[(ContainerUsage, String)]) -> String {
     let diskstats = fs::read_to_string(root.join("proc/diskstats")).unwrap_or_default();
     let devices: BTreeMap<String, &str> = disks(&diskstats).map(|disk| (disk.number, disk.name)).collect();
     let (mut out, mut pods) = (Families::default(), BTreeSet::new());
@@ -71,7 +71,7 @@ pub fn read(root: &Path, cgroup_root: &str, containers: &[(ContainerTaken, Strin
 }
 
 /// A pod in the machine's network has no traffic of its own.
-fn network(root: &Path, process: &Path, container: &ContainerTaken, out: &mut Families) {
+fn network(root: &Path, process: &Path, container: &ContainerUsage, out: &mut Families) {
     if fs::read_link(process.join("ns/net")).ok() == fs::read_link(root.join("proc/self/ns/net")).ok() {
         return;
     }
@@ -90,7 +90,7 @@ struct Group {
 }
 
 impl Group {
-    fn find(root: &Path, cgroup_root: &str, container: &ContainerTaken) -> Option<Self> {
+    fn find(root: &Path, cgroup_root: &str, container: &ContainerUsage) -> Option<Self> {
         let hierarchy = Hierarchy::below(root);
         let pods = Cgroup::candidates(cgroup_root, &container.pod_uid);
         let mut paths = pods.iter().flat_map(|pod| pod.containers(&container.id));
@@ -129,7 +129,7 @@ mod tests {
         }
         std::os::unix::fs::symlink("net:[2]", root.path().join("proc/7/ns/net")).expect("link");
         let (id, pod_uid, pod) = ("c1".to_owned(), "u".to_owned(), "p".to_owned());
-        let container = ContainerTaken { id, pod_uid, pod, ..ContainerTaken::default() };
+        let container = ContainerUsage { id, pod_uid, pod, ..ContainerUsage::default() };
         let text = read(root.path(), "/kubepods", &[(container, "pod=\"p\"".to_owned())]);
         for line in [
             "container_cpu_cfs_throttled_periods_total{pod=\"p\"} 4",

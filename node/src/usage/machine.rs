@@ -52,7 +52,7 @@ pub fn read(proc: &Path) -> String {
     {
         out.add(metric, "", load);
     }
-    processors(&file("stat"), &mut out);
+    cpus(&file("stat"), &mut out);
     for (name, rest) in file("meminfo").lines().filter_map(|line| line.split_once(':')) {
         if let (true, Ok(kibibytes)) = (MEMORY.contains(&name), rest.trim_end_matches("kB").trim().parse::<f64>()) {
             out.add(&format!("node_memory_{name}_bytes"), "", kibibytes * 1024.0);
@@ -78,7 +78,7 @@ pub fn read(proc: &Path) -> String {
     out.text()
 }
 
-fn processors(stat: &str, out: &mut Families) {
+fn cpus(stat: &str, out: &mut Families) {
     for (name, rest) in stat.lines().filter_map(|line| line.split_once(' ')) {
         if name == "btime" {
             out.add("node_boot_time_seconds", "", rest);

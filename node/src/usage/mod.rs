@@ -25,8 +25,11 @@ use tokio::sync::Mutex;
 
 use crate::limits;
 use crate::runtime::{Runtime, RuntimeError};
-pub use sample::ContainerTaken;
+pub use sample::ContainerUsage;
 use sample::Sample;
+
+#[doc(hidden)]
+pub use crate::compat::usage::*;
 
 /// Samples of one node.
 pub struct Usage {
@@ -61,19 +64,19 @@ impl Usage {
     /// Any runtime error.
     pub async fn summary(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> Result<Value, RuntimeError> {
         let Samples { earlier, latest } = self.samples().await?;
-        Ok(summary::of(&self.node_name, &earlier, &latest, &self.gauge.look(data_dir, pods).await))
+        Ok(summary::of(&self.node_name, &earlier, &latest, &self.gauge.measure_all(data_dir, pods).await))
     }
 
     /// Returns the kubelet's `/metrics`: running pods and containers, and PVC volume stats.
     pub async fn kubelet(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> String {
-        text::kubelet(&self.node_name, &pods) + &volumes::metrics(&self.gauge.look(data_dir, pods).await)
+        text::kubelet(&self.node_name, &pods) + &volumes::metrics(&self.gauge.measure_all(data_dir, pods).await)
     }
 
     /// Returns the usage of each container.
     ///
     /// # Errors
     /// Any runtime error.
-    pub async fn containers(&self) -> Result<Vec<ContainerTaken>, RuntimeError> {
+    pub async fn containers(&self) -> Result<Vec<ContainerUsage>, RuntimeError> {
         Ok(self.samples().await?.latest.containers.clone())
     }
 
@@ -118,7 +121,7 @@ impl Usage {
             let turn = Arc::clone(&self.kernel).lock_owned().await;
             tokio::task::spawn_blocking(move || (read(), turn).0).await.unwrap_or_default()
         };
-        clock::timeout(limits::VOLUMES_LOOK, reading).await.unwrap_or_default()
+        clock::timeout(limits::VOLUME_STATS_TIMEOUT, reading).await.unwrap_or_default()
     }
 
     /// Returns fresh samples. The first caller after a long pause waits for a second sample.

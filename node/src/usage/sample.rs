@@ -14,7 +14,7 @@ const TICK: u64 = 10_000_000;
 
 /// The CPU and memory counters of a node or container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
+pub struct Counters {
     /// When they were read, in nanoseconds since 1970.
     pub at: i64,
     /// Cumulative CPU time of all cores, in nanoseconds.
@@ -26,7 +26,7 @@ pub struct Taken {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ContainerTaken {
+pub struct ContainerUsage {
     pub id: String,
     pub name: String,
     pub pod: String,
@@ -34,26 +34,26 @@ pub struct ContainerTaken {
     pub pod_uid: String,
     /// Bytes that the container has written to its own layer.
     pub written: u64,
-    pub taken: Taken,
+    pub taken: Counters,
 }
 
 #[derive(Clone, Debug)]
 pub struct Sample {
     pub at: Instant,
-    pub node: Taken,
+    pub node: Counters,
     /// The node's available memory in bytes.
     pub available: u64,
     /// By namespace, pod and name.
-    pub containers: Vec<ContainerTaken>,
+    pub containers: Vec<ContainerUsage>,
 }
 
 impl Sample {
     pub async fn take(runtime: &dyn Runtime) -> Result<Self, RuntimeError> {
         let mut containers: Vec<_> = runtime.usage().await?.into_iter().filter_map(container).collect();
         containers.sort_by(|a, b| (&a.namespace, &a.pod, &a.name).cmp(&(&b.namespace, &b.pod, &b.name)));
-        let (mut node, mut available) = (Taken { at: nanos(), ..Taken::default() }, 0);
+        let (mut node, mut available) = (Counters { at: nanos(), ..Counters::default() }, 0);
         if runtime.is_real() {
-            node.cpu = processor(&fs::read_to_string("/proc/stat").unwrap_or_default());
+            node.cpu = cpu_time(&fs::read_to_string("/proc/stat").unwrap_or_default());
             let (total, left) = memory(&fs::read_to_string("/proc/meminfo").unwrap_or_default());
             (node.working_set, available) = (total.saturating_sub(left), left);
             (node.usage, node.rss) = (node.working_set, node.working_set);
@@ -62,7 +62,7 @@ impl Sample {
     }
 
     /// Returns the container with this id, if it is in the sample.
-    pub fn container(&self, id: &str) -> Option<&ContainerTaken> {
+    pub fn container(&self, id: &str) -> Option<&ContainerUsage> {
         self.containers.iter().find(|container| container.id == id)
     }
 }
@@ -72,20 +72,20 @@ fn nanos() -> i64 {
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
-fn container(stats: ContainerStats) -> Option<ContainerTaken> {
+fn container(stats: ContainerStats) -> Option<ContainerUsage> {
     let value = |value: Option<UInt64Value>| value.map_or(0, |value| value.value);
     let (attributes, cpu) = (stats.attributes?, stats.cpu?);
     let memory = stats.memory.unwrap_or_default();
     let text = |label: &str| attributes.labels.get(label).cloned().unwrap_or_default();
     let working_set = value(memory.working_set_bytes);
-    Some(ContainerTaken {
+    Some(ContainerUsage {
         name: text(label::CONTAINER_NAME),
         pod: text(label::POD_NAME),
         namespace: text(label::POD_NAMESPACE),
         pod_uid: text(label::POD_UID),
         id: attributes.id,
         written: value(stats.writable_layer.and_then(|layer| layer.used_bytes)),
-        taken: Taken {
+        taken: Counters {
             at: cpu.timestamp,
             cpu: value(cpu.usage_core_nano_seconds),
             working_set,
@@ -96,7 +96,7 @@ fn container(stats: ContainerStats) -> Option<ContainerTaken> {
 }
 
 /// Parses the non-idle CPU time from `/proc/stat`.
-fn processor(stat: &str) -> u64 {
+fn cpu_time(stat: &str) -> u64 {
     let line = stat.lines().find_map(|line| line.strip_prefix("cpu ")).unwrap_or_default();
     let ticks = line.split_ascii_whitespace().map(|ticks| ticks.parse::<u64>().unwrap_or(0));
     // user nice system idle iowait irq softirq steal; guests are in user already.
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn the_machines_counters_are_read() {
         let stat = "cpu  10 1 5 1000 50 2 2 7 0 0\ncpu0 1 1 1 1 1 1 1 1 0 0\n";
-        assert_eq!(processor(stat), 20 * TICK);
-        assert_eq!(processor(""), 0);
+        assert_eq!(cpu_time(stat), 20 * TICK);
+        assert_eq!(cpu_time(""), 0);
     }
 }

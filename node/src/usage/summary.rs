@@ -3,21 +3,21 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::sample::{ContainerTaken, Sample, Taken};
-use super::volumes::{self, Claimed};
+use super::sample::{ContainerUsage, Counters, Sample};
+use super::volumes::{self, PvcStats};
 
-pub fn of(node: &str, earlier: &Sample, latest: &Sample, claimed: &[Claimed]) -> Value {
+pub fn of(node: &str, earlier: &Sample, latest: &Sample, claimed: &[PvcStats]) -> Value {
     let mut pods: Vec<Value> = Vec::new();
-    let same = |a: &ContainerTaken, b: &ContainerTaken| {
+    let same = |a: &ContainerUsage, b: &ContainerUsage| {
         a.pod_uid == b.pod_uid && (&a.namespace, &a.pod) == (&b.namespace, &b.pod)
     };
     for containers in latest.containers.chunk_by(same) {
         let Some(first) = containers.first() else { continue };
-        let before = |container: &ContainerTaken| earlier.container(&container.id).map(|before| before.taken);
+        let before = |container: &ContainerUsage| earlier.container(&container.id).map(|before| before.taken);
         let parts: Vec<Value> = containers.iter().map(|one| container(one, before(one))).collect();
         let rates: Vec<u64> = containers.iter().filter_map(|one| rate(before(one)?, one.taken)).collect();
-        let sum = |of: fn(&Taken) -> u64| containers.iter().map(|one| of(&one.taken)).sum::<u64>();
-        let taken = Taken {
+        let sum = |of: fn(&Counters) -> u64| containers.iter().map(|one| of(&one.taken)).sum::<u64>();
+        let taken = Counters {
             at: first.taken.at,
             cpu: sum(|taken| taken.cpu),
             working_set: sum(|taken| taken.working_set),
@@ -44,7 +44,7 @@ pub fn of(node: &str, earlier: &Sample, latest: &Sample, claimed: &[Claimed]) ->
     })
 }
 
-fn container(one: &ContainerTaken, before: Option<Taken>) -> Value {
+fn container(one: &ContainerUsage, before: Option<Counters>) -> Value {
     json!({
         "name": one.name,
         "cpu": cpu(one.taken, before.and_then(|before| rate(before, one.taken))),
@@ -54,13 +54,13 @@ fn container(one: &ContainerTaken, before: Option<Taken>) -> Value {
 }
 
 /// Returns the nanocores used between two samples; `None` if no time has passed or the counter was reset.
-fn rate(before: Taken, after: Taken) -> Option<u64> {
+fn rate(before: Counters, after: Counters) -> Option<u64> {
     let nanos = u64::try_from(after.at.checked_sub(before.at)?).ok().filter(|nanos| *nanos > 0)?;
     let used = after.cpu.checked_sub(before.cpu)?;
     u64::try_from(u128::from(used) * 1_000_000_000 / u128::from(nanos)).ok()
 }
 
-fn cpu(taken: Taken, rate: Option<u64>) -> Value {
+fn cpu(taken: Counters, rate: Option<u64>) -> Value {
     let mut told = json!({ "time": time(taken.at), "usageCoreNanoSeconds": taken.cpu });
     if let Some(rate) = rate {
         told["usageNanoCores"] = rate.into();
@@ -68,7 +68,7 @@ fn cpu(taken: Taken, rate: Option<u64>) -> Value {
     told
 }
 
-fn memory(taken: Taken, available: Option<u64>) -> Value {
+fn memory(taken: Counters, available: Option<u64>) -> Value {
     let mut told = json!({
         "time": time(taken.at), "usageBytes": taken.usage, "workingSetBytes": taken.working_set, "rssBytes": taken.rss,
     });
@@ -90,15 +90,15 @@ mod tests {
     use super::*;
 
     fn sample(at: i64, containers: &[(&str, &str, u64)]) -> Sample {
-        let taken = |cpu| Taken { at: at * 1_000_000_000, cpu, working_set: 1 << 20, ..Taken::default() };
-        let containers = containers.iter().map(|(pod, name, cpu)| ContainerTaken {
+        let taken = |cpu| Counters { at: at * 1_000_000_000, cpu, working_set: 1 << 20, ..Counters::default() };
+        let containers = containers.iter().map(|(pod, name, cpu)| ContainerUsage {
             id: format!("{pod}/{name}"),
             name: (*name).to_owned(),
             pod: (*pod).to_owned(),
             namespace: "a".to_owned(),
             pod_uid: (*pod).to_owned(),
             taken: taken(*cpu),
-            ..ContainerTaken::default()
+            ..ContainerUsage::default()
         });
         Sample { at: clock::now(), node: taken(0), available: 5, containers: containers.collect() }
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::sample::{ContainerTaken, Sample, Taken};
+use super::sample::{ContainerUsage, Counters, Sample};
 
 /// A metric of containers: name, type, help, value.
-type Row = (&'static str, &'static str, &'static str, fn(&Taken) -> String);
+type Row = (&'static str, &'static str, &'static str, fn(&Counters) -> String);
 
 const RESOURCES: [Row; 2] = [
     (
@@ -44,7 +44,7 @@ fn seconds(nanos: u64) -> String {
 }
 
 pub fn resources(sample: &Sample) -> String {
-    let labels = |one: &ContainerTaken| {
+    let labels = |one: &ContainerUsage| {
         format!(
             "container=\"{}\",namespace=\"{}\",pod=\"{}\"",
             escaped(&one.name),
@@ -74,10 +74,10 @@ pub fn resources(sample: &Sample) -> String {
 }
 
 /// The containers of the sample with the labels that cAdvisor gives them.
-pub fn labelled(sample: &Sample, pods: &[Arc<Pod>]) -> Vec<(ContainerTaken, String)> {
+pub fn labelled(sample: &Sample, pods: &[Arc<Pod>]) -> Vec<(ContainerUsage, String)> {
     let specs: BTreeMap<_, _> =
         pods.iter().filter_map(|pod| Some((pod.metadata.uid.as_ref()?, pod.spec.as_ref()?))).collect();
-    let labels = |one: &ContainerTaken| {
+    let labels = |one: &ContainerUsage| {
         let mut all = specs
             .get(&one.pod_uid)
             .into_iter()
@@ -92,7 +92,7 @@ pub fn labelled(sample: &Sample, pods: &[Arc<Pod>]) -> Vec<(ContainerTaken, Stri
     sample.containers.iter().map(|one| (one.clone(), labels(one))).collect()
 }
 
-pub fn cadvisor(containers: &[(ContainerTaken, String)]) -> String {
+pub fn cadvisor(containers: &[(ContainerUsage, String)]) -> String {
     let mut out = String::new();
     table(&mut out, &CADVISOR, containers);
     out
@@ -141,7 +141,7 @@ impl Families {
     }
 }
 
-fn table(out: &mut String, rows: &[Row], containers: &[(ContainerTaken, String)]) {
+fn table(out: &mut String, rows: &[Row], containers: &[(ContainerUsage, String)]) {
     for (name, kind, help, value) in rows {
         head(out, name, kind, help);
         for (one, labels) in containers {
@@ -188,9 +188,9 @@ mod tests {
 
     #[test]
     fn metrics_have_upstreams_names_and_labels() {
-        let taken = Taken { at: 1_500_000_000, cpu: 1_250_000_000, working_set: 7, usage: 9, rss: 3 };
+        let taken = Counters { at: 1_500_000_000, cpu: 1_250_000_000, working_set: 7, usage: 9, rss: 3 };
         let (name, pod, namespace, id) = ("c\"".to_owned(), "p".to_owned(), "a".to_owned(), "x".to_owned());
-        let container = ContainerTaken { id, name, pod, namespace, taken, ..ContainerTaken::default() };
+        let container = ContainerUsage { id, name, pod, namespace, taken, ..ContainerUsage::default() };
         let sample = Sample { at: clock::now(), node: taken, available: 0, containers: vec![container] };
         let text = resources(&sample);
         for line in [

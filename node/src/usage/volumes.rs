@@ -21,7 +21,7 @@ use crate::volumes::PodDirs;
 
 /// The byte and inode usage of a volume's file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Filled {
+pub struct FsStats {
     capacity: u64,
     available: u64,
     used: u64,
@@ -31,14 +31,14 @@ pub struct Filled {
 
 /// The stats of a PVC volume of one pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claimed {
+pub struct PvcStats {
     pub pod_uid: String,
     volume: String,
     claim: Key,
-    filled: Filled,
+    filled: FsStats,
 }
 
-type Row = (&'static str, &'static str, fn(&Filled) -> u64);
+type Row = (&'static str, &'static str, fn(&FsStats) -> u64);
 
 const ROWS: [Row; 6] = [
     ("kubelet_volume_stats_capacity_bytes", "Capacity in bytes of the volume", |filled| filled.capacity),
@@ -55,17 +55,22 @@ const ROWS: [Row; 6] = [
 #[derive(Default)]
 pub struct Gauge {
     /// One lock per path. A hanging call keeps its lock, so a file system blocks at most one thread.
-    turns: parking_lot::Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>>,
+    locks: parking_lot::Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>>,
 }
 
 impl Gauge {
     /// Measures the volumes of all PVCs that `pods` use, and omits those that time out.
-    pub async fn look(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> Vec<Claimed> {
-        self.look_by(measure, data_dir, &pods).await
+    pub async fn measure_all(&self, data_dir: &Path, pods: Vec<Arc<Pod>>) -> Vec<PvcStats> {
+        self.measure_with(measure, data_dir, &pods).await
     }
 
-    async fn look_by(&self, measure: fn(&Path) -> Option<Filled>, data_dir: &Path, pods: &[Arc<Pod>]) -> Vec<Claimed> {
-        self.turns.lock().retain(|_, turn| turn.strong_count() > 0);
+    async fn measure_with(
+        &self,
+        measure: fn(&Path) -> Option<FsStats>,
+        data_dir: &Path,
+        pods: &[Arc<Pod>],
+    ) -> Vec<PvcStats> {
+        self.locks.lock().retain(|_, turn| turn.strong_count() > 0);
         let looks = pods.iter().flat_map(|pod| of_pod(data_dir, pod)).map(|(place, claimed)| async move {
             let measured = async {
                 let turn = self.turn(&place).lock_owned().await;
@@ -75,15 +80,15 @@ impl Gauge {
                 };
                 tokio::task::spawn_blocking(work).await.ok()?
             };
-            Some(Claimed { filled: clock::timeout(limits::VOLUMES_LOOK, measured).await.ok()??, ..claimed })
+            Some(PvcStats { filled: clock::timeout(limits::VOLUME_STATS_TIMEOUT, measured).await.ok()??, ..claimed })
         });
         let looks: Vec<_> = looks.collect();
         futures::future::join_all(looks).await.into_iter().flatten().collect()
     }
 
     fn turn(&self, place: &Path) -> Arc<Mutex<()>> {
-        let mut turns = self.turns.lock();
-        let known = turns.entry(place.to_owned()).or_default();
+        let mut locks = self.locks.lock();
+        let known = locks.entry(place.to_owned()).or_default();
         let turn = known.upgrade().unwrap_or_default();
         *known = Arc::downgrade(&turn);
         turn
@@ -91,25 +96,25 @@ impl Gauge {
 }
 
 /// Returns the pod's PVC volumes with their paths, not yet measured.
-fn of_pod(data_dir: &Path, pod: &Pod) -> Vec<(PathBuf, Claimed)> {
+fn of_pod(data_dir: &Path, pod: &Pod) -> Vec<(PathBuf, PvcStats)> {
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     let Some(dirs) = PodDirs::new(data_dir, &uid) else { return Vec::new() };
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let claimed = volumes.filter_map(|volume| {
         let claim = Key::new(namespace, claims::claim_of(pod, volume)?);
-        let claimed = Claimed { pod_uid: uid.clone(), volume: volume.name.clone(), claim, filled: Filled::default() };
+        let claimed = PvcStats { pod_uid: uid.clone(), volume: volume.name.clone(), claim, filled: FsStats::default() };
         Some((dirs.volume(&volume.name), claimed))
     });
     claimed.collect()
 }
 
 /// Blocks for as long as the file system does.
-fn measure(place: &Path) -> Option<Filled> {
+fn measure(place: &Path) -> Option<FsStats> {
     // A block device has no files, and what is not mounted yet is not there.
     let found = place.is_dir().then(|| statvfs(place).ok()).flatten()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
-    Some(Filled {
+    Some(FsStats {
         capacity: bytes(found.blocks()),
         available: bytes(found.blocks_available()),
         used: bytes(found.blocks().saturating_sub(found.blocks_free())),
@@ -119,8 +124,8 @@ fn measure(place: &Path) -> Option<Filled> {
 }
 
 /// In the text format of Prometheus.
-pub fn metrics(found: &[Claimed]) -> String {
-    let by_claim: BTreeMap<&Key, &Filled> = found.iter().map(|one| (&one.claim, &one.filled)).collect();
+pub fn metrics(found: &[PvcStats]) -> String {
+    let by_claim: BTreeMap<&Key, &FsStats> = found.iter().map(|one| (&one.claim, &one.filled)).collect();
     let mut out = String::new();
     for (name, help, value) in ROWS.iter().filter(|_| !by_claim.is_empty()) {
         head(&mut out, name, "gauge", help);
@@ -134,8 +139,8 @@ pub fn metrics(found: &[Claimed]) -> String {
 }
 
 /// An entry of `volume` in a pod of `/stats/summary`.
-pub fn summary(one: &Claimed, time: &str) -> Value {
-    let Filled { capacity, available, used, inodes, inodes_free } = one.filled;
+pub fn summary(one: &PvcStats, time: &str) -> Value {
+    let FsStats { capacity, available, used, inodes, inodes_free } = one.filled;
     json!({
         "name": one.volume, "time": time, "pvcRef": { "name": one.claim.name, "namespace": one.claim.namespace },
         "capacityBytes": capacity, "availableBytes": available, "usedBytes": used,
@@ -159,7 +164,7 @@ mod tests {
             std::fs::create_dir_all(PodDirs::new(data.path(), name).expect("plain").volume("v")).expect("made");
             Arc::new(serde_json::from_value(pod).expect("pod"))
         };
-        let found = Gauge::default().look(data.path(), vec![pod("p"), pod("q")]).await;
+        let found = Gauge::default().measure_all(data.path(), vec![pod("p"), pod("q")]).await;
         assert_eq!(
             found.iter().map(|one| (one.pod_uid.as_str(), one.volume.as_str())).collect::<Vec<_>>(),
             [("p", "v"), ("q", "v")]
@@ -176,12 +181,12 @@ mod tests {
     async fn a_file_system_that_hangs_holds_one_thread_and_hides_no_other() {
         static SERVER: std::sync::RwLock<()> = std::sync::RwLock::new(());
         static CALLS: AtomicUsize = AtomicUsize::new(0);
-        fn measure(place: &Path) -> Option<Filled> {
+        fn measure(place: &Path) -> Option<FsStats> {
             if place.ends_with("hangs") {
                 CALLS.fetch_add(1, Ordering::Relaxed);
                 drop(SERVER.read());
             }
-            Some(Filled::default())
+            Some(FsStats::default())
         }
         let volumes =
             ["hangs", "answers"].map(|name| json!({ "name": name, "persistentVolumeClaim": { "claimName": name } }));
@@ -192,12 +197,12 @@ mod tests {
         let (held, is_held) = std::sync::mpsc::channel();
         std::thread::spawn(move || SERVER.write().is_ok_and(|_away| held.send(()).is_ok() && ended.recv().is_ok()));
         is_held.recv().expect("the server is away");
-        let looks = (0..3).map(|_| gauge.look_by(measure, Path::new("/data"), &pods));
+        let looks = (0..3).map(|_| gauge.measure_with(measure, Path::new("/data"), &pods));
         for found in futures::future::join_all(looks).await {
             assert_eq!(found.iter().map(|one| one.volume.as_str()).collect::<Vec<_>>(), ["answers"]);
         }
         assert_eq!(CALLS.load(Ordering::Relaxed), 1);
         drop(end);
-        assert_eq!(gauge.look_by(measure, Path::new("/data"), &pods).await.len(), 2);
+        assert_eq!(gauge.measure_with(measure, Path::new("/data"), &pods).await.len(), 2);
     }
 }

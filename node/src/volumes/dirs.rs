@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 
-use crate::plugins::Places;
+use crate::plugins::KubeletPaths;
 
 /// Directories of one pod below the agent's data directory.
 #[derive(Clone, Debug)]
 pub struct PodDirs {
     root: PathBuf,
-    places: Places,
+    paths: KubeletPaths,
 }
 
 impl PodDirs {
@@ -26,7 +26,7 @@ impl PodDirs {
     pub fn new(data_dir: &Path, uid: &str) -> Option<Self> {
         let plain =
             !uid.is_empty() && uid.len() <= 128 && uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        plain.then(|| Self { root: data_dir.join("pods").join(uid), places: Places::new(data_dir) })
+        plain.then(|| Self { root: data_dir.join("pods").join(uid), paths: KubeletPaths::new(data_dir) })
     }
 
     /// The directories of all pods below `data_dir`.
@@ -61,13 +61,13 @@ impl PodDirs {
 
     /// Returns the path of a volume, with its symlink resolved.
     pub fn found(&self, name: &str) -> PathBuf {
-        let place = self.volume(name);
-        fs::read_link(&place).unwrap_or(place)
+        let path = self.volume(name);
+        fs::read_link(&path).unwrap_or(path)
     }
 
     /// Translates a host path from a pod spec to the path on this machine.
     pub fn on_host(&self, path: &str) -> PathBuf {
-        self.places.here(Path::new(path))
+        self.paths.here(Path::new(path))
     }
 
     pub fn hosts(&self) -> PathBuf {
@@ -204,16 +204,16 @@ fn unmount(target: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Any I/O error.
-pub fn lead(place: &Path, to: &Path) -> io::Result<()> {
-    if fs::read_link(place).is_ok_and(|found| found == to) {
+pub fn link_volume(path: &Path, to: &Path) -> io::Result<()> {
+    if fs::read_link(path).is_ok_and(|found| found == to) {
         return Ok(());
     }
-    if fs::symlink_metadata(place).is_ok() {
-        fs::remove_file(place)?;
-    } else if let Some(parent) = place.parent() {
+    if fs::symlink_metadata(path).is_ok() {
+        fs::remove_file(path)?;
+    } else if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
-    symlink(to, place)
+    symlink(to, path)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ const REMOVED: &str = ".removed-";
 const NAME_MOST: usize = 253;
 
 /// Returns the parent directory of all local volumes.
-fn shelf(data_dir: &Path) -> PathBuf {
+fn base_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("local-volumes")
 }
 
@@ -23,7 +23,7 @@ fn place(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
         let text = format!("{name:?} is not a valid volume name");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
-    Ok(shelf(data_dir).join(name))
+    Ok(base_dir(data_dir).join(name))
 }
 
 /// Creates the directory of a volume if it is missing, and returns its path.
@@ -32,7 +32,7 @@ fn place(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
 /// An invalid name, or any I/O error.
 pub fn make(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
     let path = place(data_dir, name)?;
-    DirBuilder::new().recursive(true).mode(0o755).create(shelf(data_dir))?;
+    DirBuilder::new().recursive(true).mode(0o755).create(base_dir(data_dir))?;
     match DirBuilder::new().create(&path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(path),
         other => other?,
@@ -40,7 +40,7 @@ pub fn make(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
     // Any user of the pod may write. The parent directories keep everybody else out.
     fs::set_permissions(&path, Permissions::from_mode(0o777))?;
     // The directory must be durable, because the response leads to binding a PVC.
-    File::open(shelf(data_dir))?.sync_all()?;
+    File::open(base_dir(data_dir))?.sync_all()?;
     Ok(path)
 }
 
@@ -50,7 +50,7 @@ pub fn make(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
 /// An invalid name, or any I/O error.
 pub fn retire(data_dir: &Path, name: &str) -> io::Result<()> {
     let path = place(data_dir, name)?;
-    match fs::rename(&path, shelf(data_dir).join(format!("{REMOVED}{name}"))) {
+    match fs::rename(&path, base_dir(data_dir).join(format!("{REMOVED}{name}"))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
@@ -61,7 +61,7 @@ pub fn retire(data_dir: &Path, name: &str) -> io::Result<()> {
 /// # Errors
 /// The first I/O error; the other directories are still deleted.
 pub fn sweep(data_dir: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(shelf(data_dir)) {
+    let entries = match fs::read_dir(base_dir(data_dir)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     };
@@ -95,7 +95,7 @@ mod tests {
         retire(data.path(), "pvc-1").expect("gone already");
         assert!(!path.exists());
         sweep(data.path()).expect("swept");
-        assert_eq!(fs::read_dir(shelf(data.path())).expect("shelf").count(), 0);
+        assert_eq!(fs::read_dir(base_dir(data.path())).expect("shelf").count(), 0);
     }
 
     #[test]

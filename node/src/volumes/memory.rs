@@ -18,7 +18,7 @@ use super::Stage;
 use crate::limits;
 
 /// Ensures that a missing mount permission is logged once, not for every volume.
-static REFUSAL_TOLD: Once = Once::new();
+static REFUSAL_LOGGED: Once = Once::new();
 
 /// Whether the volume has files that must stay off disk: Secret keys and tokens.
 pub fn is_secret(volume: &Volume) -> bool {
@@ -47,7 +47,7 @@ pub fn ensure(target: &Path, stage: Stage) -> io::Result<()> {
     }
     match mount_memory(target) {
         Err(Errno::EPERM | Errno::EACCES) => {
-            REFUSAL_TOLD.call_once(|| {
+            REFUSAL_LOGGED.call_once(|| {
                 tracing::warn!(
                     "this agent may not mount: files of secrets and tokens are written to its data directory"
                 );

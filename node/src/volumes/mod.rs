@@ -35,9 +35,12 @@ use crate::pods::config::ReadyMount;
 use crate::pods::env;
 
 pub(crate) use dirs::unmount_all;
-pub use dirs::{PodDirs, is_mount_point, is_mounted, lead};
+pub use dirs::{PodDirs, is_mount_point, is_mounted, link_volume};
 pub use payload::{Payload, PayloadError};
 pub use shared::{share, unshare};
+
+#[doc(hidden)]
+pub use crate::compat::volumes::*;
 
 /// Why a volume cannot be set up or mounted.
 #[derive(Debug, thiserror::Error)]

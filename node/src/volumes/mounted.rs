@@ -62,7 +62,7 @@ fn device(name: &str, path: &Path, target: &Path) -> Result<(), VolumeError> {
         let path = path.to_string_lossy().into_owned();
         return Err(VolumeError::HostPath { volume: name.to_owned(), path, wanted: "a block device" });
     }
-    super::lead(target, path).map_err(failed(name, "find its device"))
+    super::link_volume(target, path).map_err(failed(name, "find its device"))
 }
 
 /// Mounts an NFS export with the host's `mount`. Blocks, and must run on a blocking thread of a tokio runtime.

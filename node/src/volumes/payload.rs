@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, Volume, VolumeProjection};
 
 use crate::limits;
-use crate::pods::downward::{self, DownwardError, Surroundings};
+use crate::pods::downward::{self, DownwardContext, DownwardError};
 use crate::pods::env::{Data, Sources};
 use crate::pods::members;
+
+#[doc(hidden)]
+pub use crate::compat::payload::*;
 
 /// Mode of files whose spec names none.
 const MODE: i32 = 0o644;
@@ -28,7 +31,7 @@ pub struct Payload {
 
 /// The audience and lifetime of a requested service account token.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TokenWish {
+pub struct TokenSpec {
     pub audience: String,
     pub seconds: i64,
 }
@@ -53,11 +56,11 @@ pub enum PayloadError {
 }
 
 /// The tokens that `volume` needs.
-pub fn token_wishes(volume: &Volume) -> Vec<TokenWish> {
+pub fn token_specs(volume: &Volume) -> Vec<TokenSpec> {
     let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
     sources
         .filter_map(|source| source.service_account_token.as_ref())
-        .map(|token| TokenWish {
+        .map(|token| TokenSpec {
             audience: token.audience.clone().unwrap_or_default(),
             seconds: token.expiration_seconds.unwrap_or(3600),
         })
@@ -67,8 +70,8 @@ pub fn token_wishes(volume: &Volume) -> Vec<TokenWish> {
 /// The inputs of a volume's files.
 pub struct Known<'a> {
     pub sources: &'a dyn Sources,
-    pub around: &'a Surroundings,
-    pub tokens: &'a BTreeMap<TokenWish, String>,
+    pub around: &'a DownwardContext,
+    pub tokens: &'a BTreeMap<TokenSpec, String>,
 }
 
 /// Returns the files of `volume`; `None` if it is not a projected volume.
@@ -179,7 +182,7 @@ fn projection(
     } else if let Some(source) = &part.downward_api {
         source.items.iter().flatten().try_for_each(|item| downward_file(pod, item, default, known, made))
     } else if let Some(source) = &part.service_account_token {
-        let wish = TokenWish {
+        let wish = TokenSpec {
             audience: source.audience.clone().unwrap_or_default(),
             seconds: source.expiration_seconds.unwrap_or(3600),
         };
@@ -230,12 +233,12 @@ mod tests {
         .expect("pod");
         let volume: Volume = serde_json::from_value(volume).expect("volume");
         let sources = Fixed(Data::from([("a".to_owned(), Bytes::from("1")), ("b".to_owned(), Bytes::from("2"))]));
-        let tokens = token_wishes(&volume)
+        let tokens = token_specs(&volume)
             .into_iter()
             .filter(|wish| wish.audience != "absent")
             .map(|wish| (wish, "token".to_owned()))
             .collect();
-        let known = Known { sources: &sources, around: &Surroundings::default(), tokens: &tokens };
+        let known = Known { sources: &sources, around: &DownwardContext::default(), tokens: &tokens };
         let made = payload(&pod, &volume, &known)?.unwrap_or_default();
         Ok(made
             .files

@@ -19,7 +19,7 @@ use pintle_node::containerd::{self, Layout};
 use pintle_node::images::{self, Entry, ImageSpec};
 use pintle_node::pods::config::{DnsSettings, NodeFacts};
 use pintle_node::pods::resources::Amounts;
-use pintle_node::pods::{Context, Dispatch, NodePlace, Statuses};
+use pintle_node::pods::{Context, Dispatch, NodeSetup, Statuses};
 use pintle_node::runtime::{CriRuntime, Runtime, Sandbox};
 use pintle_node::{AgentOptions, RuntimeChoice, csi, devices, dns, network, policies, proxy};
 use serde_json::{Value, json};
@@ -239,7 +239,7 @@ impl World {
         let client = kube::Client::new(service, "default");
         let statuses = Statuses::start(client.clone(), &self.agent);
         let recorder = Recorder::start(client.clone(), "kubelet", "w7", &self.agent);
-        let place = NodePlace {
+        let place = NodeSetup {
             name: "w7".into(),
             data_dir: self.options.data_dir.clone(),
             host_ips: vec!["127.0.0.1".into()],

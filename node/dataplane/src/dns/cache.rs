@@ -14,13 +14,13 @@ use crate::limits;
 
 /// The cache key: the parts of a query that its response depends on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Question {
+pub struct CacheKey {
     query: Query,
     dnssec: bool,
     unchecked: bool,
 }
 
-impl Question {
+impl CacheKey {
     /// Returns `None` for uncacheable queries, such as those with EDNS options, whose responses may be specific to one
     /// client.
     pub fn of(message: &Message) -> Option<Self> {
@@ -42,13 +42,13 @@ struct Entry {
 
 #[derive(Default)]
 pub struct Cache {
-    young: HashMap<Question, Entry>,
-    old: HashMap<Question, Entry>,
+    young: HashMap<CacheKey, Entry>,
+    old: HashMap<CacheKey, Entry>,
 }
 
 impl Cache {
     /// Returns the cached response with its TTLs reduced by its age. It still has the id of the original query.
-    pub fn get(&self, question: &Question) -> Option<Message> {
+    pub fn get(&self, question: &CacheKey) -> Option<Message> {
         let entry = self.young.get(question).or_else(|| self.old.get(question))?;
         let age = entry.since.elapsed();
         if age >= entry.lifetime {
@@ -62,7 +62,7 @@ impl Cache {
         Some(answer)
     }
 
-    pub fn put(&mut self, question: Question, bytes: &[u8], answer: &Message) {
+    pub fn put(&mut self, question: CacheKey, bytes: &[u8], answer: &Message) {
         let seconds = lifetime(answer).min(limits::DNS_CACHED);
         if seconds == 0 || bytes.len() > limits::DNS_CACHED_BYTES {
             return;
@@ -100,11 +100,11 @@ mod tests {
     use hickory_proto::rr::rdata::{A, SOA};
     use hickory_proto::rr::{Name, RecordType};
 
-    fn question(name: &str) -> Question {
+    fn question(name: &str) -> CacheKey {
         let mut message = Message::new(7, MessageType::Query, OpCode::Query);
         message.metadata.recursion_desired = true;
         message.add_query(Query::query(Name::from_ascii(name).expect("name"), RecordType::A));
-        Question::of(&message).expect("question")
+        CacheKey::of(&message).expect("question")
     }
 
     fn answer(code: ResponseCode, addresses: &[u32], denial: Option<(u32, u32)>) -> Message {
@@ -169,14 +169,14 @@ mod tests {
     #[test]
     fn questions_with_options_are_not_kept() {
         let mut message = Message::new(7, MessageType::Query, OpCode::Query);
-        assert!(Question::of(&message).is_none());
+        assert!(CacheKey::of(&message).is_none());
         message.add_query(Query::query(Name::root(), RecordType::NS));
-        assert!(Question::of(&message).is_none(), "not recursive");
+        assert!(CacheKey::of(&message).is_none(), "not recursive");
         message.metadata.recursion_desired = true;
-        let plain = Question::of(&message);
+        let plain = CacheKey::of(&message);
         let mut edns = Edns::new();
         edns.set_dnssec_ok(true);
         message.edns = Some(edns);
-        assert!(plain.is_some() && Question::of(&message).is_some_and(|other| Some(other) != plain));
+        assert!(plain.is_some() && CacheKey::of(&message).is_some_and(|other| Some(other) != plain));
     }
 }

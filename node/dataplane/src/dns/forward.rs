@@ -20,7 +20,7 @@ use pintle_base::{clock, rng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
-use super::cache::{Cache, Question};
+use super::cache::{Cache, CacheKey};
 use crate::limits;
 
 /// The upstream resolvers and the cache of their responses.
@@ -29,20 +29,21 @@ pub struct Forward {
     domains: Vec<(Name, Vec<Arc<Resolver>>)>,
     cache: Mutex<Cache>,
     /// Timeout of one exchange with a resolver.
-    patience: Duration,
+    timeout: Duration,
     group: Group,
 }
 
 struct Resolver {
     address: SocketAddr,
     /// Set while the resolver is unresponsive and a background task probes it.
-    silent: AtomicBool,
+    unresponsive: AtomicBool,
 }
 
 impl Forward {
     /// Ignores stub domains that are not valid DNS names.
     pub fn new(upstreams: &[SocketAddr], stubs: &[(String, Vec<SocketAddr>)], group: &Group) -> Self {
-        let resolver = |address: &SocketAddr| Arc::new(Resolver { address: *address, silent: AtomicBool::new(false) });
+        let resolver =
+            |address: &SocketAddr| Arc::new(Resolver { address: *address, unresponsive: AtomicBool::new(false) });
         let stub = |(domain, servers): &(String, Vec<SocketAddr>)| match Name::from_ascii(format!(
             "{}.",
             domain.trim_matches('.')
@@ -56,13 +57,13 @@ impl Forward {
         let mut domains: Vec<(Name, Vec<_>)> = stubs.iter().filter_map(stub).collect();
         domains.sort_by_key(|(name, _)| std::cmp::Reverse(name.num_labels()));
         domains.push((Name::root(), upstreams.iter().map(resolver).collect()));
-        Self { domains, cache: Mutex::default(), patience: limits::DNS_UPSTREAM, group: group.clone() }
+        Self { domains, cache: Mutex::default(), timeout: limits::DNS_UPSTREAM, group: group.clone() }
     }
 
     /// Returns the first upstream response to `query`, or a SERVFAIL built from `reply`.
-    pub async fn ask(&self, query: &Message, reply: &Message, tcp: bool, room: usize) -> Option<Vec<u8>> {
+    pub async fn ask(&self, query: &Message, reply: &Message, tcp: bool, max_size: usize) -> Option<Vec<u8>> {
         match self.answer(query, tcp).await {
-            Some(answer) if answer.len() <= room => Some(answer),
+            Some(answer) if answer.len() <= max_size => Some(answer),
             // Too long for this client, which should retry over TCP.
             Some(_) => {
                 let mut short = reply.clone();
@@ -85,14 +86,14 @@ impl Forward {
     }
 
     async fn answer(&self, query: &Message, tcp: bool) -> Option<Vec<u8>> {
-        let question = Question::of(query);
-        let kept = question.as_ref().and_then(|question| self.cache.lock().get(question));
-        if let Some(mut kept) = kept {
-            kept.metadata.id = query.metadata.id;
+        let question = CacheKey::of(query);
+        let cached = question.as_ref().and_then(|question| self.cache.lock().get(question));
+        if let Some(mut cached) = cached {
+            cached.metadata.id = query.metadata.id;
             // Echo the client's spelling of the name: some clients compare case.
-            kept.queries.clone_from(&query.queries);
-            kept.edns = kept.edns.filter(|_| query.edns.is_some());
-            return kept.to_vec().ok();
+            cached.queries.clone_from(&query.queries);
+            cached.edns = cached.edns.filter(|_| query.edns.is_some());
+            return cached.to_vec().ok();
         }
         let mut answer = self.exchange(query, tcp).await?;
         if let (Some(question), Ok(message)) = (question, Message::from_vec(&answer)) {
@@ -110,22 +111,22 @@ impl Forward {
         let mut query = query.clone();
         query.metadata.id = rng::below(1 << 16) as u16;
         let bytes = query.to_vec().ok()?;
-        let (silent, working): (Vec<_>, Vec<_>) =
-            resolvers.iter().partition(|resolver| resolver.silent.load(Ordering::Relaxed));
+        let (unresponsive, working): (Vec<_>, Vec<_>) =
+            resolvers.iter().partition(|resolver| resolver.unresponsive.load(Ordering::Relaxed));
         for resolver in working {
-            match resolver.exchange(&query, &bytes, tcp, self.patience).await {
+            match resolver.exchange(&query, &bytes, tcp, self.timeout).await {
                 Ok(answer) => return Some(answer),
                 Err(error) => {
                     tracing::debug!(resolver = %resolver.address, %error, "resolver does not respond");
                     // Not every resolver serves TCP.
                     if !tcp {
-                        self.leave_out(resolver);
+                        self.mark_unresponsive(resolver);
                     }
                 }
             }
         }
         let mut answers: FuturesUnordered<_> =
-            silent.into_iter().map(|resolver| resolver.exchange(&query, &bytes, tcp, self.patience)).collect();
+            unresponsive.into_iter().map(|resolver| resolver.exchange(&query, &bytes, tcp, self.timeout)).collect();
         while let Some(answer) = answers.next().await {
             if let Ok(answer) = answer {
                 return Some(answer);
@@ -134,25 +135,25 @@ impl Forward {
         None
     }
 
-    fn leave_out(&self, resolver: &Arc<Resolver>) {
-        if resolver.silent.swap(true, Ordering::Relaxed) {
+    fn mark_unresponsive(&self, resolver: &Arc<Resolver>) {
+        if resolver.unresponsive.swap(true, Ordering::Relaxed) {
             return;
         }
         tracing::info!(resolver = %resolver.address, "resolver does not respond; using the others until it recovers");
-        let (resolver, patience) = (Arc::clone(resolver), self.patience);
+        let (resolver, timeout) = (Arc::clone(resolver), self.timeout);
         self.group.spawn_until_stopped("dns-resolver", async move {
             let mut backoff = Backoff::new(Duration::from_millis(500), limits::DNS_UPSTREAM_PAUSE);
             loop {
                 let probe = question(Name::root(), RecordType::NS);
                 if let Ok(bytes) = probe.to_vec()
-                    && resolver.exchange(&probe, &bytes, false, patience).await.is_ok()
+                    && resolver.exchange(&probe, &bytes, false, timeout).await.is_ok()
                 {
                     break;
                 }
                 clock::sleep(backoff.next_delay()).await;
             }
             tracing::info!(resolver = %resolver.address, "resolver recovered");
-            resolver.silent.store(false, Ordering::Relaxed);
+            resolver.unresponsive.store(false, Ordering::Relaxed);
         });
     }
 }
@@ -166,14 +167,14 @@ fn question(name: Name, kind: RecordType) -> Message {
 
 impl Resolver {
     /// `bytes` is the encoded `query`.
-    async fn exchange(&self, query: &Message, bytes: &[u8], tcp: bool, patience: Duration) -> io::Result<Vec<u8>> {
+    async fn exchange(&self, query: &Message, bytes: &[u8], tcp: bool, timeout: Duration) -> io::Result<Vec<u8>> {
         let exchange = async {
             match tcp {
                 true => self.by_tcp(query, bytes).await,
-                false => self.by_udp(query, bytes, patience / 2).await,
+                false => self.by_udp(query, bytes, timeout / 2).await,
             }
         };
-        clock::timeout(patience, exchange).await?
+        clock::timeout(timeout, exchange).await?
     }
 
     async fn by_udp(&self, query: &Message, bytes: &[u8], repeat: Duration) -> io::Result<Vec<u8>> {
@@ -270,14 +271,14 @@ mod tests {
     async fn a_silent_resolver_holds_up_one_query_and_is_used_again_once_it_answers() {
         let group = Group::new("dns-test");
         let ((first, socket), (second, _)) = (bind().await, resolver(2).await);
-        let patience = Duration::from_millis(400);
-        let forward = Forward { patience, ..Forward::new(&[first, second], &[], &group) };
+        let timeout = Duration::from_millis(400);
+        let forward = Forward { timeout, ..Forward::new(&[first, second], &[], &group) };
         assert_eq!(found(&forward, "a.example.org.").await, Some(2));
         let began = clock::now();
         for name in ["b.example.org.", "c.example.org.", "d.example.org."] {
             assert_eq!(found(&forward, name).await, Some(2));
         }
-        assert!(began.elapsed() < patience, "{:?}", began.elapsed());
+        assert!(began.elapsed() < timeout, "{:?}", began.elapsed());
         let asked = AtomicUsize::new(0);
         let wait = async {
             for number in 0.. {
@@ -298,10 +299,10 @@ mod tests {
     async fn with_no_resolver_left_all_are_asked_and_the_failure_is_told() {
         let group = Group::new("dns-test");
         let ((first, _one), (second, _two)) = (bind().await, bind().await);
-        let patience = Duration::from_millis(50);
-        let forward = Forward { patience, ..Forward::new(&[first, second], &[], &group) };
+        let timeout = Duration::from_millis(50);
+        let forward = Forward { timeout, ..Forward::new(&[first, second], &[], &group) };
         assert_eq!(found(&forward, "a.example.org.").await, None);
-        assert!(forward.domains[0].1.iter().all(|resolver| resolver.silent.load(Ordering::Relaxed)));
+        assert!(forward.domains[0].1.iter().all(|resolver| resolver.unresponsive.load(Ordering::Relaxed)));
         assert_eq!(found(&forward, "a.example.org.").await, None);
         group.stop(Duration::from_secs(5)).await.expect("stops");
     }

@@ -32,7 +32,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::limits;
 use forward::Forward;
-use permits::Places;
+use permits::Permits;
 use zone::{Answer, Zone};
 
 /// The DNS server's address, cluster domain and upstream resolvers.
@@ -57,7 +57,7 @@ struct View {
 struct Server {
     view: RwLock<Arc<View>>,
     forward: Forward,
-    queries: Places,
+    queries: Permits,
 }
 
 /// Serves until the group stops. The address must be one of this machine.
@@ -80,25 +80,23 @@ fn serve(
     let server = Arc::new(Server {
         view: RwLock::new(Arc::new(view)),
         forward: Forward::new(&settings.upstreams, &settings.stubs, group),
-        queries: Places::new(limits::DNS_IN_FLIGHT, limits::DNS_IN_FLIGHT / limits::DNS_SHARE),
+        queries: Permits::new(limits::DNS_IN_FLIGHT, limits::DNS_IN_FLIGHT / limits::DNS_SHARE),
     });
     let address = SocketAddr::from((settings.address, settings.port));
     group.spawn_until_stopped("dns-view", follow(Arc::clone(&server), settings.domain.clone(), services, slices));
     let (udp, tcp) = (Arc::clone(&server), Arc::clone(&server));
     let (udp_group, tcp_group) = (group.clone(), group.clone());
-    group.spawn_until_stopped(
-        "dns-udp",
-        async move { again("udp", || udp.clone().serve_udp(address, &udp_group)).await },
-    );
-    group.spawn_until_stopped(
-        "dns-tcp",
-        async move { again("tcp", || tcp.clone().serve_tcp(address, &tcp_group)).await },
-    );
+    group.spawn_until_stopped("dns-udp", async move {
+        retry_forever("udp", || udp.clone().serve_udp(address, &udp_group)).await
+    });
+    group.spawn_until_stopped("dns-tcp", async move {
+        retry_forever("tcp", || tcp.clone().serve_tcp(address, &tcp_group)).await
+    });
     server
 }
 
 /// Restarts `serve` after each error, because the address may be assigned after the agent starts.
-async fn again<F: Future<Output = io::Error>>(transport: &'static str, serve: impl Fn() -> F) {
+async fn retry_forever<F: Future<Output = io::Error>>(transport: &'static str, serve: impl Fn() -> F) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         let error = serve().await;
@@ -145,10 +143,10 @@ impl Server {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
                 Err(error) => return error,
             };
-            let Some(place) = self.queries.take(from.ip()) else { continue };
+            let Some(permit) = self.queries.take(from.ip()) else { continue };
             let (server, socket, query) = (Arc::clone(&self), Arc::clone(&socket), buffer[..count].to_vec());
             group.spawn_until_stopped("dns-query", async move {
-                let _place = place;
+                let _permit = permit;
                 if let Some(answer) = server.answer(&query, false).await
                     && let Err(error) = socket.send_to(&answer, from).await
                 {
@@ -163,24 +161,24 @@ impl Server {
             Ok(listener) => listener,
             Err(error) => return error,
         };
-        let connections = Places::new(limits::DNS_CONNECTIONS, limits::DNS_CONNECTIONS / limits::DNS_SHARE);
+        let connections = Permits::new(limits::DNS_CONNECTIONS, limits::DNS_CONNECTIONS / limits::DNS_SHARE);
         loop {
             let (stream, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => return error,
             };
-            let Some(place) = connections.take(from.ip()) else { continue };
+            let Some(permit) = connections.take(from.ip()) else { continue };
             let server = Arc::clone(&self);
             group.spawn_until_stopped("dns-connection", async move {
-                let _place = place;
-                if let Err(error) = server.converse(stream).await {
+                let _permit = permit;
+                if let Err(error) = server.serve_connection(stream).await {
                     tracing::debug!(%error, "connection ended");
                 }
             });
         }
     }
 
-    async fn converse(&self, mut stream: TcpStream) -> io::Result<()> {
+    async fn serve_connection(&self, mut stream: TcpStream) -> io::Result<()> {
         loop {
             let size = match clock::timeout(limits::DNS_IDLE, stream.read_u16()).await {
                 Ok(Ok(size)) => size,
@@ -204,7 +202,7 @@ impl Server {
             Ok(_) => return None, // never respond to a response
             Err(_) => return malformed(bytes),
         };
-        let room = match (&query.edns, tcp) {
+        let max_size = match (&query.edns, tcp) {
             (_, true) => usize::from(u16::MAX),
             (Some(edns), false) => usize::from(edns.max_payload()).clamp(limits::DNS_UDP_PLAIN, limits::DNS_UDP_EDNS),
             (None, false) => limits::DNS_UDP_PLAIN,
@@ -239,7 +237,7 @@ impl Server {
             Answer::Elsewhere if !view.complete && question.query_type() == RecordType::PTR => {
                 reply.metadata.response_code = ResponseCode::ServFail;
             }
-            Answer::Elsewhere => return self.forward.ask(&query, &reply, tcp, room).await,
+            Answer::Elsewhere => return self.forward.ask(&query, &reply, tcp, max_size).await,
             Answer::Records { answers, additionals } => {
                 reply.metadata.authoritative = true;
                 reply.answers = answers;
@@ -256,7 +254,7 @@ impl Server {
                 reply.authorities.push(soa);
             }
         }
-        fit(reply, room)
+        fit(reply, max_size)
     }
 
     /// Appends the address records of an ExternalName's target, if it resolves.
@@ -282,21 +280,21 @@ fn malformed(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Encodes a response within `max_size`. Drops additional records first, then answers, which sets the TC bit.
-fn fit(mut reply: Message, room: usize) -> Option<Vec<u8>> {
+fn fit(mut reply: Message, max_size: usize) -> Option<Vec<u8>> {
     let bytes = reply.to_vec().ok()?;
-    if bytes.len() <= room {
+    if bytes.len() <= max_size {
         return Some(bytes);
     }
     reply.additionals.clear();
     let bytes = reply.to_vec().ok()?;
-    if bytes.len() <= room {
+    if bytes.len() <= max_size {
         return Some(bytes);
     }
     reply.metadata.truncation = true;
     while !reply.answers.is_empty() {
         reply.answers.truncate(reply.answers.len() / 2);
         let bytes = reply.to_vec().ok()?;
-        if bytes.len() <= room {
+        if bytes.len() <= max_size {
             return Some(bytes);
         }
     }

@@ -13,7 +13,7 @@ use crate::endpoints::{Reachable, Slices};
 
 /// The protocol used towards a backend's pods.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Speech {
+pub enum AppProtocol {
     #[default]
     Http,
     /// HTTP/2 without TLS (h2c), which gRPC needs.
@@ -24,7 +24,7 @@ pub enum Speech {
 /// A port of a Service.
 #[derive(Debug, Default)]
 pub struct Backend {
-    pub speech: Speech,
+    pub app_protocol: AppProtocol,
     /// The addresses of the ready pods.
     addresses: Vec<SocketAddr>,
     /// Whether the Service has `ClientIP` session affinity.
@@ -53,14 +53,14 @@ pub struct Backends<'a, F> {
     find: F,
     slices: &'a Slices<'a>,
     /// This node's name and zone.
-    place: (&'a str, &'a str),
+    topology: (&'a str, &'a str),
     made: BTreeMap<(Key, String), Arc<Backend>>,
 }
 
 impl<'a, F: Fn(&Key) -> Option<Arc<Service>>> Backends<'a, F> {
     /// `find` looks up Services; `topology` is this node's name and zone.
-    pub fn new(find: F, slices: &'a Slices<'a>, place: (&'a str, &'a str)) -> Self {
-        Self { find, slices, place, made: BTreeMap::new() }
+    pub fn new(find: F, slices: &'a Slices<'a>, topology: (&'a str, &'a str)) -> Self {
+        Self { find, slices, topology, made: BTreeMap::new() }
     }
 
     /// Returns the backend for a Service port, given by name or number. It has no addresses if the port does not exist.
@@ -80,21 +80,23 @@ impl<'a, F: Fn(&Key) -> Option<Arc<Service>>> Backends<'a, F> {
             .iter()
             .flatten()
             .find(|port| port.name.as_deref() == Some(named) || port.port.to_string() == named)?;
-        let found = Reachable::of(port, self.slices.behind(service), self.place.0, self.place.1);
+        let found = Reachable::of(port, self.slices.behind(service), self.topology.0, self.topology.1);
         let addresses = found.cluster.into_iter().map(|back| SocketAddr::new(back.address, back.port)).collect();
         let is_sticky = spec.session_affinity.as_deref() == Some("ClientIP");
-        Some(Backend { speech: speech(port), addresses, is_sticky, next: AtomicUsize::default() })
+        Some(Backend { app_protocol: app_protocol(port), addresses, is_sticky, next: AtomicUsize::default() })
     }
 }
 
 /// Reads the protocol from `appProtocol`. Many TLS ports do not set it, and are recognised by name or number.
-fn speech(port: &ServicePort) -> Speech {
-    let told = port.app_protocol.as_deref().unwrap_or_default().to_ascii_lowercase();
-    match told.as_str() {
-        "kubernetes.io/h2c" | "grpc" => Speech::Http2,
-        "https" | "kubernetes.io/wss" => Speech::Tls,
-        "" if port.port == 443 || port.name.as_deref().is_some_and(|name| name.starts_with("https")) => Speech::Tls,
-        _ => Speech::Http,
+fn app_protocol(port: &ServicePort) -> AppProtocol {
+    let app_protocol = port.app_protocol.as_deref().unwrap_or_default().to_ascii_lowercase();
+    match app_protocol.as_str() {
+        "kubernetes.io/h2c" | "grpc" => AppProtocol::Http2,
+        "https" | "kubernetes.io/wss" => AppProtocol::Tls,
+        "" if port.port == 443 || port.name.as_deref().is_some_and(|name| name.starts_with("https")) => {
+            AppProtocol::Tls
+        }
+        _ => AppProtocol::Http,
     }
 }
 
@@ -120,14 +122,14 @@ mod tests {
     #[test]
     fn ports_say_what_they_speak() {
         for (port, expected) in [
-            (json!({ "port": 80 }), Speech::Http),
-            (json!({ "port": 443 }), Speech::Tls),
-            (json!({ "port": 8443, "name": "https-web" }), Speech::Tls),
-            (json!({ "port": 443, "appProtocol": "http" }), Speech::Http),
-            (json!({ "port": 80, "appProtocol": "HTTPS" }), Speech::Tls),
-            (json!({ "port": 80, "appProtocol": "kubernetes.io/h2c" }), Speech::Http2),
+            (json!({ "port": 80 }), AppProtocol::Http),
+            (json!({ "port": 443 }), AppProtocol::Tls),
+            (json!({ "port": 8443, "name": "https-web" }), AppProtocol::Tls),
+            (json!({ "port": 443, "appProtocol": "http" }), AppProtocol::Http),
+            (json!({ "port": 80, "appProtocol": "HTTPS" }), AppProtocol::Tls),
+            (json!({ "port": 80, "appProtocol": "kubernetes.io/h2c" }), AppProtocol::Http2),
         ] {
-            assert_eq!(speech(&serde_json::from_value(port.clone()).expect("port")), expected, "{port}");
+            assert_eq!(app_protocol(&serde_json::from_value(port.clone()).expect("port")), expected, "{port}");
         }
     }
 }

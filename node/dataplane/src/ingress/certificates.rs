@@ -136,7 +136,7 @@ fn assign(served: &[Arc<Ingress>], read: &BTreeMap<Key, Arc<CertifiedKey>>) -> B
 /// Reloads the certificates when Ingresses, Gateways or their Secrets change. Runs until dropped.
 pub async fn follow(views: &Views, secrets: &dyn Secrets, certificates: &Certificates) {
     let mut changes = (views.ingresses.changes(), views.classes.changes(), views.services.changes());
-    let mut told: BTreeMap<Key, String> = BTreeMap::new();
+    let mut logged: BTreeMap<Key, String> = BTreeMap::new();
     // The inputs and the time of the last load.
     let (mut last, mut at) = (None, clock::now());
     loop {
@@ -158,7 +158,7 @@ pub async fn follow(views: &Views, secrets: &dyn Secrets, certificates: &Certifi
             let is_news = last != now;
             (last, at) = (now, clock::now());
             let wanted = last.iter().flat_map(|(wanted, ..)| wanted);
-            let read = load(secrets, wanted, is_news, &mut told).await;
+            let read = load(secrets, wanted, is_news, &mut logged).await;
             *certificates.known.write() = assign(&served, &read);
             *certificates.by_secret.write() = read;
         }
@@ -177,7 +177,7 @@ async fn load(
     secrets: &dyn Secrets,
     wanted: impl Iterator<Item = &Key>,
     is_news: bool,
-    told: &mut BTreeMap<Key, String>,
+    logged: &mut BTreeMap<Key, String>,
 ) -> BTreeMap<Key, Arc<CertifiedKey>> {
     let age = if is_news { std::time::Duration::ZERO } else { limits::REFERENCE_AGE };
     let (mut loaded, mut names) = (BTreeMap::new(), BTreeSet::new());
@@ -187,14 +187,14 @@ async fn load(
         match secrets.read(key, age).await.and_then(|data| read(&data)) {
             Ok(certificate) => drop(loaded.insert(key.clone(), Arc::new(certificate))),
             Err(error) => {
-                if told.get(key) != Some(&error) {
+                if logged.get(key) != Some(&error) {
                     tracing::warn!(secret = %key, error, "cannot use the TLS Secret of an Ingress or Gateway");
                 }
                 wrong.insert(key.clone(), error);
             }
         }
     }
-    *told = wrong;
+    *logged = wrong;
     secrets.keep(names);
     loaded
 }

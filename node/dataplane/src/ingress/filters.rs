@@ -5,13 +5,13 @@ use http::{StatusCode, header};
 use pintle_client::gateways::api::{self, Filter, PathChange};
 
 use super::forward::HOPS;
-use super::gateway::Asked;
+use super::gateway::RequestHead;
 use super::paths::below;
 
 #[derive(Debug, Default)]
 pub struct Changes {
     request: Headers,
-    answer: Headers,
+    response: Headers,
     redirect: Option<api::Redirect>,
     rewrite: Option<api::Rewrite>,
 }
@@ -32,15 +32,15 @@ pub struct Target {
 }
 
 impl Headers {
-    fn take(&mut self, told: &api::HeaderChanges) {
+    fn take(&mut self, spec: &api::HeaderChanges) {
         // A route that could change framing headers would allow request smuggling.
         let name = |name: &String| {
             name.parse::<HeaderName>().ok().filter(|name| !HOPS.contains(name) && name != header::CONTENT_LENGTH)
         };
         let pair = |header: &api::Header| Some((name(&header.name)?, header.value.parse().ok()?));
-        self.set.extend(told.set.iter().filter_map(pair));
-        self.add.extend(told.add.iter().filter_map(pair));
-        self.remove.extend(told.remove.iter().filter_map(name));
+        self.set.extend(spec.set.iter().filter_map(pair));
+        self.add.extend(spec.add.iter().filter_map(pair));
+        self.remove.extend(spec.remove.iter().filter_map(name));
     }
 
     fn apply(&self, headers: &mut HeaderMap) {
@@ -60,11 +60,11 @@ impl Changes {
     pub fn of(filters: &[Filter]) -> Self {
         let mut changes = Self::default();
         for filter in filters {
-            if let Some(told) = &filter.request_header_modifier {
-                changes.request.take(told);
+            if let Some(spec) = &filter.request_header_modifier {
+                changes.request.take(spec);
             }
-            if let Some(told) = &filter.response_header_modifier {
-                changes.answer.take(told);
+            if let Some(spec) = &filter.response_header_modifier {
+                changes.response.take(spec);
             }
             changes.redirect = changes.redirect.or_else(|| filter.request_redirect.clone());
             changes.rewrite = changes.rewrite.or_else(|| filter.url_rewrite.clone());
@@ -76,30 +76,36 @@ impl Changes {
         self.request.apply(headers);
     }
 
-    pub fn change_answer(&self, headers: &mut HeaderMap) {
-        self.answer.apply(headers);
+    pub fn change_response(&self, headers: &mut HeaderMap) {
+        self.response.apply(headers);
     }
 
     /// Applies the URL rewrite to a request for `path` that matched `prefix`.
-    pub fn target(&self, asked: &Asked<'_>, path: &str, prefix: &str) -> Target {
+    pub fn target(&self, head: &RequestHead<'_>, path: &str, prefix: &str) -> Target {
         let Some(rewrite) = &self.rewrite else { return Target::default() };
         let host = rewrite.hostname.as_deref().and_then(|host| host.parse().ok());
-        let path = rewrite.path.as_ref().map(|change| with_query(&changed(change, path, prefix), asked.query));
+        let path = rewrite.path.as_ref().map(|change| with_query(&changed(change, path, prefix), head.query));
         Target { host, path }
     }
 
     /// Returns the status and location of the redirect, if there is one. `port` is the listener's port.
-    pub fn redirect(&self, asked: &Asked<'_>, path: &str, prefix: &str, port: u16) -> Option<(StatusCode, String)> {
+    pub fn redirect(
+        &self,
+        head: &RequestHead<'_>,
+        path: &str,
+        prefix: &str,
+        port: u16,
+    ) -> Option<(StatusCode, String)> {
         let api::Redirect { scheme, hostname, path: change, port: to, status_code } = self.redirect.as_ref()?;
-        let own = if asked.is_tls { "https" } else { "http" };
+        let own = if head.is_tls { "https" } else { "http" };
         let scheme_now = scheme.as_deref().unwrap_or(own);
         let usual = if scheme_now == "https" { 443 } else { 80 };
         let port = to.unwrap_or(if scheme.is_some() { usual } else { port });
         let port = if port == usual { String::new() } else { format!(":{port}") };
-        let path = change.as_ref().map_or_else(|| asked.path.to_owned(), |change| changed(change, path, prefix));
-        let host = hostname.as_deref().unwrap_or(asked.host);
+        let path = change.as_ref().map_or_else(|| head.path.to_owned(), |change| changed(change, path, prefix));
+        let host = hostname.as_deref().unwrap_or(head.host);
         let status = status_code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::FOUND);
-        Some((status, format!("{scheme_now}://{host}{port}{}", with_query(&path, asked.query))))
+        Some((status, format!("{scheme_now}://{host}{port}{}", with_query(&path, head.query))))
     }
 }
 
@@ -135,9 +141,9 @@ mod tests {
         Changes::of(&[serde_json::from_value(filter).expect("a filter")])
     }
 
-    fn asked<'r>(path: &'r str, is_tls: bool, headers: &'r HeaderMap) -> Asked<'r> {
+    fn head<'r>(path: &'r str, is_tls: bool, headers: &'r HeaderMap) -> RequestHead<'r> {
         let (host, method) = ("a.org", &Method::GET);
-        Asked { host, server_name: None, is_tls, path, query: "q=1", method, headers }
+        RequestHead { host, server_name: None, is_tls, path, query: "q=1", method, headers }
     }
 
     #[test]
@@ -153,7 +159,7 @@ mod tests {
             (json!({ "scheme": "http" }), true, 443, "http://a.org/x?q=1"),
         ] {
             let changes = changes(json!({ "type": "RequestRedirect", "requestRedirect": redirect }));
-            let found = changes.redirect(&asked("/x", is_tls, &headers), "/x", "", port);
+            let found = changes.redirect(&head("/x", is_tls, &headers), "/x", "", port);
             assert_eq!(found, Some((StatusCode::FOUND, expected.to_owned())), "{redirect}");
         }
     }
@@ -170,7 +176,7 @@ mod tests {
         ] {
             let changes =
                 changes(json!({ "type": "URLRewrite", "urlRewrite": { "path": change, "hostname": "b.org" } }));
-            let target = changes.target(&asked(path, false, &headers), path, prefix);
+            let target = changes.target(&head(path, false, &headers), path, prefix);
             assert_eq!(
                 target,
                 Target { host: Some(HeaderValue::from_static("b.org")), path: Some(expected.to_owned()) }
@@ -180,9 +186,9 @@ mod tests {
 
     #[test]
     fn headers_are_set_added_and_removed() {
-        let told = json!({ "set": [{ "name": "X-Set", "value": "1" }], "add": [{ "name": "X-Add", "value": "2" }],
+        let spec = json!({ "set": [{ "name": "X-Set", "value": "1" }], "add": [{ "name": "X-Add", "value": "2" }],
             "remove": ["X-Remove", "not a name"] });
-        let changes = changes(json!({ "type": "RequestHeaderModifier", "requestHeaderModifier": told }));
+        let changes = changes(json!({ "type": "RequestHeaderModifier", "requestHeaderModifier": spec }));
         let mut headers = HeaderMap::new();
         for name in ["x-set", "x-add", "x-remove"] {
             headers.insert(name, HeaderValue::from_static("0"));
@@ -191,7 +197,7 @@ mod tests {
         let all = |name: &str| headers.get_all(name).iter().filter_map(|value| value.to_str().ok()).collect::<Vec<_>>();
         assert_eq!([all("x-set"), all("x-add"), all("x-remove")], [vec!["1"], vec!["0", "2"], vec![]]);
         let before = headers.clone();
-        changes.change_answer(&mut headers);
+        changes.change_response(&mut headers);
         assert_eq!(headers, before);
     }
 

@@ -26,19 +26,19 @@ use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_util::either::Either as Way;
+use tokio_util::either::Either as MaybeTls;
 
-use super::backends::{Backend, Speech};
+use super::backends::{AppProtocol, Backend};
 use super::filters::{Target, location};
-use super::gateway::{Asked, Port, Verdict};
+use super::gateway::{Port, RequestHead, Verdict};
 use super::table::{Route, Table};
 use crate::{limits, tls};
 
-pub type Answer = Response<Either<Incoming, Full<Bytes>>>;
+pub type ProxyResponse = Response<Either<Incoming, Full<Bytes>>>;
 
 /// The client connection that a request arrived on.
 #[derive(Clone)]
-pub struct Visit {
+pub struct ClientConnection {
     pub client: SocketAddr,
     /// The Gateway port that the client reached; `None` for Ingresses.
     pub gate: Option<Arc<Port>>,
@@ -46,7 +46,7 @@ pub struct Visit {
     /// The SNI host name, in lower case.
     pub server_name: Option<Arc<str>>,
     /// Counts against the connection limit, also after a protocol upgrade.
-    pub place: Arc<OwnedSemaphorePermit>,
+    pub permit: Arc<OwnedSemaphorePermit>,
 }
 
 /// Hop-by-hop headers.
@@ -82,16 +82,16 @@ impl Forwarder {
     }
 
     /// Routes a request by the rules of its Gateway, or else by `table`, and returns the response.
-    pub async fn answer(&self, table: &Table, request: Request<Incoming>, visit: &Visit) -> Answer {
+    pub async fn answer(&self, table: &Table, request: Request<Incoming>, conn: &ClientConnection) -> ProxyResponse {
         let Some(host) = host_of(&request) else { return own(StatusCode::BAD_REQUEST, "the request names no host\n") };
         if let Some(answer) = table.challenges.answer(request.uri().path()) {
             return own(StatusCode::OK, answer.clone());
         }
         let name = name_of(&host);
-        let Some(gate) = &visit.gate else {
+        let Some(gate) = &conn.gate else {
             return match table.find(&name, request.uri().path()) {
                 Some(Route::Backend(backend)) => {
-                    self.pass(backend, request, host, &Target::default(), |_| (), visit).await
+                    self.pass(backend, request, host, &Target::default(), |_| (), conn).await
                 }
                 Some(Route::Denied) => own(
                     StatusCode::FORBIDDEN,
@@ -102,17 +102,17 @@ impl Forwarder {
                 }
             };
         };
-        let asked = Asked {
+        let head = RequestHead {
             host: &name,
-            server_name: visit.server_name.as_deref(),
-            is_tls: visit.is_tls,
+            server_name: conn.server_name.as_deref(),
+            is_tls: conn.is_tls,
             path: request.uri().path(),
             query: request.uri().query().unwrap_or_default(),
             method: request.method(),
             headers: request.headers(),
         };
-        let passage = match gate.judge(&asked) {
-            Ok(Verdict::Pass(passage)) => passage,
+        let selection = match gate.route(&head) {
+            Ok(Verdict::Pass(selection)) => selection,
             Ok(Verdict::Redirect(status, address)) => {
                 let mut answer = own(status, "");
                 answer.headers_mut().extend(location(&address));
@@ -120,17 +120,17 @@ impl Forwarder {
             }
             Err((status, text)) => return own(status, text),
         };
-        let changes = [&passage.rule.changes, &passage.leg().changes];
+        let changes = [&selection.rule.changes, &selection.leg().changes];
         let change = |headers: &mut HeaderMap| changes.iter().for_each(|changes| changes.change_request(headers));
-        let answered = self.pass(&passage.backend, request, host, &passage.target, change, visit);
-        let answered = match passage.rule.patience {
-            Some(patience) => clock::timeout(patience, answered).await,
+        let answered = self.pass(&selection.backend, request, host, &selection.target, change, conn);
+        let answered = match selection.rule.timeout {
+            Some(timeout) => clock::timeout(timeout, answered).await,
             None => Ok(answered.await),
         };
         let Ok(mut answer) = answered else {
             return own(StatusCode::GATEWAY_TIMEOUT, "the service behind this address took too long\n");
         };
-        changes.iter().for_each(|changes| changes.change_answer(answer.headers_mut()));
+        changes.iter().for_each(|changes| changes.change_response(answer.headers_mut()));
         answer
     }
 
@@ -142,14 +142,14 @@ impl Forwarder {
         host: HeaderValue,
         target: &Target,
         change: impl Fn(&mut HeaderMap),
-        visit: &Visit,
-    ) -> Answer {
+        conn: &ClientConnection,
+    ) -> ProxyResponse {
         let upgrade = wants_upgrade(request.headers()).then(|| hyper::upgrade::on(&mut request));
         let protocol = request.headers().get(header::UPGRADE).cloned().filter(|_| upgrade.is_some());
         let (mut parts, body) = request.into_parts();
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let path = target.path.as_deref().unwrap_or(path).to_owned();
-        introduce(&mut parts.headers, &host, visit);
+        set_forwarding_headers(&mut parts.headers, &host, conn);
         join_cookies(&mut parts.headers);
         change(&mut parts.headers);
         if let Some(host) = &target.host {
@@ -160,26 +160,26 @@ impl Forwarder {
             parts.headers.insert(header::UPGRADE, protocol);
         }
         (parts.extensions, parts.version) = (Extensions::new(), Version::HTTP_11);
-        let (client, scheme) = match backend.speech {
-            Speech::Http => (&self.http, "http"),
-            Speech::Http2 => {
+        let (client, scheme) = match backend.app_protocol {
+            AppProtocol::Http => (&self.http, "http"),
+            AppProtocol::Http2 => {
                 parts.version = Version::HTTP_2;
                 (&self.http2, "http")
             }
-            Speech::Tls => (&self.tls, "https"),
+            AppProtocol::Tls => (&self.tls, "https"),
         };
         let body = Held::new(body);
         let mut is_there = false;
-        for address in backend.in_turn(visit.client.ip()).take(limits::INGRESS_TRIES) {
+        for address in backend.in_turn(conn.client.ip()).take(limits::INGRESS_TRIES) {
             is_there = true;
             let Ok(uri) = format!("{scheme}://{address}{path}").parse::<Uri>() else { break };
             let mut parts = parts.clone();
             parts.uri = uri;
             match client.request(Request::from_parts(parts, body.lend())).await {
-                Ok(answer) => return pass_on(answer, upgrade, visit),
-                Err(error) if error.is_connect() && body.is_whole() => tell(&error, address),
+                Ok(response) => return pass_on(response, upgrade, conn),
+                Err(error) if error.is_connect() && body.is_whole() => log_failure(&error, address),
                 Err(error) => {
-                    tell(&error, address);
+                    log_failure(&error, address);
                     break;
                 }
             }
@@ -191,15 +191,15 @@ impl Forwarder {
     }
 }
 
-fn tell(error: &Error, address: SocketAddr) {
+fn log_failure(error: &Error, address: SocketAddr) {
     tracing::debug!(error = %pintle_base::error::Chain(error), %address, "request to a backend pod failed");
 }
 
-fn own(status: StatusCode, text: impl Into<Bytes>) -> Answer {
-    let mut answer = Response::new(Either::Right(Full::new(text.into())));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    answer
+fn own(status: StatusCode, text: impl Into<Bytes>) -> ProxyResponse {
+    let mut response = Response::new(Either::Right(Full::new(text.into())));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
 }
 
 /// Returns the requested host and port, from the URI or the `Host` header.
@@ -227,7 +227,7 @@ fn wants_upgrade(headers: &HeaderMap) -> bool {
 }
 
 /// Removes hop-by-hop headers.
-fn end_hop(headers: &mut HeaderMap) {
+fn remove_hop_headers(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
         .iter()
@@ -257,14 +257,14 @@ fn join_cookies(headers: &mut HeaderMap) {
 }
 
 /// Replaces hop-by-hop and client-supplied forwarding headers with our own `X-Forwarded-*` headers.
-fn introduce(headers: &mut HeaderMap, host: &HeaderValue, visit: &Visit) {
-    end_hop(headers);
+fn set_forwarding_headers(headers: &mut HeaderMap, host: &HeaderValue, conn: &ClientConnection) {
+    remove_hop_headers(headers);
     for name in FORWARDED {
         headers.remove(name);
     }
-    let (scheme, usual) = if visit.is_tls { ("https", 443) } else { ("http", 80) };
-    let port = visit.gate.as_ref().map_or(usual, |port| port.number);
-    let client = HeaderValue::from_str(&visit.client.ip().to_canonical().to_string());
+    let (scheme, usual) = if conn.is_tls { ("https", 443) } else { ("http", 80) };
+    let port = conn.gate.as_ref().map_or(usual, |port| port.number);
+    let client = HeaderValue::from_str(&conn.client.ip().to_canonical().to_string());
     if let Ok(client) = client {
         headers.insert("x-forwarded-for", client.clone());
         headers.insert("x-real-ip", client);
@@ -276,29 +276,29 @@ fn introduce(headers: &mut HeaderMap, host: &HeaderValue, visit: &Visit) {
 }
 
 /// Converts the pod's response for the client. After a protocol upgrade, splices the two connections.
-fn pass_on(mut answer: Response<Incoming>, upgrade: Option<OnUpgrade>, visit: &Visit) -> Answer {
-    let protocol = answer.headers().get(header::UPGRADE).cloned();
-    end_hop(answer.headers_mut());
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+fn pass_on(mut response: Response<Incoming>, upgrade: Option<OnUpgrade>, conn: &ClientConnection) -> ProxyResponse {
+    let protocol = response.headers().get(header::UPGRADE).cloned();
+    remove_hop_headers(response.headers_mut());
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let (Some(client), Some(protocol)) = (upgrade, protocol) else {
             return own(
                 StatusCode::BAD_GATEWAY,
                 "the service behind this address changed a protocol that nobody asked it to\n",
             );
         };
-        answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        answer.headers_mut().insert(header::UPGRADE, protocol);
-        let (pod, place) = (hyper::upgrade::on(&mut answer), Arc::clone(&visit.place));
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+        response.headers_mut().insert(header::UPGRADE, protocol);
+        let (pod, permit) = (hyper::upgrade::on(&mut response), Arc::clone(&conn.permit));
         tokio::spawn(async move {
             if let (Ok(client), Ok(pod)) = tokio::join!(client, pod) {
                 let (mut client, mut pod) = (TokioIo::new(client), TokioIo::new(pod));
                 let _ = tokio::io::copy_bidirectional(&mut client, &mut pod).await; // either side may disconnect
             }
-            drop(place);
+            drop(permit);
         });
     }
-    *answer.version_mut() = Version::default();
-    answer.map(Either::Left)
+    *response.version_mut() = Version::default();
+    response.map(Either::Left)
 }
 
 /// A request body that can be used for another attempt until a pod begins to read it.
@@ -363,7 +363,7 @@ impl Body for Lent {
 #[derive(Clone)]
 struct Connector(Option<TlsConnector>);
 
-struct Link(TokioIo<Way<TcpStream, TlsStream<TcpStream>>>);
+struct Link(TokioIo<MaybeTls<TcpStream, TlsStream<TcpStream>>>);
 
 impl tower::Service<Uri> for Connector {
     type Response = Link;
@@ -383,12 +383,12 @@ impl tower::Service<Uri> for Connector {
                 let stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
                 Ok(match tls {
-                    Some(tls) => Way::Right(tls.connect(address.ip().into(), stream).await?),
-                    None => Way::Left(stream),
+                    Some(tls) => MaybeTls::Right(tls.connect(address.ip().into(), stream).await?),
+                    None => MaybeTls::Left(stream),
                 })
             };
             let connected = clock::timeout(limits::INGRESS_CONNECT, connect).await;
-            connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(|way| Link(TokioIo::new(way)))
+            connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(|stream| Link(TokioIo::new(stream)))
         })
     }
 }
@@ -465,7 +465,7 @@ mod tests {
             ("transfer-encoding", "chunked"),
             ("accept", "a"),
         ]);
-        end_hop(&mut all);
+        remove_hop_headers(&mut all);
         assert_eq!(all, headers(&[("te", "trailers"), ("accept", "a")]));
         assert!(wants_upgrade(&headers(&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")])));
         assert!(!wants_upgrade(&headers(&[("connection", "keep-alive"), ("upgrade", "h2c")])));
@@ -474,12 +474,12 @@ mod tests {
     #[test]
     fn clients_do_not_say_who_they_are() {
         let places = Arc::new(tokio::sync::Semaphore::new(1));
-        let place = Arc::new(places.try_acquire_owned().expect("a place"));
+        let permit = Arc::new(places.try_acquire_owned().expect("a place"));
         let client = SocketAddr::from(([192, 0, 2, 7], 4000));
-        let visit = Visit { client, gate: None, is_tls: true, server_name: None, place };
+        let conn = ClientConnection { client, gate: None, is_tls: true, server_name: None, permit };
         let mut all =
             headers(&[("x-forwarded-for", "10.0.0.1"), ("forwarded", "for=10.0.0.1"), ("x-forwarded-proto", "http")]);
-        introduce(&mut all, &HeaderValue::from_static("a.org:444"), &visit);
+        set_forwarding_headers(&mut all, &HeaderValue::from_static("a.org:444"), &conn);
         let expected = headers(&[
             ("x-forwarded-for", "192.0.2.7"),
             ("x-real-ip", "192.0.2.7"),

@@ -25,7 +25,7 @@ use super::filters::{Changes, Target};
 use super::paths::{below, plain};
 
 /// The parts of a request that rules match on.
-pub struct Asked<'r> {
+pub struct RequestHead<'r> {
     /// In lower case, without a port.
     pub host: &'r str,
     /// The SNI host name.
@@ -42,7 +42,7 @@ pub type Refusal = (StatusCode, &'static str);
 
 /// The ports of all Gateways, by the address at which clients reach them.
 #[derive(Debug, Default)]
-pub struct Gates {
+pub struct Gateways {
     by_address: BTreeMap<SocketAddr, Arc<Port>>,
     /// A node port matches at any address of the node.
     by_node_port: BTreeMap<u16, Arc<Port>>,
@@ -72,18 +72,18 @@ struct Listener {
     host: String,
     certificates: Option<Vec<Key>>,
     /// Sorted most specific first.
-    sites: Vec<Site>,
+    sites: Vec<VirtualHost>,
 }
 
 #[derive(Debug)]
-struct Site {
+struct VirtualHost {
     host: String,
-    ways: Vec<Way>,
+    route_matches: Vec<RouteMatch>,
 }
 
 /// One match of an HTTPRoute rule.
 #[derive(Debug)]
-struct Way {
+struct RouteMatch {
     when: Arc<HttpMatch>,
     /// A prefix has no trailing `/`.
     path: String,
@@ -94,14 +94,14 @@ struct Way {
 #[derive(Debug)]
 pub struct Rule {
     pub changes: Changes,
-    legs: Vec<Leg>,
+    legs: Vec<WeightedBackend>,
     /// Timeout for the start of the response.
-    pub patience: Option<Duration>,
+    pub timeout: Option<Duration>,
 }
 
 /// One of a rule's weighted `backendRefs`.
 #[derive(Debug)]
-pub struct Leg {
+pub struct WeightedBackend {
     weight: u64,
     /// `None` if the reference is not permitted or the Service does not exist.
     backend: Option<Arc<Backend>>,
@@ -110,15 +110,15 @@ pub struct Leg {
 
 /// The rule and backend selected for a request.
 #[derive(Clone, Debug)]
-pub struct Passage {
+pub struct Selection {
     pub backend: Arc<Backend>,
     pub rule: Arc<Rule>,
     leg: usize,
     pub target: Target,
 }
 
-impl Passage {
-    pub fn leg(&self) -> &Leg {
+impl Selection {
+    pub fn leg(&self) -> &WeightedBackend {
         &self.rule.legs[self.leg]
     }
 }
@@ -126,12 +126,12 @@ impl Passage {
 /// The result of routing a request.
 #[derive(Debug)]
 pub enum Verdict {
-    Pass(Passage),
+    Pass(Selection),
     /// Redirect with this status and location.
     Redirect(StatusCode, String),
 }
 
-impl Gates {
+impl Gateways {
     /// Adds a Gateway, which clients reach through `service`.
     pub fn add<F>(&mut self, service: &Service, gate: &gateways::Gate, backends: &mut Backends<'_, F>)
     where
@@ -177,26 +177,30 @@ fn precision(host: &str) -> Reverse<(bool, usize)> {
 
 impl Listener {
     /// `rules` holds the compiled rules of each route.
-    fn new(told: &gateways::Listener, rules: &[Vec<(Arc<Rule>, Vec<Arc<HttpMatch>>)>]) -> Self {
-        let mut sites: BTreeMap<&str, Vec<Way>> = BTreeMap::new();
-        for attached in &told.attached {
+    fn new(spec: &gateways::Listener, rules: &[Vec<(Arc<Rule>, Vec<Arc<HttpMatch>>)>]) -> Self {
+        let mut sites: BTreeMap<&str, Vec<RouteMatch>> = BTreeMap::new();
+        for attached in &spec.attached {
             let Some(rules) = rules.get(attached.route) else { continue };
             for host in &attached.hosts {
-                let ways = rules.iter().flat_map(|(rule, matches)| matches.iter().map(|when| Way::new(when, rule)));
-                sites.entry(host).or_default().extend(ways);
+                let route_matches =
+                    rules.iter().flat_map(|(rule, matches)| matches.iter().map(|when| RouteMatch::new(when, rule)));
+                sites.entry(host).or_default().extend(route_matches);
             }
         }
-        let mut sites: Vec<Site> = sites.into_iter().map(|(host, ways)| Site { host: host.to_owned(), ways }).collect();
+        let mut sites: Vec<VirtualHost> = sites
+            .into_iter()
+            .map(|(host, route_matches)| VirtualHost { host: host.to_owned(), route_matches })
+            .collect();
         sites.sort_by_key(|site| precision(&site.host));
         // Routes arrive oldest first, and the stable sort keeps that order for ties.
-        sites.iter_mut().for_each(|site| site.ways.sort_by_key(Way::rank));
+        sites.iter_mut().for_each(|site| site.route_matches.sort_by_key(RouteMatch::rank));
         let key = |text: &String| text.split_once('/').map(|(namespace, name)| Key::new(namespace, name));
-        let certificates = told.certificates.as_ref().map(|all| all.iter().filter_map(key).collect());
-        Self { host: told.host.clone(), certificates, sites }
+        let certificates = spec.certificates.as_ref().map(|all| all.iter().filter_map(key).collect());
+        Self { host: spec.host.clone(), certificates, sites }
     }
 }
 
-impl Way {
+impl RouteMatch {
     fn new(when: &Arc<HttpMatch>, rule: &Arc<Rule>) -> Self {
         let is_exact = when.path.as_ref().is_some_and(|path| path.type_.as_deref() == Some("Exact"));
         let path = when.path.as_ref().and_then(|path| path.value.as_deref()).unwrap_or("/");
@@ -209,12 +213,12 @@ impl Way {
         Reverse((self.is_exact, self.path.len(), method.is_some(), headers.len(), query_params.len()))
     }
 
-    fn holds(&self, asked: &Asked<'_>, path: &str) -> bool {
+    fn holds(&self, head: &RequestHead<'_>, path: &str) -> bool {
         let HttpMatch { headers, query_params, method, .. } = &*self.when;
         (if self.is_exact { self.path == path } else { below(path, &self.path).is_some() })
-            && method.as_deref().is_none_or(|method| method == asked.method.as_str())
-            && distinct(headers, str::eq_ignore_ascii_case).all(|wanted| has_header(asked.headers, wanted))
-            && distinct(query_params, |one, other| one == other).all(|wanted| has_parameter(asked.query, wanted))
+            && method.as_deref().is_none_or(|method| method == head.method.as_str())
+            && distinct(headers, str::eq_ignore_ascii_case).all(|wanted| has_header(head.headers, wanted))
+            && distinct(query_params, |one, other| one == other).all(|wanted| has_parameter(head.query, wanted))
     }
 }
 
@@ -235,7 +239,7 @@ fn has_parameter(query: &str, wanted: &ValueMatch) -> bool {
 }
 
 /// Compiles a rule and its matches. A rule without matches applies to all requests.
-fn compile<F>(told: &HttpRule, backends: &mut Backends<'_, F>) -> (Arc<Rule>, Vec<Arc<HttpMatch>>)
+fn compile<F>(spec: &HttpRule, backends: &mut Backends<'_, F>) -> (Arc<Rule>, Vec<Arc<HttpMatch>>)
 where
     F: Fn(&Key) -> Option<Arc<Service>>,
 {
@@ -243,13 +247,13 @@ where
         let (namespace, name) = (one.object.namespace.as_deref().unwrap_or_default(), one.object.name.as_str());
         let port = one.port.map(|port| port.to_string()).unwrap_or_default();
         let backend = (!name.is_empty()).then(|| backends.get(Key::new(namespace, name), port));
-        Leg { weight: one.weight.unwrap_or(1).into(), backend, changes: Changes::of(&one.filters) }
+        WeightedBackend { weight: one.weight.unwrap_or(1).into(), backend, changes: Changes::of(&one.filters) }
     };
-    let legs = told.backend_refs.iter().map(leg).collect();
-    let timeouts = told.timeouts.iter().flat_map(|timeouts| [&timeouts.request, &timeouts.backend_request]);
-    let patience = timeouts.flatten().filter_map(|text| duration(text)).min();
-    let rule = Rule { changes: Changes::of(&told.filters), legs, patience };
-    let matches: Vec<_> = told.matches.iter().cloned().map(Arc::new).collect();
+    let legs = spec.backend_refs.iter().map(leg).collect();
+    let timeouts = spec.timeouts.iter().flat_map(|timeouts| [&timeouts.request, &timeouts.backend_request]);
+    let timeout = timeouts.flatten().filter_map(|text| duration(text)).min();
+    let rule = Rule { changes: Changes::of(&spec.filters), legs, timeout };
+    let matches: Vec<_> = spec.matches.iter().cloned().map(Arc::new).collect();
     (Arc::new(rule), if matches.is_empty() { vec![Arc::default()] } else { matches })
 }
 
@@ -289,30 +293,33 @@ impl Port {
     ///
     /// # Errors
     /// The status and message for the client if the request cannot be routed.
-    pub fn judge(&self, asked: &Asked<'_>) -> Result<Verdict, Refusal> {
+    pub fn route(&self, head: &RequestHead<'_>) -> Result<Verdict, Refusal> {
         const NOTHING: Refusal = (StatusCode::NOT_FOUND, "there is nothing here: no route is for this host and path\n");
-        let at = self.listener(asked.host).ok_or(NOTHING)?;
+        let at = self.listener(head.host).ok_or(NOTHING)?;
         let listener = &self.listeners[at];
-        if listener.certificates.is_some() != asked.is_tls {
+        if listener.certificates.is_some() != head.is_tls {
             return Err((StatusCode::BAD_REQUEST, "this port speaks HTTPS\n"));
         }
         // A browser may reuse a connection for other hosts of its certificate, but this host belongs to another
         // listener.
-        if asked.server_name.is_some_and(|name| self.listener(name) != Some(at)) {
+        if head.server_name.is_some_and(|name| self.listener(name) != Some(at)) {
             return Err((StatusCode::MISDIRECTED_REQUEST, "this host needs a connection of its own\n"));
         }
-        let path = &*plain(asked.path);
-        let sites = listener.sites.iter().filter(|site| covers(&site.host, asked.host));
-        let way = sites.flat_map(|site| &site.ways).find(|way| way.holds(asked, path)).ok_or(NOTHING)?;
-        let target = || way.rule.changes.target(asked, path, &way.path);
-        if let Some((status, address)) = way.rule.changes.redirect(asked, path, &way.path, self.number) {
+        let path = &*plain(head.path);
+        let sites = listener.sites.iter().filter(|site| covers(&site.host, head.host));
+        let route_match = sites
+            .flat_map(|site| &site.route_matches)
+            .find(|route_match| route_match.holds(head, path))
+            .ok_or(NOTHING)?;
+        let target = || route_match.rule.changes.target(head, path, &route_match.path);
+        if let Some((status, address)) = route_match.rule.changes.redirect(head, path, &route_match.path, self.number) {
             return Ok(Verdict::Redirect(status, address));
         }
-        let (leg, backend) = way
+        let (leg, backend) = route_match
             .rule
             .choose()
             .ok_or((StatusCode::INTERNAL_SERVER_ERROR, "the rule for this address leads to no service\n"))?;
-        Ok(Verdict::Pass(Passage { backend, rule: Arc::clone(&way.rule), leg, target: target() }))
+        Ok(Verdict::Pass(Selection { backend, rule: Arc::clone(&route_match.rule), leg, target: target() }))
     }
 }
 
@@ -357,7 +364,7 @@ mod tests {
         let service = json!({ "metadata": {}, "spec": { "clusterIPs": ["10.96.0.9"], "ports": [{ "port": 80, "nodePort": 30080 }] },
             "status": { "loadBalancer": { "ingress": [{ "ip": "192.0.2.1" }] } } });
         let service = serde_json::from_value(service).expect("service");
-        let (mut gates, slices) = (Gates::default(), Slices::of(&slices));
+        let (mut gates, slices) = (Gateways::default(), Slices::of(&slices));
         let gate = serde_json::from_value(gate).expect("a gate");
         gates.add(&service, &gate, &mut Backends::new(find, &slices, ("w1", "")));
         let at = |address: &str| gates.at(address.parse().expect("an address")).cloned();
@@ -372,10 +379,10 @@ mod tests {
     fn ask(port: &Port, host: &str, server_name: Option<&str>, target: &str, headers: &HeaderMap) -> Result<u16, u16> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let is_tls = server_name.is_some();
-        let asked = Asked { host, server_name, is_tls, path, query, method: &Method::GET, headers };
-        match port.judge(&asked) {
-            Ok(Verdict::Pass(passage)) => {
-                let address = passage.backend.in_turn(IpAddr::from([192, 0, 2, 7])).next();
+        let head = RequestHead { host, server_name, is_tls, path, query, method: &Method::GET, headers };
+        match port.route(&head) {
+            Ok(Verdict::Pass(selection)) => {
+                let address = selection.backend.in_turn(IpAddr::from([192, 0, 2, 7])).next();
                 Ok(address.map(|address| address.port()).unwrap_or_default())
             }
             Ok(Verdict::Redirect(status, _)) | Err((status, _)) => Err(status.as_u16()),

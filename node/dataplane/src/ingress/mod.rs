@@ -40,7 +40,7 @@ use backends::Backends;
 use certificates::Certificates;
 use challenges::Challenges;
 use forward::Forwarder;
-use gateway::Gates;
+use gateway::Gateways;
 use table::Table;
 
 /// The caches that routing is built from.
@@ -85,7 +85,7 @@ pub trait Secrets: Send + Sync {
 /// State shared by all connections.
 struct Shared {
     table: RwLock<Arc<Table>>,
-    gates: RwLock<Arc<Gates>>,
+    gates: RwLock<Arc<Gateways>>,
     certificates: Certificates,
     forwarder: Forwarder,
 }
@@ -129,12 +129,12 @@ async fn run(
 
 /// Decoded Gateway configs from Service annotations, so that each is decoded once.
 #[derive(Default)]
-struct Told(BTreeMap<Key, (String, Option<Arc<gateways::Gate>>)>);
+struct GatewayConfigs(BTreeMap<Key, (String, Option<Arc<gateways::Gate>>)>);
 
-impl Told {
+impl GatewayConfigs {
     fn read(&mut self, services: &[Arc<Service>]) -> Vec<(Arc<Service>, Arc<gateways::Gate>)> {
         let mut known = std::mem::take(&mut self.0);
-        let mut told = Vec::new();
+        let mut configs = Vec::new();
         for service in services {
             let text = service.metadata.annotations.as_ref().and_then(|all| all.get(gateways::GATE));
             let (Some(text), key) = (text, Key::of(&service.metadata)) else { continue };
@@ -147,9 +147,9 @@ impl Told {
                     (text.clone(), gate.ok().map(Arc::new))
                 })
             });
-            told.extend(gate.clone().map(|gate| (Arc::clone(service), gate)));
+            configs.extend(gate.clone().map(|gate| (Arc::clone(service), gate)));
         }
-        told
+        configs
     }
 }
 
@@ -157,18 +157,18 @@ impl Told {
 async fn follow(views: &Views, mut topology: BoxStream<'static, (String, String)>, shared: &Shared) {
     let mut changes =
         (views.ingresses.changes(), views.classes.changes(), views.services.changes(), views.slices.changes());
-    let mut told = Told::default();
+    let mut configs = GatewayConfigs::default();
     let (mut node, mut zone) = topology.next().await.unwrap_or_default();
     loop {
         let own = views.services.in_namespace("kube-system");
-        let (served, told) = (views.served(), told.read(&own));
-        let (mut table, mut gates) = (Table::default(), Gates::default());
-        if !served.is_empty() || !told.is_empty() {
+        let (served, configs) = (views.served(), configs.read(&own));
+        let (mut table, mut gates) = (Table::default(), Gateways::default());
+        if !served.is_empty() || !configs.is_empty() {
             let slices = views.slices.list();
             let slices = Slices::of(&slices);
             let mut backends = Backends::new(|key: &Key| views.services.get(key), &slices, (&node, &zone));
             table = Table::build(&served, &mut backends);
-            told.iter().for_each(|(service, gate)| gates.add(service, gate, &mut backends));
+            configs.iter().for_each(|(service, gate)| gates.add(service, gate, &mut backends));
         }
         table.challenges = Challenges::of(&own);
         (*shared.table.write(), *shared.gates.write()) = (Arc::new(table), Arc::new(gates));

@@ -22,8 +22,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::Shared;
 use super::certificates::{AtPort, Certificates};
-use super::forward::Visit;
-use super::gateway::{Gates, Port};
+use super::forward::ClientConnection;
+use super::gateway::{Gateways, Port};
 use crate::{limits, tls};
 
 /// The first byte of a TLS connection: the handshake record type.
@@ -41,7 +41,7 @@ pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
         }
     };
     let listener = listen(address).await;
-    let places = Arc::new(Semaphore::new(limits::INGRESS_CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(limits::INGRESS_CONNECTIONS));
     let mut connections = JoinSet::new();
     loop {
         let (stream, client) = tokio::select! {
@@ -55,26 +55,26 @@ pub async fn run(address: SocketAddr, shared: &Arc<Shared>) {
             },
             Some(_) = connections.join_next() => continue,
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
         let (shared, tls) = (Arc::clone(shared), tls.clone());
         let gate = reached(&stream, &shared.gates.read());
-        let visit = Visit { client, gate, is_tls: false, server_name: None, place: Arc::new(place) };
+        let conn = ClientConnection { client, gate, is_tls: false, server_name: None, permit: Arc::new(permit) };
         connections.spawn(async move {
             // A client that disconnects or does not speak HTTP needs no response.
-            let _ = serve(stream, visit, shared, tls).await;
+            let _ = serve(stream, conn, shared, tls).await;
         });
     }
 }
 
 /// Retries until the address is free, because the previous agent may still hold it.
 async fn listen(address: SocketAddr) -> TcpListener {
-    let (begun, mut told) = (clock::now(), false);
+    let (begun, mut logged) = (clock::now(), false);
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
-            Err(error) if !told && begun.elapsed() > Duration::from_secs(5) => {
+            Err(error) if !logged && begun.elapsed() > Duration::from_secs(5) => {
                 tracing::error!(%error, %address, "Ingresses are not served on this node, will retry; ingress-port sets another port");
-                told = true;
+                logged = true;
             }
             Err(_) => (),
         }
@@ -83,13 +83,13 @@ async fn listen(address: SocketAddr) -> TcpListener {
 }
 
 /// Returns the Gateway port that the client reached, or `None` for the Ingresses.
-fn reached(stream: &TcpStream, gates: &Gates) -> Option<Arc<Port>> {
+fn reached(stream: &TcpStream, gates: &Gateways) -> Option<Arc<Port>> {
     // The original destination, before the service proxy's DNAT.
     let address = match stream.local_addr().ok()? {
         SocketAddr::V4(_) => SocketAddr::V4(SockaddrIn::from(getsockopt(stream, OriginalDst).ok()?).into()),
         SocketAddr::V6(_) => {
-            let told = SockaddrIn6::from(getsockopt(stream, Ip6tOriginalDst).ok()?);
-            SocketAddr::from((told.ip(), told.port()))
+            let original = SockaddrIn6::from(getsockopt(stream, Ip6tOriginalDst).ok()?);
+            SocketAddr::from((original.ip(), original.port()))
         }
     };
     gates.at(address).cloned()
@@ -97,24 +97,24 @@ fn reached(stream: &TcpStream, gates: &Gates) -> Option<Arc<Port>> {
 
 type Ended = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
-async fn serve(stream: TcpStream, mut visit: Visit, shared: Arc<Shared>, tls: TlsAcceptor) -> Ended {
+async fn serve(stream: TcpStream, mut conn: ClientConnection, shared: Arc<Shared>, tls: TlsAcceptor) -> Ended {
     stream.set_nodelay(true)?;
     let mut first = [0];
     if clock::timeout(limits::HTTP_HELLO, stream.peek(&mut first)).await?? == 0 {
         return Ok(());
     }
-    visit.is_tls = first == [HANDSHAKE];
-    match visit.is_tls {
+    conn.is_tls = first == [HANDSHAKE];
+    match conn.is_tls {
         true => {
-            let tls = match &visit.gate {
+            let tls = match &conn.gate {
                 Some(port) => of_port(port, &shared.certificates)?,
                 None => tls,
             };
             let stream = clock::timeout(limits::HTTP_HELLO, tls.accept(stream)).await??;
-            visit.server_name = stream.get_ref().1.server_name().map(|name| name.to_ascii_lowercase().into());
-            speak(stream, visit, shared).await
+            conn.server_name = stream.get_ref().1.server_name().map(|name| name.to_ascii_lowercase().into());
+            serve_http(stream, conn, shared).await
         }
-        false => speak(stream, visit, shared).await,
+        false => serve_http(stream, conn, shared).await,
     }
 }
 
@@ -127,9 +127,9 @@ fn of_port(port: &Arc<Port>, certificates: &Certificates) -> Result<TlsAcceptor,
     port.tls.0.get_or_init(make).clone()
 }
 
-async fn speak(
+async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    visit: Visit,
+    conn: ClientConnection,
     shared: Arc<Shared>,
 ) -> Ended {
     let mut builder = Builder::new(TokioExecutor::new());
@@ -141,10 +141,10 @@ async fn speak(
         .max_concurrent_streams(limits::INGRESS_STREAMS)
         .max_header_list_size(limits::HTTP_HEADERS as u32);
     let answer = service_fn(move |request| {
-        let (shared, visit) = (Arc::clone(&shared), visit.clone());
+        let (shared, conn) = (Arc::clone(&shared), conn.clone());
         async move {
             let table = Arc::clone(&shared.table.read());
-            Ok::<_, Infallible>(shared.forwarder.answer(&table, request, &visit).await)
+            Ok::<_, Infallible>(shared.forwarder.answer(&table, request, &conn).await)
         }
     });
     builder.serve_connection_with_upgrades(TokioIo::new(stream), answer).await

@@ -47,7 +47,7 @@ impl Rule {
 
 /// The rules of one host.
 #[derive(Debug, Default)]
-struct Site {
+struct VirtualHost {
     rules: Vec<Rule>,
     /// For paths without a rule.
     default: Option<Route>,
@@ -57,7 +57,7 @@ struct Site {
     is_denied: bool,
 }
 
-impl Site {
+impl VirtualHost {
     /// The older rule keeps its path, unless the newer one restricts it within the same namespace: a canary Ingress
     /// relies on the annotations of the main one.
     fn add(&mut self, rule: Rule) {
@@ -76,7 +76,7 @@ pub struct Table {
     /// ACME challenges, which take precedence over all rules, also at Gateways.
     pub challenges: Challenges,
     /// By lower-case host. A leading dot is a wildcard for one label, and the empty host matches all.
-    sites: BTreeMap<String, Site>,
+    sites: BTreeMap<String, VirtualHost>,
     /// The default backend, for requests that match no rule.
     default: Option<Route>,
     has_restrictions: bool,

@@ -191,7 +191,7 @@ impl Tables {
         }
         for family in nft::families() {
             if let Some(shape) = rules::shape(*family, &self.loaded, &self.options)
-                && !nft::stands(nft::Table(*family, TABLE), &shape).await
+                && !nft::is_intact(nft::Table(*family, TABLE), &shape).await
             {
                 tracing::warn!(%family, "the table of host ports was changed by another program, loading it again");
                 self.is_current = false;

@@ -17,7 +17,7 @@ use pintle_base::task::Group;
 use pintle_client::SharedReflector;
 use tokio::sync::{Notify, watch};
 
-use super::admission::Claims;
+use super::admission::Allocation;
 use super::resources::{self, Amounts, Qos};
 use super::sandbox_metadata::{Creator, creator};
 use super::worker::Worker;
@@ -45,18 +45,18 @@ impl Running {
 #[derive(Debug, Default)]
 struct Silence {
     /// When the outage was last logged; `None` while the runtime responds.
-    told: Option<clock::Instant>,
+    logged: Option<clock::Instant>,
 }
 
 impl Silence {
     /// True when an outage begins or ends, and once per [`limits::RUNTIME_DOWN_LOG_INTERVAL`] while it lasts.
     fn is_news(&mut self, answers: bool, now: clock::Instant) -> bool {
         if answers {
-            return self.told.take().is_some();
+            return self.logged.take().is_some();
         }
-        let due = self.told.is_none_or(|told| now.duration_since(told) >= limits::SILENCE_TOLD);
+        let due = self.logged.is_none_or(|logged| now.duration_since(logged) >= limits::RUNTIME_DOWN_LOG_INTERVAL);
         if due {
-            self.told = Some(now);
+            self.logged = Some(now);
         }
         due
     }
@@ -124,7 +124,7 @@ impl Dispatch {
                 }
                 _ = relist.tick() => {
                     let looked = self.relist().await;
-                    self.tell(&looked);
+                    self.log_runtime_state(&looked);
                     self.weigh();
                     for uid in self.context.evictions.waiting() {
                         match self.workers.get(&uid) {
@@ -150,7 +150,7 @@ impl Dispatch {
         });
     }
 
-    fn tell(&mut self, looked: &Result<(), RuntimeError>) {
+    fn log_runtime_state(&mut self, looked: &Result<(), RuntimeError>) {
         if !self.silence.is_news(looked.is_ok(), clock::now()) {
             return;
         }
@@ -182,7 +182,7 @@ impl Dispatch {
         let mut claimed: BTreeSet<String> = claimed.chain(self.workers.keys().cloned()).collect();
         for dirs in self.context.drivers.served().filter(|dirs| !claimed.contains(&dirs.uid())).collect::<Vec<_>>() {
             claimed.insert(dirs.uid());
-            self.group.spawn_until_stopped("volumes", take_back(Arc::clone(&self.context), dirs));
+            self.group.spawn_until_stopped("volumes", release_volumes(Arc::clone(&self.context), dirs));
         }
         for dirs in PodDirs::all(&self.context.data_dir).unwrap_or_default() {
             if !claimed.contains(&dirs.uid()) {
@@ -238,7 +238,7 @@ impl Dispatch {
         let others = self.pods.is_ready().then(|| self.context.others(&uid));
         let class = Qos::of(&pod);
         if !gone {
-            self.context.claims.lock().insert(uid.clone(), Claims::of(&pod));
+            self.context.claims.lock().insert(uid.clone(), Allocation::of(&pod));
         }
         let (wanted, receiver) = watch::channel(Wanted { pod, gone });
         let wake = Arc::new(Notify::new());
@@ -315,8 +315,8 @@ impl Dispatch {
 }
 
 /// Unpublishes the CSI volumes of a deleted pod, retrying until the drivers are available, and removes its remains.
-async fn take_back(context: Arc<Context>, dirs: PodDirs) {
-    let mut backoff = Backoff::new(limits::PLUGINS_LOOK, limits::BACKOFF_MAX);
+async fn release_volumes(context: Arc<Context>, dirs: PodDirs) {
+    let mut backoff = Backoff::new(limits::PLUGIN_SCAN_INTERVAL, limits::BACKOFF_MAX);
     while let Err(error) = context.drivers.release(&dirs).await {
         tracing::warn!(error = %Chain(&error), uid = dirs.uid(), "volumes of a pod that is gone stay mounted, will retry");
         clock::sleep(backoff.next_delay()).await;

@@ -16,7 +16,7 @@ use super::*;
 use crate::csi::Drivers;
 use crate::devices::Devices;
 use crate::pods::config::{DnsSettings, NodeFacts};
-use crate::pods::{NodePlace, Statuses};
+use crate::pods::{NodeSetup, Statuses};
 use crate::policies::Guard;
 use crate::runtime::{Runtime, SimulatedRuntime};
 
@@ -64,7 +64,7 @@ impl World {
         let (client, group, pods) = (client(sender), Group::new("agent"), SharedReflector::detached());
         let services = SharedReflector::detached();
         services.replace(Vec::new());
-        let place = NodePlace {
+        let place = NodeSetup {
             name: "w1".into(),
             data_dir: "/nowhere".into(),
             host_ips: vec!["10.0.0.1".into()],

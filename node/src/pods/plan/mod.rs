@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, ResourceRequirements};
 
 use super::members::{self, Member, Role};
-use super::observed::{ContainerSeen, Seen, State};
-use super::resize::{self, Pending, Way};
+use super::observed::{Observed, ObservedContainer, State};
+use super::resize::{self, Pending, ResizeAction};
 use crate::limits;
 
 /// One step of a plan. Steps run in order, and the pod is synced again afterwards.
@@ -91,7 +91,7 @@ pub struct Memory {
     /// Probe results, by container id.
     pub probed: BTreeMap<String, Probed>,
     /// The last failed start of each container, by name.
-    pub trouble: BTreeMap<String, Trouble>,
+    pub trouble: BTreeMap<String, StartFailure>,
     pub verdict: Option<Verdict>,
     /// Resources that running containers have, by id.
     pub given: BTreeMap<String, ResourceRequirements>,
@@ -102,7 +102,7 @@ pub struct Memory {
 
 /// A start that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct StartFailure {
     pub reason: &'static str,
     pub message: String,
     /// The end of the backoff, in nanoseconds since the epoch.
@@ -138,7 +138,7 @@ impl Memory {
             .get(name)
             .filter(|trouble| trouble.reason == reason)
             .map_or(first, |trouble| (trouble.delay * 2).min(MAX));
-        self.trouble.insert(name.to_owned(), Trouble { reason, message, until: now.saturating_add(delay), delay });
+        self.trouble.insert(name.to_owned(), StartFailure { reason, message, until: now.saturating_add(delay), delay });
     }
 }
 
@@ -204,20 +204,20 @@ enum Fate {
 pub const UNSEEN_END: i32 = 137;
 
 /// Uses the runtime's record of the container, or else its last status in the API.
-fn fate(pod: &Pod, seen: &Seen, container: &Member<'_>) -> Fate {
-    let Some(latest) = seen.latest(&container.name) else { return told_fate(pod, &container.name) };
+fn fate(pod: &Pod, observed: &Observed, container: &Member<'_>) -> Fate {
+    let Some(latest) = observed.latest(&container.name) else { return reported_fate(pod, &container.name) };
     match latest.state {
         State::Running => Fate::Running,
         State::Exited => Fate::Ended(latest.exit_code),
         // In a ready sandbox the container is stopped first, which gives it an exit code.
-        State::Unknown if seen.current(&container.name).is_none() => Fate::Ended(UNSEEN_END),
+        State::Unknown if observed.current(&container.name).is_none() => Fate::Ended(UNSEEN_END),
         State::Unknown => Fate::Running,
         State::Created => Fate::NeverRan,
     }
 }
 
 /// Returns the pod's container statuses in the API.
-fn told(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+fn reported(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|status| {
         [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses]
             .into_iter()
@@ -226,8 +226,8 @@ fn told(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     })
 }
 
-fn told_fate(pod: &Pod, name: &str) -> Fate {
-    let state = told(pod).find(|status| status.name == name).and_then(|status| status.state.as_ref());
+fn reported_fate(pod: &Pod, name: &str) -> Fate {
+    let state = reported(pod).find(|status| status.name == name).and_then(|status| status.state.as_ref());
     match state {
         Some(state) if state.running.is_some() => Fate::Ended(UNSEEN_END),
         Some(state) => state.terminated.as_ref().map_or(Fate::NeverRan, |end| Fate::Ended(end.exit_code)),
@@ -236,23 +236,24 @@ fn told_fate(pod: &Pod, name: &str) -> Fate {
 }
 
 /// Whether an app or ephemeral container has exited and will not run again, even in a new sandbox.
-pub fn is_settled(pod: &Pod, seen: &Seen, container: &Member<'_>) -> bool {
+pub fn is_settled(pod: &Pod, observed: &Observed, container: &Member<'_>) -> bool {
     matches!(container.role, Role::App | Role::Ephemeral)
-        && matches!(fate(pod, seen, container), Fate::Ended(code) if !restarts(pod, container, code))
+        && matches!(fate(pod, observed, container), Fate::Ended(code) if !restarts(pod, container, code))
 }
 
 /// Returns the pod's final result, if its containers have finished. `Some(true)` is success.
-pub fn outcome(pod: &Pod, seen: &Seen) -> Option<bool> {
-    let fates: Vec<(Member<'_>, Fate)> = members::apps(pod).map(|app| (app.clone(), fate(pod, seen, &app))).collect();
+pub fn outcome(pod: &Pod, observed: &Observed) -> Option<bool> {
+    let fates: Vec<(Member<'_>, Fate)> =
+        members::apps(pod).map(|app| (app.clone(), fate(pod, observed, &app))).collect();
     let began = fates.iter().any(|(_, fate)| *fate != Fate::NeverRan);
-    let failed = |init: Member<'_>| matches!(fate(pod, seen, &init), Fate::Ended(code) if code != 0 && !restarts(pod, &init, code));
+    let failed = |init: Member<'_>| matches!(fate(pod, observed, &init), Fate::Ended(code) if code != 0 && !restarts(pod, &init, code));
     if !began && members::init(pod).any(failed) {
         return Some(false);
     }
     // With `Never`, no second sandbox is created once a container has run, so containers that never started count as
     // failed.
     let never = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) == Some("Never");
-    let lost = never && began && seen.sandbox().is_none();
+    let lost = never && began && observed.sandbox().is_none();
     let mut success = true;
     for (container, fate) in &fates {
         match fate {
@@ -271,40 +272,40 @@ pub fn is_over(pod: &Pod) -> bool {
 }
 
 /// Makes the plan for `pod` at `now` (nanoseconds since the epoch).
-pub fn plan(pod: &Pod, seen: &Seen, memory: &Memory, now: i64) -> Plan {
+pub fn plan(pod: &Pod, observed: &Observed, memory: &Memory, now: i64) -> Plan {
     let mut plan = Plan::default();
     let ending = pod.metadata.deletion_timestamp.is_some()
         || memory.verdict.is_some()
         || is_over(pod)
-        || outcome(pod, seen).is_some();
+        || outcome(pod, observed).is_some();
     if ending {
-        if seen.anything_runs() {
+        if observed.anything_runs() {
             plan.actions.push(Action::StopPod);
         }
         return plan;
     }
-    let Some(sandbox) = seen.sandbox() else {
-        renew_sandbox(pod, seen, memory, now, &mut plan);
+    let Some(sandbox) = observed.sandbox() else {
+        renew_sandbox(pod, observed, memory, now, &mut plan);
         return plan;
     };
-    for old in seen.sandboxes.iter().filter(|other| other.id != sandbox.id) {
-        match (holds_records(pod, seen, &old.id), old.ready) {
+    for old in observed.sandboxes.iter().filter(|other| other.id != sandbox.id) {
+        match (holds_records(pod, observed, &old.id), old.ready) {
             (false, _) => plan.actions.push(Action::DropSandbox { id: old.id.clone() }),
             (true, true) => plan.actions.push(Action::StopSandbox { id: old.id.clone() }),
             (true, false) => (),
         }
     }
-    prune(pod, seen, &mut plan);
+    prune(pod, observed, &mut plan);
     // Ephemeral containers start at once, so that a pod that does not start can be debugged.
     for container in members::ephemeral(pod) {
-        tend(pod, &container, seen, memory, now, &mut plan);
+        tend(pod, &container, observed, memory, now, &mut plan);
     }
-    let apps_began = members::apps(pod).any(|container| seen.current(&container.name).is_some());
-    if !init(pod, seen, memory, now, apps_began, &mut plan) {
+    let apps_began = members::apps(pod).any(|container| observed.current(&container.name).is_some());
+    if !init(pod, observed, memory, now, apps_began, &mut plan) {
         return plan;
     }
     for container in members::apps(pod) {
-        tend(pod, &container, seen, memory, now, &mut plan);
+        tend(pod, &container, observed, memory, now, &mut plan);
     }
     plan
 }
@@ -313,37 +314,37 @@ pub fn plan(pod: &Pod, seen: &Seen, memory: &Memory, now: i64) -> Plan {
 pub const SANDBOX: &str = "";
 
 /// Whether the sandbox holds the only record that a container has finished.
-fn holds_records(pod: &Pod, seen: &Seen, sandbox: &str) -> bool {
+fn holds_records(pod: &Pod, observed: &Observed, sandbox: &str) -> bool {
     members::apps(pod).any(|container| {
-        is_settled(pod, seen, &container)
-            && seen.latest(&container.name).is_some_and(|latest| latest.sandbox_id == sandbox)
+        is_settled(pod, observed, &container)
+            && observed.latest(&container.name).is_some_and(|latest| latest.sandbox_id == sandbox)
     })
 }
 
 /// Stops containers that outlived their sandbox, then plans a new one. Their exit codes decide what runs in it.
-fn renew_sandbox(pod: &Pod, seen: &Seen, memory: &Memory, now: i64, plan: &mut Plan) {
-    if seen.anything_runs() {
+fn renew_sandbox(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, plan: &mut Plan) {
+    if observed.anything_runs() {
         plan.actions.push(Action::StopPod);
         return;
     }
-    for old in &seen.sandboxes {
+    for old in &observed.sandboxes {
         let id = old.id.clone();
-        let needed = holds_records(pod, seen, &id);
+        let needed = holds_records(pod, observed, &id);
         plan.actions.push(if needed { Action::StopSandbox { id } } else { Action::DropSandbox { id } });
     }
     match memory.trouble.get(SANDBOX) {
         Some(trouble) if trouble.until > now => plan.wake_at(trouble.until),
         _ => {
-            let attempt = seen.sandboxes.iter().map(|old| old.attempt.saturating_add(1)).max().unwrap_or(0);
+            let attempt = observed.sandboxes.iter().map(|old| old.attempt.saturating_add(1)).max().unwrap_or(0);
             plan.actions.push(Action::RunSandbox { attempt });
         }
     }
 }
 
 /// Keeps the newest container of each name and the one that ended before it.
-fn prune(pod: &Pod, seen: &Seen, plan: &mut Plan) {
+fn prune(pod: &Pod, observed: &Observed, plan: &mut Plan) {
     for spec in members::all(pod) {
-        let ended = seen.containers.iter().filter(|container| container.name == spec.name).skip(1);
+        let ended = observed.containers.iter().filter(|container| container.name == spec.name).skip(1);
         for old in ended.filter(|container| !container.running()).skip(1) {
             plan.actions.push(Action::Remove { id: old.id.clone() });
         }
@@ -351,11 +352,11 @@ fn prune(pod: &Pod, seen: &Seen, plan: &mut Plan) {
 }
 
 /// Plans the init containers. Returns true once the app containers may start.
-fn init(pod: &Pod, seen: &Seen, memory: &Memory, now: i64, apps_began: bool, plan: &mut Plan) -> bool {
+fn init(pod: &Pod, observed: &Observed, memory: &Memory, now: i64, apps_began: bool, plan: &mut Plan) -> bool {
     for container in members::init(pod) {
-        let current = seen.current(&container.name);
+        let current = observed.current(&container.name);
         if container.role == Role::Sidecar {
-            tend(pod, &container, seen, memory, now, plan);
+            tend(pod, &container, observed, memory, now, plan);
             let up = current.is_some_and(|current| current.running() && started(&container, memory, &current.id));
             if !up && !apps_began {
                 return false;
@@ -367,7 +368,7 @@ fn init(pod: &Pod, seen: &Seen, memory: &Memory, now: i64, apps_began: bool, pla
             // Once an app container has started, initialisation is complete, even if its records are lost.
             _ if apps_began => (),
             _ => {
-                tend(pod, &container, seen, memory, now, plan);
+                tend(pod, &container, observed, memory, now, plan);
                 return false;
             }
         }
@@ -381,19 +382,19 @@ pub fn started(container: &Container, memory: &Memory, id: &str) -> bool {
 }
 
 /// Plans one container towards its desired state: running, or finished for good.
-fn tend(pod: &Pod, container: &Member<'_>, seen: &Seen, memory: &Memory, now: i64, plan: &mut Plan) {
+fn tend(pod: &Pod, container: &Member<'_>, observed: &Observed, memory: &Memory, now: i64, plan: &mut Plan) {
     let start = |attempt| Action::Start { name: container.name.clone(), attempt };
-    let Some(current) = seen.current(&container.name) else {
-        if is_settled(pod, seen, container) {
+    let Some(current) = observed.current(&container.name) else {
+        if is_settled(pod, observed, container) {
             return;
         }
-        return later(memory, &container.name, now, plan, start(next_attempt(pod, seen, &container.name)));
+        return later(memory, &container.name, now, plan, start(next_attempt(pod, observed, &container.name)));
     };
     match current.state {
         State::Running => {
             if let Some(why) = stop_reason(container, current, memory) {
                 plan.actions.push(Action::Stop { id: current.id.clone(), name: container.name.clone(), why });
-            } else if resize::way(container, current, &memory.given) == Some(Way::InPlace) {
+            } else if resize::action(container, current, &memory.given) == Some(ResizeAction::InPlace) {
                 let resize = Action::Resize { id: current.id.clone(), name: container.name.clone() };
                 later(memory, &current.id, now, plan, resize);
             }
@@ -424,25 +425,25 @@ fn later(memory: &Memory, name: &str, now: i64, plan: &mut Plan, start: Action) 
     }
 }
 
-fn stop_reason(container: &Container, current: &ContainerSeen, memory: &Memory) -> Option<StopReason> {
+fn stop_reason(container: &Container, current: &ObservedContainer, memory: &Memory) -> Option<StopReason> {
     if !current.hash.is_empty() && current.hash != hash(container) {
         return Some(StopReason::SpecChanged);
     }
-    if resize::way(container, current, &memory.given) == Some(Way::Restart) {
+    if resize::action(container, current, &memory.given) == Some(ResizeAction::Restart) {
         return Some(StopReason::Resized);
     }
     memory.probed.get(&current.id)?.failed.clone()
 }
 
 /// Zero for the first container of a name; else one more than any that the runtime or the API knows of.
-pub fn next_attempt(pod: &Pod, seen: &Seen, name: &str) -> u32 {
-    let by_runtime = seen
+pub fn next_attempt(pod: &Pod, observed: &Observed, name: &str) -> u32 {
+    let by_runtime = observed
         .containers
         .iter()
         .filter(|container| container.name == name)
         .map(|container| container.attempt.saturating_add(1))
         .max();
-    let by_api = told(pod)
+    let by_api = reported(pod)
         .filter(|status| status.name == name && status.container_id.as_deref().is_some_and(|id| !id.is_empty()))
         .map(|status| u32::try_from(status.restart_count).unwrap_or(0).saturating_add(1))
         .max();

@@ -1,7 +1,7 @@
 //! Tests of plans: a pod, its observed state, and the resulting actions.
 
 use super::*;
-use crate::pods::observed::SandboxSeen;
+use crate::pods::observed::ObservedSandbox;
 use serde_json::{Value, json};
 
 const SECOND: i64 = 1_000_000_000;
@@ -10,12 +10,12 @@ fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({ "metadata": { "name": "p" }, "spec": spec })).expect("pod")
 }
 
-fn sandbox() -> SandboxSeen {
-    SandboxSeen { id: "s".into(), ready: true, ..SandboxSeen::default() }
+fn sandbox() -> ObservedSandbox {
+    ObservedSandbox { id: "s".into(), ready: true, ..ObservedSandbox::default() }
 }
 
 /// `a running`, `a exited 1 @5`: name, state, exit code, second of the end.
-fn container(text: &str, attempt: u32) -> ContainerSeen {
+fn container(text: &str, attempt: u32) -> ObservedContainer {
     let words: Vec<&str> = text.split(' ').collect();
     let state = match words[1] {
         "running" => State::Running,
@@ -23,7 +23,7 @@ fn container(text: &str, attempt: u32) -> ContainerSeen {
         "created" => State::Created,
         _ => State::Unknown,
     };
-    ContainerSeen {
+    ObservedContainer {
         id: format!("{}{attempt}", words[0]),
         name: words[0].into(),
         sandbox_id: "s".into(),
@@ -31,12 +31,12 @@ fn container(text: &str, attempt: u32) -> ContainerSeen {
         state,
         exit_code: words.get(2).and_then(|code| code.parse().ok()).unwrap_or(0),
         finished_at: words.get(3).and_then(|at| at.trim_start_matches('@').parse::<i64>().ok()).unwrap_or(0) * SECOND,
-        ..ContainerSeen::default()
+        ..ObservedContainer::default()
     }
 }
 
-fn seen(containers: &[&str]) -> Seen {
-    Seen { sandboxes: vec![sandbox()], containers: containers.iter().map(|text| container(text, 0)).collect() }
+fn observed(containers: &[&str]) -> Observed {
+    Observed { sandboxes: vec![sandbox()], containers: containers.iter().map(|text| container(text, 0)).collect() }
 }
 
 fn shown(plan: &Plan) -> String {
@@ -56,8 +56,8 @@ fn shown(plan: &Plan) -> String {
 }
 
 #[track_caller]
-fn check(spec: Value, seen: &Seen, want: &str) {
-    assert_eq!(shown(&plan(&pod(spec), seen, &Memory::default(), 100 * SECOND)), want);
+fn check(spec: Value, observed: &Observed, want: &str) {
+    assert_eq!(shown(&plan(&pod(spec), observed, &Memory::default(), 100 * SECOND)), want);
 }
 
 fn two() -> Value {
@@ -66,14 +66,14 @@ fn two() -> Value {
 
 #[test]
 fn a_new_pod_begins_with_its_sandbox() {
-    check(two(), &Seen::default(), "sandbox 0");
+    check(two(), &Observed::default(), "sandbox 0");
 }
 
 /// The observed state after the sandbox has died.
-fn lost(containers: &[&str]) -> Seen {
-    let mut seen = seen(containers);
-    seen.sandboxes[0].ready = false;
-    seen
+fn lost(containers: &[&str]) -> Observed {
+    let mut observed = observed(containers);
+    observed.sandboxes[0].ready = false;
+    observed
 }
 
 #[test]
@@ -98,9 +98,9 @@ fn containers_that_are_over_stay_over_when_their_sandbox_is_lost() {
         ("Always", &["a exited 0", "b exited 0"], "drop s, sandbox 1", None),
     ];
     for (policy, containers, want, end) in table {
-        let (pod, seen) = (pod(spec(policy)), lost(containers));
-        assert_eq!(shown(&plan(&pod, &seen, &Memory::default(), 0)), want, "{policy} {containers:?}");
-        assert_eq!(outcome(&pod, &seen), end, "{policy} {containers:?}");
+        let (pod, observed) = (pod(spec(policy)), lost(containers));
+        assert_eq!(shown(&plan(&pod, &observed, &Memory::default(), 0)), want, "{policy} {containers:?}");
+        assert_eq!(outcome(&pod, &observed), end, "{policy} {containers:?}");
     }
 }
 
@@ -108,52 +108,54 @@ fn containers_that_are_over_stay_over_when_their_sandbox_is_lost() {
 fn only_what_failed_runs_again_in_the_next_sandbox() {
     let spec = json!({ "restartPolicy": "OnFailure", "initContainers": [{ "name": "i" }],
         "containers": [{ "name": "a" }, { "name": "b" }] });
-    let mut seen = lost(&["a exited 0", "b exited 1"]);
-    seen.sandboxes.insert(0, SandboxSeen { id: "t".into(), ready: true, attempt: 1, ..SandboxSeen::default() });
-    check(spec.clone(), &seen, "start i 0");
-    let inside = |text: &str, attempt| ContainerSeen { sandbox_id: "t".into(), ..container(text, attempt) };
-    seen.containers.insert(0, inside("i exited 0", 0));
-    check(spec.clone(), &seen, "start b 1");
-    seen.containers.insert(0, inside("b exited 0", 1));
-    check(spec.clone(), &seen, "stop pod");
-    assert_eq!(outcome(&pod(spec), &seen), Some(true));
+    let mut observed = lost(&["a exited 0", "b exited 1"]);
+    observed
+        .sandboxes
+        .insert(0, ObservedSandbox { id: "t".into(), ready: true, attempt: 1, ..ObservedSandbox::default() });
+    check(spec.clone(), &observed, "start i 0");
+    let inside = |text: &str, attempt| ObservedContainer { sandbox_id: "t".into(), ..container(text, attempt) };
+    observed.containers.insert(0, inside("i exited 0", 0));
+    check(spec.clone(), &observed, "start b 1");
+    observed.containers.insert(0, inside("b exited 0", 1));
+    check(spec.clone(), &observed, "stop pod");
+    assert_eq!(outcome(&pod(spec), &observed), Some(true));
 }
 
 #[test]
 fn what_the_api_was_told_counts_where_the_runtime_has_no_record() {
-    let told = |policy: &str, state: Value| {
+    let reported = |policy: &str, state: Value| {
         let mut pod = pod(json!({ "restartPolicy": policy, "containers": [{ "name": "a" }] }));
         pod.status = serde_json::from_value(json!({ "containerStatuses": [
             { "name": "a", "restartCount": 0, "image": "", "imageID": "", "ready": false, "state": state },
         ] }))
         .expect("status");
-        shown(&plan(&pod, &Seen::default(), &Memory::default(), 0))
+        shown(&plan(&pod, &Observed::default(), &Memory::default(), 0))
     };
     let ended = |code: i32| json!({ "terminated": { "exitCode": code } });
-    assert_eq!(told("Never", ended(0)), "");
-    assert_eq!(told("Never", json!({ "running": {} })), "");
-    assert_eq!(told("OnFailure", ended(0)), "");
-    assert_eq!(told("OnFailure", ended(1)), "sandbox 0");
-    assert_eq!(told("Always", json!({ "running": {} })), "sandbox 0");
-    assert_eq!(told("Never", json!({ "waiting": {} })), "sandbox 0");
+    assert_eq!(reported("Never", ended(0)), "");
+    assert_eq!(reported("Never", json!({ "running": {} })), "");
+    assert_eq!(reported("OnFailure", ended(0)), "");
+    assert_eq!(reported("OnFailure", ended(1)), "sandbox 0");
+    assert_eq!(reported("Always", json!({ "running": {} })), "sandbox 0");
+    assert_eq!(reported("Never", json!({ "waiting": {} })), "sandbox 0");
 }
 
 #[test]
 fn init_containers_run_one_after_the_other() {
-    check(two(), &seen(&[]), "start i 0");
-    check(two(), &seen(&["i running"]), "");
-    check(two(), &seen(&["i exited 0"]), "start j 0");
-    check(two(), &seen(&["i exited 0", "j exited 0"]), "start a 0, start b 0");
-    check(two(), &seen(&["i exited 1"]), "start i 1");
-    check(two(), &seen(&["a running"]), "start b 0");
+    check(two(), &observed(&[]), "start i 0");
+    check(two(), &observed(&["i running"]), "");
+    check(two(), &observed(&["i exited 0"]), "start j 0");
+    check(two(), &observed(&["i exited 0", "j exited 0"]), "start a 0, start b 0");
+    check(two(), &observed(&["i exited 1"]), "start i 1");
+    check(two(), &observed(&["a running"]), "start b 0");
 }
 
 #[test]
 fn a_failed_init_container_ends_a_pod_that_never_restarts() {
     let mut spec = two();
     spec["restartPolicy"] = json!("Never");
-    check(spec.clone(), &seen(&["i exited 1"]), "stop pod");
-    assert_eq!(outcome(&pod(spec), &seen(&["i exited 1"])), Some(false));
+    check(spec.clone(), &observed(&["i exited 1"]), "stop pod");
+    assert_eq!(outcome(&pod(spec), &observed(&["i exited 1"])), Some(false));
 }
 
 #[test]
@@ -161,23 +163,23 @@ fn sidecars_start_first_and_stay() {
     let spec = json!({
         "initContainers": [{ "name": "s", "restartPolicy": "Always", "startupProbe": {} }], "containers": [{ "name": "a" }],
     });
-    check(spec.clone(), &seen(&[]), "start s 0");
-    check(spec.clone(), &seen(&["s running"]), "");
+    check(spec.clone(), &observed(&[]), "start s 0");
+    check(spec.clone(), &observed(&["s running"]), "");
     let mut memory = Memory::default();
     memory.probed.insert("s0".into(), Probed { started: true, ready: true, failed: None });
-    assert_eq!(shown(&plan(&pod(spec.clone()), &seen(&["s running"]), &memory, 0)), "start a 0");
-    check(spec, &seen(&["a running", "s exited 0"]), "start s 1");
+    assert_eq!(shown(&plan(&pod(spec.clone()), &observed(&["s running"]), &memory, 0)), "start a 0");
+    check(spec, &observed(&["a running", "s exited 0"]), "start s 1");
 }
 
 #[test]
 fn policies() {
     let spec = |policy: &str| json!({ "restartPolicy": policy, "containers": [{ "name": "a" }] });
-    check(spec("Always"), &seen(&["a exited 0"]), "start a 1");
-    check(spec("OnFailure"), &seen(&["a exited 1"]), "start a 1");
-    check(spec("OnFailure"), &seen(&["a exited 0"]), "stop pod");
-    check(spec("Never"), &seen(&["a exited 1"]), "stop pod");
-    assert_eq!(outcome(&pod(spec("OnFailure")), &seen(&["a exited 0"])), Some(true));
-    assert_eq!(outcome(&pod(spec("Always")), &seen(&["a exited 0"])), None);
+    check(spec("Always"), &observed(&["a exited 0"]), "start a 1");
+    check(spec("OnFailure"), &observed(&["a exited 1"]), "start a 1");
+    check(spec("OnFailure"), &observed(&["a exited 0"]), "stop pod");
+    check(spec("Never"), &observed(&["a exited 1"]), "stop pod");
+    assert_eq!(outcome(&pod(spec("OnFailure")), &observed(&["a exited 0"])), Some(true));
+    assert_eq!(outcome(&pod(spec("Always")), &observed(&["a exited 0"])), None);
 }
 
 #[test]
@@ -187,11 +189,11 @@ fn crashes_wait_longer_each_time() {
     let mut waits = Vec::new();
     let mut now = 0;
     for attempt in 0..7 {
-        let mut seen = seen(&[]);
-        seen.containers.push(ContainerSeen { finished_at: now, ..container("a exited 1", attempt) });
-        let first = plan(&pod, &seen, &memory, now);
+        let mut observed = observed(&[]);
+        observed.containers.push(ObservedContainer { finished_at: now, ..container("a exited 1", attempt) });
+        let first = plan(&pod, &observed, &memory, now);
         let at = first.wake.unwrap_or(now);
-        assert_eq!(shown(&plan(&pod, &seen, &memory, at)), format!("start a {}", attempt + 1));
+        assert_eq!(shown(&plan(&pod, &observed, &memory, at)), format!("start a {}", attempt + 1));
         memory.restarted("a", now, at);
         waits.push((at - now) / SECOND);
         now = at + SECOND;
@@ -205,8 +207,8 @@ fn trouble_waits_and_doubles() {
     let pod = pod(json!({ "containers": [{ "name": "a" }] }));
     let mut memory = Memory::default();
     memory.failed("a", "ErrImagePull", String::new(), 10 * SECOND, 100 * SECOND);
-    assert_eq!(shown(&plan(&pod, &seen(&[]), &memory, 101 * SECOND)), "wake @110");
-    assert_eq!(shown(&plan(&pod, &seen(&[]), &memory, 110 * SECOND)), "start a 0");
+    assert_eq!(shown(&plan(&pod, &observed(&[]), &memory, 101 * SECOND)), "wake @110");
+    assert_eq!(shown(&plan(&pod, &observed(&[]), &memory, 110 * SECOND)), "start a 0");
     memory.failed("a", "ErrImagePull", String::new(), 10 * SECOND, 110 * SECOND);
     assert_eq!(memory.trouble["a"].until, 130 * SECOND);
 }
@@ -214,15 +216,15 @@ fn trouble_waits_and_doubles() {
 #[test]
 fn a_healthy_container_is_left_alone_and_a_failed_probe_is_not() {
     let spec = json!({ "containers": [{ "name": "a", "image": "x" }] });
-    let mut seen = seen(&["a running"]);
-    seen.containers[0].hash = hash(&pod(spec.clone()).spec.expect("spec").containers[0]);
-    check(spec.clone(), &seen, "");
+    let mut observed = observed(&["a running"]);
+    observed.containers[0].hash = hash(&pod(spec.clone()).spec.expect("spec").containers[0]);
+    check(spec.clone(), &observed, "");
     let changed = json!({ "containers": [{ "name": "a", "image": "y" }] });
-    check(changed, &seen, "stop a SpecChanged");
+    check(changed, &observed, "stop a SpecChanged");
     let mut memory = Memory::default();
     let failed = Some(StopReason::Liveness("dead".into()));
     memory.probed.insert("a0".into(), Probed { started: true, ready: false, failed });
-    assert_eq!(shown(&plan(&pod(spec), &seen, &memory, 0)), "stop a Liveness(\"dead\")");
+    assert_eq!(shown(&plan(&pod(spec), &observed, &memory, 0)), "stop a Liveness(\"dead\")");
 }
 
 #[test]
@@ -231,19 +233,19 @@ fn deletion_stops_what_runs_and_then_does_nothing() {
     pod.metadata.deletion_timestamp =
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(jiff::Timestamp::UNIX_EPOCH));
     let memory = Memory::default();
-    assert_eq!(shown(&plan(&pod, &seen(&["a running"]), &memory, 0)), "stop pod");
-    assert_eq!(shown(&plan(&pod, &Seen::default(), &memory, 0)), "");
+    assert_eq!(shown(&plan(&pod, &observed(&["a running"]), &memory, 0)), "stop pod");
+    assert_eq!(shown(&plan(&pod, &Observed::default(), &memory, 0)), "");
 }
 
 #[test]
 fn an_unstarted_container_is_made_anew_and_old_ones_are_removed() {
     let spec = json!({ "containers": [{ "name": "a" }] });
-    check(spec.clone(), &seen(&["a created"]), "remove a0, start a 0");
-    let mut seen = seen(&[]);
+    check(spec.clone(), &observed(&["a created"]), "remove a0, start a 0");
+    let mut observed = observed(&[]);
     for (text, attempt) in [("a running", 3), ("a exited 1", 2), ("a exited 1", 1), ("a exited 1", 0)] {
-        seen.containers.push(container(text, attempt));
+        observed.containers.push(container(text, attempt));
     }
-    check(spec, &seen, "remove a1, remove a0");
+    check(spec, &observed, "remove a1, remove a0");
 }
 
 #[test]
@@ -253,7 +255,7 @@ fn counts_survive_the_loss_of_the_runtimes_records() {
         { "name": "a", "containerID": "containerd://x", "restartCount": 4, "image": "", "imageID": "", "ready": false },
     ] }))
     .expect("status");
-    assert_eq!(next_attempt(&pod, &Seen::default(), "a"), 5);
+    assert_eq!(next_attempt(&pod, &Observed::default(), "a"), 5);
 }
 
 #[test]
@@ -261,26 +263,26 @@ fn an_app_with_a_policy_of_its_own_is_no_sidecar() {
     let spec = json!({ "restartPolicy": "Never", "containers": [
         { "name": "a" }, { "name": "b", "restartPolicy": "Always" }, { "name": "c", "restartPolicy": "OnFailure" },
     ] });
-    check(spec.clone(), &seen(&["a exited 1", "b exited 0", "c exited 0"]), "start b 1");
+    check(spec.clone(), &observed(&["a exited 1", "b exited 0", "c exited 0"]), "start b 1");
     let rule = json!([{ "action": "Restart", "exitCodes": { "operator": "In", "values": [42] } }]);
     let spec = json!({ "containers": [{ "name": "a", "restartPolicy": "Never", "restartPolicyRules": rule }] });
-    check(spec.clone(), &seen(&["a exited 42"]), "start a 1");
-    check(spec, &seen(&["a exited 1"]), "stop pod");
+    check(spec.clone(), &observed(&["a exited 42"]), "start a 1");
+    check(spec, &observed(&["a exited 1"]), "stop pod");
 }
 
 #[test]
 fn an_ephemeral_container_starts_at_any_time_and_only_once() {
     let spec = json!({ "initContainers": [{ "name": "i" }], "containers": [{ "name": "a" }],
         "ephemeralContainers": [{ "name": "e", "targetContainerName": "a" }] });
-    check(spec.clone(), &seen(&["i running"]), "start e 0");
-    check(spec.clone(), &seen(&["i exited 0", "a running", "e running"]), "");
-    check(spec.clone(), &seen(&["i exited 0", "a running", "e exited 1"]), "");
+    check(spec.clone(), &observed(&["i running"]), "start e 0");
+    check(spec.clone(), &observed(&["i exited 0", "a running", "e running"]), "");
+    check(spec.clone(), &observed(&["i exited 0", "a running", "e exited 1"]), "");
     let mut pod = pod(spec);
     pod.status = serde_json::from_value(json!({ "ephemeralContainerStatuses": [
         { "name": "e", "restartCount": 0, "image": "", "imageID": "", "ready": false, "state": { "terminated": { "exitCode": 0 } } },
     ] }))
     .expect("status");
-    let plan = plan(&pod, &seen(&["i exited 0", "a running"]), &Memory::default(), 0);
+    let plan = plan(&pod, &observed(&["i exited 0", "a running"]), &Memory::default(), 0);
     assert_eq!(shown(&plan), "", "its record is lost, but the API was told");
 }
 
@@ -292,7 +294,8 @@ fn a_container_gets_its_new_size_while_it_runs_or_by_a_restart() {
     };
     let mut memory = Memory::default();
     let now = 100 * SECOND;
-    let shown = |policy: &str, memory: &Memory| shown(&plan(&pod(spec(policy)), &seen(&["a running"]), memory, now));
+    let shown =
+        |policy: &str, memory: &Memory| shown(&plan(&pod(spec(policy)), &observed(&["a running"]), memory, now));
     assert_eq!(shown("NotRequired", &memory), "", "nobody knows what it has");
     memory.given.insert("a0".into(), ResourceRequirements::default());
     assert_eq!(shown("NotRequired", &memory), "resize a0");

@@ -10,22 +10,22 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::members::{self, Member, Role};
-use super::observed::{ContainerSeen, Seen, State};
+use super::observed::{Observed, ObservedContainer, State};
 use super::plan::{self, Memory, Verdict};
 use super::resize;
 use super::resources::Qos;
 
 /// The inputs of a status, beside the pod.
 pub struct Facts<'a> {
-    pub seen: &'a Seen,
+    pub observed: &'a Observed,
     pub memory: &'a Memory,
     /// `containerd`, the prefix of container ids.
     pub runtime: &'a str,
     pub host_ips: &'a [String],
     /// Termination messages of exited containers, by id.
-    pub last_words: &'a BTreeMap<String, String>,
+    pub termination_messages: &'a BTreeMap<String, String>,
     /// The status last queued for sending, which the API may not show yet.
-    pub told: Option<&'a PodStatus>,
+    pub reported: Option<&'a PodStatus>,
     /// Nanoseconds since the epoch.
     pub now: i64,
 }
@@ -53,12 +53,12 @@ pub fn compute(pod: &Pod, facts: &Facts<'_>) -> PodStatus {
     let ending = pod.metadata.deletion_timestamp.is_some()
         || facts.memory.verdict.is_some()
         || plan::is_over(pod)
-        || plan::outcome(pod, facts.seen).is_some();
-    let over = ending && !facts.seen.anything_runs();
+        || plan::outcome(pod, facts.observed).is_some();
+    let over = ending && !facts.observed.anything_runs();
     if over {
         conclude(pod, &mut init, &mut apps);
     }
-    let (phase, reason, message) = phase_told(pod, &old, &init, &apps, over, facts);
+    let (phase, reason, message) = phase_to_report(pod, &old, &init, &apps, over, facts);
     let ips = ips(pod, &old, &phase, facts);
     let mut status = PodStatus {
         phase: Some(phase),
@@ -100,12 +100,12 @@ fn rejected(pod: &Pod, old: &PodStatus, verdict: &Verdict, facts: &Facts<'_>) ->
 fn ips(pod: &Pod, old: &PodStatus, phase: &str, facts: &Facts<'_>) -> Vec<String> {
     let host_network = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
     let known = || old.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
-    let seen = facts.seen.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
-    match (host_network, facts.seen.sandbox()) {
+    let observed = facts.observed.sandboxes.first().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
+    match (host_network, facts.observed.sandbox()) {
         (true, Some(_)) => facts.host_ips.to_vec(),
         (true, None) => known(),
-        (false, _) if seen.is_empty() && is_final(phase) => known(),
-        (false, _) => seen,
+        (false, _) if observed.is_empty() && is_final(phase) => known(),
+        (false, _) => observed,
     }
 }
 
@@ -122,7 +122,7 @@ fn waits(status: &ContainerStatus) -> bool {
 }
 
 /// Phase, reason and message.
-fn phase_told(
+fn phase_to_report(
     pod: &Pod,
     old: &PodStatus,
     init: &[ContainerStatus],
@@ -147,7 +147,7 @@ fn phase_told(
         },
     };
     if is_final(phase) && !over {
-        let before = facts.told.unwrap_or(old);
+        let before = facts.reported.unwrap_or(old);
         let phase = before.phase.clone().filter(|phase| !phase.is_empty()).unwrap_or_else(|| "Pending".to_owned());
         return (phase, before.reason.clone(), before.message.clone());
     }
@@ -231,8 +231,8 @@ fn end_unseen(status: &mut ContainerStatus) {
 }
 
 fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &Facts<'_>) -> ContainerStatus {
-    let told = [&old.container_statuses, &old.init_container_statuses, &old.ephemeral_container_statuses];
-    let old = told.into_iter().flatten().flatten().find(|old| old.name == container.name);
+    let reported = [&old.container_statuses, &old.init_container_statuses, &old.ephemeral_container_statuses];
+    let old = reported.into_iter().flatten().flatten().find(|old| old.name == container.name);
     let mut status = ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
@@ -240,16 +240,16 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
         started: Some(false),
         ..ContainerStatus::default()
     };
-    let Some(latest) = facts.seen.latest(&container.name) else {
+    let Some(latest) = facts.observed.latest(&container.name) else {
         let ending = plan::is_over(pod)
             || facts.memory.verdict.is_some()
             || pod.metadata.deletion_timestamp.is_some()
-            || plan::outcome(pod, facts.seen).is_some();
-        if let Some(old) = old.filter(|_| ending || plan::is_settled(pod, facts.seen, container)) {
+            || plan::outcome(pod, facts.observed).is_some();
+        if let Some(old) = old.filter(|_| ending || plan::is_settled(pod, facts.observed, container)) {
             // The last known status of a container whose record the runtime has already dropped.
             return ContainerStatus { ready: false, started: Some(false), ..old.clone() };
         }
-        let apps_began = || members::apps(pod).any(|app| facts.seen.current(&app.name).is_some());
+        let apps_began = || members::apps(pod).any(|app| facts.observed.current(&app.name).is_some());
         if container.role == Role::Init && apps_began() {
             // Its record is lost, but the app containers would not be running if it had not succeeded.
             status.state = old.and_then(|old| old.state.clone()).filter(|state| state.terminated.is_some());
@@ -278,7 +278,7 @@ fn container_status(pod: &Pod, container: &Member<'_>, old: &PodStatus, facts: &
         status.allocated_resources.clone_from(&wanted.requests);
         status.resources = Some(facts.memory.given.get(&latest.id).cloned().unwrap_or(wanted));
     }
-    let previous = facts.seen.before(latest).map(|previous| terminated(previous, facts));
+    let previous = facts.observed.before(latest).map(|previous| terminated(previous, facts));
     status.last_state = previous
         .map(ended_state)
         .or_else(|| old.filter(|old| old.container_id == status.container_id).and_then(|old| old.last_state.clone()));
@@ -307,7 +307,13 @@ fn past_of(old: &ContainerStatus) -> Option<ContainerState> {
     if state.terminated.is_some() { Some(state.clone()) } else { old.last_state.clone() }
 }
 
-fn exited(pod: &Pod, container: &Member<'_>, latest: &ContainerSeen, facts: &Facts<'_>, status: &mut ContainerStatus) {
+fn exited(
+    pod: &Pod,
+    container: &Member<'_>,
+    latest: &ObservedContainer,
+    facts: &Facts<'_>,
+    status: &mut ContainerStatus,
+) {
     let end = terminated(latest, facts);
     status.ready = container.role == Role::Init && end.exit_code == 0;
     let deleting = pod.metadata.deletion_timestamp.is_some() || facts.memory.verdict.is_some();
@@ -345,8 +351,8 @@ fn identity(pod: &Pod) -> String {
     format!("{}_{}({})", part(&meta.name), part(&meta.namespace), part(&meta.uid))
 }
 
-fn terminated(container: &ContainerSeen, facts: &Facts<'_>) -> ContainerStateTerminated {
-    let words = facts.last_words.get(&container.id).cloned().filter(|words| !words.is_empty());
+fn terminated(container: &ObservedContainer, facts: &Facts<'_>) -> ContainerStateTerminated {
+    let words = facts.termination_messages.get(&container.id).cloned().filter(|words| !words.is_empty());
     let reason = match (container.reason.as_str(), container.exit_code) {
         ("", 0) => "Completed",
         ("", _) => "Error",
@@ -441,8 +447,8 @@ fn resizing(pod: &Pod, facts: &Facts<'_>) -> Vec<Wanted> {
         message: Some(pending.message.clone()),
     });
     let mut open = members::all(pod).filter_map(|container| {
-        let current = facts.seen.current(&container.name).filter(|current| current.running())?;
-        resize::way(&container, current, &facts.memory.given).map(|_| &current.id)
+        let current = facts.observed.current(&container.name).filter(|current| current.running())?;
+        resize::action(&container, current, &facts.memory.given).map(|_| &current.id)
     });
     let under_way = open.next().map(|id| {
         let trouble = facts.memory.trouble.get(id);
@@ -453,7 +459,12 @@ fn resizing(pod: &Pod, facts: &Facts<'_>) -> Vec<Wanted> {
 }
 
 fn sandboxed(facts: &Facts<'_>) -> Wanted {
-    Wanted { kind: "PodReadyToStartContainers", status: facts.seen.sandbox().is_some(), reason: None, message: None }
+    Wanted {
+        kind: "PodReadyToStartContainers",
+        status: facts.observed.sandbox().is_some(),
+        reason: None,
+        message: None,
+    }
 }
 
 fn initialized(pod: &Pod, status: &PodStatus, phase: &str) -> Wanted {

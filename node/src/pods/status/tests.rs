@@ -1,12 +1,12 @@
 //! Tests of the status computed from a pod's observed state and the worker's memory.
 
 use super::*;
-use crate::pods::observed::SandboxSeen;
+use crate::pods::observed::ObservedSandbox;
 use serde_json::{Value, json};
 
 /// The status of a pod whose sandbox works.
-fn shown(spec: Value, containers: Vec<ContainerSeen>, memory: &Memory) -> Value {
-    look(&pod(spec), true, containers, memory)
+fn shown(spec: Value, containers: Vec<ObservedContainer>, memory: &Memory) -> Value {
+    observe(&pod(spec), true, containers, memory)
 }
 
 fn pod(spec: Value) -> Pod {
@@ -14,16 +14,17 @@ fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).expect("pod")
 }
 
-fn look(pod: &Pod, ready: bool, containers: Vec<ContainerSeen>, memory: &Memory) -> Value {
-    let sandbox = SandboxSeen { id: "s".into(), ready, ips: vec!["10.244.0.5".into()], ..SandboxSeen::default() };
-    let seen = Seen { sandboxes: vec![sandbox], containers };
+fn observe(pod: &Pod, ready: bool, containers: Vec<ObservedContainer>, memory: &Memory) -> Value {
+    let sandbox =
+        ObservedSandbox { id: "s".into(), ready, ips: vec!["10.244.0.5".into()], ..ObservedSandbox::default() };
+    let observed = Observed { sandboxes: vec![sandbox], containers };
     let facts = Facts {
-        seen: &seen,
+        observed: &observed,
         memory,
         runtime: "containerd",
         host_ips: &["10.0.0.1".into()],
-        last_words: &BTreeMap::new(),
-        told: None,
+        termination_messages: &BTreeMap::new(),
+        reported: None,
         now: 1_000_000_000,
     };
     serde_json::to_value(compute(pod, &facts)).expect("value")
@@ -49,15 +50,15 @@ fn states(status: &Value) -> Vec<String> {
     all.map(one).collect()
 }
 
-fn container(name: &str, state: State, exit_code: i32) -> ContainerSeen {
-    ContainerSeen {
+fn container(name: &str, state: State, exit_code: i32) -> ObservedContainer {
+    ObservedContainer {
         id: format!("{name}-id"),
         name: name.into(),
         sandbox_id: "s".into(),
         state,
         exit_code,
         finished_at: 900_000_000,
-        ..ContainerSeen::default()
+        ..ObservedContainer::default()
     }
 }
 
@@ -112,7 +113,7 @@ fn a_crash_loop_waits_with_its_past() {
 fn ends() {
     let phase = |policy: &str, code| {
         let pod = pod(json!({ "restartPolicy": policy, "containers": [{ "name": "a" }] }));
-        look(&pod, false, vec![container("a", State::Exited, code)], &Memory::default())["phase"].clone()
+        observe(&pod, false, vec![container("a", State::Exited, code)], &Memory::default())["phase"].clone()
     };
     assert_eq!((phase("Never", 0), phase("Never", 1)), (json!("Succeeded"), json!("Failed")));
     assert_eq!((phase("OnFailure", 1), phase("Always", 0)), (json!("Running"), json!("Running")));
@@ -124,9 +125,9 @@ fn a_final_phase_is_told_when_nothing_runs_any_more() {
         "initContainers": [{ "name": "s", "restartPolicy": "Always" }] });
     let mut pod = pod(spec);
     pod.status = Some(PodStatus { phase: Some("Running".into()), ..PodStatus::default() });
-    let look = |ready, sidecar, memory: &Memory| {
+    let observe = |ready, sidecar, memory: &Memory| {
         let containers = vec![container("a", State::Exited, 0), container("s", sidecar, 0)];
-        let status = look(&pod, ready, containers, memory);
+        let status = observe(&pod, ready, containers, memory);
         (status["phase"].as_str().unwrap_or_default().to_owned(), status["reason"].clone())
     };
     let late = |rejected| {
@@ -135,11 +136,11 @@ fn a_final_phase_is_told_when_nothing_runs_any_more() {
         ended(verdict)
     };
     let running = ("Running".to_owned(), Value::Null);
-    assert_eq!(look(true, State::Running, &Memory::default()), running, "the sidecar runs");
-    assert_eq!(look(true, State::Exited, &Memory::default()), running, "the sandbox holds its address");
-    assert_eq!(look(false, State::Exited, &Memory::default()), ("Succeeded".to_owned(), Value::Null));
-    assert_eq!(look(true, State::Running, &late(false)), running);
-    assert_eq!(look(false, State::Exited, &late(false)), ("Failed".to_owned(), json!("DeadlineExceeded")));
+    assert_eq!(observe(true, State::Running, &Memory::default()), running, "the sidecar runs");
+    assert_eq!(observe(true, State::Exited, &Memory::default()), running, "the sandbox holds its address");
+    assert_eq!(observe(false, State::Exited, &Memory::default()), ("Succeeded".to_owned(), Value::Null));
+    assert_eq!(observe(true, State::Running, &late(false)), running);
+    assert_eq!(observe(false, State::Exited, &late(false)), ("Failed".to_owned(), json!("DeadlineExceeded")));
 }
 
 #[test]
@@ -181,11 +182,11 @@ fn containers_that_never_ran() {
         (plain(), true, vec![container("a", State::Created, 0)], "Failed", "a terminated 137"),
         (plain(), true, vec![container("a", State::Exited, 0)], "Succeeded", "a terminated 0"),
     ];
-    for (spec, deleted, seen, phase, want) in table {
+    for (spec, deleted, observed, phase, want) in table {
         let mut pod = pod(spec);
         pod.metadata.deletion_timestamp = deleted.then_some(Time(Timestamp::UNIX_EPOCH));
-        let names: Vec<_> = seen.iter().map(|one| one.name.clone()).collect();
-        let status = look(&pod, false, seen, &Memory::default());
+        let names: Vec<_> = observed.iter().map(|one| one.name.clone()).collect();
+        let status = observe(&pod, false, observed, &Memory::default());
         assert_eq!((status["phase"].as_str(), states(&status).join(", ").as_str()), (Some(phase), want), "{names:?}");
         let started = status["containerStatuses"][0]["started"].clone();
         assert_eq!(started, json!(false));
@@ -214,7 +215,7 @@ fn the_record_of_an_init_container_may_be_lost() {
 #[test]
 fn a_pod_that_lost_its_sandbox_for_good_has_ended_with_all_its_containers() {
     let spec = json!({ "restartPolicy": "Never", "containers": [{ "name": "a" }, { "name": "b" }] });
-    let status = look(&pod(spec), false, vec![container("a", State::Exited, 0)], &Memory::default());
+    let status = observe(&pod(spec), false, vec![container("a", State::Exited, 0)], &Memory::default());
     assert_eq!(
         (status["phase"].as_str(), states(&status)),
         (Some("Failed"), vec!["a terminated 0".into(), "b terminated 137".into()])
