@@ -70,6 +70,13 @@ pub mod limits {
     pub const DRIVER_ROOM_LOOK: Duration = crate::limits::VOLUME_LIMIT_INTERVAL;
     #[deprecated(note = "renamed to `VOLUME_IN_USE_WAIT`")]
     pub const IN_USE_TOLD: Duration = crate::limits::VOLUME_IN_USE_WAIT;
+
+    #[deprecated(note = "has no effect: the event recorder of `pintle_client` bounds its own queue")]
+    pub const EVENTS_WAITING: usize = 256;
+    #[deprecated(note = "has no effect: the event recorder of `pintle_client` bounds its own event series")]
+    pub const EVENTS_REMEMBERED: usize = 1024;
+    #[deprecated(note = "has no effect: the size of responses is not limited while a node joins")]
+    pub const JOIN_BODY: usize = 1 << 20;
 }
 
 pub mod model {

@@ -21,10 +21,6 @@ pub const STATUS_WAITING: usize = 4096;
 pub const STATUS_IN_FLIGHT: usize = 8;
 /// Sandboxes and containers being created at once. runc is CPU-bound; more in parallel only delays all.
 pub const STARTS_IN_FLIGHT: usize = 8;
-/// Events waiting to be written; beyond it the newest is dropped: events are hints, never state.
-pub const EVENTS_WAITING: usize = 256;
-/// Has no effect.
-pub const EVENTS_REMEMBERED: usize = 1024;
 /// Largest gRPC response accepted from the container runtime. A full list of 500 pods is below 2 MiB.
 pub const RUNTIME_MESSAGE: usize = 16 << 20;
 /// Deadline of an ordinary runtime call.
@@ -193,8 +189,6 @@ pub const DEVICES: usize = 4096;
 pub const DEVICE_CALL: Duration = Duration::from_secs(30);
 /// Longest wait for `volumesInUse` to reach a server; the volume is then mounted anyway.
 pub const VOLUME_IN_USE_WAIT: Duration = Duration::from_secs(5);
-/// Has no effect.
-pub const JOIN_BODY: usize = 1 << 20;
 /// Longest wait for a certificate to be signed.
 pub const JOIN_CERTIFICATE: Duration = Duration::from_secs(120);
 /// Images reported in the Node object (upstream's bound).
