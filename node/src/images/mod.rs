@@ -45,7 +45,7 @@ pub async fn import(socket: &Path, archive: &Path) -> Result<(), ProgramError> {
     program::run("ctr", &args, None, limits::IMAGE_IMPORT).await.map(|_| ())
 }
 
-/// Mounts an image at `target`, read-only and noexec, through the containerd at `socket`.
+/// Mounts an image at `target`, read-only, through the containerd at `socket`.
 ///
 /// The mount is removed with the directory's other mounts; containerd drops its own record after a day.
 ///
