@@ -1,5 +1,5 @@
-//! Lets the program find a RocksDB that the machine has: the directory that `ROCKSDB_LIB_DIR` names while building is where it is looked for
-//! while running. Without that variable RocksDB is compiled into the program.
+//! Sets the rpath to `ROCKSDB_LIB_DIR`, so that the binary finds a prebuilt RocksDB at run time. Without that variable
+//! RocksDB is compiled into the binary.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -1,4 +1,4 @@
-//! Sizes and times in configuration files, such as `2Gi` and `14d`.
+//! Sizes and durations in configuration files, such as `2Gi` and `14d`.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use pintle_api::quantity::Quantity;
 use serde::{Deserialize, Serialize};
 
-/// YAML reads `0` as a number.
+/// An unparsed size or duration. It accepts numbers because YAML reads `0` as one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(untagged, expecting = "a size such as 2Gi, or a time such as 30s")]
 pub enum Amount {
@@ -24,7 +24,7 @@ impl fmt::Display for Amount {
     }
 }
 
-/// Bytes: 0, or `least` and more.
+/// Parses a size in bytes, which must be 0 or at least `least`.
 pub fn size(key: &str, given: &Amount, least: u64) -> Result<u64> {
     let text = given.to_string();
     let bytes = text.parse::<Quantity>().ok().and_then(|size| u64::try_from(size.units()).ok());
@@ -37,7 +37,7 @@ pub fn time(key: &str, given: &Amount) -> Result<Duration> {
     duration(&text).with_context(|| format!("{key} is {text:?}; write a time such as 30s, 12h or 14d"))
 }
 
-/// Numbers with units from `ms` to `y`.
+/// Parses a duration with units from `ms` to `y`.
 pub fn duration(text: &str) -> Option<Duration> {
     let nanos = if text == "0" { Some(0) } else { pintle_logs::logql::duration(text) };
     u64::try_from(nanos?).ok().map(Duration::from_nanos)

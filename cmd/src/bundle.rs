@@ -1,7 +1,7 @@
-//! What a machine needs to become a server of a cluster: the keys, the settings that are not specific to one server, and
-//! the files that these name. A joining server receives it, and a backup contains it.
+//! The server bundle: the cluster's keys, the settings that all servers share, and the files that those settings refer
+//! to. A joining server receives it, and a backup contains it.
 //!
-//! Always holds: the keys of another cluster are never overwritten, and no path in a bundle decides where a file goes.
+//! Invariants: the keys of another cluster are never overwritten, and no path in a bundle decides where a file goes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,7 +16,7 @@ use crate::exit::{self, Exit};
 use crate::pki::{self, Authority};
 use crate::server::{MemberConfig, ServerConfig};
 
-/// Where the named files go, in the directory of `server.yaml`.
+/// The subdirectory, next to `server.yaml`, for the files that the settings refer to.
 pub(crate) const FILES_DIR: &str = "shared";
 
 const PER_SERVER: [&str; 9] =
@@ -45,15 +45,15 @@ pub(crate) struct Bundle {
     #[serde(flatten)]
     pub(crate) keys: Authority,
     settings: Value,
-    /// Contents by entry of [`FILE_SETTINGS`].
+    /// File contents, keyed by entry of [`FILE_SETTINGS`].
     files: BTreeMap<String, String>,
-    /// Of the API, for etcd clients and for peers. A new server takes the same.
+    /// The API, etcd client and peer ports. A new server uses the same ones.
     ports: [u16; 3],
     listens_on_all_addresses: bool,
 }
 
 impl Bundle {
-    /// Reads the files as they are now.
+    /// Builds a bundle from the current contents of the files.
     pub(crate) fn collect(config: &ServerConfig) -> Result<Self> {
         let keys = Authority::load(&config.pki_dir)?;
         let mut settings = serde_json::to_value(config)?;

@@ -1,6 +1,6 @@
-//! What a server keeps in its data directory beside the store and the log, and how these are replaced.
+//! The files in a server's data directory beside the store and the Raft log, and how a restore replaces the data.
 //!
-//! Always holds: replaced data is moved aside, never deleted, and no server starts on a directory whose restore was
+//! Invariants: replaced data is moved aside, never deleted, and no server starts on a directory whose restore was
 //! interrupted.
 
 use std::fs;
@@ -22,10 +22,11 @@ pub(crate) const FORMAT: u32 = 2;
 
 const STAMP: &str = "server.json";
 const JOURNAL: &str = "restore-incomplete";
-/// What belongs to one member of one history. The log says whose directory this is, so it moves last.
+/// The files that belong to one member of one cluster history. The Raft log identifies the directory's owner, so it
+/// moves last.
 const MEMBER_FILES: [&str; 3] = [STAMP, STATE_DIR, RAFT_DIR];
 
-/// Who last ran on the directory. Releases up to `db24b0b` wrote none.
+/// Records the version and cluster that last used the directory. Releases up to `db24b0b` wrote none.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct Stamp {
@@ -37,12 +38,12 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// That of this version.
+    /// Returns the stamp of the running version.
     pub(crate) fn new(keys: &Authority) -> Result<Self> {
         Ok(Self { version: crate::VERSION.to_owned(), ca_keys: keys.lineage()?, format: 0 })
     }
 
-    /// Why this version must not open the directory.
+    /// Returns the reason why this version must not open the directory, if there is one.
     pub(crate) fn conflict(&self) -> Option<String> {
         let (last, own) = (&self.version, crate::VERSION);
         if self.format > FORMAT {
@@ -150,7 +151,7 @@ impl Scratch {
         Ok(Self(path))
     }
 
-    /// In the system's directory for temporary files, under a name that nobody can have prepared.
+    /// Creates one in the system's temporary directory, under an unpredictable name.
     pub(crate) fn temporary() -> Result<Self> {
         Self::new(std::env::temp_dir().join(format!("pintle-{}", pintle_base::rng::uuid())))
     }

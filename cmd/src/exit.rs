@@ -1,16 +1,16 @@
-//! Exit codes of the command line, the same for every verb (see `pintle help-exit-codes`).
+//! Exit codes, which are the same for every command (see `pintle help-exit-codes`).
 
 use std::fmt;
 
-/// What a failed command tells the script that called it.
+/// The exit code of a failed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     Failure = 1,
-    /// Wrong use, or a machine that lacks what the command needs.
+    /// A usage error, or a missing prerequisite on this machine.
     Usage = 2,
     NotFound = 3,
     Conflict = 4,
-    /// Unhealthy, or not done in time.
+    /// Unhealthy, or timed out.
     Unhealthy = 5,
 }
 
@@ -25,7 +25,7 @@ pub const TABLE: &str = "\
   130  interrupted
   143  terminated";
 
-/// An error with the exit code it asks for.
+/// An error that carries an exit code.
 #[derive(Debug)]
 struct Coded {
     exit: Exit,

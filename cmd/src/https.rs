@@ -1,4 +1,4 @@
-//! Small requests of the command line to a server: one HTTP/1.1 exchange, or one gRPC call, over mutual TLS.
+//! A minimal client for commands: one HTTP/1.1 request or one gRPC call to a server, over mutual TLS.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Answers larger than this are refused: the largest asked for is the list of a few thousand nodes.
+/// The response size limit. The largest expected response is a list of a few thousand nodes.
 const RESPONSE_BYTES: usize = 32 << 20;
 
 /// Dials servers of one cluster as one identity. Cheap to clone.
@@ -32,7 +32,7 @@ impl Https {
         })
     }
 
-    /// `GET path`: status and body.
+    /// Sends `GET path` and returns the status and body.
     pub async fn get(&self, server: SocketAddr, path: &str) -> Result<(u16, Bytes)> {
         self.send(server, "GET", path, None).await
     }
@@ -47,12 +47,12 @@ impl Https {
         exchange(&self.http1, &server.to_string(), hyper::Request::builder().method(method).uri(path), json).await
     }
 
-    /// etcd's `Maintenance.Status` of the member at `server`.
+    /// Calls etcd's `Maintenance.Status` on the member at `server`.
     pub async fn member_status(&self, server: SocketAddr) -> Result<StatusResponse> {
         self.member_status_at(&server.to_string()).await
     }
 
-    /// The same for `host:port`.
+    /// Like [`Self::member_status`], for a `host:port` address.
     pub async fn member_status_at(&self, server: &str) -> Result<StatusResponse> {
         let stream = connect(&self.http2, server).await?;
         let (sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
@@ -62,7 +62,7 @@ impl Https {
             let service = tower::service_fn(move |request| sender.clone().send_request(request));
             let origin = format!("https://{server}").parse().context("build origin")?;
             let mut client = MaintenanceClient::with_origin(service, origin);
-            Ok(client.status(StatusRequest {}).await.context("ask for the member's status")?.into_inner())
+            Ok(client.status(StatusRequest {}).await.context("get the member's status")?.into_inner())
         };
         tokio::pin!(call);
         tokio::select! {
@@ -75,7 +75,7 @@ impl Https {
     }
 }
 
-/// `POST path` with a bearer token in place of a client certificate: status and body.
+/// Sends `POST path` with a bearer token instead of a client certificate, and returns the status and body.
 pub(crate) async fn post_with_token(
     tls: &rustls::ClientConfig,
     server: &str,
@@ -127,6 +127,6 @@ async fn connect(config: &Arc<rustls::ClientConfig>, server: &str) -> Result<Tls
     let stream = TcpStream::connect(server).await.with_context(|| format!("connect to {server}"))?;
     stream.set_nodelay(true).context("set TCP_NODELAY")?;
     let host = server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']']);
-    let name = ServerName::try_from(host.to_owned()).with_context(|| format!("{host:?} is no name of a host"))?;
+    let name = ServerName::try_from(host.to_owned()).with_context(|| format!("{host:?} is not a valid host name"))?;
     TlsConnector::from(Arc::clone(config)).connect(name, stream).await.with_context(|| format!("TLS with {server}"))
 }

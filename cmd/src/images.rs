@@ -1,4 +1,5 @@
-//! Images of an installed node or of a local cluster's nodes: the two that pintle builds itself, and archives that the user imports.
+//! `pintle images`: the images of an installed node or of a local cluster's nodes. These are the two that pintle builds
+//! itself, and archives that the user imports.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use crate::cluster::state::{Layout, Runtime};
 use crate::cluster::worker_socket;
 use crate::install::Installation;
 
-/// The image of examples and tests: Debian's static busybox under the names its applets have.
+/// The image for examples and tests: Debian's static busybox with a link for each applet.
 pub(crate) const BUSYBOX_IMAGE: &str = "pintle.local/busybox:1";
 const BUSYBOX: &str = "/bin/busybox";
 
@@ -20,15 +21,15 @@ const BUSYBOX: &str = "/bin/busybox";
 pub enum ImagesCommand {
     /// Load an image archive (docker save or OCI layout) into this node, or into every node of a local cluster
     Import {
-        /// The archive
+        /// Path of the image archive
         file: PathBuf,
-        /// Name of the local cluster; without a default one, the node that is installed here
+        /// Name of the local cluster; if there is no default cluster, the node installed on this machine is used
         #[arg(long, default_value = "default")]
         name: String,
     },
     /// List the images of this node, or of every node of a local cluster
     List {
-        /// Name of the local cluster; without a default one, the node that is installed here
+        /// Name of the local cluster; if there is no default cluster, the node installed on this machine is used
         #[arg(long, default_value = "default")]
         name: String,
     },
@@ -64,7 +65,7 @@ pub async fn run(command: ImagesCommand) -> Result<()> {
     Ok(())
 }
 
-/// Workers with real containers, and their containerd sockets.
+/// Returns the nodes that run real containers, with their containerd sockets.
 fn workers(name: &str) -> Result<Vec<(String, PathBuf)>> {
     if let Some(installed) = Installation::selected_by(name)? {
         return Ok(vec![installed.require_runtime()?]);
@@ -78,12 +79,12 @@ fn workers(name: &str) -> Result<Vec<(String, PathBuf)>> {
         .map(|agent| (agent.name.clone(), worker_socket(&layout, &agent.name)))
         .collect();
     if workers.is_empty() {
-        bail!("cluster {name:?} has no workers with real containers");
+        bail!("cluster {name:?} has no nodes with real containers");
     }
     Ok(workers)
 }
 
-/// True once the containerd at `socket` serves.
+/// Whether the containerd at `socket` responds.
 pub async fn answers(socket: &Path) -> bool {
     CriRuntime::new(socket).version().await.is_ok()
 }

@@ -1,7 +1,7 @@
-//! `pintle init`: makes what `pintle server` needs on a machine. Files that exist stay as they are, so the command can be repeated, and
-//! run on the second server with the authority that was copied from the first.
+//! `pintle init`: creates the files that `pintle server` needs. Existing files are left unchanged, so the command can
+//! be repeated, and can run on a second server with the CA copied from the first.
 //!
-//! Always holds: an authority is never replaced, and no file is left half written.
+//! Invariants: a CA is never replaced, and no file is left half written.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::networks;
 use crate::pki::{self, Authority, Subject};
 use crate::server::{MemberConfig, ServerConfig};
 
-/// Where the services of the package find their configuration.
+/// The configuration directory of the packaged systemd services.
 pub const SERVICE_DIRECTORY: &str = "/etc/pintle";
 
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
@@ -31,16 +31,17 @@ pub struct InitArgs {
     /// Name of this server (default: the machine's host name)
     #[arg(long)]
     name: Option<String>,
-    /// A server of the cluster, this one included; once for each, the same on all of them (default: this machine alone)
+    /// A server of the cluster, including this one; repeat for each, with the same list on all servers (default: only
+    /// this machine)
     #[arg(long = "server", value_name = "NAME=ADDRESS")]
     servers: Vec<String>,
-    /// A free address in the servers' network for the API, which moves to whichever server leads
+    /// Virtual IP for the API: an unused address in the servers' network, which follows the leader
     #[arg(long, value_name = "ADDRESS")]
     api_address: Option<IpAddr>,
-    /// Where configuration and certificates go
+    /// Directory for configuration and certificates
     #[arg(long, default_value = SERVICE_DIRECTORY, value_name = "DIRECTORY")]
     directory: PathBuf,
-    /// Where the server keeps its data
+    /// Data directory of the server
     #[arg(long, default_value = "/var/lib/pintle", value_name = "DIRECTORY")]
     data_dir: PathBuf,
 }
@@ -55,7 +56,7 @@ pub fn run(args: InitArgs) -> Result<()> {
     tell(!new_authority, &config.pki_dir);
     tell(written, &path);
     if written && differs(&args, &config)? {
-        println!("         it says something else than this command line; to have it written anew, move it away");
+        println!("         it differs from this command line; to regenerate it, move it away");
     } else if !written && args.servers.is_empty() {
         println!("         with the address {}; to choose another, remove it and pass --server NAME=ADDRESS", me.api);
     }
@@ -90,7 +91,7 @@ pub(crate) struct Written {
     new_kubeconfig: bool,
 }
 
-/// Writes those of a server's files that are missing: the CA, `server.yaml` and the administrator's kubeconfig.
+/// Writes whichever of a server's files are missing: the CA, `server.yaml` and the administrator's kubeconfig.
 pub(crate) fn write_files(directory: &Path, config: &ServerConfig) -> Result<Written> {
     let me = config.myself()?;
     let new_authority = lacks_authority(config)?;
@@ -148,7 +149,7 @@ fn create_authority(pki_dir: &Path, cluster: &str) -> Result<()> {
     std::fs::rename(&staging, pki_dir).with_context(|| format!("create {}", pki_dir.display()))
 }
 
-/// The configuration that the command line asks for.
+/// Builds the configuration from the command line.
 fn wanted(args: &InitArgs, directory: &Path) -> Result<ServerConfig> {
     let name = match &args.name {
         Some(name) => name.clone(),
@@ -167,7 +168,7 @@ fn wanted(args: &InitArgs, directory: &Path) -> Result<ServerConfig> {
     Ok(config)
 }
 
-/// Whether the cluster's authority is still to be made, which one server does for all.
+/// Whether the cluster's CA has yet to be created. One server creates it for all.
 fn lacks_authority(config: &ServerConfig) -> Result<bool> {
     let pki = &config.pki_dir;
     if pki.join("ca.crt").exists() {
@@ -183,7 +184,7 @@ fn lacks_authority(config: &ServerConfig) -> Result<bool> {
     match config.members.first() {
         Some(first) if first.name != config.name => {
             let text = format!(
-                "{} is empty: run this command on {} first, then copy that directory from there; servers with different authorities \
+                "{} is empty: run this command on {} first, then copy that directory from there; servers with different CAs \
                  refuse each other",
                 pki.display(),
                 first.name
@@ -194,7 +195,7 @@ fn lacks_authority(config: &ServerConfig) -> Result<bool> {
     }
 }
 
-/// Whether the command line names another server, or other members, than the file that is kept.
+/// Whether the command line names another server, or other members, than the existing file.
 fn differs(args: &InitArgs, config: &ServerConfig) -> Result<bool> {
     let servers = args.servers.iter().map(|server| named_address(server)).collect::<Result<Vec<_>>>()?;
     let asked: Vec<_> = servers.into_iter().map(|(name, address)| (name, at(address, PEER))).collect();
@@ -334,7 +335,7 @@ mod tests {
         assert_eq!(first, read());
     }
 
-    /// Access for the administrator is made for the cluster that the file describes, not for the one that would be made today.
+    /// The administrator's kubeconfig follows the existing configuration file, not the current defaults.
     #[test]
     fn a_configuration_from_before_is_followed() {
         let directory = tempfile::tempdir().expect("tempdir");

@@ -1,8 +1,9 @@
 //! `pintle join`: makes this machine a server of a running cluster. Writes files, and starts nothing.
 //!
-//! Flow: ask for the cluster's keys and settings → check this machine → have the server added as a learner → write the
-//! files. Always holds: the token goes only to a server with the CA that it pins; every step can be repeated; old data is
-//! moved aside. The new server votes only once it runs and has caught up, so an abandoned join costs no quorum.
+//! Flow: request the cluster's keys and settings → check this machine → add the server as a learner → write the files.
+//!
+//! Invariants: the token goes only to a server with the CA that it pins; every step can be repeated; old data is moved
+//! aside. The new server votes only once it runs and has caught up, so an abandoned join does not affect the quorum.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -37,7 +38,7 @@ pub(crate) struct JoinArgs {
     token: TokenArgs,
     #[command(flatten)]
     machine: NewServerArgs,
-    /// Only vote and store: no API, scheduler or controllers
+    /// Join as a witness, which only votes and stores data: no API server, scheduler or controllers
     #[arg(long)]
     witness: bool,
 }
@@ -71,10 +72,10 @@ pub(crate) struct NewServerArgs {
     /// IP address at which other machines reach this one [default: the source address of the default route]
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) address: Option<IpAddr>,
-    /// Where configuration and certificates go
+    /// Directory for configuration and certificates
     #[arg(long, default_value = SERVICE_DIRECTORY, value_name = "DIRECTORY")]
     pub(crate) directory: PathBuf,
-    /// Where the server keeps its data [default: /var/lib/pintle]
+    /// Data directory of the server [default: /var/lib/pintle]
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) data_dir: Option<PathBuf>,
 }
@@ -137,7 +138,7 @@ pub(crate) async fn run(args: JoinArgs) -> Result<()> {
     Ok(())
 }
 
-/// `HOST`, `HOST:PORT` or a URL, as `host:port`.
+/// Normalizes `HOST`, `HOST:PORT` or a URL to `host:port`.
 pub(crate) fn server_address(text: &str) -> String {
     let text = text.trim();
     let text = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
@@ -153,7 +154,7 @@ pub(crate) struct Join {
     cluster: Cluster,
     bundle: Bundle,
     directory: PathBuf,
-    /// What this server will run with, except for `members`.
+    /// The configuration that this server will run with, except for `members`.
     pub(crate) config: ServerConfig,
     has_config_file: bool,
     is_member: bool,
@@ -187,7 +188,7 @@ impl Join {
         }
         if !is_member {
             let others = members.into_iter().filter(|member| member.name != me.name);
-            // Until it has its own, an id that no other member has.
+            // Use an id that no other member has until the cluster assigns one.
             config.members = others.chain([MemberConfig { id: u64::MAX, ..me.clone() }]).collect();
         }
         Ok(Self { cluster, bundle, directory: machine.directory.clone(), config, has_config_file, is_member })
@@ -198,7 +199,7 @@ impl Join {
         self.has_config_file && !self.is_member
     }
 
-    /// Has the server added, and writes its files.
+    /// Adds the server to the cluster and writes its files.
     pub(crate) async fn finish(self) -> Result<ServerConfig> {
         let Self { cluster, mut bundle, directory, mut config, has_config_file, is_member } = self;
         let claimed = raft::claimed(&config.data_dir.join(RAFT_DIR)).ok().flatten();
@@ -209,11 +210,12 @@ impl Join {
         }
         let _lock = member::claim(&config.data_dir).context("stop the server first")?;
         if !is_member {
-            // A rotation may have gone on meanwhile; from now on it waits for this server.
+            // Take the bundle again, because a key rotation may have advanced meanwhile. From here on it waits for this
+            // server.
             JoinResponse { bundle, members: config.members } = cluster.request(Some(config.myself()?.clone())).await?;
             config.join = true;
         }
-        // Before the configuration, which makes this machine a member that has nothing left to do.
+        // Do this before writing the configuration, which marks the join as complete.
         if let Some(aside) = data_dir::set_aside(&config.data_dir)? {
             eprintln!("The old data is in {}.", aside.display());
         }

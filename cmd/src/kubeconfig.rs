@@ -1,8 +1,8 @@
-//! Kubeconfig files: the one a cluster writes for its administrator, and merging it into the user's own.
+//! Kubeconfig files: generates the administrator's kubeconfig and merges it into the user's own.
 //!
-//! Always holds: merging touches only the entries of this cluster's context, and removing takes out exactly what merging
-//! put in; every other entry and the order of entries stay. Under sudo the file is the user's: no link of theirs makes
-//! root read or write another file.
+//! Invariants: merging touches only the entries of this cluster's context, and removing takes out exactly what merging
+//! put in; all other entries and their order stay. Under sudo the file belongs to the user, and no symbolic link of
+//! theirs makes root read or write another file.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -27,10 +27,10 @@ use crate::yaml;
 
 #[derive(clap::Args)]
 pub struct KubeconfigArgs {
-    /// Name of the local cluster; without a default one, the cluster of the server that is installed here
+    /// Name of the local cluster; if there is no default cluster, the server installed on this machine is used
     #[arg(long, default_value = "default")]
     name: String,
-    /// Merge into this file (default: the first of $KUBECONFIG, else ~/.kube/config) instead of printing
+    /// Merge into the first file of $KUBECONFIG, or else ~/.kube/config, instead of printing
     #[arg(long)]
     merge: bool,
     /// User name of the client certificate; an administrator unless --group is given
@@ -39,7 +39,7 @@ pub struct KubeconfigArgs {
     /// Group of the client certificate [default: system:masters, which may do everything]
     #[arg(long)]
     group: Option<String>,
-    /// Seconds the client certificate is valid
+    /// Validity of the client certificate, in seconds
     #[arg(long, default_value_t = 365 * 24 * 3600, value_name = "SECONDS")]
     ttl: u64,
 }
@@ -76,7 +76,7 @@ pub fn run(args: KubeconfigArgs) -> Result<()> {
         return Ok(());
     }
     let path = default_path()?;
-    // `cluster down` takes the context of a local cluster out of the file again.
+    // Record the path, so that `cluster down` can remove the context again.
     if let Some(state) = &mut local {
         state.kubeconfig = Some(path.clone());
         layout.save(state)?;
@@ -89,7 +89,7 @@ pub fn run(args: KubeconfigArgs) -> Result<()> {
     Ok(())
 }
 
-/// What a client needs to reach a cluster as one user.
+/// The address and credentials with which one user reaches a cluster.
 pub struct Access<'a> {
     /// Name of context, cluster and user: `pintle-<cluster>`.
     pub context: &'a str,
@@ -161,7 +161,8 @@ pub fn merge(path: &Path, access: &Access<'_>) -> Result<Option<String>> {
     Ok(before.filter(|name| name != access.context))
 }
 
-/// Takes the context out of the file at `path`; the context `before` becomes current again if ours was and it still exists.
+/// Removes the context from the file at `path`. If it was current, `before` becomes current again, provided that it
+/// still exists.
 pub fn remove(path: &Path, context: &str, before: Option<&str>) -> Result<()> {
     if !path.exists() {
         return Ok(());
@@ -188,8 +189,8 @@ pub fn remove(path: &Path, context: &str, before: Option<&str>) -> Result<()> {
     file.write(&document)
 }
 
-/// After a CA rotation: gives `new_ca` to the clusters that trust a CA in `bundle`, and to users what `renew` returns for
-/// their certificate. Only embedded data changes, and the file keeps its owner.
+/// Updates a kubeconfig after a CA rotation. Clusters that trust a CA in `bundle` get `new_ca`, and users get the
+/// certificate that `renew` returns for their old one. Only embedded data changes, and the file keeps its owner.
 pub(crate) fn replace_credentials(
     path: &Path,
     bundle: &str,
@@ -199,7 +200,7 @@ pub(crate) fn replace_credentials(
     let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
     let is_foreign = metadata.uid() != nix::unistd::geteuid().as_raw();
     let owner = is_foreign.then(|| (metadata.uid(), metadata.gid()));
-    // One's own file may be a link, which stays one.
+    // The caller's own file may be a symbolic link, which is preserved.
     let real = if is_foreign { path.to_owned() } else { path.canonicalize()? };
     let file = Place::of(&real, owner)?;
     let Some(old) = file.read()? else { return Ok(()) };
@@ -252,13 +253,14 @@ pub fn write(path: &Path, document: &Value) -> Result<()> {
     Place::of(path, behind_sudo())?.write(document)
 }
 
-/// User and group of whoever called sudo.
+/// Returns the uid and gid of the user who invoked sudo.
 fn behind_sudo() -> Option<(u32, u32)> {
     let id = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
     Some((id("SUDO_UID")?, id("SUDO_GID")?))
 }
 
-/// Where a kubeconfig is. For somebody else's its directory is held open, so that it cannot be exchanged for a link.
+/// The location of a kubeconfig. For another user's file the directory is held open, so that it cannot be swapped for a
+/// symbolic link.
 struct Place<'a> {
     shown: &'a Path,
     real: PathBuf,

@@ -1,6 +1,6 @@
-//! `pintle logs`: the lines that servers keep, asked for by Loki's interface.
+//! `pintle logs`: queries the logs that the servers retain, through the Loki API.
 //!
-//! Always holds: lines are printed in the order of their times, each once; none reaches a terminal with a character that could steer it.
+//! Invariants: lines are printed once each, in timestamp order, and control characters never reach a terminal.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IsTerminal, Write};
@@ -20,15 +20,15 @@ use crate::cluster::control::Format;
 use crate::exit::{self, Exit};
 use crate::why::plain;
 
-/// The most lines of one answer.
+/// The maximum number of lines in one response.
 const PAGE: usize = 5000;
-/// A server gives a query up after 30 s.
+/// Longer than the server's own query timeout of 30 s.
 const ANSWER: Duration = Duration::from_secs(40);
 /// While following, lines that arrive this much later than they were written are still shown.
 const LATE_NANOS: i64 = 30_000_000_000;
 const FOLLOW: Duration = Duration::from_secs(1);
 
-/// The names of a kind, and the value of `workload_kind`.
+/// The accepted names of each kind, and its value for the label `workload_kind`.
 const KINDS: [(&[&str], &str); 6] = [
     (&["deployment", "deploy"], "Deployment"),
     (&["statefulset", "sts"], "StatefulSet"),
@@ -44,16 +44,17 @@ const KINDS: [(&[&str], &str); 6] = [
                         pintle logs --audit -g delete -g secrets           pintle logs --events -n shop"
 )]
 pub struct LogsArgs {
-    /// pod/NAME, node/NAME, or a deployment, statefulset, daemonset, replicaset, job or cronjob as KIND/NAME; a bare name is a pod's. It need not exist any more
+    /// pod/NAME, node/NAME, or KIND/NAME of a deployment, statefulset, daemonset, replicaset, job or cronjob; a bare
+    /// name means a pod. The object need not exist any more
     #[arg(group = "source")]
     object: Option<String>,
-    /// The API's audit log instead
+    /// Search the API server's audit log instead
     #[arg(long, group = "source", conflicts_with_all = ["namespace", "container"])]
     audit: bool,
-    /// The cluster's events instead
+    /// Search the cluster's events instead
     #[arg(long, group = "source", conflicts_with = "container")]
     events: bool,
-    /// A log query in LogQL instead
+    /// Run a LogQL log query instead
     #[arg(long, group = "source", conflicts_with_all = ["namespace", "container"], value_name = "LOGQL")]
     query: Option<String>,
     /// Namespace; default: that of the context
@@ -65,22 +66,22 @@ pub struct LogsArgs {
     /// Only containers of this name
     #[arg(short, long)]
     container: Option<String>,
-    /// Only lines that contain this text, in capitals or not; repeat for more
+    /// Only lines that contain this text, ignoring case; can be repeated
     #[arg(short, long, value_name = "TEXT", allow_hyphen_values = true)]
     grep: Vec<String>,
-    /// From when: some time ago (30m, 2d), or a local time ("2026-03-01 22:00"), or one with its offset
+    /// Start time: a duration before now (30m, 2d), a local time ("2026-03-01 22:00"), or a time with a UTC offset
     #[arg(long, default_value = "1d", value_name = "TIME")]
     since: String,
-    /// Until when, in the same forms; default: now
+    /// End time, in the same forms as --since; default: now
     #[arg(long, value_name = "TIME", conflicts_with = "follow")]
     until: Option<String>,
-    /// Only the newest lines, up to 5000; -1 for all
+    /// Show only this many of the newest lines, up to 5000; -1 for all
     #[arg(long, default_value_t = 1000, allow_negative_numbers = true, value_parser = clap::value_parser!(i64).range(-1..=PAGE as i64))]
     tail: i64,
-    /// Go on with new lines, which come some seconds late
+    /// Keep printing new lines, which arrive with a delay of a few seconds
     #[arg(short, long)]
     follow: bool,
-    /// `json` for programs: an object for each line
+    /// Output format; `json` prints one object per line
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
     #[command(flatten)]
@@ -151,7 +152,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Prints what arrives of the time from `start` on. Lines until `asked` were asked for once.
+    /// Polls for new lines from `start` on. Lines up to `queried` have already been requested once.
     async fn follow(&mut self, start: i64, mut asked: i64) -> Result<()> {
         loop {
             clock::sleep(FOLLOW).await;
@@ -167,7 +168,8 @@ impl Reader {
             if count < PAGE {
                 break;
             }
-            // The next page begins with the lines of that time again, unless they fill a page.
+            // The next page starts again at the newest timestamp, unless the lines with that timestamp fill a whole
+            // page.
             start = newest.max(start + 1);
         }
         Ok(())
@@ -185,14 +187,14 @@ impl Reader {
             let message = status["message"].as_str().map_or_else(|| String::from_utf8_lossy(&body), Into::into);
             return Err(exit::with(if code == 400 { Exit::Usage } else { Exit::Failure }, plain(message.trim_end())));
         }
-        let mut answer: serde_json::Value = serde_json::from_slice(&body).context("read the server's answer")?;
+        let mut answer: serde_json::Value = serde_json::from_slice(&body).context("decode the server's response")?;
         if answer["data"]["resultType"] != "streams" {
             return Err(exit::with(Exit::Usage, "the query gives numbers, not lines; Grafana shows those".to_owned()));
         }
-        serde_json::from_value(answer["data"]["result"].take()).context("read the server's answer")
+        serde_json::from_value(answer["data"]["result"].take()).context("decode the server's response")
     }
 
-    /// Prints the lines that are new. Returns how many there are in all, and their first and last time.
+    /// Prints the lines not yet printed. Returns the total number of lines, and their first and last timestamp.
     fn print(&mut self, mut streams: Vec<Stream>, is_backward: bool) -> Result<(usize, i64, i64)> {
         if is_backward {
             streams.iter_mut().for_each(|stream| stream.values.reverse());
@@ -220,7 +222,7 @@ impl Reader {
     }
 }
 
-/// The line of an event as a sentence.
+/// Formats an event's log line as a sentence.
 fn event(labels: &Labels, line: &str) -> Option<String> {
     labels.get("job").filter(|job| *job == "events")?;
     let event: serde_json::Value = serde_json::from_str(line).ok()?;
@@ -235,7 +237,7 @@ fn event(labels: &Labels, line: &str) -> Option<String> {
     ))
 }
 
-/// The lines of `streams` that follow those in `printed`, in order, and the times of all.
+/// Returns the lines of `streams` that follow those in `printed`, in order, and the timestamps of all lines.
 fn fresh<'a>(
     streams: &'a [Stream],
     printed: &mut HashMap<Labels, (i64, usize)>,
@@ -277,7 +279,7 @@ fn query(args: &LogsArgs, usual_namespace: &str) -> Result<String, String> {
     matchers.extend(args.namespace.as_deref().or(usual).map(|namespace| ("namespace", "=", namespace.to_owned())));
     if let Some((kind, name)) = object.clone() {
         match KINDS.iter().find(|(names, _)| is(names)) {
-            // The pods of these two carry the workload above them, if there is one.
+            // Their pods are labelled with the owning workload, if there is one, so match by pod name.
             Some((_, "Job" | "ReplicaSet")) => {
                 matchers.push(("pod", "=~", format!("{}-([0-9]+-)?[a-z0-9]{{5}}", regex::escape(&name))))
             }
@@ -297,13 +299,13 @@ fn query(args: &LogsArgs, usual_namespace: &str) -> Result<String, String> {
         .fold(selector, |query, text| format!("{query} |~ {}", quote(&format!("(?i){}", regex::escape(text))))))
 }
 
-/// Nanoseconds since 1970.
+/// Parses a relative or absolute time into Unix nanoseconds.
 fn moment(text: &str, now: i64) -> Result<i64, String> {
     let ago = amounts::duration(text).map(|ago| i128::from(now) - ago.as_nanos() as i128);
     let local =
         || Some(text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok()?.timestamp());
     let at = ago.or_else(|| text.parse::<Timestamp>().ok().or_else(local).map(Timestamp::as_nanosecond));
-    let at = at.ok_or_else(|| format!("{text:?} is no time; write one such as 30m, 2d or \"2026-03-01 22:00\""))?;
+    let at = at.ok_or_else(|| format!("{text:?} is not a time; write one such as 30m, 2d or \"2026-03-01 22:00\""))?;
     Ok(at.clamp(0, i64::MAX.into()) as i64)
 }
 

@@ -1,6 +1,6 @@
-//! `pintle`: the one binary. The composition root, where everything is wired, and the command line.
+//! The `pintle` binary: the command line, and the composition root that wires all components together.
 //!
-//! Data goes to standard output, progress and prose to standard error. Exit codes: `pintle help-exit-codes`.
+//! Data goes to standard output, progress and messages to standard error. Exit codes: `pintle help-exit-codes`.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod access;
@@ -52,25 +52,26 @@ use pintle_base::telemetry;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Settings that the allocator reads when the process starts. Without a thread of its own it returns freed memory to the system only when the
-/// same threads allocate again, which after a busy time may be never.
+/// jemalloc options, read at process start. Without a background thread, jemalloc returns freed memory to the system
+/// only when the same threads allocate again, which may never happen after a burst of load.
 #[allow(unsafe_code)]
 #[unsafe(export_name = "malloc_conf")]
 pub static ALLOCATOR_SETTINGS: &[u8; 23] = b"background_thread:true\0";
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Polls of tasks between two looks at the sockets.
+/// The number of task polls between two checks for I/O events.
 const EVENT_INTERVAL: u32 = 8;
-/// Polls between two looks at the queue that all threads share. Tasks wait there that Raft has woken, and those for which a thread's own queue of 256
-/// had no room. By default a busy thread gives them a tenth of its time or less, and some connection stays silent for many seconds.
+/// The number of task polls between two checks of Tokio's global queue. That queue holds the tasks that Raft has woken
+/// and those that overflowed a thread's local queue of 256. By default a busy thread gives them a tenth of its time or
+/// less, which stalls some connections for many seconds.
 const SHARED_QUEUE_INTERVAL: u32 = 2;
 
 /// A Kubernetes-compatible control plane in one binary, with its own replicated store.
 ///
-/// Start a local cluster of three servers and two workers:  pintle cluster up
-/// Look at it:                                              pintle status
-/// Install a real one on this machine:                      pintle install
+/// Start a local cluster of three servers and two nodes:  pintle cluster up
+/// Show its status:                                       pintle status
+/// Install a real cluster on this machine:                pintle install
 #[derive(Parser)]
 #[command(
     name = "pintle",
@@ -82,10 +83,10 @@ const SHARED_QUEUE_INTERVAL: u32 = 2;
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// How much is logged to standard error: a level, or directives such as info,pintle_raft=debug
+    /// Log filter for standard error: a level, or directives such as info,pintle_raft=debug
     #[arg(long, global = true, env = "PINTLE_LOG_LEVEL", value_name = "FILTER")]
     log_level: Option<String>,
-    /// How log lines look; `auto` is text on a terminal and JSON elsewhere
+    /// Log format; `auto` is text on a terminal and JSON elsewhere
     #[arg(long, global = true, env = "PINTLE_LOG_FORMAT", value_enum, default_value_t = LogFormat::Auto)]
     log_format: LogFormat,
 }
@@ -105,7 +106,7 @@ enum Command {
     Check(Box<install::check::CheckArgs>),
     /// Stop pintle on this machine and remove its containers, mounts and network; keeps the data
     Uninstall(install::uninstall::UninstallArgs),
-    /// Run a server (master): store, API, scheduler and controllers
+    /// Run a server (control plane): store, API server, scheduler and controllers
     Server(Box<server::ServerArgs>),
     /// Write a server's certificates, configuration and kubeconfig, and start nothing
     Init(init::InitArgs),
@@ -117,48 +118,48 @@ enum Command {
     /// Take, list and verify backups
     #[command(subcommand)]
     Backup(backup::command::BackupCommand),
-    /// Restore a cluster from a backup or from its last server, or a namespace as it was at some time
+    /// Restore a cluster from a backup or from its last server, or a namespace to a point in time
     Restore(Box<restore::RestoreArgs>),
-    /// Make a cluster from the etcd snapshot and the keys of a kubeadm or k3s cluster
+    /// Create a cluster from the etcd snapshot and the keys of a kubeadm or k3s cluster
     Import(Box<restore::import::ImportArgs>),
     /// Issue and revoke kubeconfigs of users
     #[command(subcommand)]
     User(admin::user::UserCommand),
-    /// Renew admin.kubeconfig, and let nodes renew expired certificates: after a long shutdown
+    /// Renew admin.kubeconfig and let nodes renew expired certificates, after a long shutdown
     Renew(admin::user::RenewArgs),
     /// Replace the CA, the service account key or the encryption key while the cluster runs
     Rotate(admin::rotate::RotateArgs),
-    /// Confirm an upgrade, which can be undone until then
+    /// Confirm an upgrade; until then it can be rolled back
     #[command(subcommand)]
     Upgrade(admin::upgrade::UpgradeCommand),
     /// Collect logs and state for a bug report, without secrets
     SupportBundle(admin::support::SupportArgs),
-    /// Run a worker: joins a cluster and runs its pods
+    /// Run a node agent, which joins a cluster and runs its pods
     Agent(agent::AgentArgs),
-    /// The store alone, as an etcd: serve one, and use one with etcdctl's commands
+    /// Run the store as a standalone etcd, or use one with etcdctl's commands
     Store(Box<store::StoreArgs>),
-    /// Local clusters on this machine
+    /// Manage local clusters on this machine
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// One screen about a cluster and what to do next; exit code 5 if it is not healthy
+    /// Show a cluster's health and what to do next; exit code 5 if it is not healthy
     Status(status::StatusArgs),
-    /// Open the cluster's page in a browser
+    /// Open the cluster's dashboard in a browser
     Dashboard(dashboard::DashboardArgs),
-    /// Say why a pod, workload, Service, claim, namespace or node does not work, and what to do next
+    /// Explain why a pod, workload, Service, PVC, namespace or node does not work, and what to do next
     Why(why::WhyArgs),
-    /// Search the logs that the servers keep: of containers, also of pods that are gone; the audit log; events
+    /// Search the logs that the servers retain: container logs (including deleted pods), the audit log and events
     Logs(logs::LogsArgs),
-    /// Say what applying manifests would do: what is refused, where pods go, which are evicted. Changes nothing
+    /// Preview applying manifests: what is rejected, where pods are scheduled, which are evicted. Changes nothing
     Plan(plan::PlanArgs),
     /// Print or merge a kubeconfig for a local or an installed cluster
     Kubeconfig(kubeconfig::KubeconfigArgs),
-    /// Tokens that nodes and servers join with
+    /// Manage the tokens that nodes and servers join with
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Container images of this node, or of the nodes of a local cluster
+    /// Manage the container images of this node, or of the nodes of a local cluster
     #[command(subcommand)]
     Images(images::ImagesCommand),
-    /// Measure: pods at scale, start of a pod, cost when idle, and the store against an etcd
+    /// Run benchmarks: pods at scale, pod startup, idle cost, and the store against etcd
     #[command(subcommand)]
     Bench(bench::BenchCommand),
     /// Print a completion script for a shell
@@ -171,7 +172,7 @@ enum Command {
     ManPages { directory: std::path::PathBuf },
     /// Print the version
     Version {
-        /// `json` for programs
+        /// Output format
         #[arg(short, long, value_enum, default_value_t = cluster::control::Format::Table)]
         output: cluster::control::Format,
     },
@@ -198,15 +199,16 @@ fn exit_code(result: Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // The last word: threads that are still at work when a server gives up, and log that, wait for this lock until the process is gone.
+            // Keep stderr locked until the process exits, so that threads that are still running cannot log after the
+            // final error.
             let mut stderr = ManuallyDrop::new(std::io::stderr().lock());
-            let _ = writeln!(stderr, "pintle: {error:#}"); // there is nobody else to tell
+            let _ = writeln!(stderr, "pintle: {error:#}"); // there is nowhere else to report this
             ExitCode::from(u8::try_from(exit::code(&error)).unwrap_or(1))
         }
     }
 }
 
-/// Reads the command line. Lines of the store's client are refused as etcdctl refuses them.
+/// Parses the command line. Invalid commands of the store's client are rejected the way etcdctl rejects them.
 fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
     let command = Cli::command().mut_subcommand("store", store::ctl::tuned);
     let mut words = args.iter().skip(1).filter(|arg| !arg.to_string_lossy().starts_with('-'));
@@ -227,7 +229,7 @@ fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
     })
 }
 
-/// A program called `etcdctl` is the client of a store.
+/// Runs the store's client, for a binary that is invoked as `etcdctl`.
 fn etcdctl(args: Vec<OsString>) -> ExitCode {
     let command = store::ctl::tuned(store::ctl::grammar::Etcdctl::command());
     let args = store::ctl::plain_switches(&command, args);
@@ -238,7 +240,7 @@ fn etcdctl(args: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// Help that was asked for goes to standard output; what is wrong is told in one line.
+/// Prints requested help to standard output, or a usage error in one line.
 fn refuse(error: &clap::Error, program: &str) -> ExitCode {
     match store::ctl::refused(error, program) {
         Some(failure) => {
@@ -265,7 +267,7 @@ fn store(args: store::StoreArgs, log_level: Option<String>) -> ExitCode {
     }
 }
 
-/// One command of the store's client.
+/// Runs one command of the store's client.
 fn client(
     globals: store::ctl::grammar::Globals,
     command: store::ctl::grammar::Command,
@@ -274,9 +276,9 @@ fn client(
     told(store::ctl::run(globals, command), log_level)
 }
 
-/// Runs a client of the store to its end; etcdctl's exit codes.
+/// Runs a store client to completion and returns etcdctl's exit code.
 fn told(run: impl Future<Output = store::ctl::Done>, log_level: Option<String>) -> ExitCode {
-    // SIGPIPE stays ignored: a member that closes its connection must not end this program.
+    // SIGPIPE stays ignored: a member that closes its connection must not kill this process.
     if let Err(error) = prepare(log_level.as_deref().unwrap_or("warn"), telemetry::Format::Text, &[]) {
         eprintln!("Error: {error:#}");
         return ExitCode::FAILURE;
@@ -300,11 +302,11 @@ fn told(run: impl Future<Output = store::ctl::Done>, log_level: Option<String>) 
 fn run(cli: Cli) -> Result<()> {
     let daemon = matches!(cli.command, Command::Server(_) | Command::Agent(_));
     let balancer = matches!(cli.command, Command::Cluster(cluster::ClusterCommand::Balance(_)));
-    // A benchmark has processes to end and data to remove, whoever stops reading what it tells.
+    // A benchmark must stop its processes and remove its data even if its output pipe closes.
     let bench = matches!(cli.command, Command::Bench(_));
-    // A browser that goes away must not end it.
+    // A browser that disconnects must not kill the relay.
     let relay = matches!(cli.command, Command::Dashboard(_));
-    // None may end halfway because a server or the container runtime closes a connection.
+    // These commands must not die halfway because a server or the container runtime closes a connection.
     let installer = matches!(
         cli.command,
         Command::Install(_) | Command::Uninstall(_) | Command::Join(_) | Command::Restore(_) | Command::Rotate(_)
@@ -312,7 +314,7 @@ fn run(cli: Cli) -> Result<()> {
     if !daemon && !balancer && !bench && !relay && !installer {
         signals::end_with_the_reader();
     }
-    // These expect servers to be down, and say so themselves.
+    // These commands expect servers to be down, and report that themselves.
     let probes_servers = installer || matches!(cli.command, Command::Status(_));
     let default_filter = match (daemon, probes_servers) {
         (true, _) => "info",
@@ -342,7 +344,7 @@ fn run(cli: Cli) -> Result<()> {
     }
 }
 
-/// One member of a store of its own.
+/// Runs one member of a standalone store.
 fn etcd(program: &str, flags: &[OsString]) -> Result<()> {
     pasted::check(flags, "ETCD_", std::env::vars_os())?;
     let flags: Vec<String> = flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
@@ -368,13 +370,13 @@ fn prepare(filter: &str, format: telemetry::Format, outputs: &[telemetry::Output
 }
 
 fn block_on(command: impl Future<Output = Result<()>>) -> Result<()> {
-    // Sockets are looked at after so few polls of tasks: with the usual 61, connections that always have more to say, whose polls are
-    // long, made everybody else wait for a tenth of a second each time.
+    // With Tokio's default event interval of 61, busy connections with long polls delayed all others by a tenth of a
+    // second each time.
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.event_interval(EVENT_INTERVAL).global_queue_interval(SHARED_QUEUE_INTERVAL);
     let runtime = runtime.enable_all().build().context("start the runtime")?;
     let result = runtime.block_on(command);
-    // What still blocks a thread (a lookup, a read) must not hold up the end of the command.
+    // A blocked thread (a DNS lookup, a read) must not delay the exit.
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     result
 }

@@ -1,4 +1,4 @@
-//! Reads the manifests of files, as `kubectl apply -f` takes them: YAML with several documents, JSON, Lists.
+//! Reads manifest files as `kubectl apply -f` does: multi-document YAML, JSON and Lists.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -8,19 +8,19 @@ use pintle_api::codec::{self, Encoding};
 use pintle_api::names;
 use serde_json::Value;
 
-/// Bytes of one file; charts with all their definitions have a few million.
+/// The size limit of one file. Charts with all their CRDs take a few megabytes.
 const FILE_BYTES: u64 = 64 << 20;
 
 pub struct Manifest {
     pub version: String,
     pub kind: String,
-    /// Empty if the API is to make one.
+    /// Empty if the API server is to generate the name.
     pub name: String,
     pub object: Value,
 }
 
 impl Manifest {
-    /// The path of its version of the API.
+    /// Returns the URL path of the manifest's API group and version.
     pub fn root(&self) -> String {
         format!("{}/{}", if self.version.contains('/') { "/apis" } else { "/api" }, self.version)
     }
@@ -60,7 +60,7 @@ pub(crate) fn files(path: &Path, is_recursive: bool) -> Result<Vec<PathBuf>> {
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let path = entry.path();
-        // No link is followed into a directory: it may lead in a circle.
+        // Symbolic links to directories are not followed, because they may form a cycle.
         if entry.file_type()?.is_dir() {
             found.extend(if is_recursive { files(&path, true)? } else { Vec::new() });
         } else if path.is_file()
@@ -84,7 +84,7 @@ fn content(path: &Path) -> Result<String> {
 }
 
 fn parse(text: &str) -> Result<Vec<Manifest>> {
-    // Each with the number of its first line.
+    // Each document is paired with the number of its first line.
     let mut documents = vec![(1, String::new())];
     for (line, number) in text.replace("\r\n", "\n").split_terminator(['\n', '\r']).zip(1..) {
         match (
@@ -116,7 +116,7 @@ fn manifest(object: Value) -> Result<Manifest> {
     let [version, kind, name] =
         ["/apiVersion", "/kind", "/metadata/name"].map(|pointer| text(&object, pointer).to_owned());
     if kind.is_empty() || version.splitn(2, '/').any(|part| !names::dns_subdomain(part).is_empty()) {
-        bail!("it is no object of Kubernetes; write its apiVersion and kind");
+        bail!("it is not a Kubernetes object; write its apiVersion and kind");
     }
     if version.starts_with("kustomize.config.k8s.io/") {
         bail!("it is for kustomize; run: kubectl kustomize DIRECTORY | pintle plan -f -");

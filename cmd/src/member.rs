@@ -1,6 +1,7 @@
-//! What every process that keeps the store shares, with Kubernetes on top or alone: its directory, its ports, and its end.
+//! Code shared by every process that runs a store member, with or without Kubernetes: the data directory lock,
+//! listeners and shutdown.
 //!
-//! Always holds: after a failure of Raft nothing is ended in good order; what is on disk is the truth of the next start.
+//! Invariant: after a Raft failure there is no graceful shutdown; the next start recovers from what is on disk.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -20,15 +21,15 @@ use tokio::task::JoinHandle;
 
 use crate::{pki, removal, service};
 
-/// Requests in flight get this long to end when the process stops, after leadership got so long to change hands. What is left
-/// takes a disk's time.
+/// The time that in-flight requests get to finish at shutdown, after the leadership transfer has had `HAND_OVER`. The
+/// rest of the shutdown depends only on the disk.
 const DRAIN: Duration = Duration::from_secs(4);
 const HAND_OVER: Duration = Duration::from_secs(2);
 
-/// The file in a data directory that whoever uses it holds a lock on.
+/// The lock file in a data directory.
 pub const LOCK: &str = "lock";
 
-/// Holds the data directory until the process ends, so that no second server writes to it.
+/// Locks the data directory until the process exits, so that no second server writes to it.
 pub fn claim(directory: &Path) -> Result<Flock<File>> {
     pki::private_directory(directory)?;
     let path = directory.join(LOCK);
@@ -43,13 +44,13 @@ pub fn claim(directory: &Path) -> Result<Flock<File>> {
     })
 }
 
-/// Opens of the databases, the peers, and everything else that is not a client's connection.
+/// File descriptors for the databases, the peers and everything else that is not a client connection.
 const OWN_FILES: u64 = 2048;
 
-/// Allows the process as many files as it may have. Service managers start processes with few: then clients that do nothing but connect would
-/// keep the databases from opening theirs.
+/// Raises the soft limit on open files to the hard limit. Service managers set a low one, with which idle client
+/// connections could keep the databases from opening their files.
 pub fn allow_files() -> Result<()> {
-    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("ask how many files may be open")?;
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("get the limit on open files")?;
     if soft < hard {
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("allow more open files")?;
     }
@@ -58,13 +59,13 @@ pub fn allow_files() -> Result<()> {
         tracing::warn!(
             limit = hard,
             wanted,
-            "few files may be open: with many clients there may be none left (ulimit -Hn)"
+            "the limit on open files is low, and many clients may exhaust it (ulimit -Hn)"
         );
     }
     Ok(())
 }
 
-/// Listens with room for thousands of clients that come at once. The usual 128 would have the others wait for seconds.
+/// Listens with a backlog for thousands of simultaneous clients. With the usual 128, the rest would wait for seconds.
 pub fn listen(address: SocketAddr) -> Result<TcpListener> {
     let listen = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -75,12 +76,12 @@ pub fn listen(address: SocketAddr) -> Result<TcpListener> {
     listen().with_context(|| taken(address))
 }
 
-/// What to do about an address that cannot be listened on.
+/// Returns the error context for an address that cannot be bound.
 fn taken(address: SocketAddr) -> String {
     format!("listen on {address}: is another server running? `ss -ltnp` shows who has the port")
 }
 
-/// Opens the state in `dir`.
+/// Opens the store in `dir`.
 pub fn open(dir: &Path, options: StoreOptions) -> Result<(Store, StoreMachine)> {
     Store::open(dir, options).map_err(|error| match error.is_damage() {
         true => damaged(error.into(), "open the store"),
@@ -88,7 +89,7 @@ pub fn open(dir: &Path, options: StoreOptions) -> Result<(Store, StoreMachine)> 
     })
 }
 
-/// Why Raft does not start.
+/// Converts a Raft start error, adding recovery advice if data is corrupt.
 pub fn refused(error: raft::StartError) -> anyhow::Error {
     match error.is_damage() {
         true => damaged(error.into(), "start raft"),
@@ -96,7 +97,7 @@ pub fn refused(error: raft::StartError) -> anyhow::Error {
     }
 }
 
-/// What was tried, why it is refused, and what to do.
+/// Builds the error for corrupt data: the failed operation, the cause and how to recover.
 fn damaged(error: anyhow::Error, tried: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "{tried}: {error:#}; nothing is served from damaged data. A server of a Kubernetes cluster: empty its data \
@@ -133,16 +134,16 @@ pub fn serve(front: etcd::Front, listener: TcpListener, tls: Option<etcd::Tls>, 
     let stop = group.token();
     tokio::spawn(async move {
         if let Err(error) = etcd::serve(front, listener, tls, stop).await {
-            tracing::error!(error = %pintle_base::error::Chain(&error), "the etcd port is lost");
+            tracing::error!(error = %pintle_base::error::Chain(&error), "the etcd listener failed");
         }
     })
 }
 
-/// Waits until the process is to stop, and stops: hands over, drains, makes everything durable.
+/// Waits for the stop request, then shuts down gracefully: transfers leadership, drains requests and syncs to disk.
 ///
 /// # Errors
-/// Raft failed, the state could not be read, or a task panicked: what is in memory cannot be trusted, and nothing was ended in
-/// good order.
+/// Raft failed, the state could not be read, or a task panicked. The in-memory state cannot be trusted then, so the
+/// graceful shutdown is skipped.
 pub async fn run_to_end(
     store: &Store,
     handle: &raft::Handle,
@@ -163,14 +164,14 @@ pub async fn run_to_end(
     service::stopping();
     hand_over(handle).await;
     drain(server, fronts).await;
-    // Who leads again by now got that from another that stops: there may be nobody left to take it.
+    // If this member leads again, it took over from another that is stopping, so there may be no successor left.
     handle.stop_at_once().await;
     consensus.stop(DRAIN).await.context("stop consensus")?;
     tracing::info!("server stopped");
     Ok(())
 }
 
-/// Gives everything that is asked of this process, on any port, the same time to end.
+/// Drains the requests on all ports concurrently, with the same deadline.
 async fn drain(server: &Group, fronts: Vec<JoinHandle<()>>) {
     let (requests, clients) = tokio::join!(server.stop(DRAIN), tokio::time::timeout(DRAIN, join_all(fronts)));
     if let Err(error) = requests {

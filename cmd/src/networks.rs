@@ -1,4 +1,4 @@
-//! Settings of servers and agents that have a value for each family of addresses: IPv4, and for dual stack IPv6 after a comma.
+//! Server and agent settings that have one value per IP family: IPv4, and for dual stack IPv6 after a comma.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::str::FromStr;
@@ -9,10 +9,10 @@ use nix::sys::socket::SockaddrStorage;
 use pintle_api::family;
 use serde::{Deserialize, Serialize};
 
-/// The networks of pods and of Services, a pair for each family.
+/// Parses the pod and Service CIDRs into one pair per IP family.
 ///
 /// # Errors
-/// If one is no network, or only one of the two settings has IPv6.
+/// A CIDR is invalid, or only one of the two settings has IPv6.
 pub fn pairs(cluster_cidr: &str, service_cidr: &str) -> Result<Vec<(IpNet, IpNet)>> {
     let (pods, services) = (read("cluster-cidr", cluster_cidr)?, read("service-cidr", service_cidr)?);
     if pods.len() != services.len() {
@@ -43,7 +43,7 @@ pub(crate) const CLUSTER_DNS: u32 = 10;
 /// The IPv4 address at `offset` in the service network.
 pub(crate) fn service_address(service_cidr: &str, offset: u32) -> Result<IpAddr> {
     let parse = || Some(u32::from(service_cidr.split_once('/')?.0.parse::<Ipv4Addr>().ok()?));
-    let base = parse().with_context(|| format!("service-cidr {service_cidr:?} is no IPv4 network"))?;
+    let base = parse().with_context(|| format!("service-cidr {service_cidr:?} is not an IPv4 network"))?;
     Ok(IpAddr::V4(Ipv4Addr::from(base.saturating_add(offset))))
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn interfaces() -> Result<Vec<(String, IpNet)>> {
         .collect())
 }
 
-/// `node-ip`.
+/// The value of `node-ip`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeAddresses {
@@ -94,7 +94,7 @@ impl FromStr for NodeAddresses {
             [first] => Ok(Self { first, ipv6: None }),
             [first @ IpAddr::V4(_), second @ IpAddr::V6(_)] => Ok(Self { first, ipv6: Some(second) }),
             _ => Err(format!(
-                "{text:?} is no address of a node; write 10.0.0.11, or for dual stack 10.0.0.11,2001:db8::11"
+                "{text:?} is not a node address; write 10.0.0.11, or for dual stack 10.0.0.11,2001:db8::11"
             )),
         }
     }

@@ -1,5 +1,5 @@
-//! Signs that word processors, chats and web pages put in the place of the ones that programs read: curly quotes, long dashes,
-//! no-break spaces. They look right on the screen, so that no other message explains them.
+//! Detects the look-alike characters that word processors, chats and web pages substitute in pasted text: curly quotes,
+//! long dashes and no-break spaces. They look right on screen, so any other error would be confusing.
 
 use std::ffi::OsString;
 
@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::exit::{self, Exit};
 
-/// What a sign is that only looks like another one, and what to write instead.
+/// A look-alike character, with its name and the advice on what to write instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LookAlike {
     sign: char,
@@ -26,7 +26,7 @@ impl LookAlike {
                 ("a space of another width", "write a plain space, or none")
             }
             '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}' => {
-                ("an invisible sign", "delete it, or type the word anew")
+                ("an invisible character", "delete it, or retype the word")
             }
             '“' | '”' | '„' | '‟' | '″' | '«' | '»' | '＂' => (QUOTE, "write \" or leave it out"),
             '‘' | '’' | '‚' | '‛' | '′' => (QUOTE, "write ' or leave it out"),
@@ -37,7 +37,7 @@ impl LookAlike {
         Some(Self { sign, name, instead })
     }
 
-    /// The first or last sign of a value, if it is there in the place of a quote, or of nothing.
+    /// Returns the first or last character of a value, if it is a look-alike other than a dash.
     pub fn around(value: &str) -> Option<Self> {
         let ends = [value.chars().next(), value.chars().next_back()];
         ends.into_iter().flatten().filter_map(Self::of).find(|found| found.name != DASH)
@@ -59,9 +59,11 @@ impl std::fmt::Display for LookAlike {
     }
 }
 
-/// Refuses arguments and variables that a text program has changed: an address or a directory never begins with a curly quote.
+/// Rejects arguments and environment variables with look-alike characters: an address or a directory never begins with
+/// a curly quote.
 ///
-/// `args` are without the program's name; `prefix` is that of the variables which the command reads. Values are not repeated: one may be a token.
+/// `args` excludes the binary's name, and `prefix` selects the variables that the command reads. Errors do not quote
+/// values, because one may be a token.
 pub fn check(args: &[OsString], prefix: &str, variables: impl IntoIterator<Item = (OsString, OsString)>) -> Result<()> {
     let mut flag = String::new();
     for (arg, number) in args.iter().zip(1..) {

@@ -1,4 +1,5 @@
-//! Stops a server or store member that was removed from its cluster. No leader tells it, so it asks the other members.
+//! Stops a server or store member that was removed from its cluster. The leader does not notify it, so it polls the
+//! other members.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
-//! What a service manager is told (systemd's `Type=notify`): when a server can answer, and when it stops. Without a service manager
-//! nothing happens.
+//! systemd notifications (`Type=notify`) for readiness and shutdown. Without a service manager they do nothing.
 //!
-//! A server is ready once a linearizable read succeeds: it knows a leader and has caught up with it. So `systemctl restart` on one server
-//! after the other never takes a second one away before the first is back.
+//! A server is ready once a linearizable read succeeds: it knows a leader and has caught up with it. Running
+//! `systemctl restart` on one server after another therefore never stops the second before the first is back.
 
 use std::time::Duration;
 
@@ -10,10 +9,10 @@ use pintle_base::clock;
 use pintle_raft::Handle;
 use sd_notify::NotifyState;
 
-/// Between two reads that failed.
+/// The pause after a failed read.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Says "ready" as soon as the server can answer.
+/// Reports readiness as soon as the server can serve requests.
 pub async fn ready(handle: Handle) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
@@ -29,13 +28,13 @@ pub async fn ready(handle: Handle) {
     }
 }
 
-/// Says that the server stops, which takes up to ten seconds.
+/// Reports that the server is stopping, which takes up to ten seconds.
 pub fn stopping() {
     tell(&[NotifyState::Stopping, NotifyState::Status("ends open requests")]);
 }
 
 fn tell(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "the service manager cannot be told");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }

@@ -5,9 +5,10 @@ use nix::sys::signal::{SigHandler, Signal};
 use pintle_base::task::Group;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A command whose reader went away (`pintle status | head -1`) ends silently, as every program of a pipeline does.
+/// Restores the default SIGPIPE action, so that a command exits silently when its pipe closes
+/// (`pintle status | head -1`).
 ///
-/// Not for servers and agents: a broken pipe of their log must not end them.
+/// Not for servers and agents, which must survive a broken log pipe.
 pub fn end_with_the_reader() {
     // SAFETY: called before any thread is started; the default action needs no handler.
     #[allow(unsafe_code)]
@@ -21,7 +22,7 @@ pub fn stop_on_signal(group: &Group) -> Result<()> {
     stop_after(group, std::future::ready(()))
 }
 
-/// The same, with something to do before the group stops.
+/// Like [`stop_on_signal`], but runs `prepare` before the group stops.
 pub fn stop_after(group: &Group, prepare: impl Future<Output = ()> + Send + 'static) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;

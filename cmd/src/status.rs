@@ -1,4 +1,4 @@
-//! `pintle status`: one screen for people. Who leads, which workers are Ready, and the next command to type.
+//! `pintle status`: a one-screen summary with the leader, the Ready nodes and the next command to run.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +19,8 @@ const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args)]
 pub struct StatusArgs {
-    /// Name of the local cluster; without a default one, what is installed on this machine, else the kubeconfig's cluster
+    /// Name of the local cluster; if there is no default cluster, the installation on this machine is used, or else the
+    /// kubeconfig's cluster
     #[arg(long, default_value = DEFAULT, conflicts_with_all = ["kubeconfig", "context"])]
     pub name: String,
     #[command(flatten)]
@@ -93,7 +94,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
     Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned()))
 }
 
-/// `None` if no server of the local cluster tells them; the rest of the output says why.
+/// Fetches the detailed status. Returns `None` if no server provides it; the rest of the output shows why.
 async fn details(layout: &Layout, api: SocketAddr) -> Option<ClusterStatus> {
     let https = control::admin(layout).ok()?;
     let (_, body) =

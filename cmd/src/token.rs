@@ -1,7 +1,8 @@
-//! Join tokens: what a new node or server needs to trust the cluster and to be trusted once.
+//! Join tokens, with which a new node or server verifies the cluster and authenticates once.
 //!
-//! A node's token reads `pintle1.<sha256 of the cluster's authority>.<id>.<secret>`. Id and secret are a bootstrap token, kept as
-//! Secret `bootstrap-token-<id>` in kube-system; the hash lets the worker check the server before it sends the secret.
+//! A node token has the form `pintle1.<sha256 of the cluster's CA>.<id>.<secret>`. Id and secret are a bootstrap token,
+//! stored as Secret `bootstrap-token-<id>` in kube-system. The hash lets the node verify the server before it sends the
+//! secret.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -34,17 +35,17 @@ const SERVER_TTL: u64 = 3600;
 
 #[derive(clap::Subcommand)]
 pub enum TokenCommand {
-    /// Make a token that nodes or servers can join with, and print it
+    /// Create and print a token that nodes or servers can join with
     Create {
         #[command(flatten)]
         cluster: ClusterArgs,
         /// Seconds until it expires [default: a day; an hour with --server]
         #[arg(long, value_name = "SECONDS")]
         ttl: Option<u64>,
-        /// One node may join with it, and no other after it
+        /// Let only one node join with the token
         #[arg(long)]
         single_use: bool,
-        /// For servers: whoever has it gets all keys of the cluster
+        /// Create a token for servers; its holder can get all keys of the cluster
         #[arg(long, conflicts_with = "single_use")]
         server: bool,
     },
@@ -53,7 +54,7 @@ pub enum TokenCommand {
         #[command(flatten)]
         cluster: ClusterArgs,
     },
-    /// Withdraw a token; nodes and servers that already joined stay
+    /// Revoke a token; nodes and servers that already joined are not affected
     Revoke {
         /// The token, or its id
         token: String,
@@ -64,7 +65,8 @@ pub enum TokenCommand {
 
 #[derive(clap::Args)]
 pub struct ClusterArgs {
-    /// Name of the local cluster; without a default one, the server that is installed here, else the kubeconfig's cluster
+    /// Name of the local cluster; if there is no default cluster, the server installed on this machine is used, or else
+    /// the kubeconfig's cluster
     #[arg(long, default_value = DEFAULT, conflicts_with_all = ["kubeconfig", "context"])]
     name: String,
     #[command(flatten)]
@@ -77,7 +79,7 @@ pub async fn run(command: TokenCommand) -> Result<()> {
             let (path, lifetime) =
                 (format!("{}{}", wire::ROOT, wire::TOKENS), json!({"seconds": ttl.unwrap_or(SERVER_TTL)}));
             let token = Target::find(&cluster).await?.call(Method::POST, &path, &lifetime).await.map_err(refused)?;
-            println!("{}", token.as_str().context("the server's response is no token")?);
+            println!("{}", token.as_str().context("the server's response is not a token")?);
         }
         TokenCommand::Create { cluster, ttl, single_use, .. } => {
             let wanted = Wanted { lifetime: Duration::from_secs(ttl.unwrap_or(NODE_TTL)), single_use };
@@ -99,7 +101,7 @@ pub(crate) struct ServerToken {
 }
 
 impl ServerToken {
-    /// Whether `text` is meant to be one.
+    /// Whether `text` has the prefix of a server token.
     pub(crate) fn is_meant(text: &str) -> bool {
         text.starts_with(SERVER_PREFIX)
     }
@@ -125,9 +127,9 @@ impl ServerToken {
     }
 }
 
-/// The cluster whose tokens are meant.
+/// The cluster whose tokens the command manages.
 enum Target {
-    /// One whose keys are on this machine.
+    /// A cluster whose keys are on this machine.
     Own {
         https: Https,
         server: SocketAddr,
@@ -180,24 +182,24 @@ impl Target {
         if let Self::Own { ca_hash, .. } = self {
             return Ok(ca_hash.clone());
         }
-        // The certificate that the servers show now; the kubeconfig may have one from before a renewal.
+        // Use the CA certificate that the servers currently publish; the kubeconfig's may predate a renewal.
         let path = "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt";
         let published = self.call(Method::GET, path, &Value::Null).await.map_err(refused)?;
         pki::fingerprint(published["data"]["ca.crt"].as_str().unwrap_or_default())
     }
 }
 
-/// What a new token is good for.
+/// The options of a new token.
 pub struct Wanted {
     pub lifetime: Duration,
-    /// For one node; otherwise for any number of new ones.
+    /// Limits the token to one node. Otherwise any number of new nodes can use it.
     pub single_use: bool,
 }
 
 /// A new bootstrap token, `<id>.<secret>`, and the Secret that makes it valid.
 pub(crate) fn new_secret(lifetime: Duration) -> Result<(String, Value)> {
     let (id, secret) = (random_text(6)?, random_text(16)?);
-    let expiration = jiff::Timestamp::now().checked_add(lifetime).context("the token's end is out of range")?;
+    let expiration = jiff::Timestamp::now().checked_add(lifetime).context("the token's expiry is out of range")?;
     let expiration = expiration.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let object = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
@@ -211,7 +213,7 @@ pub(crate) fn new_secret(lifetime: Duration) -> Result<(String, Value)> {
     Ok((format!("{id}.{secret}"), object))
 }
 
-/// Stores a new bootstrap token and returns a node's join token around it.
+/// Stores a new bootstrap token and returns the node join token that contains it.
 pub async fn create(https: &Https, server: SocketAddr, fingerprint: &str, wanted: Wanted) -> Result<String> {
     store(&Target::Own { https: https.clone(), server, ca_hash: fingerprint.to_owned() }, fingerprint, wanted).await
 }
@@ -225,7 +227,7 @@ async fn store(target: &Target, ca_hash: &str, wanted: Wanted) -> Result<String>
     loop {
         match target.call(Method::POST, SECRETS, &object).await {
             Ok(_) => return Ok(format!("pintle1.{ca_hash}.{bootstrap}")),
-            // A young cluster may not have its system namespaces yet.
+            // A new cluster may not have its system namespaces yet.
             Err(Refusal { code: 404 | 500..=599, .. }) if clock::now() < deadline => {
                 clock::sleep(Duration::from_millis(100)).await;
             }
@@ -297,11 +299,11 @@ async fn revoke(target: &Target, token: &str) -> Result<()> {
     match target.call(Method::DELETE, &secret_path(id), &json!({})).await {
         Ok(_) => Ok(()),
         Err(Refusal { code: 404, .. }) => Err(exit::with(Exit::NotFound, format!("there is no token {id}"))),
-        Err(refusal) => bail!("withdraw the token: {}", refusal.message),
+        Err(refusal) => bail!("revoke the token: {}", refusal.message),
     }
 }
 
-/// `length` characters of the alphabet from the system's generator, each equally likely.
+/// Returns `length` uniformly random characters of the alphabet, from the system's generator.
 fn random_text(length: usize) -> Result<String> {
     let random = SystemRandom::new();
     let mut text = String::with_capacity(length);

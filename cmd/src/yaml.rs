@@ -1,6 +1,6 @@
-//! Configuration files, as people write and paste them: read, or refused with the place, what is there, and what to write instead.
+//! Reads YAML configuration files. Errors give the position, what was found there and what to write instead.
 //!
-//! Always holds: no message repeats the value of a `token`, and none gives advice about this program's code.
+//! Invariants: no message quotes the value of a `token`, and none gives advice meant for pintle's developers.
 
 use std::path::Path;
 
@@ -12,13 +12,13 @@ use serde_saphyr::{Error, MessageFormatter, UserMessageFormatter};
 
 use crate::pasted::LookAlike;
 
-/// The settings in the file at `path`.
+/// Reads the settings in the file at `path`.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
     let text = text::read(path).with_context(|| format!("read configuration {}", path.display()))?;
     settings(&text).with_context(|| format!("configuration {}", path.display()))
 }
 
-/// The settings in `text`.
+/// Parses the settings in `text`.
 pub fn settings<T: DeserializeOwned>(text: &str) -> Result<T> {
     if lines(text).next().is_none() {
         bail!("the file is empty, or all of it is a comment; write settings into it: `name: value` on each line");
@@ -33,12 +33,12 @@ pub fn settings<T: DeserializeOwned>(text: &str) -> Result<T> {
     serde_saphyr::from_str(text).map_err(|error| explained(text, &error))
 }
 
-/// Whatever is in `text`.
+/// Parses `text` as an untyped document.
 pub fn document(text: &str) -> Result<Value> {
     serde_saphyr::from_str(text).map_err(|error| explained(text, &error))
 }
 
-/// The lines that say something, with their numbers.
+/// Returns the numbered lines that are not blank, comments or document markers.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let said = |line: &str| !matches!(line.trim(), "" | "---" | "...") && !line.trim_start().starts_with('#');
     text.lines().zip(1..).filter(move |(line, _)| said(line)).map(|(line, number)| (number, line))
@@ -50,7 +50,7 @@ fn place(text: &str, at: usize) -> String {
     format!("line {}, column {column}", before.matches('\n').count() + 1)
 }
 
-/// The first key or value that a text program has changed. Keys are plain words; values may hold any sign but around them.
+/// Finds the first key or value with a look-alike character. Keys are checked throughout, values only at their ends.
 fn exchanged(value: &Value) -> Option<(&str, LookAlike)> {
     match value {
         Value::String(text) => LookAlike::around(text).map(|found| (text.as_str(), found)),
@@ -67,7 +67,7 @@ fn explained(text: &str, error: &Error) -> anyhow::Error {
     let Some(location) = error.location() else { return anyhow!("{}", UserMessageFormatter.format_message(error)) };
     let index = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
     let (line, column) = (index(location.line()), index(location.column()));
-    // What the parser stumbles over is often the line after the one that is wrong.
+    // The parser often reports the line after the faulty one.
     let near = || lines(text).filter(|(number, _)| (line.saturating_sub(2)..=line + 1).contains(number));
     if let Some((number, _)) = near().find(|(_, line)| ["```", "~~~"].iter().any(|frame| line.starts_with(frame))) {
         return anyhow!(
@@ -86,7 +86,7 @@ fn explained(text: &str, error: &Error) -> anyhow::Error {
     anyhow!("line {line}, column {column}: {}", told(error, text, line, column))
 }
 
-/// What is wrong at a place, and what to write there.
+/// Describes the error at a position, and what to write there.
 fn told(error: &Error, text: &str, line: usize, column: usize) -> String {
     let (setting, found) = at(text, line, column);
     let wanted = match error {
@@ -113,7 +113,7 @@ fn told(error: &Error, text: &str, line: usize, column: usize) -> String {
     }
 }
 
-/// The name of the setting whose value begins at a place, if the line has it, and that value.
+/// Returns the key, if the line has one, and the value that begins at a position.
 fn at(text: &str, line: usize, column: usize) -> (String, String) {
     const SHOWN: usize = 60;
     let line = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
@@ -141,14 +141,14 @@ fn unknown(field: &str, known: &[&str]) -> String {
     }
 }
 
-/// What to write where `needed` was, a type or the complaint of one.
+/// Translates `needed`, a type name or a type's parse error, into advice on what to write.
 fn wanted(needed: &str) -> String {
     match needed {
         "u8" => "a whole number from 0 to 255",
         "u16" => "a whole number from 0 to 65535",
         "u32" | "u64" | "usize" => "a whole number from 0 on",
         "boolean" => "true or false",
-        "string scalar" => "one text; one with signs such as [ or { needs quotes",
+        "string scalar" => "a string; one with characters such as [ or { needs quotes",
         "sequence start" => "a list: `- ` and an entry on each line",
         "mapping start" => "`name: value` on each line, with a space after the colon",
         "invalid socket address syntax" => "an address with a port, such as 0.0.0.0:6443",
@@ -158,7 +158,7 @@ fn wanted(needed: &str) -> String {
     .to_owned()
 }
 
-/// What the parser's complaint means.
+/// Translates the parser's syntax error into advice.
 fn syntax(complaint: &str, text: &str, line: usize, found: &str) -> String {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let here = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
@@ -180,7 +180,7 @@ fn syntax(complaint: &str, text: &str, line: usize, found: &str) -> String {
             format!("here is {found}; write `name: value`, with a space after the colon")
         }
         _ if complaint.starts_with("unexpected character") => {
-            format!("{found} begins with a sign of YAML; put it in quotes")
+            format!("{found} begins with a special character of YAML; put it in quotes")
         }
         _ if complaint.contains("quoted scalar") => "a quote before this place is not closed".to_owned(),
         _ => complaint.to_owned(),
@@ -223,24 +223,24 @@ mod tests {
         let cases = [
             ("", "the file is empty"),
             ("# name: a\n---\n", "the file is empty"),
-            // Pasted from somewhere.
+            // Pasted text.
             ("name: a\nport\u{a0}: 1\n", "line 2, column 5: a no-break space (U+00A0); write a plain space"),
             ("name: a\n\u{a0}\u{a0}port: 1\n", "line 2, column 1: a no-break space"),
             ("name:\u{a0}a\nport: 1\n", "line 1, column 6: a no-break space"),
             ("name:\u{a0}a", "line 1, column 6: a no-break space"),
-            ("port: 1\nname: a\u{200b}\n", "line 2, column 8: an invisible sign (U+200B)"),
+            ("port: 1\nname: a\u{200b}\n", "line 2, column 8: an invisible character (U+200B)"),
             ("ip: “10.0.0.1”\n", "line 1, column 5: a typographic quote, “ (U+201C); write \""),
             ("members: [{ name: ‘a’ }]\n", "line 1, column 19: a typographic quote"),
             ("name：a\nport: 1\n", "line 1, column 5: a wide colon"),
             ("```yaml\nname: a\n```\n", "line 1 is the frame that Markdown has around code; delete it"),
             ("name: a\n```\n", "line 2 is the frame"),
             ("members:\n\t- name: a\n", "line 2 begins with a tab; write spaces"),
-            // The language.
+            // YAML syntax.
             ("port:1\nname: a\n", "line 1 needs a space after its colon"),
             ("name: a\nport:1\non: true\n", "write `name: value`, with a space after the colon"),
             ("name: a\n  port: 1\n", "line 2, column 7: this line begins further right than line 1"),
             ("name: a: b\n", "a value that has `: ` in it needs quotes"),
-            ("name: @a\n", "line 1, column 7: `@a` begins with a sign of YAML; put it in quotes"),
+            ("name: @a\n", "line 1, column 7: `@a` begins with a special character of YAML; put it in quotes"),
             ("name: \"a\nport: 1\n", "a quote before this place is not closed"),
             ("members: [{ name: a ]\n", "bracket"),
             ("name: a\n---\nname: b\n", "a second document begins; delete it from the line `---` on"),
@@ -257,7 +257,7 @@ mod tests {
             ("members:\n  - { name: a, ip: 10.0.0.1:1 }\n", "`ip` is `10.0.0.1:1 }`; write an address without a port"),
             ("members: a\n", "`members` is `a`; write a list"),
             ("members:\n  - a\n", "line 2, column 5: here is `a`; write `name: value` on each line"),
-            ("name: [a]\n", "`name` is `[a]`; write one text"),
+            ("name: [a]\n", "`name` is `[a]`; write a string"),
             ("- a\n", "here is `- a`; write `name: value`"),
         ];
         let told = |text| format!("{:#}", settings::<Settings>(text).expect_err(text));

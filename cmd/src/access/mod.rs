@@ -1,6 +1,7 @@
-//! The way to the cluster that kubectl would take, for commands that act as their user: the kubeconfig's context, with its certificate, token or plugin.
+//! API access for commands that act as their user. Like kubectl, it uses the kubeconfig's context with its certificate,
+//! token or plugin.
 //!
-//! Requests go over HTTP/1.1, because WebSockets need it. A read whose connection breaks is repeated ([`retry`]).
+//! Requests use HTTP/1.1, because WebSockets need it. A read whose connection breaks is retried ([`retry`]).
 
 mod retry;
 
@@ -36,15 +37,15 @@ use crate::init::{ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
 use crate::yaml;
 
 const CONNECT: Duration = Duration::from_secs(5);
-/// Time for one answer of the API.
+/// The timeout of one API request.
 const ANSWER: Duration = Duration::from_secs(15);
 
 #[derive(clap::Args)]
 pub struct AccessArgs {
-    /// Kubeconfig file; default: those of $KUBECONFIG, else ~/.kube/config, else this server's admin.kubeconfig
+    /// Kubeconfig file; default: the files in $KUBECONFIG, else ~/.kube/config, else this server's admin.kubeconfig
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// Context of the kubeconfig; default: its current one
+    /// Kubeconfig context; default: the current context
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
 }
@@ -75,7 +76,7 @@ impl AccessArgs {
     }
 }
 
-/// A cluster's API, as the user of a kubeconfig.
+/// An API client that authenticates as a kubeconfig's user.
 pub struct Access {
     pub client: kube::Client,
     pub server: http::Uri,
@@ -96,7 +97,7 @@ impl Access {
             .map_err(usage)?;
         let (tls, server) = (TlsConnector::from(Arc::new(tls(&config)?)), config.cluster_url.clone());
         let (Some("https"), Some(host)) = (server.scheme_str(), server.host()) else {
-            bail!("the kubeconfig's server {server} is no https:// address")
+            bail!("the kubeconfig's server {server} is not an https:// address")
         };
         let host = host.trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(config.tls_server_name.clone().unwrap_or_else(|| host.clone()))
@@ -122,14 +123,14 @@ impl Access {
         decoded(&self.get(path).await?)
     }
 
-    /// Sends an object: with `PATCH` to be applied, else as it is.
+    /// Sends an object. `PATCH` means server-side apply; other methods send plain JSON.
     pub async fn send(&self, method: Method, path: String, object: &Value) -> Result<Value, Refusal> {
         let media_type = if method == Method::PATCH { "application/apply-patch+yaml" } else { "application/json" };
         let request = http::Request::builder().method(method).uri(path).header(CONTENT_TYPE, media_type);
         decoded(&self.exchange(request, object.to_string().into_bytes()).await?)
     }
 
-    /// The answer to `GET path`, whatever its code, for what may take longer than the API does.
+    /// Sends `GET path` with a custom timeout, and returns the response whatever its status.
     pub async fn get_within(&self, path: String, time: Duration) -> Result<(StatusCode, Bytes), Refusal> {
         self.answer(http::Request::get(path), Vec::new(), time).await
     }
@@ -149,7 +150,7 @@ impl Access {
             let response = self.client.send(request.body(body.into())?).await?;
             anyhow::Ok((response.status(), response.into_body().collect_bytes().await?))
         };
-        let answer = clock::timeout(time, asked).await.unwrap_or_else(|_| Err(anyhow!("no answer within {time:?}")));
+        let answer = clock::timeout(time, asked).await.unwrap_or_else(|_| Err(anyhow!("no response within {time:?}")));
         answer.map_err(|error| Refusal {
             code: 0,
             message: format!("{} does not answer: {}; see: pintle status", self.server, error.root_cause()),
@@ -165,10 +166,11 @@ impl Source for Access {
 
 fn decoded(body: &[u8]) -> Result<Value, Refusal> {
     serde_json::from_slice(body)
-        .map_err(|error| Refusal { code: 0, message: format!("the API's answer is no JSON: {error}") })
+        .map_err(|error| Refusal { code: 0, message: format!("the API's response is not JSON: {error}") })
 }
 
-/// The files that kubectl would read, merged as it does. Read here, so that they may be saved in any way that pintle's other files may.
+/// Reads and merges the kubeconfig files as kubectl does. They are read here, not by kube, so that they may use the
+/// same text encodings as pintle's other files.
 fn read(args: &AccessArgs) -> Result<Kubeconfig> {
     args.files()?.iter().try_fold(Kubeconfig::default(), |merged, path| {
         let what = || format!("read {}", path.display());
@@ -201,13 +203,13 @@ fn tls(config: &Config) -> Result<rustls::ClientConfig> {
         roots.add_parsable_certificates(given.into_iter().map(CertificateDer::from));
         builder.with_root_certificates(roots)
     };
-    // The key is kept from being printed by mistake; written as JSON it can be read.
+    // The key is wrapped to prevent accidental printing; serializing to JSON exposes it.
     let user = serde_json::to_value(&config.auth_info).context("read the kubeconfig's user")?;
     let pem = |key: &str| match (user[format!("{key}-data")].as_str(), user[key].as_str()) {
         (Some(data), _) => BASE64_STANDARD
             .decode(data.trim())
             .map(Some)
-            .map_err(|_| anyhow!("{key}-data of the kubeconfig is no base64")),
+            .map_err(|_| anyhow!("{key}-data of the kubeconfig is not base64")),
         (None, Some(path)) => std::fs::read(path).map(Some).with_context(|| format!("read {path}")),
         (None, None) => Ok(None),
     };
@@ -217,7 +219,7 @@ fn tls(config: &Config) -> Result<rustls::ClientConfig> {
     let chain = CertificateDer::pem_slice_iter(&chain)
         .collect::<Result<_, _>>()
         .context("read the kubeconfig's client certificate")?;
-    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| anyhow!("the kubeconfig's client key is no PEM"))?;
+    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| anyhow!("the kubeconfig's client key is not PEM"))?;
     builder.with_client_auth_cert(chain, key).context("use the kubeconfig's client certificate")
 }
 
@@ -230,7 +232,7 @@ async fn dial(tls: TlsConnector, name: ServerName<'static>, address: (String, u1
     Ok(Stream(TokioIo::new(clock::timeout(CONNECT, dialled).await.map_err(|_| std::io::ErrorKind::TimedOut)??)))
 }
 
-/// A connection in the form that hyper's pool wants.
+/// Adapts a TLS stream to hyper's connection pool.
 struct Stream(TokioIo<TlsStream<TcpStream>>);
 
 impl Connection for Stream {

@@ -1,4 +1,4 @@
-//! The client of the servers' administration API, for the commands that act on a running cluster by the kubeconfig.
+//! The client of the servers' administration API, for commands that reach a running cluster through a kubeconfig.
 //! `server/admin` has the routes.
 
 pub(crate) mod member;
@@ -110,7 +110,7 @@ impl Admin {
 pub(crate) fn refused(refusal: Refusal) -> anyhow::Error {
     let Refusal { code, message } = refusal;
     let message = plain(&message);
-    // What a server says that has none of these routes.
+    // A server from before these routes responds this way.
     let is_old = message == pintle_api::status::Status::no_such_path().message || code == 405;
     match code {
         404 | 405 if is_old => exit::with(Exit::Usage, "the server does not know this request; upgrade it".to_owned()),
@@ -125,7 +125,7 @@ pub(crate) fn refused(refusal: Refusal) -> anyhow::Error {
     }
 }
 
-/// One segment of a path.
+/// Percent-encodes `name` as one path segment.
 pub(crate) fn segment(name: &str) -> String {
     percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
@@ -134,7 +134,7 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
     crate::amounts::duration(text).ok_or("write a time such as 30s, 12h or 90d")
 }
 
-/// The first few of `names`.
+/// Lists the first three of `names` and counts the rest.
 pub(crate) fn summarize(names: &[String]) -> String {
     match names.split_at_checked(3) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
@@ -154,7 +154,7 @@ pub(crate) fn print_table<const N: usize>(header: [&str; N], rows: impl Iterator
     }
 }
 
-/// Such as `5m ago`.
+/// Formats a time as an age, such as `5m ago`.
 pub(crate) fn ago(time: Timestamp) -> String {
     match Timestamp::now().duration_since(time).as_secs() {
         ..-60 => "in the future".to_owned(),

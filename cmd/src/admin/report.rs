@@ -1,4 +1,4 @@
-//! What a [`ClusterStatus`] means to an operator: the table of members, and what needs attention.
+//! Presents a [`ClusterStatus`] to an operator: the member table and the problems that need attention.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -51,7 +51,7 @@ impl ClusterStatus {
         }
     }
 
-    /// What is wrong beside servers that are down, each with the next step.
+    /// Lists the problems other than servers that are down, each with the next step.
     pub(crate) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
         for MemberStatus { member, voter, revision, backup, rotation_error, .. } in &self.members {

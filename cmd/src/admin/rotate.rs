@@ -28,7 +28,7 @@ const TOKEN_GRACE: Duration = Duration::from_secs(120);
 pub(crate) struct RotateArgs {
     #[arg(value_enum)]
     key: KeyKind,
-    /// Stop while the old key is still accepted, to hand out new kubeconfigs or tokens; a second run retires it
+    /// Stop while the old key is still accepted, to distribute new kubeconfigs or tokens; a second run retires it
     #[arg(long)]
     keep_old: bool,
     /// How long the old key stays valid after all nodes have renewed [default: 2m for service-account-key, else 0]
@@ -154,7 +154,7 @@ async fn renew_kubeconfig(admin: Admin, access: &AccessArgs) -> Result<Admin> {
     Ok(admin)
 }
 
-/// One line for each step.
+/// The progress display, with one line per step.
 struct View {
     progress: Progress,
     current: Option<Running>,

@@ -1,7 +1,7 @@
 //! `pintle support-bundle`: one archive with the state and the logs that a bug report needs.
 //!
-//! Always holds: only listed things are collected, and no Secret, ConfigMap, key or pod spec is among them. Whatever cannot
-//! be collected is named in `errors.txt`, since a broken cluster is the usual case.
+//! Invariant: only allowlisted items are collected, and no Secret, ConfigMap, key or pod spec is among them. Items that
+//! cannot be collected are listed in `errors.txt`, since a broken cluster is the usual case.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
@@ -26,7 +26,7 @@ const LOG_BYTES: u64 = 20 << 20;
 const LOG_LINES: &str = "50000";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// File, and path of the API.
+/// The API documents to collect, as file name and API path.
 const DOCUMENTS: [(&str, &str); 8] = [
     ("cluster.json", wire::ROOT),
     ("alerts.json", "/pintle/v1/alerts"),
@@ -128,7 +128,7 @@ async fn document(access: &Access, path: &str) -> Result<String> {
     Ok(serde_json::to_string_pretty(&value)?)
 }
 
-/// Annotations may repeat a whole manifest, and a pod's spec has passwords in `env` and `args`.
+/// Drops annotations, which may repeat a whole manifest, and pod specs, which have passwords in `env` and `args`.
 fn trim(object: &mut Value, is_pod: bool) {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.retain(|key, _| key != "annotations" && key != "managedFields");
@@ -162,7 +162,7 @@ fn collect_machine(collector: &mut Collector, layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Parsed and written again, so that comments are left out, too.
+/// Reads a configuration file and redacts its secrets. Serializing it again also drops its comments.
 fn configuration(path: &Path) -> Result<String> {
     // The parser's error would quote the file.
     let mut settings = crate::yaml::document(&pintle_base::text::read(path)?).map_err(|_| anyhow!("not valid YAML"))?;

@@ -1,4 +1,4 @@
-//! `pintle upgrade`: ends the time in which an upgrade can be undone.
+//! `pintle upgrade`: confirms an upgrade, which ends the rollback window.
 
 use anyhow::Result;
 use http::Method;

@@ -23,7 +23,7 @@ pub(crate) enum UserCommand {
         /// A ClusterRole, such as view, edit, admin or cluster-admin
         #[arg(long)]
         role: String,
-        /// Namespace in which the role holds; repeat for each [default: the whole cluster]
+        /// Namespace in which the role applies; repeat for each [default: the whole cluster]
         #[arg(short, long = "namespace", value_name = "NAME")]
         namespaces: Vec<String>,
         /// How long the kubeconfig is valid
@@ -37,7 +37,7 @@ pub(crate) enum UserCommand {
         #[command(flatten)]
         access: AccessArgs,
     },
-    /// Refuse all certificates issued to a user so far, and delete the bindings of `user add`
+    /// Revoke all certificates issued to a user so far, and delete the bindings that `user add` created
     Revoke {
         /// The user, as `kubectl auth whoami` shows it; pintle-admin for admin.kubeconfig
         name: String,
@@ -48,10 +48,10 @@ pub(crate) enum UserCommand {
 
 #[derive(clap::Args)]
 pub(crate) struct RenewArgs {
-    /// Directory of this server's server.yaml; without one there, the kubeconfig is used as it is
+    /// Directory of this server's server.yaml; if there is none, the kubeconfig is used unchanged
     #[arg(long, default_value = SERVICE_DIRECTORY, value_name = "DIRECTORY")]
     directory: PathBuf,
-    /// How long nodes may renew certificates that have expired; 0 ends it
+    /// How long nodes may renew expired certificates; 0 closes the window
     #[arg(long = "for", default_value = "1h", value_name = "TIME", value_parser = duration)]
     window: Duration,
     #[command(flatten)]

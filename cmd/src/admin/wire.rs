@@ -71,7 +71,7 @@ pub(crate) struct MemberStatus {
     pub(crate) revision: Option<i64>,
     /// Empty if it has not reported one: it has never run, or runs an older release.
     pub(crate) version: String,
-    /// The moving address that it holds while it leads.
+    /// The virtual IP that it holds while it leads.
     pub(crate) api_address: Option<IpAddr>,
     pub(crate) backup: BackupState,
     pub(crate) rotation_error: Option<String>,
@@ -81,7 +81,7 @@ pub(crate) struct MemberStatus {
 #[serde(default)]
 pub(crate) struct BackupState {
     pub(crate) last: Option<Timestamp>,
-    /// By the job that fails.
+    /// The last error of each failing job.
     pub(crate) errors: BTreeMap<String, String>,
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct JoinRequest {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct JoinResponse {
     pub(crate) bundle: Bundle,
-    /// With the new one.
+    /// All members, including the new one.
     pub(crate) members: Vec<MemberConfig>,
 }
 
@@ -112,7 +112,7 @@ pub(crate) struct Lifetime {
 #[serde(default)]
 pub(crate) struct BackupList {
     pub(crate) backups: Vec<BackupEntry>,
-    /// Of the targets that cannot be listed.
+    /// Errors from the targets that cannot be listed.
     pub(crate) errors: Vec<String>,
 }
 
@@ -149,9 +149,9 @@ pub(crate) struct RestoredObject {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Action {
     Created,
-    /// It exists, and is as it was.
+    /// The object exists and is unchanged.
     Unchanged,
-    /// It exists with other content, and is kept.
+    /// The object exists with other content, and is left alone.
     Differs,
     Skipped,
     Failed,
@@ -162,7 +162,7 @@ pub(crate) struct NewUser {
     pub(crate) name: String,
     /// A ClusterRole.
     pub(crate) role: String,
-    /// Where it holds; empty for the whole cluster.
+    /// The namespaces in which the role applies; empty for the whole cluster.
     pub(crate) namespaces: Vec<String>,
     pub(crate) lifetime: Lifetime,
 }

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use pintle_node::{AgentOptions, RuntimeChoice};
 
-/// The directory that containerd and CRI-O read as they are shipped.
+/// The directory that containerd and CRI-O read by default.
 const MACHINE: &str = "/etc/cni/net.d";
 /// The name under which the agent writes its CNI configuration.
 pub(crate) const CONFLIST: &str = "10-pintle.conflist";
 
-/// The machine's directory for the machine's runtime, and else the private one that `options` start with.
+/// Returns the system directory if the agent uses the system's runtime, and otherwise the private one in `options`.
 pub(super) fn default(options: &AgentOptions) -> PathBuf {
     let private = &options.network.cni_conf_dir;
     // A runtime with its socket elsewhere has a configuration of its own, and must not change the machine's network.

@@ -1,4 +1,4 @@
-//! `pintle agent`: one worker. Its configuration, and the node library around it.
+//! `pintle agent`: parses and validates the agent's configuration, and runs the node library with it.
 
 mod cni_dir;
 mod registration;
@@ -33,7 +33,7 @@ use crate::networks::{self, NodeAddresses};
 use crate::store::ctl::go::duration;
 use crate::yaml;
 
-/// Runs a worker until it is told to stop. Its containers go on.
+/// Runs the agent until it receives a stop signal. Its containers keep running.
 pub async fn run(args: AgentArgs) -> Result<()> {
     let config = AgentConfig::load(args)?;
     let (options, group) = (options(&config)?, Group::new("agent"));
@@ -65,7 +65,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     group.stop(STOP).await.context("stop the agent")
 }
 
-/// Whether the agent is told to stop because the machine does. Otherwise its pods go on.
+/// Whether the agent is stopping because the machine is shutting down. Otherwise its pods keep running.
 async fn machine_stops() -> bool {
     let asked = tokio::task::spawn_blocking(|| Command::new("systemctl").arg("is-system-running").output());
     asked.await.is_ok_and(|asked| asked.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping"))
@@ -76,7 +76,7 @@ pub fn node_names(name: &str, nodes: u16) -> Vec<String> {
     if nodes == 1 { vec![name.to_owned()] } else { (1..=nodes).map(|number| format!("{name}-{number}")).collect() }
 }
 
-/// Refuses names that no Node can have: a server would refuse them too, but only after the worker has waited for its certificate.
+/// Rejects invalid Node names. A server would reject them too, but only after the agent had waited for its certificate.
 fn check_names(config: &AgentConfig) -> Result<()> {
     for name in node_names(&config.name, config.nodes) {
         let wrong = [names::dns_subdomain(&name), names::label_value(&name)].concat();
@@ -97,7 +97,7 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
         bail!("an agent is one node; only simulated ones can be more: give --runtime simulated with --nodes");
     }
     if config.servers.is_empty() {
-        bail!("no server given: say where the API is with --server HOST:PORT, or `servers` in the configuration");
+        bail!("no server given: set the API's address with --server HOST:PORT, or `servers` in the configuration");
     }
     check_names(config)?;
     join::endpoints(&config.servers)?;
@@ -109,7 +109,7 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
         },
     };
     let address =
-        config.node_ip.context("no node address given: say it with --node-ip, or `node-ip` in the configuration")?;
+        config.node_ip.context("no node address given: set it with --node-ip, or `node-ip` in the configuration")?;
     if is_dual != address.ipv6.is_some() && config.runtime == Runtime::Cri {
         bail!("only one of cluster-cidr and node-ip has IPv6; for dual stack give it to both, after a comma");
     }
@@ -119,7 +119,7 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
     let (pin, token) = match config.token.split('.').collect::<Vec<_>>()[..] {
         ["pintle1", pin, id, secret] => (Some(pin.to_owned()), Some(format!("{id}.{secret}"))),
         [""] => (None, None),
-        _ => bail!("this is no join token; `pintle token create` prints one"),
+        _ => bail!("this is not a join token; `pintle token create` prints one"),
     };
     options.token = token;
     options.trust = match (&config.ca_file, pin) {
@@ -183,7 +183,7 @@ fn settings(config: &AgentConfig) -> Result<AgentSettings> {
     Ok(settings)
 }
 
-/// How long pods have when the machine stops.
+/// Parses the grace periods for graceful node shutdown.
 fn periods(config: &AgentConfig) -> Result<Periods> {
     let read =
         |key: &str, text: &str| duration(text).map_err(|_| anyhow!("{key} is {text:?}; write a time such as 30s"));
@@ -195,7 +195,7 @@ fn periods(config: &AgentConfig) -> Result<Periods> {
     Ok(Periods { all, critical })
 }
 
-/// Thresholds that may be crossed for a while.
+/// Parses the soft eviction thresholds and their grace periods.
 fn soft(config: &AgentConfig) -> Result<Soft> {
     let thresholds = Thresholds::only(&config.eviction_soft).map_err(|text| anyhow!("eviction-soft: {text}"))?;
     let mut patience = BTreeMap::new();
@@ -214,7 +214,7 @@ fn soft(config: &AgentConfig) -> Result<Soft> {
     Ok(Soft { thresholds, patience, grace: config.eviction_max_pod_grace_period.into() })
 }
 
-/// When the node removes images and sends pods away.
+/// Parses the settings for node-pressure eviction and image garbage collection.
 fn pressure(config: &AgentConfig) -> Result<pressure::Settings> {
     let thresholds = Thresholds::new(&config.eviction_hard).map_err(|text| anyhow!("eviction-hard: {text}"))?;
     let images @ (high, low) = (config.image_gc_high_threshold_percent, config.image_gc_low_threshold_percent);
@@ -226,7 +226,7 @@ fn pressure(config: &AgentConfig) -> Result<pressure::Settings> {
     Ok(pressure::Settings { thresholds, images, soft: soft(config)? })
 }
 
-/// What pods do not get.
+/// Validates the resources that are reserved for the system.
 fn reserved(config: &AgentConfig) -> Result<BTreeMap<String, String>> {
     for (name, amount) in &config.reserved {
         if !["cpu", "memory", "ephemeral-storage"].contains(&name.as_str()) {
@@ -239,31 +239,31 @@ fn reserved(config: &AgentConfig) -> Result<BTreeMap<String, String>> {
     Ok(config.reserved.clone())
 }
 
-/// Tasks of the agent end within this time; containers go on.
+/// The time that the agent's tasks get to stop. Containers keep running.
 const STOP: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 #[command(
     after_help = "For a first try:  pintle agent --server 10.0.0.1:6443 --node-ip 10.0.0.11 --token \"$(cat token)\"\n\
-                  `pintle token create` on a server prints the token. Options can stand in the file, too."
+                  `pintle token create` on a server prints the token. Options can also be set in the configuration file."
 )]
 pub struct AgentArgs {
     /// Configuration file (YAML)
     #[arg(long, env = "PINTLE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Name of the node, in lower case; default: the host's name
+    /// Name of the node, in lower case; default: the host name
     #[arg(long, env = "PINTLE_NODE_NAME")]
     name: Option<String>,
-    /// API address of a server, host:port; repeat for each. One is needed, the agent learns the others
+    /// API address of a server, host:port; can be repeated. One is enough: the agent discovers the others
     #[arg(long = "server", env = "PINTLE_SERVERS", value_delimiter = ',', value_name = "ADDRESS")]
     servers: Vec<String>,
-    /// Token to join with (`pintle token create`); needed once
+    /// Token to join with (`pintle token create`); needed only for the first start
     #[arg(long, env = "PINTLE_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// File that holds the token: unlike a command line, only its owner reads it
+    /// File that holds the token; unlike a command line, other users cannot read it
     #[arg(long, env = "PINTLE_TOKEN_FILE", value_name = "FILE", conflicts_with = "token")]
     token_file: Option<PathBuf>,
-    /// Where data is kept
+    /// Data directory
     #[arg(long, env = "PINTLE_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
     /// Socket of the container runtime (CRI)
@@ -272,7 +272,7 @@ pub struct AgentArgs {
     /// Directory in which the runtime looks for CNI configuration; default: /etc/cni/net.d
     #[arg(long, env = "PINTLE_CNI_CONF_DIR", value_name = "DIRECTORY")]
     cni_conf_dir: Option<PathBuf>,
-    /// Address of this worker that other workers reach, and for dual stack one of IPv6 after a comma; needed
+    /// IP address at which other nodes reach this one; for dual stack, add an IPv6 address after a comma. Required
     #[arg(long, env = "PINTLE_NODE_IP", value_name = "ADDRESS")]
     node_ip: Option<NodeAddresses>,
     /// File with the machine's resolvers, for pods and for names outside the cluster; default: /etc/resolv.conf
@@ -289,9 +289,9 @@ pub struct AgentArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Tunnel {
-    /// Where there is a router between the two.
+    /// Tunnel only if there is a router between the two nodes.
     Auto,
-    /// Also in one network segment, if it drops packets of pods, as those of clouds do.
+    /// Tunnel even within one network segment, for networks that drop pod traffic, as cloud networks do.
     Always,
 }
 
@@ -299,7 +299,7 @@ pub enum Tunnel {
 #[serde(rename_all = "kebab-case")]
 pub enum PodNetwork {
     Pintle,
-    /// Another plugin makes it, such as Calico or Cilium.
+    /// Another CNI plugin provides the pod network, such as Calico or Cilium.
     Other,
 }
 
@@ -318,62 +318,64 @@ pub struct AgentConfig {
     pub node_ip: Option<NodeAddresses>,
     /// Labels that the Node gets at each start.
     pub node_labels: BTreeMap<String, String>,
-    /// Taints that the Node gets when it is made, each as `key=value:effect`.
+    /// Taints that the Node gets when it is created, each as `key=value:effect`.
     pub node_taints: Vec<String>,
     pub max_pods: u16,
     /// The most processes and threads that one pod may have. Unset or -1: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_pids_limit: Option<i64>,
     pub cloud_provider: CloudProvider,
-    /// What the cloud calls this machine.
+    /// The cloud provider's ID for this machine.
     pub provider_id: Option<String>,
     pub runtime: Runtime,
     pub nodes: u16,
     pub runtime_endpoint: Option<PathBuf>,
     pub cni_conf_dir: Option<PathBuf>,
-    /// The machine's resolvers as pods and cluster DNS use them, in place of /etc/resolv.conf.
+    /// The resolver configuration for pods and cluster DNS, instead of /etc/resolv.conf.
     pub resolv_conf: Option<PathBuf>,
-    /// Where logs of containers go. Unset: /var/log/pods, with links for collectors in /var/log/containers.
+    /// The directory for container logs. Unset: /var/log/pods, with links for log collectors in /var/log/containers.
     pub log_dir: Option<PathBuf>,
-    /// Space for the lines of these logs that wait for the servers; 0 if none are kept. Unset: 256Mi.
+    /// Disk space for log lines that the servers have not collected yet; 0 disables the spool. Unset: 256Mi.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_spool_size: Option<Amount>,
-    /// Whether containers without a seccomp profile get that of the runtime.
+    /// Whether containers without a seccomp profile get the runtime's default profile.
     pub seccomp_default: bool,
     /// Whether this agent enforces NetworkPolicies; another network plugin may do it instead.
     pub network_policies: bool,
-    /// Who makes the pods' network.
+    /// The provider of the pod network.
     pub pod_network: PodNetwork,
-    /// When packets between pods of two workers go through a tunnel.
+    /// When pod traffic between two nodes goes through a tunnel.
     pub tunnel: Tunnel,
-    /// Where this agent serves Ingresses; 0 if it serves none.
+    /// The port on which this agent serves Ingresses; 0 disables it.
     pub ingress_port: u16,
-    /// Directory with manifests of pods that this worker runs by itself.
+    /// The directory with the manifests of this node's static pods.
     pub static_pod_path: Option<PathBuf>,
-    /// Where tools find what a kubelet shows; 0 if nowhere.
+    /// The port of the kubelet-compatible endpoints for tools; 0 disables it.
     pub kubelet_port: u16,
-    /// What the machine keeps for itself: `cpu`, `memory`, `ephemeral-storage`.
+    /// Resources reserved for the system: `cpu`, `memory`, `ephemeral-storage`.
     pub reserved: BTreeMap<String, String>,
-    /// How little of memory and disk may be left before pods are sent away, as in the configuration of a kubelet.
+    /// Hard eviction thresholds for memory and disk, as in the kubelet's configuration.
     pub eviction_hard: BTreeMap<String, String>,
-    /// The same for thresholds that may be crossed for a while, with that time for each, and the seconds that pods then have to end.
+    /// Soft eviction thresholds. The next two keys give how long each may be exceeded, and the seconds that evicted
+    /// pods get to terminate.
     pub eviction_soft: BTreeMap<String, String>,
     pub eviction_soft_grace_period: BTreeMap<String, String>,
     pub eviction_max_pod_grace_period: u32,
-    /// How long pods have to end when the machine is shut down, and the part of it for critical ones. None if 0.
+    /// The time that pods get to terminate when the machine shuts down; the next key reserves part of it for critical
+    /// pods. 0 disables graceful node shutdown.
     pub shutdown_grace_period: String,
     pub shutdown_grace_period_critical_pods: String,
-    /// Part of the images' disk, in percent, above which unused images are removed, and down to which.
+    /// The image disk's usage, in percent, above which unused images are removed until it falls to the low threshold.
     pub image_gc_high_threshold_percent: u8,
     pub image_gc_low_threshold_percent: u8,
-    /// Kernel settings that pods may change beside the safe ones, such as `net.core.somaxconn` or `kernel.msg*`.
+    /// Sysctls that pods may set besides the safe ones, such as `net.core.somaxconn` or `kernel.msg*`.
     pub allowed_unsafe_sysctls: Vec<String>,
     pub cluster_domain: String,
     pub cluster_dns: IpAddr,
     pub cluster_cidr: String,
     /// The servers' `service-cidr`.
     pub service_cidr: String,
-    /// Domains with resolvers of their own: name to addresses, at port 53.
+    /// DNS stub domains, each with the addresses of its resolvers (port 53).
     pub stub_domains: BTreeMap<String, Vec<IpAddr>>,
 }
 
@@ -426,7 +428,7 @@ impl Default for AgentConfig {
     }
 }
 
-/// The token in a file. None if the file is gone: a node that has joined needs no token.
+/// Reads the token from a file. A missing file gives an empty token, because a node that has joined needs none.
 fn read_token(path: &Path) -> Result<String> {
     match text::read(path).map_err(std::io::Error::from) {
         Ok(text) => Ok(text.trim().to_owned()),
@@ -438,7 +440,7 @@ fn read_token(path: &Path) -> Result<String> {
     }
 }
 
-/// Hosts often have names in upper case, and Nodes never: kubelets do the same.
+/// Lowercases a name as the kubelet does: host names often have capitals, which Node names cannot.
 fn node_name(given: &str) -> String {
     given.trim().to_lowercase()
 }
@@ -456,7 +458,7 @@ impl AgentConfig {
             None => Self::default(),
         };
         config.name = node_name(&args.name.unwrap_or(config.name));
-        // What the command line says stands for both entries of the file.
+        // A token from the command line overrides both `token` and `token-file`.
         if let Some(token) = args.token {
             (config.token, config.token_file) = (token, None);
         } else if args.token_file.is_some() {

@@ -1,6 +1,6 @@
-//! What a worker says of itself when it registers: labels, taints, room for pods, and its place in a cloud. Read from the agent's configuration.
+//! Node registration settings from the agent's configuration: labels, taints, pod capacity and cloud provider.
 //!
-//! Always holds: what the API would refuse is refused here, before the worker joins.
+//! Invariant: anything that the API server would reject is rejected here, before the node joins.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::AgentConfig;
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
-/// Who knows the machine's zone, type and addresses.
+/// The source of the machine's zone, instance type and addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CloudProvider {
@@ -24,16 +24,16 @@ pub enum CloudProvider {
     External,
 }
 
-/// Sets these parts of `options`.
+/// Copies the registration settings into `options`.
 ///
 /// # Errors
-/// With the key that is wrong.
+/// A setting is invalid; the error names its key.
 pub fn fill(config: &AgentConfig, options: &mut AgentOptions) -> Result<()> {
     for (key, value) in &config.node_labels {
         check_pair("node-labels", key, value)?;
         if !node_labels::may_set(key) {
             bail!(
-                "node-labels: a worker may not give itself {key:?}; set it afterwards: kubectl label node {} {key}={value}",
+                "node-labels: a node may not give itself {key:?}; set it afterwards: kubectl label node {} {key}={value}",
                 config.name
             );
         }
@@ -45,7 +45,7 @@ pub fn fill(config: &AgentConfig, options: &mut AgentOptions) -> Result<()> {
         bail!("node-taints has {}:{} twice; leave one out", twice.key, twice.effect);
     }
     if config.max_pods == 0 {
-        bail!("max-pods is 0; to keep pods away from this worker, give it a taint in node-taints");
+        bail!("max-pods is 0; to keep pods away from this node, give it a taint in node-taints");
     }
     options.max_pods = config.max_pods.into();
     options.external_cloud = config.cloud_provider == CloudProvider::External;
@@ -56,7 +56,7 @@ pub fn fill(config: &AgentConfig, options: &mut AgentOptions) -> Result<()> {
 /// Reads `key=value:effect` or `key:effect`, as `kubectl taint` does.
 fn taint(text: &str) -> Result<Taint> {
     let Some((pair, effect)) = text.rsplit_once(':').filter(|(_, effect)| EFFECTS.contains(effect)) else {
-        bail!("node-taints: {text:?} is no taint; write key=value:effect, with one of {}", EFFECTS.join(", "));
+        bail!("node-taints: {text:?} is not a taint; write key=value:effect, with one of {}", EFFECTS.join(", "));
     };
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     check_pair("node-taints", key, value)?;

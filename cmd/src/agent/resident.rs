@@ -1,7 +1,8 @@
-//! Lets go of the parts of the program that only its start has needed: the command line, joining, the set-up of libraries.
+//! Reduces the agent's resident memory by unmapping code that only startup needed: the command line, joining and
+//! library initialization.
 //!
-//! The kernel maps code 64 KiB at a time and keeps it mapped, which makes it count as memory in use. Always holds: only pages that equal their file are
-//! unmapped, so what runs later finds them again, mostly in the kernel's cache.
+//! The kernel maps code 64 KiB at a time and keeps it mapped, so it counts as used memory. Invariant: only clean,
+//! file-backed pages are unmapped, so later code faults them in again, mostly from the page cache.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -19,15 +20,16 @@ pub async fn shed_after_start() {
 #[allow(unsafe_code)]
 fn shed() {
     for range in unchanged(&std::fs::read_to_string("/proc/self/smaps").unwrap_or_default()) {
-        // SAFETY: the range is a read-only mapping of a file without any page of its own, so its content stays the same. The program unloads no
-        // library, so the mapping is still there.
+        // SAFETY: the range is a read-only file mapping without private pages, so its content stays the same. The
+        // process unloads no library, so the mapping still exists.
         if unsafe { libc::madvise(range.start as *mut libc::c_void, range.len(), libc::MADV_DONTNEED) } != 0 {
             tracing::debug!(error = %std::io::Error::last_os_error(), "code stays mapped");
         }
     }
 }
 
-/// The read-only mappings of files in `smaps` that have no page of their own. Those that the loader has written to, and then protected, have.
+/// Returns the read-only file mappings in `smaps` that have no private pages. This excludes mappings that the loader
+/// wrote to and then protected.
 fn unchanged(smaps: &str) -> Vec<Range<usize>> {
     let (mut found, mut mapping) = (Vec::new(), None);
     for line in smaps.lines() {
@@ -62,7 +64,7 @@ mod tests {
             mapping(6, "r--p", "", 0, 0),
         ];
         assert_eq!(unchanged(&smaps.concat()), [Range { start: 0x1000, end: 0x1fff }]);
-        // This process goes on afterwards.
+        // The process must survive this.
         shed();
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn warn_if_fixed(grace_period: Duration) {
     }
 }
 
-/// The library's own variant has 32 bits, which hold 71 minutes.
+/// Formats the request by hand: the library's variant has 32 bits, which hold only 71 minutes.
 fn request(grace_period: Duration) -> String {
     format!("EXTEND_TIMEOUT_USEC={}", grace_period.saturating_add(MARGIN).as_micros())
 }

@@ -46,7 +46,7 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         reading: SourceArgs,
     },
-    /// Print the secret that a restore needs; keep it outside the cluster
+    /// Print the secret that a restore needs; store it outside the cluster
     Secret {
         #[command(flatten)]
         access: AccessArgs,

@@ -1,4 +1,4 @@
-//! The setting `backup` of a server.
+//! The `backup` section of a server's configuration.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,7 +48,8 @@ pub(super) struct S3Config {
 }
 
 impl S3Config {
-    /// Reads the files that it names. Without a credentials file, the environment has them.
+    /// Builds the bucket client, reading the configured files. Without a credentials file, credentials come from the
+    /// environment.
     pub(super) fn bucket(&self) -> Result<Bucket> {
         let read = |path: &Path| text::read(path).with_context(|| format!("read {}", path.display()));
         let credentials = match &self.credentials_file {
@@ -70,13 +71,13 @@ impl S3Config {
     }
 }
 
-/// The setting, checked and with its defaults.
+/// The validated `backup` settings, with defaults applied.
 pub(crate) struct Plan {
     pub(crate) directory: PathBuf,
     pub(crate) bucket: Option<Bucket>,
     /// Zero: a backup is taken only on request.
     pub(super) interval: Duration,
-    /// Of each kind, for each server and target.
+    /// The number of backups to retain, per kind, server and target.
     pub(super) keep: usize,
     /// How far back a point-in-time restore reaches. Zero: no changes are recorded.
     pub(crate) history: Duration,
@@ -124,7 +125,7 @@ impl Plan {
         self.bucket.clone().map(|bucket| Target::S3(Box::new(bucket)))
     }
 
-    /// The directory first.
+    /// Returns all targets, the local directory first.
     pub(crate) fn targets(&self) -> Vec<Target> {
         [self.local()].into_iter().chain(self.remote()).collect()
     }

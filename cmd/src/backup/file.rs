@@ -1,7 +1,7 @@
-//! Writes and reads the files of a backup directory. Blocks.
+//! Writes and reads the files of a backup directory, with blocking I/O.
 //!
-//! Always holds: a file gets its name only when it is complete and synced, and writing stops before the disk is full: it
-//! may be the store's.
+//! Invariants: a file gets its final name only when it is complete and synced, and writing stops before the disk is
+//! full, because the store may share it.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
@@ -25,11 +25,11 @@ use crate::server::ServerConfig;
 const RESERVE_BYTES: u64 = 256 << 20;
 const SPACE_CHECK_BYTES: usize = 8 << 20;
 
-/// What a backup holds beside the snapshot.
+/// The metadata that a backup holds beside the snapshot.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct Manifest {
-    /// Of pintle.
+    /// The version of pintle that took the backup.
     pub(crate) version: String,
     pub(crate) server: String,
     pub(crate) taken: Timestamp,
@@ -80,7 +80,8 @@ pub(super) fn save_backup(
     write().with_context(|| format!("write a backup to {}", directory.display()))
 }
 
-/// Returns the size of the file. Its manifest is its name, so that it cannot stand in for another segment.
+/// Writes a change segment and returns its size. The manifest holds the segment's name, so that the file cannot be
+/// substituted for another segment.
 pub(super) fn save_segment(directory: &Path, name: &SegmentName, secret: &Secret, payload: &[u8]) -> Result<u64> {
     let path = directory.join(name.to_string());
     let write = || {
@@ -127,7 +128,7 @@ struct Partial {
 }
 
 impl Partial {
-    /// One name for each server, so that what a crash leaves is overwritten the next time.
+    /// Uses one name per server, so that the next attempt overwrites what a crash left behind.
     fn create(directory: &Path, origin: &Origin, stop: CancellationToken) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         Self::at(directory.join(format!(".{:08x}-{}.partial", origin.cluster, origin.server)), stop)

@@ -1,4 +1,4 @@
-//! Finds a moment in a backup target: the backup before it, and the changes from there on.
+//! Point-in-time lookup in a backup target: finds the last backup before a given time, and the changes since.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -59,7 +59,7 @@ pub(crate) async fn choose(target: &Target, time: Timestamp, cluster: Option<u32
     })
 }
 
-/// What changed between a backup and a moment.
+/// The changes between a backup and a point in time.
 #[derive(Default)]
 pub(crate) struct Delta {
     /// The last value of each changed key; `None` if it was deleted.

@@ -1,8 +1,8 @@
 //! A server's backups: the schedule, retention, and the copies in the bucket.
 //!
-//! Each server keeps its own, so none depends on a leader or on another server's disk. Always holds: a backup is taken
-//! only after a linearizable read, so that a server which is cut off never replaces good backups with old data; and old
-//! ones are deleted only after a new one was verified.
+//! Each server takes its own, so none depends on a leader or on another server's disk. Invariants: a backup is taken
+//! only after a linearizable read, so that a partitioned server never replaces good backups with stale data; and old
+//! backups are deleted only after a new one was verified.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -26,7 +26,7 @@ use super::{Plan, blocking, history, shipper};
 use crate::admin::wire::{BackupEntry, BackupState};
 use crate::server::ServerConfig;
 
-/// The schedule goes by the wall clock, which may be set.
+/// The schedule follows the wall clock, which may jump, so it is rechecked this often.
 const SCHEDULE_CHECK: Duration = Duration::from_secs(600);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ pub(crate) struct Backups {
     writing: tokio::sync::Mutex<()>,
     state: watch::Sender<BackupState>,
     saved: AtomicU64,
-    /// No change up to this revision still waits for its segment.
+    /// The revision up to which all changes are in segments.
     pub(super) recorded: watch::Sender<i64>,
     /// Local files that the bucket lacks.
     pending: parking_lot::Mutex<BTreeSet<String>>,
@@ -104,7 +104,7 @@ impl Backups {
 
     /// Waits until the changes up to `time`, which has passed, are in segments.
     pub(crate) async fn wait_until_recorded(&self, time: Timestamp) -> Result<()> {
-        // An older moment can be restored although recording fails now. Names are rounded up to a second.
+        // An earlier time can be restored even if recording currently fails. Segment names are rounded up to a second.
         let segments = history::segments(&self.plan.local(), self.origin().cluster).await?;
         if segments.iter().any(|(name, _)| name.time.as_second() > time.as_second() + 1) {
             return Ok(());
@@ -187,7 +187,7 @@ impl Backups {
 
     async fn run_schedule(self: Arc<Self>) {
         if !self.plan.history.is_zero() {
-            // Recording begins with a backup if it has none to go on from; the schedule must not take a second one.
+            // Recording takes a backup first if it has none to continue from; the schedule must not take a second one.
             let (started, has_started) = tokio::sync::oneshot::channel();
             self.group.spawn_until_stopped("backup-changes", shipper::run(Arc::clone(&self), started));
             if has_started.await.is_err() {
@@ -203,12 +203,12 @@ impl Backups {
         }
     }
 
-    /// Returns the time until the next one is due.
+    /// Takes a scheduled backup if one is due, and returns the time until the next.
     async fn save_if_due(&self) -> Result<Duration> {
         let own = self.own_backups(&self.plan.local()).await?;
         let (now, last) = (Timestamp::now(), own.iter().map(|name| name.time).max());
         self.state.send_if_modified(|state| std::mem::replace(&mut state.last, last) != last);
-        // One from the future was taken by a wrong clock, and must not hold up the schedule.
+        // A backup dated in the future was taken with a wrong clock, and must not hold up the schedule.
         let scheduled = own.iter().filter(|name| name.kind == Kind::Scheduled);
         match scheduled.map(|name| now.duration_since(name.time).unsigned_abs()).min() {
             Some(age) if age < self.plan.interval => Ok(self.plan.interval - age),
@@ -249,7 +249,7 @@ impl Backups {
         }
     }
 
-    /// Queues what an earlier process left, or wrote before there was a bucket.
+    /// Queues the local files that the bucket lacks: left by an earlier process, or written before there was a bucket.
     async fn find_missing(&self, bucket: &Bucket) -> Result<()> {
         let is_own = |name: &str| {
             let backup = BackupName::parse(name).map(|name| name.origin);
@@ -310,7 +310,7 @@ pub(crate) async fn before_upgrade(config: &Arc<ServerConfig>, store: &Store, cl
     )
 }
 
-/// Writes a backup to the directory, and prunes that.
+/// Writes a backup to the local directory, and prunes the directory.
 async fn write(
     config: &Arc<ServerConfig>,
     store: &Store,
@@ -325,7 +325,7 @@ async fn write(
     Ok(saved)
 }
 
-/// A failure is no failure of the backup: a bucket may forbid deleting.
+/// Deletes expired backups. A failure does not fail the backup, because a bucket may forbid deleting.
 async fn prune(target: &Target, latest: &BackupName, keep: usize) {
     let pruned = async {
         let all: Vec<BackupName> = history::backups(target).await?.into_iter().map(|(name, _)| name).collect();

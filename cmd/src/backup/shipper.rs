@@ -1,7 +1,7 @@
 //! Records the store's changes in segments, for point-in-time restores.
 //!
-//! Always holds: a server's segments continue each other, or begin at one of its backups. Recording is a watch like any
-//! other, so it never holds up a write; one that falls behind the compaction starts over with a new backup.
+//! Invariant: a server's segments continue each other, or begin at one of its backups. Recording is an ordinary watch,
+//! so it never delays a write; if it falls behind compaction, it starts over with a new backup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +25,11 @@ use crate::pki::Authority;
 const FLUSH_INTERVAL: Duration = Duration::from_secs(4);
 const SEGMENT_BYTES: usize = 16 << 20;
 /// Without changes, an empty segment records the position this often, well within the 5 minutes of history that the
-/// store keeps. A restarted server goes on from there.
+/// store retains. A restarted server resumes from there.
 const IDLE_INTERVAL: Duration = Duration::from_secs(120);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Runs for ever. `started` is sent once there is a backup to go on from, or the first attempt has failed.
+/// Runs forever. `started` is sent once there is a backup to continue from, or the first attempt has failed.
 pub(super) async fn run(backups: Arc<Backups>, started: oneshot::Sender<()>) {
     let (mut started, mut backoff) = (Some(started), retries());
     loop {
@@ -65,7 +65,7 @@ struct Shipper<'a> {
 }
 
 impl<'a> Shipper<'a> {
-    /// Goes on after this server's last segment, if the store still has what followed it.
+    /// Resumes after this server's last segment, if the store still has the revisions that follow it.
     async fn resume(backups: &'a Arc<Backups>) -> Result<Self> {
         let (local, store) = (backups.plan.local(), &backups.store);
         let secret = Authority::load(&backups.config().pki_dir)?.backup_secret()?;
@@ -86,7 +86,7 @@ impl<'a> Shipper<'a> {
         Ok(shipper)
     }
 
-    /// Returns why it cannot go on. Calls `flushed` after each segment.
+    /// Records changes until an error occurs, and returns it. Calls `flushed` after each segment.
     async fn record(&mut self, mut flushed: impl FnMut()) -> anyhow::Error {
         let (key, range_end) = ("\0".into(), "\0".into());
         let options = WatchOptions { key, range_end, start_revision: self.written + 1, ..WatchOptions::default() };
@@ -119,7 +119,7 @@ impl<'a> Shipper<'a> {
         Ok(())
     }
 
-    /// In the background, since the next changes must not wait.
+    /// Prunes segments in the background, so that the next changes do not wait.
     fn keep_within_limits(&mut self) {
         let limit = self.backups.plan.history_bytes;
         // The segments since the last backup must never be the ones that are pruned for their size.

@@ -1,4 +1,4 @@
-//! Where a command finds backups without a running cluster, and the secret for them.
+//! The flags that locate backups, and their secret, without a running cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -37,7 +37,7 @@ pub(crate) struct SourceArgs {
     s3_ca_file: Option<PathBuf>,
 }
 
-/// A target, and one file in it unless the choice is left open.
+/// A backup target, and optionally one file in it.
 pub(crate) struct Source {
     pub(crate) target: Target,
     pub(crate) file: Option<String>,

@@ -1,4 +1,4 @@
-//! Directories that hold what a benchmark makes.
+//! Scratch directories for benchmark data.
 
 use std::collections::HashSet;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// Removes what it names, whatever happens.
+/// A directory that is removed on drop.
 pub struct Directory(pub PathBuf);
 
 impl Directory {
@@ -20,12 +20,13 @@ impl Directory {
 impl Drop for Directory {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(%error, dir = %self.0.display(), bytes = size(&self.0), "data of a benchmark stays");
+            tracing::warn!(%error, dir = %self.0.display(), bytes = size(&self.0), "benchmark data was not removed");
         }
     }
 }
 
-/// Bytes that files below `dir` take; once for each file, however many names it has: snapshots share files with the state by hard links.
+/// Returns the disk usage of the files below `dir`. Hard links count once, because snapshots share files with the
+/// state.
 pub fn size(dir: &Path) -> u64 {
     size_besides(dir, &mut HashSet::new())
 }

@@ -1,10 +1,10 @@
-//! What was measured, as numbers: of requests sent again and again, and single figures of what a database goes through.
+//! Benchmark statistics: throughput, latency percentiles and resource usage of repeated requests.
 //!
-//! Always holds: a percentile is a value that was seen (nearest rank); of several runs the median counts.
+//! A percentile is always an observed value (nearest rank). Several runs are summarized by their median.
 
 use std::time::Duration;
 
-/// One request: when it was answered, from the beginning of the measurement, and how long that took.
+/// One request: its completion time since the start of the measurement, and its latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     pub at_ms: u32,
@@ -12,33 +12,33 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// An hour and more is as long as can be told; nothing here takes so long.
+    /// Saturates at a little over an hour of latency, which no request reaches.
     pub fn new(at: Duration, took: Duration) -> Self {
         let most = |value: u128| u32::try_from(value).unwrap_or(u32::MAX);
         Self { at_ms: most(at.as_millis()), took_us: most(took.as_micros()) }
     }
 }
 
-/// Of requests of one kind, all figures of one run or medians of several.
+/// The statistics of one kind of request: from one run, or the medians of several.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Figures {
     pub per_second: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
     pub p999_ms: f64,
-    /// Of all members, per request.
+    /// CPU time of all members, per request.
     pub cpu_us: f64,
-    /// Of this program, per request: it has the same cores.
+    /// CPU time of the benchmark client per request; it shares the members' cores.
     pub client_cpu_us: f64,
-    /// Of all members.
+    /// Memory of all members.
     pub memory_mb: f64,
     pub disk_mb: f64,
-    /// Writes of the log to stable storage, of all members: nobody is fast by leaving them out.
+    /// Log fsyncs of all members, which show that neither system gains speed by skipping them.
     pub syncs_per_second: f64,
 }
 
 impl Figures {
-    /// Throughput and latencies.
+    /// Computes throughput and latencies from `samples`.
     pub fn of(samples: &[Sample], elapsed: Duration) -> Self {
         let mut took: Vec<u32> = samples.iter().map(|sample| sample.took_us).collect();
         took.sort_unstable();
@@ -48,13 +48,13 @@ impl Figures {
     }
 }
 
-/// The percentile of a sorted sample, in milliseconds; zero of none.
+/// Returns a percentile of sorted latencies, in milliseconds; zero if there are none.
 fn rank(sorted: &[u32], permille: usize) -> f64 {
     let rank = (sorted.len() * permille).div_ceil(1000).max(1);
     sorted.get(rank - 1).map_or(0.0, |us| f64::from(*us) / 1e3)
 }
 
-/// The columns of requests, in the order of tables: name for people, name for programs, decimals, value.
+/// A column of the request tables: heading, JSON key, decimals and accessor.
 pub type Column = (&'static str, &'static str, usize, fn(&Figures) -> f64);
 pub const COLUMNS: [Column; 9] = [
     ("req/s", "per_second", 0, |figures| figures.per_second),
@@ -68,14 +68,14 @@ pub const COLUMNS: [Column; 9] = [
     ("fsync/s", "fsyncs_per_second", 0, |figures| figures.syncs_per_second),
 ];
 
-/// The middle one; of an even number the upper middle. Nothing of nothing.
+/// Returns the median: the upper one for an even count, and `None` for no values.
 pub fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
 }
 
-/// Of each figure the median of the runs.
+/// Returns the median of each statistic over the runs.
 pub fn medians(runs: &[Figures]) -> Option<Figures> {
     let of = |value: fn(&Figures) -> f64| median(runs.iter().map(value));
     Some(Figures {
@@ -91,7 +91,7 @@ pub fn medians(runs: &[Figures]) -> Option<Figures> {
     })
 }
 
-/// Ours as a part of theirs; nothing where that says nothing.
+/// Returns `ours / theirs`, or `None` if that is not a positive, finite number.
 pub fn ratio(ours: f64, theirs: f64) -> Option<f64> {
     let ratio = ours / theirs;
     (ratio.is_finite() && ratio > 0.0).then_some(ratio)

@@ -1,4 +1,4 @@
-//! `bench idle`: what a cluster costs while nothing is asked of it, and whether it keeps its leader meanwhile.
+//! `bench idle`: measures an idle cluster's resource usage, and checks that it keeps its leader.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use super::{Common, Target, usage, write_json};
 pub struct Args {
     #[command(flatten)]
     common: Common,
-    /// How long to look
+    /// How long to measure
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
     seconds: u64,
 }
 
-/// How often the term is looked at.
+/// How often the Raft term is checked.
 const LOOK: Duration = Duration::from_secs(1);
 
 pub async fn run(args: Args) -> Result<()> {
@@ -26,7 +26,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 async fn measure(target: &Target, args: &Args) -> Result<()> {
-    eprintln!("looking for {} s ...", args.seconds);
+    eprintln!("measuring for {} s ...", args.seconds);
     let (term, before, started) = (target.term().await?, usage::read(target), clock::now());
     let (mut last, mut peak) = (term, before.clone());
     while started.elapsed() < Duration::from_secs(args.seconds) {

@@ -1,8 +1,8 @@
-//! `pintle bench`: figures of a running cluster, as its users would feel them, and of the API and the store beside those of others. What is
-//! made is removed again.
+//! `pintle bench`: benchmarks of a running cluster as its users experience it, and of the API server and the store
+//! against upstream's. Everything that a benchmark creates is removed afterwards.
 //!
-//! Always holds: what is measured is what a client sees over TLS at the cluster's one address; figures of a run are
-//! printed together with what they were measured on and, with `--json`, written to a file.
+//! Cluster benchmarks measure what a client sees over TLS at the cluster's load-balanced address. Results are printed
+//! together with the setup they were measured on and, with `--json`, written to a file.
 
 mod api;
 mod directory;
@@ -33,15 +33,16 @@ use crate::pki::{Authority, Subject};
 
 #[derive(clap::Subcommand)]
 pub enum BenchCommand {
-    /// Thousands of pods: time until all run, latency of the API meanwhile and after, memory of each server
+    /// Start thousands of pods: time until all run, API latency during and after, memory of each server
     Scale(scale::Args),
-    /// Time from creating a pod to seeing it run, one pod after the other
+    /// Pod startup latency: time from creating a pod to seeing it run, one pod at a time
     Pods(pods::Args),
-    /// Nothing happens: memory and CPU of each process, and whether anybody stood for election
+    /// Idle cost: memory and CPU of each process, and whether any leader election happens
     Idle(idle::Args),
-    /// The store against an etcd, both started for it: throughput, latency, CPU and memory of each kind of request
+    /// Compare the store with etcd, starting both: throughput, latency, CPU and memory per kind of request
     Store(Box<store::Args>),
-    /// The API against a kube-apiserver, both started for it: throughput, latency, CPU and memory of each kind of request
+    /// Compare the API server with kube-apiserver, starting both: throughput, latency, CPU and memory per kind of
+    /// request
     Api(Box<api::Args>),
 }
 
@@ -55,7 +56,8 @@ pub async fn run(command: BenchCommand) -> Result<()> {
     }
 }
 
-/// Does `work`, which owns the processes and data that it makes: whoever interrupts it finds nothing left of them.
+/// Runs `work` until it completes or a signal arrives. It owns its processes and data, so an interruption leaves
+/// nothing behind.
 async fn or_interrupted(work: impl Future<Output = Result<()>>) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
@@ -67,9 +69,9 @@ async fn or_interrupted(work: impl Future<Output = Result<()>>) -> Result<()> {
     std::process::exit(code)
 }
 
-/// Tasks of a benchmark end within this time.
+/// The time that a benchmark's tasks get to stop.
 const STOP: Duration = Duration::from_secs(5);
-/// Servers may be silent for this long before a benchmark gives up.
+/// How long the servers may be unresponsive before a benchmark gives up.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A running local cluster to measure.
@@ -88,7 +90,7 @@ impl Target {
         Ok(Self { layout, state, group })
     }
 
-    /// A client with a connection of its own to the cluster's one address.
+    /// Returns a client with its own connection to the cluster's load-balanced address.
     fn client(&self) -> Result<kube::Client> {
         let authority = Authority::load(&self.layout.pki())?;
         let leaf = authority.issue(&Subject {
@@ -110,7 +112,8 @@ impl Target {
         Ok(status)
     }
 
-    /// The newest term any server is in; it moves with every election. Servers too busy to answer are waited for.
+    /// Returns the highest Raft term of any server, which rises with every election. Waits for servers that are too
+    /// busy to respond.
     async fn term(&self) -> Result<u64> {
         let deadline = clock::now() + PATIENCE;
         loop {
@@ -120,13 +123,13 @@ impl Target {
             }
             if clock::now() > deadline {
                 let status = self.state.command("cluster status");
-                bail!("no server tells its term for {} s; see: {status}", PATIENCE.as_secs());
+                bail!("no server has reported its term for {} s; see: {status}", PATIENCE.as_secs());
             }
             clock::sleep(Duration::from_millis(200)).await;
         }
     }
 
-    /// Runs `work` until it is done, or until a signal asks for the end; then ends all tasks.
+    /// Runs `work` until it completes or a signal arrives, then stops all tasks.
     async fn within<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let token = self.group.token();
         let result = tokio::select! {
@@ -138,7 +141,7 @@ impl Target {
     }
 }
 
-/// A namespace of the benchmark's own, with the service account its pods need.
+/// Creates the benchmark's namespace, and waits for the service account that its pods need.
 async fn make_namespace(client: &kube::Client, name: &str, limit: Duration) -> Result<()> {
     let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": name}}))?;
     let namespaces: Api<Namespace> = Api::all(client.clone());
@@ -161,7 +164,7 @@ async fn remove_namespace(client: &kube::Client, name: &str, limit: Duration) ->
     let namespaces: Api<Namespace> = Api::all(client.clone());
     let started = clock::now();
     namespaces.delete(name, &DeleteParams::default()).await.with_context(|| format!("remove namespace {name}"))?;
-    // A look that fails tells nothing: under load a connection may be moved to another server.
+    // A failed request proves nothing: under load a connection may be moved to another server.
     while !matches!(namespaces.get_opt(name).await, Ok(None)) {
         if started.elapsed() > limit {
             bail!("namespace {name} is still there after {} s", limit.as_secs());
@@ -171,11 +174,11 @@ async fn remove_namespace(client: &kube::Client, name: &str, limit: Duration) ->
     Ok(started.elapsed())
 }
 
-/// Writes the figures of a run for programs.
+/// Writes the results of a run as JSON.
 fn write_json(path: Option<&Path>, figures: &Value) -> Result<()> {
     let Some(path) = path else { return Ok(()) };
     std::fs::write(path, serde_json::to_string_pretty(figures)?)
-        .with_context(|| format!("write the figures to {}", path.display()))
+        .with_context(|| format!("write the results to {}", path.display()))
 }
 
 /// Options that every benchmark has.
@@ -184,7 +187,7 @@ struct Common {
     /// Name of the local cluster
     #[arg(long, default_value = "default")]
     name: String,
-    /// Write the figures to this file as JSON
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }

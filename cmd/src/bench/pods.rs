@@ -1,4 +1,5 @@
-//! `bench pods`: from the create request to the moment a watching client is told that the pod runs. The image is there.
+//! `bench pods`: measures the time from the create request until a watching client sees the pod running. The image is
+//! already present.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use serde_json::json;
 use super::{Common, Target, make_namespace, remove_namespace, write_json};
 
 const NAMESPACE: &str = "pintle-bench-pods";
-/// Nothing needs longer than this; what does is a failure.
+/// Any step that takes longer is a failure.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
@@ -55,7 +56,7 @@ async fn all(client: &kube::Client, args: &Args) -> Result<(Vec<Duration>, Vec<D
     Ok((running, ready))
 }
 
-/// Starts one pod and removes it; the times until it was seen running and ready.
+/// Starts one pod and deletes it. Returns the times until it was seen Running and Ready.
 async fn one(pods: &Api<Pod>, name: &str) -> Result<(Duration, Duration)> {
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {"name": name},

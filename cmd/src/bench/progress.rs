@@ -1,10 +1,10 @@
-//! How far a long step is, on standard error, at most once in a second.
+//! Progress reports for long steps, on standard error, at most one line every two seconds.
 
 use std::time::Duration;
 
 use pintle_base::clock::{self, Instant};
 
-/// Between two lines.
+/// The interval between two lines.
 const PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Progress {
@@ -27,7 +27,7 @@ impl Progress {
         }
     }
 
-    /// Says how long it took, if that was long enough to be waited for.
+    /// Prints the step's duration, if it took at least a second.
     pub fn end(&self) {
         if self.started.elapsed() >= Duration::from_secs(1) {
             eprintln!("    {}: done in {:.1} s", self.what, self.started.elapsed().as_secs_f64());
@@ -44,7 +44,7 @@ fn far(done: u64, total: u64, took: Duration) -> String {
     format!("{done} of {total}, {left:.0} s left")
 }
 
-/// Says every two seconds that `work` still goes on.
+/// Awaits `work`, and prints the elapsed time every two seconds.
 pub async fn during<T>(what: &str, work: impl Future<Output = T>) -> T {
     tokio::pin!(work);
     let started = clock::now();

@@ -1,7 +1,9 @@
-//! `bench scale`: Deployments of a hundred replicas until the wanted number of pods runs, with the API asked all the time.
+//! `bench scale`: creates Deployments of a hundred replicas until the requested number of pods runs, while measuring
+//! API latency.
 //!
-//! Latency is that of small requests at a steady rate, each on a connection that the load does not share: creating a
-//! ConfigMap, reading a Deployment, listing 500 pods, and listing all of them. Figures while pods start and after are apart.
+//! Latency is measured with small requests at a steady rate, each on its own connection: creating a ConfigMap, reading
+//! a Deployment, listing 500 pods, and listing all of them. Results during and after pod startup are reported
+//! separately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -30,13 +32,13 @@ const REPLICAS: u32 = 100;
 pub struct Args {
     #[command(flatten)]
     common: Common,
-    /// Pods to run
+    /// Number of pods to run
     #[arg(long, default_value_t = 5000)]
     pods: u32,
-    /// Make no further Deployment while so many pods have yet to start; without it all are made at once
+    /// Create no further Deployment while this many pods have yet to start; by default all are created at once
     #[arg(long, value_name = "PODS", value_parser = clap::value_parser!(u32).range(1..))]
     starting: Option<u32>,
-    /// How long the API is asked once all pods run
+    /// How long to measure API latency once all pods run
     #[arg(long, default_value_t = 20, value_name = "SECONDS")]
     seconds: u64,
     /// Give up when not all pods run after this many seconds
@@ -67,7 +69,7 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     let full = usage::read(target);
     load.stop(super::STOP).await.context("end the load")?;
 
-    eprintln!("\n{} pods run; asking the API for {} s ...", args.pods, args.seconds);
+    eprintln!("\n{} pods run; measuring API latency for {} s ...", args.pods, args.seconds);
     let (quiet, load, settled) = (Latencies::default(), target.group.child("load"), clock::now());
     ask(target, args.pods, &quiet, &load)?;
     clock::sleep(Duration::from_secs(args.seconds)).await;
@@ -104,10 +106,10 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     write_json(args.common.json.as_deref(), &figures)
 }
 
-/// The pods whose phase is Running, as a watching client learns of them. Whole pods would take more memory than a server.
+/// A metadata-only cache of the Running pods. Caching whole pods would take more memory than a server uses.
 type Running = SharedReflector<PartialObjectMeta<Pod>>;
 
-/// Makes Deployments until `args.pods` run. Returns when the last one was made, and when all ran.
+/// Creates Deployments until `args.pods` pods run. Returns the times until the last was created and until all pods ran.
 async fn start_pods(client: &kube::Client, running: &Running, args: &Args) -> Result<(Duration, Duration)> {
     let (started, mut told) = (clock::now(), clock::now());
     let (mut made, mut created) = (0, Duration::ZERO);
@@ -134,7 +136,8 @@ async fn start_pods(client: &kube::Client, running: &Running, args: &Args) -> Re
     }
 }
 
-/// False if it is not known to be there, and is to be made again: an overloaded server loses its clients.
+/// Creates a Deployment. Returns false if the outcome is unknown and it must be retried: an overloaded server drops its
+/// clients.
 async fn make_deployment(client: &kube::Client, name: &str, replicas: u32) -> Result<bool> {
     let deployment: Deployment = serde_json::from_value(json!({
         "metadata": {"name": name},
@@ -147,21 +150,22 @@ async fn make_deployment(client: &kube::Client, name: &str, replicas: u32) -> Re
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(true),
         Err(kube::Error::Api(status)) if status.code < 429 => bail!("create {name}: {}", status.message),
         Err(error) => {
-            eprintln!("  {name} is made again: {error}");
+            eprintln!("  {name} is retried: {error}");
             clock::sleep(Duration::from_secs(1)).await;
             Ok(false)
         }
     }
 }
 
-/// What is asked of the API, how often a second, and with what.
+/// The requests whose latency is measured, with their rates per second.
 const QUESTIONS: [(&str, u64); 4] =
     [("create a ConfigMap", 10), ("get a Deployment", 10), ("list 500 pods", 2), ("list all pods", 1)];
 
-/// Pods up to which the last question is asked that often. With more it is asked less often, so that its bytes a second stay the same.
+/// The pod count up to which the last request has its full rate. Above that it is sent less often, to keep its bytes
+/// per second constant.
 const LISTED: u32 = 5000;
 
-/// Latencies of each question, in the order of [`QUESTIONS`], and how many answers were errors.
+/// The latencies of each request, in the order of [`PROBES`], and the number of errors.
 #[derive(Clone, Default)]
 struct Latencies {
     samples: Arc<Mutex<[Vec<Duration>; QUESTIONS.len()]>>,
@@ -186,7 +190,7 @@ impl Latencies {
     }
 }
 
-/// Starts one asker per question, each with a connection of its own. An answer that is late delays the next question.
+/// Starts one task per request, each with its own connection. A late response delays the next request.
 fn ask(target: &Target, pods: u32, latencies: &Latencies, group: &Group) -> Result<()> {
     for (index, (_, rate)) in QUESTIONS.iter().enumerate() {
         let (client, latencies) = (target.client()?, latencies.clone());
@@ -202,7 +206,7 @@ fn ask(target: &Target, pods: u32, latencies: &Latencies, group: &Group) -> Resu
                 match read(&client, request).await {
                     Ok(()) => latencies.samples.lock()[index].push(started.elapsed()),
                     Err(error) => {
-                        tracing::debug!(%error, "a question failed");
+                        tracing::debug!(%error, "a request failed");
                         latencies.failed.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -212,7 +216,7 @@ fn ask(target: &Target, pods: u32, latencies: &Latencies, group: &Group) -> Resu
     Ok(())
 }
 
-/// Reads an answer to its end, and keeps nothing of it.
+/// Reads a response to its end and discards it.
 async fn read(client: &kube::Client, request: Request<Vec<u8>>) -> Result<()> {
     futures::io::copy_buf(client.request_stream(request).await?, &mut futures::io::sink()).await?;
     Ok(())
@@ -233,5 +237,5 @@ fn question(index: usize, number: u64) -> Result<Request<Vec<u8>>> {
         2 => get(format!("{namespace}/pods?limit=500")),
         _ => get("/api/v1/pods?resourceVersion=0".to_owned()),
     };
-    request.context("build a question")
+    request.context("build a request")
 }

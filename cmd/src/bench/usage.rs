@@ -1,4 +1,4 @@
-//! Memory and CPU of a cluster's processes, read from /proc. Values are of this moment; callers compare moments.
+//! Memory and CPU usage of a cluster's processes, read from /proc. Each value is a snapshot, and callers compare two.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::Target;
 use crate::cluster::process::Process;
 
-/// What one process uses.
+/// The resource usage of one process.
 #[derive(Clone, Debug)]
 pub struct Usage {
     pub name: String,
@@ -19,7 +19,7 @@ pub struct Usage {
 /// Clock ticks per second, fixed by the kernel's interface on every Linux that we run on.
 pub const TICKS: f64 = 100.0;
 
-/// Servers first, then agents; processes that do not run are left out.
+/// Reads the usage of all servers, then all agents. Processes that do not run are skipped.
 pub fn read(target: &Target) -> Vec<Usage> {
     let state = &target.state;
     let names = state.servers.iter().map(|server| &server.name).chain(state.agents.iter().map(|agent| &agent.name));
@@ -38,14 +38,14 @@ pub fn ticks(pid: i32) -> Option<u64> {
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
 
-/// The same in seconds; zero if it does not run.
+/// Like [`ticks`], in seconds; zero if the process does not run.
 pub fn seconds(pid: i32) -> f64 {
     #[allow(clippy::cast_precision_loss)] // ticks of a benchmark's minutes are far below 2^52
     let ticks = ticks(pid).unwrap_or_default() as f64;
     ticks / TICKS
 }
 
-/// Resident memory of a process in bytes, a page that others share counted by its part (PSS); and how much of it belongs to no file.
+/// Returns a process's proportional set size (PSS) in bytes, and its anonymous part.
 pub fn share_of_memory(pid: i32) -> Option<(u64, u64)> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
     let bytes = |name| {
@@ -67,7 +67,7 @@ pub fn lines(before: &[Usage], after: &[Usage], seconds: f64) -> String {
     text
 }
 
-/// The same for programs.
+/// Like [`lines`], as JSON.
 pub fn figures(before: &[Usage], after: &[Usage], seconds: f64) -> Value {
     let one = |usage: &Usage| json!({"name": usage.name, "memory_bytes": usage.memory_bytes, "cpu_cores": share(before, usage, seconds)});
     after.iter().map(one).collect()

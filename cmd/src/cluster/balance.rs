@@ -1,14 +1,14 @@
-//! The one local address of a cluster: a TCP balancer over its API servers, run as a process of its own by `cluster up`.
+//! A local cluster's load balancer: a TCP proxy over its API servers, which `cluster up` runs as a separate process.
 //!
-//! TLS passes through untouched. New connections go to servers that answer `/readyz`. A server that dies takes its
-//! connections along by itself. Those of one that hangs are closed, so that clients reconnect to another.
+//! TLS passes through untouched. New connections go to servers that pass `/readyz`. The connections of a server that
+//! dies close by themselves. Those of a server that hangs are closed here, so that clients reconnect to another.
 //!
 //! On the wire, a server that is starved of CPU looks like a frozen one for seconds, and moving its clients would only
 //! add load. So the balancer asks the kernel: a stopped process loses its connections after [`STRIKES`] failed probes,
 //! a running one only after [`SILENCE_RUNNING`].
 //!
-//! Always holds: connections are closed only while another server is healthy, and only those of a server that has been
-//! silent on all of them. Only addresses of this machine are connected to.
+//! Invariants: connections are closed only while another server is healthy, and only those of a server that has been
+//! silent on all of them. The balancer connects only to addresses of this machine.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
@@ -27,14 +27,14 @@ use tokio::sync::{Semaphore, watch};
 use super::process::Process;
 use crate::https::Https;
 
-/// How often each server is asked, and how long it may take.
+/// The interval and timeout of the health probes.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 /// Failed probes in a row after which a server counts as lost: two seconds, the bound for every dead connection.
 const STRIKES: u32 = 3;
 /// Silence on all connections after which a stopped process counts as hanging.
 const SILENCE_STOPPED: Duration = Duration::from_millis(1500);
-/// The same for a process that runs, which may be merely busy.
+/// Like [`SILENCE_STOPPED`], for a running process, which may be merely busy.
 const SILENCE_RUNNING: Duration = Duration::from_secs(20);
 const RELOAD_PERIOD: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,12 +50,12 @@ struct Backend {
     heard: AtomicU64,
 }
 
-/// What the probes of one server say.
+/// The probe results of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Health {
-    /// The last probe was answered in time.
+    /// Whether the last probe succeeded in time.
     answers: bool,
-    /// Failed probes since the last answer; only counted once there was an answer.
+    /// Failed probes since the last success; counted only after the first success.
     strikes: u32,
 }
 
@@ -110,7 +110,7 @@ fn is_local(address: SocketAddr) -> bool {
     UdpSocket::bind((address.ip(), 0)).and_then(|socket| socket.connect(address)).is_ok()
 }
 
-/// A connection to a server that notes when something comes from it.
+/// A backend connection that records when it last received data.
 struct Heard<'a> {
     stream: TcpStream,
     backend: &'a Backend,
@@ -145,7 +145,7 @@ type Backends = Arc<[Arc<Backend>]>;
 /// Makes a client with a new certificate.
 pub(super) type Credentials = Arc<dyn Fn() -> Result<Https> + Send + Sync>;
 
-/// Serves `listen` until the group stops. `servers` is called again and again, since servers are added and removed.
+/// Serves `listen` until the group stops. `servers` is polled, since servers are added and removed.
 pub async fn run(
     listen: SocketAddr,
     servers: impl Fn() -> Result<Vec<(SocketAddr, Process)>> + Send + 'static,
@@ -203,7 +203,7 @@ fn update(known: &Backends, servers: Vec<(SocketAddr, Process)>, credentials: &C
     servers.into_iter().map(backend).collect()
 }
 
-/// Ends when the server is neither listed nor in use.
+/// Probes a server until it is neither listed nor in use.
 async fn probe(backend: Weak<Backend>, credentials: Credentials) {
     let (mut ticker, mut https) = (clock::ticker(PROBE_PERIOD), None);
     loop {
@@ -274,7 +274,7 @@ async fn forward(mut client: TcpStream, backends: &[Arc<Backend>], turn: usize) 
     }
 }
 
-/// Resolves when `backend` is lost and hangs while another server answers.
+/// Resolves when `backend` is lost and hangs while another server is healthy.
 async fn lost(backend: &Backend, all: &[Arc<Backend>]) {
     let mut health = backend.health.subscribe();
     loop {

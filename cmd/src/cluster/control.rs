@@ -1,4 +1,4 @@
-//! `cluster status`, `list`, `kill` and `start`: looking at the members of a local cluster and breaking them on purpose.
+//! `cluster status`, `list`, `kill` and `start`: inspect the members of a local cluster and inject faults.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,10 +20,10 @@ use crate::https::Https;
 use crate::pki::{Authority, Subject};
 use crate::token::{self, Wanted};
 
-/// How long a member may take to tell its status before it counts as down.
+/// How long a member may take to report its status before it counts as down.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 const GONE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A member that was asked to end finishes what it does for its clients.
+/// The time that a member gets to drain its requests after SIGTERM.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -43,12 +43,12 @@ pub struct StatusArgs {
 
 #[derive(clap::Args)]
 pub struct KillArgs {
-    /// A server or worker as `cluster status` names it, or `leader`
+    /// A server or node as `cluster status` names it, or `leader`
     pub member: String,
     /// Name of the cluster
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// KILL ends it at once, TERM lets it hand over, STOP freezes it, CONT thaws it
+    /// KILL ends it at once, TERM shuts it down gracefully, STOP freezes it, CONT resumes it
     #[arg(long, value_enum, default_value_t = SignalName::Kill)]
     pub signal: SignalName,
 }
@@ -64,7 +64,7 @@ pub enum SignalName {
 
 #[derive(clap::Args)]
 pub struct StartArgs {
-    /// A server or worker as `cluster status` names it; without a name, all that do not run
+    /// A server or node as `cluster status` names it; default: all that are not running
     pub member: Option<String>,
     /// Name of the cluster
     #[arg(long, default_value = "default")]
@@ -76,7 +76,7 @@ pub struct Status {
     pub name: String,
     pub servers: Vec<ServerStatus>,
     pub agents: Vec<AgentStatus>,
-    /// Whether the process behind the one address runs.
+    /// Whether the load balancer's process runs.
     pub balancer_runs: bool,
     /// Why the cluster's bridge network cannot work, with the command that fixes it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -108,7 +108,7 @@ pub struct AgentStatus {
     pub address: std::net::IpAddr,
 }
 
-/// Reads the status of every member; what does not answer in time is down.
+/// Reads the status of every member. One that does not respond in time counts as down.
 pub async fn read(layout: &Layout, state: &ClusterState) -> Result<Status> {
     let https = admin(layout)?;
     let servers = join_all(state.servers.iter().map(|server| server_status(layout, server, &https))).await;
@@ -170,7 +170,7 @@ async fn server_status(layout: &Layout, server: &ServerState, https: &Https) -> 
     }
 }
 
-/// Prints the status; exit code 5 if the bridge or a majority of servers is not there, or a worker is not Ready.
+/// Prints the status. The exit code is 5 if the bridge or a majority of servers is down, or a node is not Ready.
 pub async fn status(args: StatusArgs) -> Result<()> {
     let layout = Layout::of(&args.name)?;
     let state = layout.existing()?;
@@ -267,7 +267,7 @@ pub async fn kill(args: KillArgs) -> Result<()> {
 async fn leader(layout: &Layout, state: &ClusterState) -> Result<String> {
     let https = admin(layout)?;
     let statuses = join_all(state.servers.iter().map(|server| server_status(layout, server, &https))).await;
-    // The leader of the newest term: a server that was paused may still believe in an old one.
+    // Take the leader of the newest term: a server that was paused may still think it leads an old one.
     statuses
         .into_iter()
         .filter(|server| server.role == "leader")
@@ -307,7 +307,7 @@ pub(super) async fn start_member(layout: &Layout, state: &ClusterState, member: 
     }
     if let Some(agent) = state.agents.iter().find(|agent| agent.name == member) {
         let authority = Authority::load(&layout.pki())?;
-        // A worker that has its certificate needs no token, so it can start while no server answers.
+        // A node that has its certificate needs no token, so it can start while no server responds.
         let join = match workers::has_joined(layout, agent) {
             true => String::new(),
             false => {

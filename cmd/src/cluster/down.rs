@@ -1,4 +1,5 @@
-//! `cluster down`: ends every process of a cluster, takes away what `up` made outside its directory, and the directory.
+//! `cluster down`: stops every process of a cluster, and removes its directory and everything that `up` created outside
+//! it.
 
 use std::fs;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::up::BALANCER;
 use super::workers;
 use crate::kubeconfig;
 
-/// A server hands its leadership over and an agent says goodbye within this time; then they are killed.
+/// The time for a server to transfer leadership and for an agent to shut down, before they are killed.
 const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
@@ -61,7 +62,7 @@ pub async fn run(args: DownArgs) -> Result<()> {
     if layout.run.exists() {
         fs::remove_dir_all(&layout.run).with_context(|| format!("remove {}", layout.run.display()))?;
     }
-    // The last cluster of a home takes the home's directory with it; others keep it.
+    // The home's run directory is removed with its last cluster.
     if let Some(Err(error)) = layout.run.parent().map(fs::remove_dir) {
         tracing::debug!(%error, "run directory of the home stays");
     }
@@ -75,9 +76,9 @@ pub async fn run(args: DownArgs) -> Result<()> {
     } else {
         for agent in &state.agents {
             pintle_node::forget_secrets(&layout.member(&agent.name).join("data"))
-                .context("forget a worker's secrets")?;
+                .context("remove a node's secrets")?;
         }
-        // An agent that somebody ran there by hand leaves its data directory mounted if it is killed.
+        // An agent that was run there by hand leaves its data directory mounted if it is killed.
         workers::unmount_below(&layout.root)?;
         fs::remove_dir_all(&layout.root).with_context(|| format!("remove {}", layout.root.display()))?;
         network::release(&layout, &state)?;

@@ -1,4 +1,4 @@
-//! `cluster env`: what etcdctl and kubectl need to reach a local cluster, as lines for a shell.
+//! `cluster env`: prints the shell variables with which etcdctl and kubectl reach a local cluster.
 
 use std::fs;
 use std::path::Path;
@@ -43,7 +43,7 @@ pub fn run(args: EnvArgs) -> Result<()> {
     Ok(())
 }
 
-/// In single quotes, as every shell reads it.
+/// Quotes a path for any shell.
 fn quoted(path: &Path) -> String {
     format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }

@@ -1,4 +1,5 @@
-//! Local clusters: three servers and two workers on one machine, for trying pintle out, for tests and for fault injection.
+//! Local clusters: by default three servers and two nodes on one machine, for trying pintle out, for tests and for
+//! fault injection.
 
 mod balance;
 pub mod control;
@@ -39,13 +40,13 @@ pub enum ClusterCommand {
     Up(UpArgs),
     /// Stop a cluster and remove it
     Down(DownArgs),
-    /// Show servers and workers; exit code 5 if the cluster is not healthy
+    /// Show servers and nodes; exit code 5 if the cluster is not healthy
     Status(StatusArgs),
     /// List the clusters of this machine
     List,
-    /// Send a signal to a server or worker, to see what the cluster makes of it
+    /// Send a signal to a server or node, to see how the cluster reacts
     Kill(KillArgs),
-    /// Start a server or worker that was killed
+    /// Start a server or node that was killed
     Start(StartArgs),
     /// Add a server to the running cluster, and print its name
     AddServer(servers::AddArgs),
@@ -53,7 +54,7 @@ pub enum ClusterCommand {
     RemoveServer(servers::RemoveArgs),
     /// Print settings for etcdctl and kubectl:  eval "$(pintle cluster env)"
     Env(EnvArgs),
-    /// Serve the one local address of a cluster (run by `up`)
+    /// Run the cluster's local load balancer (started by `up`)
     #[command(hide = true)]
     Balance(BalanceArgs),
 }

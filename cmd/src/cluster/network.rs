@@ -1,9 +1,11 @@
-//! Network of a local cluster: a bridge on the host and one namespace per worker, joined by a veth pair.
+//! The network of a local cluster: a bridge on the host and one network namespace per node, joined by a veth pair.
 //!
-//! Flow: [`reserve`] an octet of this machine → look at what there is ([`Seen`]) → [`plan`] (pure) → commands.
-//! Always holds: every name starts with our prefix and the cluster's octet; an octet belongs to one cluster from its first
-//! `up` to its removal, also while it is down; each step is decided by what is there, so an interrupted `up` is repaired by
-//! the next; removing takes exactly these names away, and only while no other cluster has reserved the octet.
+//! Flow: [`reserve`] a subnet's octet on this machine → inspect the current state ([`HostState`]) → plan the steps
+//! (pure) → run them.
+//!
+//! Invariants: every name starts with our prefix and the cluster's octet. An octet belongs to one cluster from its
+//! first `up` to its removal, even while it is down. Each step depends on the current state, so the next `up` repairs
+//! an interrupted one. Removal deletes exactly these names, and only if no other cluster has reserved the octet.
 
 use std::fs;
 use std::net::IpAddr;
@@ -23,7 +25,7 @@ const NSFS: FsType = FsType(0x6e73_6673);
 const NAMESPACES: &str = "/run/netns";
 const INTERFACES: &str = "/sys/class/net";
 
-/// Settings of each worker. Pods are routed between workers, and bridged pods must pass through the service rules.
+/// The sysctls of each node. Pods are routed between nodes, and bridged pods must pass through the Service rules.
 const SETTINGS: [&str; 3] =
     ["net.ipv4.ip_forward=1", "net.ipv4.conf.all.rp_filter=0", "net.bridge.bridge-nf-call-iptables=1"];
 
@@ -43,13 +45,13 @@ pub fn choose(layout: &Layout, dual_stack: bool) -> Result<NetworkState> {
     bail!("all networks 10.199.0.0/24 to 10.199.254.0/24 are in use; remove one: pintle cluster down --name NAME")
 }
 
-/// Networks of the clusters of this home: their records may be older than reservations.
+/// Returns the networks of this home's clusters, whose state files may predate reservations.
 fn recorded() -> Result<Vec<u8>> {
     let states = clusters()?.into_iter().map(|name| Layout::of(&name)?.load()).collect::<Result<Vec<_>>>()?;
     Ok(states.into_iter().flatten().filter_map(|state| state.network).map(|network| network.octet).collect())
 }
 
-/// True if an interface has an address of network `octet`, in the words of `ip -o addr`.
+/// Whether the output of `ip -o addr` has an address in network `octet`.
 fn is_used(addresses: &str, octet: u8) -> bool {
     addresses.contains(&format!(" 10.199.{octet}."))
 }
@@ -93,7 +95,7 @@ pub fn problem(layout: &Layout, state: &ClusterState) -> Option<String> {
         .then(|| format!("the bridge {bridge} with the address {gateway} is missing or down; set it up: {up}"))
 }
 
-/// Gives the network of a removed cluster to others.
+/// Releases the network of a removed cluster.
 pub fn release(layout: &Layout, state: &ClusterState) -> Result<()> {
     match &state.network {
         Some(network) => Reservations::of_machine().release(network.octet, &layout.state_file()),
@@ -101,12 +103,12 @@ pub fn release(layout: &Layout, state: &ClusterState) -> Result<()> {
     }
 }
 
-/// The namespace of worker number `index` (from 1).
+/// Returns the network namespace of node number `index` (from 1).
 pub fn namespace(network: &NetworkState, index: usize) -> String {
     format!("pintle{}-w{index}", network.octet)
 }
 
-/// Creates what is missing of bridge, namespaces and links, and mends what is half-made.
+/// Creates the missing parts of the bridge, namespaces and links, and repairs half-made ones.
 pub fn create(state: &ClusterState) -> Result<()> {
     let Some(network) = &state.network else { return Ok(()) };
     let seen = Seen { bridge: Path::new(INTERFACES).join(&network.bridge).exists() };
@@ -134,12 +136,12 @@ pub fn create(state: &ClusterState) -> Result<()> {
     Ok(())
 }
 
-/// What there is of the host's side.
+/// The current state of the host's side.
 struct Seen {
     bridge: bool,
 }
 
-/// The connection of one worker.
+/// The veth link of one node.
 struct Link<'a> {
     namespace: &'a str,
     /// Name of the veth's end on the host; the other is `eth0`.
@@ -155,12 +157,12 @@ enum Namespace {
     There,
 }
 
-/// What there is of a worker's veth pair.
+/// The current state of a node's veth pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ends {
     /// Index of the host's end.
     host: Option<u32>,
-    /// Whether the worker has an `eth0`, and the index of its other end.
+    /// Whether the node has an `eth0`, and the index of its peer.
     inside: Option<Option<u32>>,
 }
 
@@ -190,7 +192,7 @@ impl Step {
     }
 }
 
-/// `replace` and `set` are right however often they are said; only what cannot be said twice is asked for first.
+/// Plans the bridge. `replace` and `set` are idempotent, so only `add` depends on the current state.
 fn bridge_steps(network: &NetworkState, seen: &Seen) -> Vec<Step> {
     let bridge = network.bridge.as_str();
     let add = (!seen.bridge).then(|| Step::ip(&["link", "add", bridge, "type", "bridge"]));
@@ -222,7 +224,7 @@ fn link_steps(network: &NetworkState, link: &Link<'_>, seen: Ends) -> Vec<Step> 
     let joined = seen.host.is_some() && seen.inside == Some(seen.host);
     let mut steps = Vec::new();
     if !joined {
-        // Ends of another pair. They may go by themselves at any moment, with their peer or its namespace.
+        // These ends belong to another pair. They may vanish at any moment, with their peer or its namespace.
         steps.extend(seen.host.map(|_| Step::ip(&["link", "del", host]).optional()));
         steps.extend(seen.inside.map(|_| Step::ip(&["-n", namespace, "link", "del", "eth0"]).optional()));
         steps.push(Step::ip(&["link", "add", host, "type", "veth", "peer", "name", "eth0", "netns", namespace]));
@@ -241,7 +243,7 @@ fn link_steps(network: &NetworkState, link: &Link<'_>, seen: Ends) -> Vec<Step> 
     steps
 }
 
-/// With dual stack, the second addresses of the host and of the worker that has `first`.
+/// With dual stack, plans the IPv6 addresses of the host and of the node whose IPv4 address is `first`.
 fn ipv6_steps(network: &NetworkState, namespace: &str, first: IpAddr) -> Vec<Step> {
     let Some((host, own)) = network.ipv6(network.gateway()).zip(network.ipv6(first)) else { return Vec::new() };
     vec![
@@ -274,7 +276,8 @@ fn peer_index(line: &str) -> Option<u32> {
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Removes what [`create`] made; what is gone already is no error. The caller has checked for a [`conflict`].
+/// Removes everything that [`create`] made, ignoring parts that are already gone. The caller has checked for a
+/// [`conflict`].
 pub fn remove(state: &ClusterState) -> Result<()> {
     let Some(network) = &state.network else { return Ok(()) };
     for namespace in state.agents.iter().filter_map(|agent| agent.namespace.as_ref()) {
@@ -288,14 +291,14 @@ pub fn remove(state: &ClusterState) -> Result<()> {
     fallback_routes(network, "del").into_iter().try_for_each(|step| step.optional().run())
 }
 
-/// Where programs of administration are, also for a user whose `PATH` lacks them.
+/// Returns `PATH` plus the sbin directories, which an ordinary user's `PATH` may lack.
 pub fn search_path() -> std::ffi::OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let extra = ["/usr/sbin", "/sbin"].map(std::path::PathBuf::from);
     std::env::join_paths(std::env::split_paths(&path).chain(extra)).unwrap_or(path)
 }
 
-/// Runs a program to its end; its standard output, or an error with what it printed.
+/// Runs a command and returns its standard output, or an error with its standard error.
 pub fn run(program: &str, arguments: &[&str]) -> Result<String> {
     let output =
         Command::new(program).env("PATH", search_path()).args(arguments).output().with_context(|| {

@@ -9,7 +9,7 @@ use pintle_node::containerd::{CNI_BIN_DIRS, find_cni_bin_dir};
 use super::network;
 use crate::exit::{self, Exit};
 
-/// Required programs, and the Debian packages that contain them.
+/// The required binaries, and the Debian packages that contain them.
 const PROGRAMS: [(&str, &str); 8] = [
     ("containerd", "containerd"),
     ("ctr", "containerd"),
@@ -23,7 +23,7 @@ const PROGRAMS: [(&str, &str); 8] = [
 /// Exists once the kernel has `br_netfilter`.
 const BRIDGE_FILTER: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 
-/// Checks programs and kernel, loads `br_netfilter` if needed, and returns a summary of the machine.
+/// Checks binaries and kernel, loads `br_netfilter` if needed, and returns a summary of the machine.
 pub fn check() -> Result<String> {
     let absent = PROGRAMS.iter().filter(|(program, _)| find(program).is_none());
     let mut missing: Vec<String> = absent.map(|(_, package)| (*package).to_owned()).collect();
@@ -63,7 +63,7 @@ fn ensure_br_netfilter(sysctl: &Path, load: impl FnOnce() -> Result<()>) -> Resu
     ))
 }
 
-/// The path of an installed program.
+/// Returns the path of an installed binary.
 pub fn find(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&network::search_path()).map(|directory| directory.join(program)).find(|path| path.is_file())
 }

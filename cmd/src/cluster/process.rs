@@ -1,7 +1,7 @@
-//! The processes of a local cluster: started detached with a pid file, found again, signalled, ended.
+//! The processes of a local cluster: started detached with a pid file, then found, signalled and stopped through it.
 //!
-//! Always holds: a signal goes only to a process that is the one we started: the pid file carries the kernel's start
-//! time of the process, so a reused pid is never mistaken for ours.
+//! Invariant: a signal goes only to the process that we started. The pid file also holds the process's start time, so a
+//! reused pid is never mistaken for ours.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -16,7 +16,7 @@ use pintle_base::clock;
 
 use super::state::Layout;
 
-/// How often a waiting command looks again.
+/// The polling interval while waiting for a process.
 const POLL: Duration = Duration::from_millis(20);
 
 /// One process that a cluster owns, running or not.
@@ -27,7 +27,7 @@ pub struct Process {
     log: PathBuf,
 }
 
-/// What to run.
+/// The command to run.
 pub struct Program<'a> {
     pub path: &'a Path,
     pub arguments: Vec<String>,
@@ -167,8 +167,8 @@ fn start_time(pid: i32) -> Option<u64> {
     started(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-/// The same from `/proc/PID/stat`. The first thread of a process that was killed is a zombie while others still end, and until the last of
-/// them has ended the process holds its files and locks.
+/// Parses the start time from `/proc/PID/stat`. The main thread of a killed process is a zombie while other threads
+/// still exit, and the process holds its files and locks until the last is gone.
 fn started(stat: &str) -> Option<u64> {
     // The command name may contain anything, so count from its closing parenthesis.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();

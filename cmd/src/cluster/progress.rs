@@ -1,4 +1,5 @@
-//! What `cluster up`, `install` and their opposites show: one line per step with its time, written in place on a terminal, once when piped.
+//! Progress output of `cluster up`, `install` and their opposites: one line per step with its time, updated in place on
+//! a terminal and printed once when piped.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -42,7 +43,7 @@ impl Progress {
         Step { name }
     }
 
-    /// Shows what a running step waits for; only where it can be overwritten.
+    /// Shows what a running step waits for, but only on a terminal, where the line can be overwritten.
     pub fn waiting(&self, step: &Step, detail: &str) {
         if self.in_place {
             eprint!("\r\x1b[K  … {:<20} {detail}", step.name);

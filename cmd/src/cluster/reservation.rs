@@ -1,7 +1,8 @@
-//! Which cluster of this machine has which bridge network: one small file per network, naming the cluster's record.
+//! Reservations of bridge networks on this machine: one small file per network, with the path of the owning cluster's
+//! state file (its record).
 //!
-//! A cluster that is down keeps its network, also across reboots and whatever home its record is in. Always holds: a
-//! reservation whose cluster is gone is nobody's; taking one is atomic, so two `up`s at once get two networks.
+//! A cluster that is down keeps its network, even across reboots and whichever home its record is in. A reservation
+//! whose cluster is gone is free. Reserving is atomic, so two concurrent `up`s get different networks.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -11,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-/// Where reservations are. Only root makes bridges, so only root writes here.
+/// The directory of the reservations. Only root creates bridges, so only root writes here.
 const DIRECTORY: &str = "/var/lib/pintle/networks";
 /// A record is written right after its reservation; after this long without one, the `up` was interrupted in between.
 const RECORD_DUE: Duration = Duration::from_secs(60);
@@ -21,7 +22,7 @@ pub struct Reservations {
 }
 
 impl Reservations {
-    /// Those of this machine.
+    /// Returns the reservations of this machine.
     pub fn of_machine() -> Self {
         Self { directory: DIRECTORY.into() }
     }
@@ -30,7 +31,7 @@ impl Reservations {
     pub fn take(&self, octet: u8, record: &Path) -> Result<Option<PathBuf>> {
         fs::create_dir_all(&self.directory).with_context(|| format!("create {}", self.directory.display()))?;
         let file = self.file(octet);
-        // A second try after a stale reservation was removed; whoever is faster has it.
+        // Retry once after removing a stale reservation; the faster process wins.
         for _ in 0..2 {
             if self.create(octet, record)? {
                 return Ok(None);

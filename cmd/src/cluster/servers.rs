@@ -1,6 +1,6 @@
 //! `cluster add-server` and `remove-server`: the servers of a running local cluster.
 //!
-//! Always holds: a server is in `cluster.json` before it runs and until it has stopped, so `cluster down` finds it; and
+//! Invariant: a server is in `cluster.json` before it runs and until it has stopped, so `cluster down` finds it; and
 //! both commands finish what an interrupted one began.
 
 use std::fs;
@@ -30,7 +30,7 @@ pub struct AddArgs {
     /// Name of the cluster
     #[arg(long, default_value = DEFAULT)]
     name: String,
-    /// Only vote and store: no API, scheduler or controllers
+    /// Add a witness, which only votes and stores data: no API server, scheduler or controllers
     #[arg(long)]
     witness: bool,
     /// Give up when the server does not vote after this many seconds
@@ -100,7 +100,7 @@ pub async fn remove(args: RemoveArgs) -> Result<()> {
     let (https, progress) = (control::admin(&layout)?, Progress::new(Output::Text));
     let step = progress.begin("server");
     let path = format!("{}/{}", wire::MEMBERS, segment(name));
-    // Another server is asked: an interrupted command may have removed this one already.
+    // Send the request to another server: an interrupted command may have removed this one already.
     let others = ClusterState {
         servers: state.servers.iter().filter(|it| it.name != *name).cloned().collect(),
         ..state.clone()
@@ -122,7 +122,7 @@ pub async fn remove(args: RemoveArgs) -> Result<()> {
     Ok(())
 }
 
-/// Takes the lowest free number, and so the ports that the workers know from an earlier server.
+/// Plans a new server with the lowest free number, and so with the ports that the nodes know from an earlier server.
 fn new_server(state: &ClusterState, witness: bool) -> Result<ServerState> {
     let is_free = |number: &u16| state.servers.iter().all(|server| server.name != format!("s{number}"));
     let number = (1..=up::MAX_SERVERS.into()).find(is_free);
@@ -139,7 +139,7 @@ fn new_server(state: &ClusterState, witness: bool) -> Result<ServerState> {
     Ok(ServerState { name, id: 0, api, client, peer, joined: true, witness })
 }
 
-/// Starts from a copy of another server's file, with what the user has set there.
+/// Copies another server's configuration, including the user's changes, for a new server.
 fn copy_settings(layout: &Layout, state: &ClusterState, name: &str) -> Result<()> {
     let model = state.servers.first().context("the cluster has no server")?;
     let mut settings =

@@ -1,7 +1,7 @@
-//! Configuration files of a local cluster's members: written by `cluster up`, and then the user's to change.
+//! The configuration files of a local cluster's members, which `cluster up` writes and the user may then edit.
 //!
-//! Always holds: what the cluster decides (names, addresses, places) follows `cluster.json`; every other setting stays as it is
-//! in the file, and a file in which nothing has to change is not written, so that its comments stay too.
+//! Managed settings (names, addresses, paths) follow `cluster.json`, and all others stay as they are. A file that needs
+//! no change is not rewritten, so its comments stay too.
 
 use std::fs;
 use std::path::Path;
@@ -14,10 +14,10 @@ use super::state::NetworkState;
 use crate::pki::write_private;
 use crate::yaml;
 
-/// What the cluster decides for a server.
+/// The managed settings of a server.
 pub const OF_SERVER: &[&str] =
     &["name", "data-dir", "pki-dir", "listen-api", "listen-client", "listen-peer", "members", "join", "cluster-cidr"];
-/// What it decides for a worker.
+/// The managed settings of an agent.
 pub const OF_AGENT: &[&str] = &[
     "name",
     "data-dir",
@@ -33,13 +33,13 @@ pub const OF_AGENT: &[&str] = &[
     "cluster-cidr",
 ];
 
-/// Settings that are others here than elsewhere: a file from before there were any gets them, too.
+/// Settings whose default differs in local clusters. They are added to files that predate them.
 const LOCAL: &[&str] = &["eviction-hard", "image-gc-high-threshold-percent"];
 
-/// Brings the file at `path` up to date with `settings`, of which those named in `decided` count whatever the file says.
+/// Updates the file at `path` from `settings`. The keys in `decided` override the file.
 ///
 /// # Errors
-/// If the file cannot be read, or is none of settings.
+/// The file cannot be read, or is not a YAML map.
 pub fn update(path: &Path, settings: &impl Serialize, decided: &[&str]) -> Result<()> {
     let fresh = serde_json::to_value(settings).context("write the configuration")?;
     let text = match fs::read_to_string(path) {
@@ -48,9 +48,9 @@ pub fn update(path: &Path, settings: &impl Serialize, decided: &[&str]) -> Resul
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
     let found = yaml::document(&text)
-        .with_context(|| format!("read {}; mend it, or remove it to have it written anew", path.display()))?;
+        .with_context(|| format!("read {}; fix it, or remove it to regenerate it", path.display()))?;
     let merged = merge(&found, &fresh, decided);
-    let Some(merged) = merged else { bail!("{} holds no settings; remove it to have it written anew", path.display()) };
+    let Some(merged) = merged else { bail!("{} holds no settings; remove it to regenerate it", path.display()) };
     if merged == found { Ok(()) } else { write(path, &merged) }
 }
 
@@ -58,13 +58,13 @@ fn write(path: &Path, settings: &Value) -> Result<()> {
     write_private(path, &serde_saphyr::to_string(settings).context("write the configuration as YAML")?)
 }
 
-/// `None` if what was found is no map.
+/// Merges `fresh` into `found`. Returns `None` if `found` is not a map.
 fn merge(found: &Value, fresh: &Value, decided: &[&str]) -> Option<Value> {
     let mut merged = found.as_object()?.clone();
     for (name, value) in fresh.as_object()? {
         let ours = decided.contains(&name.as_str());
         match merged.get_mut(name) {
-            None if !ours && !LOCAL.contains(&name.as_str()) => (), // left out by the user: the default counts
+            None if !ours && !LOCAL.contains(&name.as_str()) => (), // left out by the user, so the default applies
             None => {
                 merged.insert(name.clone(), value.clone());
             }
@@ -74,7 +74,7 @@ fn merge(found: &Value, fresh: &Value, decided: &[&str]) -> Option<Value> {
                 }
                 *old = value.clone();
             }
-            // Names may be added, ours must be there.
+            // The user may add names, but ours must stay.
             Some(Value::Array(old)) if name == "tls-names" => {
                 let missing: Vec<Value> = value.as_array()?.iter().filter(|one| !old.contains(one)).cloned().collect();
                 old.extend(missing);

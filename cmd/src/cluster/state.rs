@@ -1,7 +1,7 @@
-//! What `cluster` commands remember of a local cluster: names, addresses, where things are. One JSON file per cluster.
+//! The persistent state of a local cluster (names, addresses and paths), in one JSON file per cluster.
 //!
-//! Always holds: whatever `up` creates outside the cluster's directory (bridge, namespaces, kubeconfig entries) is named
-//! here before it is created, so `down` can remove it after any crash.
+//! Invariant: whatever `up` creates outside the cluster's directory (bridge, namespaces, kubeconfig entries) is
+//! recorded here before it is created, so `down` can remove it after any crash.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,10 +26,10 @@ pub struct ClusterState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joining: Option<ServerState>,
     pub agents: Vec<AgentState>,
-    /// The one local address that balances over the servers.
+    /// The address of the local load balancer.
     pub balancer: SocketAddr,
     pub network: Option<NetworkState>,
-    /// Where the nodes' pod ranges are cut from.
+    /// The network from which the nodes' pod CIDRs are allocated.
     #[serde(default = "default_cluster_cidr")]
     pub cluster_cidr: String,
     #[serde(default = "default_service_cidr")]
@@ -55,10 +55,10 @@ pub struct ServerState {
     pub api: SocketAddr,
     pub client: SocketAddr,
     pub peer: SocketAddr,
-    /// It was added to the running cluster.
+    /// Whether it was added to the running cluster.
     #[serde(default)]
     pub joined: bool,
-    /// It does not listen on `api`.
+    /// A witness does not listen on `api`.
     #[serde(default)]
     pub witness: bool,
 }
@@ -76,9 +76,9 @@ impl ServerState {
 pub struct AgentState {
     pub name: String,
     pub runtime: Runtime,
-    /// Address of the worker on the cluster's bridge; loopback for simulated ones.
+    /// The node's address on the cluster's bridge; loopback for simulated nodes.
     pub address: IpAddr,
-    /// Network namespace of the worker; none for simulated ones.
+    /// The node's network namespace; none for simulated nodes.
     pub namespace: Option<String>,
     /// Nodes in this one process; more than one only if they are simulated.
     #[serde(default = "one")]
@@ -90,12 +90,12 @@ fn one() -> u16 {
 }
 
 impl AgentState {
-    /// Names under which the worker's nodes are registered.
+    /// Returns the names under which the agent's nodes are registered.
     pub fn node_names(&self) -> Vec<String> {
         node_names(&self.name, self.nodes)
     }
 
-    /// Whether every node of this worker is among `ready`.
+    /// Whether every node of this agent is in `ready`.
     pub fn is_ready(&self, ready: &BTreeSet<String>) -> bool {
         self.node_names().iter().all(|name| ready.contains(name))
     }
@@ -104,19 +104,19 @@ impl AgentState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Runtime {
-    /// Real containers by containerd, each worker in a network namespace of its own. Needs root.
+    /// Real containers run by containerd, each node in its own network namespace. Needs root.
     Cri,
-    /// The same agent without containers: for scale tests, and where there is no root.
+    /// The same agent without containers: for scale tests, or when root is not available.
     Simulated,
 }
 
-/// The bridge that connects workers with the host: `10.199.<octet>.0/24`, the host is `.1`.
+/// The bridge that connects the nodes with the host: `10.199.<octet>.0/24`, where the host is `.1`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct NetworkState {
     pub bridge: String,
     pub octet: u8,
-    /// It is `fd70:199:0:<octet>::/64`, too.
+    /// Whether it also has `fd70:199:0:<octet>::/64`.
     #[serde(default)]
     pub dual_stack: bool,
 }
@@ -126,14 +126,14 @@ impl NetworkState {
         Ipv4Addr::new(10, 199, self.octet, host)
     }
 
-    /// With dual stack, the second address of whoever has `first`.
+    /// With dual stack, returns the IPv6 address that goes with the IPv4 address `first`.
     pub fn ipv6(&self, first: impl Into<IpAddr>) -> Option<IpAddr> {
         let IpAddr::V4(first) = first.into() else { return None };
         self.dual_stack
             .then(|| Ipv6Addr::new(0xfd70, 0x199, 0, self.octet.into(), 0, 0, 0, first.octets()[3].into()).into())
     }
 
-    /// Addresses for load balancers, behind those of the workers.
+    /// Returns the address pool for load balancers, above the nodes' addresses.
     pub fn pool(&self) -> Vec<String> {
         let (first, last) = (self.address(220), self.address(250));
         let second = self.ipv6(first).zip(self.ipv6(last)).map(|(first, last)| format!("{first}-{last}"));
@@ -145,15 +145,15 @@ impl NetworkState {
     }
 }
 
-/// The cluster that is meant when none is named.
+/// The name of the default cluster.
 pub const DEFAULT: &str = "default";
 
-/// A line to type about the local cluster `name`: without `--name` it would be about the default one.
+/// Returns a command line for the local cluster `name`, with `--name` unless that is the default.
 pub fn command(name: &str, words: &str) -> String {
     if name == DEFAULT { format!("pintle {words}") } else { format!("pintle {words} --name {name}") }
 }
 
-/// Where the files of one cluster are.
+/// The paths of one cluster's files.
 #[derive(Clone, Debug)]
 pub struct Layout {
     pub name: String,
@@ -163,10 +163,10 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The layout of cluster `name`.
+    /// Returns the layout of cluster `name`.
     ///
     /// # Errors
-    /// If the name is no DNS label of at most 20 characters: it becomes part of interface and context names.
+    /// The name is not a DNS label of at most 20 characters; it becomes part of interface and context names.
     pub fn of(name: &str) -> Result<Self> {
         let valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if name.is_empty()
@@ -219,7 +219,7 @@ impl Layout {
         })
     }
 
-    /// Keeps other commands that change the servers waiting until the result is dropped.
+    /// Takes a lock that blocks other commands that change the servers, until the result is dropped.
     pub fn lock(&self) -> Result<fs::File> {
         self.existing()?;
         let directory = fs::File::open(&self.root).and_then(|directory| directory.lock().map(|()| directory));
@@ -241,13 +241,13 @@ pub fn home() -> Result<PathBuf> {
     Ok(Path::new(&home).join(".local/share/pintle"))
 }
 
-/// Where root keeps clusters unless told otherwise.
+/// Root's default home for clusters.
 const ROOT_HOME: &str = "/root/.local/share/pintle";
 
-/// Where sockets of the clusters below `home` are.
+/// Returns the directory for the sockets of the clusters below `home`.
 ///
-/// For root it is short, because a socket's path has at most 107 bytes, and of its own for each home, because clusters of two
-/// homes may have the same name.
+/// For root it is short, because a socket path has at most 107 bytes, and separate for each home, because clusters in
+/// two homes may have the same name.
 fn run_directory(home: &Path, root: bool) -> PathBuf {
     if !root {
         return home.join("run");
@@ -278,17 +278,17 @@ impl ClusterState {
         format!("pintle-{}", self.name)
     }
 
-    /// The servers that are no witnesses.
+    /// Returns the servers that are not witnesses.
     pub fn api_servers(&self) -> impl Iterator<Item = &ServerState> {
         self.servers.iter().filter(|server| !server.witness)
     }
 
-    /// A line to type about this cluster.
+    /// Returns a command line for this cluster.
     pub fn command(&self, words: &str) -> String {
         command(&self.name, words)
     }
 
-    /// What to do about a member that is none.
+    /// Returns the error for an unknown member.
     pub fn no_member(&self, member: &str) -> anyhow::Error {
         let (name, status) = (&self.name, self.command("cluster status"));
         exit::with(Exit::NotFound, format!("cluster {name} has no member {member:?}; see: {status}"))

@@ -1,7 +1,7 @@
-//! `cluster up`: from nothing, or from what an earlier `up` left, to a cluster whose nodes are Ready.
+//! `cluster up`: creates or resumes a local cluster, and waits until its nodes are Ready.
 //!
-//! Every step is idempotent: what runs already stays, what is missing is started, so a second `up` changes nothing and an
-//! `up` after a reboot resumes the same cluster with its data.
+//! Every step is idempotent: running processes stay and missing ones are started. A second `up` therefore changes
+//! nothing, and an `up` after a reboot resumes the same cluster with its data.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,12 +36,12 @@ pub const MAX_SERVERS: u8 = 9;
 const SIMULATED: &str = "sim";
 /// Nodes for which the default pod range has a /24 each, less some for nodes that are replaced.
 const DEFAULT_RANGE_NODES: usize = 240;
-/// Room for 16,384 nodes, beside the ranges of services and of the bridge.
+/// A pod CIDR for 16,384 nodes that overlaps neither the Service CIDR nor the bridge network.
 const LARGE_RANGE: &str = "10.128.0.0/10";
-/// What dual stack adds to the ranges of pods and of Services.
+/// The suffixes that dual stack adds to the pod and Service CIDRs.
 const PODS_V6: &str = ",fd70:244::/48";
 const SERVICES_V6: &str = ",fd70:96::/112";
-/// Pause between two looks at something that is awaited.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args)]
@@ -49,22 +49,22 @@ pub struct UpArgs {
     /// Name of the cluster; its files, interfaces and kubeconfig context carry it
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// Servers (masters): an odd number, so that one may fail
+    /// Number of servers; use an odd number, and at least three to tolerate a failure
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_SERVERS)))]
     pub servers: u8,
-    /// Workers that run pods
+    /// Number of nodes that run pods
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=200))]
     pub agents: u8,
-    /// How workers run pods; `cri` needs root, the default without root is `simulated`
+    /// How nodes run pods; `cri` needs root, and the default without root is `simulated`
     #[arg(long, value_enum)]
     pub runtime: Option<Runtime>,
-    /// Nodes that only keep books, all in one more process: for scale tests of servers, scheduler and controllers
+    /// Additional simulated nodes, all in one process, for scale tests of servers, scheduler and controllers
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=10_000))]
     pub simulated_nodes: u16,
-    /// Pods, Services and workers of a new cluster have IPv6 addresses, too
+    /// Give the pods, Services and nodes of a new cluster IPv6 addresses too
     #[arg(long)]
     pub dual_stack: bool,
-    /// Local port of the API address, a free one if it is taken; with 0 every server's ports are any free ones
+    /// Local port of the API, or a free one if it is taken; 0 picks free ports for all servers
     #[arg(long, default_value_t = 6443)]
     pub port: u16,
     /// Give up when the cluster is not Ready after this many seconds
@@ -134,7 +134,7 @@ impl Up {
                 "real containers need root: run with sudo, or choose --runtime simulated".to_owned(),
             ));
         }
-        let detail = if real { preflight::check()? } else { "simulated workers: pods run nothing".to_owned() };
+        let detail = if real { preflight::check()? } else { "simulated nodes: pods run nothing".to_owned() };
         let conflict = network::reserve(&self.layout, &state)?;
         self.progress.done(step, &detail);
         if let Some(conflict) = conflict {
@@ -253,7 +253,7 @@ impl Up {
             organizations: &["system:masters"],
             names: &[],
         })?;
-        self.progress.done(step, "authority, administrator; servers mint their own leaves");
+        self.progress.done(step, "CA, administrator; servers issue their own certificates");
         Ok((authority, admin))
     }
 
@@ -337,7 +337,7 @@ impl Up {
                 break;
             }
             self.progress.waiting(&step, &format!("waiting for {} ({} nodes Ready)", waiting.join(" "), ready.len()));
-            // A list of thousands of nodes takes the time that they need to join.
+            // Poll less often with thousands of nodes, because listing them takes CPU time that they need to join.
             clock::sleep(POLL.max(asked.elapsed() * u32::try_from(ready.len() / 500).unwrap_or(0))).await;
         }
         let names: Vec<&str> = state.agents.iter().map(|agent| agent.name.as_str()).collect();
@@ -388,7 +388,7 @@ impl Up {
     fn alive(&self, name: &str) -> Result<()> {
         let process = Process::of(&self.layout, name);
         if process.pid().is_none() {
-            bail!("{name} ended; the last it said, in {}:\n{}", process.log().display(), process.last_words());
+            bail!("{name} exited; the last lines of {}:\n{}", process.log().display(), process.last_words());
         }
         Ok(())
     }
@@ -436,10 +436,10 @@ pub fn start_balancer(layout: &Layout, state: &ClusterState, binary: &Path) -> R
     Ok(())
 }
 
-/// Starts the agent process of a worker unless it runs.
+/// Starts a node's agent process unless it runs.
 pub fn start_agent(layout: &Layout, agent: &AgentState, config: &AgentConfig, binary: &Path) -> Result<()> {
     let path = layout.member(&agent.name).join("config.yaml");
-    fs::create_dir_all(layout.member(&agent.name)).context("create the worker's directory")?;
+    fs::create_dir_all(layout.member(&agent.name)).context("create the node's directory")?;
     settings::update(&path, config, settings::OF_AGENT)?;
     let program = Program {
         path: binary,

@@ -1,7 +1,7 @@
-//! Workers of a local cluster: their containerd, their images, their agent, and taking all of it away again.
+//! The nodes of a local cluster: starts their containerd and agent, loads their images, and removes it all again.
 //!
-//! Always holds: [`stop`] ends only processes whose shim names this worker's containerd socket, and unmounts only below
-//! this worker's directories; it works also when containerd or the agent are dead.
+//! Invariant: [`stop`] kills only processes whose shim names this node's containerd socket, and unmounts only below
+//! this node's directories. It works even if containerd or the agent is dead.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,11 +25,11 @@ use crate::images;
 use crate::networks::NodeAddresses;
 use crate::pki::Authority;
 
-/// Containerd answers within this time after its start.
+/// The startup timeout of containerd.
 const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(15);
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts a worker unless it runs: containerd in its namespace, the built-in images, the agent.
+/// Starts a node unless it runs: containerd in its namespace, the built-in images, then the agent.
 pub async fn start(
     layout: &Layout,
     state: &ClusterState,
@@ -55,7 +55,7 @@ pub async fn start(
         nodes: agent.nodes,
         cluster_cidr: state.cluster_cidr.clone(),
         service_cidr: state.service_cidr.clone(),
-        // The disk is that of somebody's own machine, and may well be full.
+        // The disk belongs to a developer's machine, and may well be full.
         eviction_hard: Thresholds::off(),
         image_gc_high_threshold_percent: 100,
         ..AgentConfig::default()
@@ -66,13 +66,13 @@ pub async fn start(
         images::load_builtin(&places.socket()).await?;
         config.runtime_endpoint = Some(places.socket());
         config.cni_conf_dir = Some(places.cni_conf_dir.clone());
-        // Goes with the cluster.
+        // Keep the logs in the cluster's directory, so that they are removed with it.
         config.log_dir = Some(config.data_dir.join("logs"));
     }
     up::start_agent(layout, agent, &config, binary)
 }
 
-/// Whether every node of the worker has its certificate, so that it needs no token.
+/// Whether every node of the agent has its certificate, so that it needs no token.
 pub fn has_joined(layout: &Layout, agent: &AgentState) -> bool {
     let data = layout.member(&agent.name).join("data");
     let of = |node: &String| if agent.nodes > 1 { data.join(node) } else { data.clone() };
@@ -83,7 +83,7 @@ fn containerd_layout(layout: &Layout, worker: &str) -> pintle_node::containerd::
     pintle_node::containerd::Layout::below(&layout.member(worker), &layout.run.join(worker))
 }
 
-/// The containerd socket of a worker.
+/// Returns the containerd socket of a node.
 pub fn containerd_socket(layout: &Layout, worker: &str) -> PathBuf {
     containerd_layout(layout, worker).socket()
 }
@@ -98,7 +98,7 @@ async fn start_containerd(layout: &Layout, agent: &AgentState, places: &pintle_n
         places.prepare().context("prepare containerd's directories")?;
         let path = find("containerd").context("containerd is not installed; run `make setup`")?;
         let unshare = find("unshare").context("unshare is not installed; run `make setup`")?;
-        // Pods on the worker's network see the host name of their containerd: it is to be that of their node.
+        // Host-network pods see containerd's host name, which must be the name of their node.
         let renamed = "echo \"$0\" > /proc/sys/kernel/hostname && exec \"$@\"";
         let (path, file) = (path.display().to_string(), places.config_path().display().to_string());
         let program = Program {
@@ -113,7 +113,7 @@ async fn start_containerd(layout: &Layout, agent: &AgentState, places: &pintle_n
     while !images::answers(&places.socket()).await {
         if process.pid().is_none() || clock::now() > deadline {
             bail!(
-                "containerd of {} does not answer; the last it said, in {}:\n{}",
+                "containerd of {} does not respond; the last lines of {}:\n{}",
                 agent.name,
                 process.log().display(),
                 process.last_words()
@@ -124,7 +124,7 @@ async fn start_containerd(layout: &Layout, agent: &AgentState, places: &pintle_n
     Ok(())
 }
 
-/// Ends a worker with everything it started. Idempotent.
+/// Stops a node and everything that it started. Idempotent.
 pub async fn stop(layout: &Layout, agent: &AgentState, grace: Duration) -> Result<()> {
     Process::of(layout, &agent.name).stop(grace).await?;
     if agent.runtime == Runtime::Simulated {
@@ -142,7 +142,7 @@ pub async fn stop(layout: &Layout, agent: &AgentState, grace: Duration) -> Resul
     Ok(())
 }
 
-/// What containers leave behind: their cgroups, and the inodes of their network namespaces.
+/// The leftovers of killed containers: their cgroups, and the inodes of their network namespaces.
 #[derive(Default)]
 struct Ended {
     groups: BTreeSet<PathBuf>,
@@ -235,7 +235,7 @@ fn cgroups_of(pid: i32) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Removes empty pod cgroups, the container's first, then the pod's. Busy ones belong to somebody who still lives.
+/// Removes empty pod cgroups, the container's first, then the pod's. Busy ones still have live processes, and stay.
 fn remove_groups(groups: &BTreeSet<PathBuf>) {
     for group in groups.iter().rev() {
         for directory in group.ancestors().take_while(|path| path.to_string_lossy().contains("kubepods/")) {
@@ -249,7 +249,7 @@ fn remove_groups(groups: &BTreeSet<PathBuf>) {
 
 /// Unmounts everything below `directory`, the deepest first.
 pub fn unmount_below(directory: &Path) -> Result<()> {
-    // The kernel tells of mounts without symbolic links; the home may lie behind one.
+    // The mount table has resolved paths, and the home may be behind a symbolic link.
     let Ok(directory) = directory.canonicalize() else { return Ok(()) };
     let table = fs::read_to_string("/proc/self/mounts").context("read the mount table")?;
     for point in mounts_below(&table, &directory) {

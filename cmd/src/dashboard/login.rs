@@ -1,6 +1,8 @@
-//! Logins at the local port. An address holds a code, which a tab exchanges for a secret that it shows with every request.
+//! Logins at the local port. The printed URL holds a code, which a tab exchanges for a secret that it sends with every
+//! request.
 //!
-//! Always holds: a code is good once, because addresses end up in the browser's history and in the list of processes. Nothing is good after the end.
+//! Invariants: a code is valid only once, because URLs end up in the browser's history and in the process list. Nothing
+//! is valid after the expiry.
 
 use std::collections::HashSet;
 use std::time::SystemTime;
@@ -13,13 +15,13 @@ use sha2::{Digest, Sha256};
 
 pub struct Logins {
     end: SystemTime,
-    /// Tells the user of a new code.
+    /// Shows a new code to the user.
     tell: Box<dyn Fn(&str) + Send + Sync>,
     code: Mutex<String>,
     secrets: Mutex<HashSet<[u8; 32]>>,
 }
 
-/// Hashes are compared in place of the texts, so that the time this takes tells nothing about them.
+/// Hashes are compared instead of the texts, so that timing reveals nothing about them.
 fn hash(text: &str) -> [u8; 32] {
     Sha256::digest(text).into()
 }
@@ -35,14 +37,14 @@ impl Logins {
         Ok(Self { end, tell: Box::new(tell), code: Mutex::new(random()?), secrets: Mutex::default() })
     }
 
-    /// Tells the user of the present code, and returns it.
+    /// Shows the current code to the user, and returns it.
     pub fn announce(&self) -> String {
         let code = self.code.lock().clone();
         (self.tell)(&code);
         code
     }
 
-    /// A secret for the present code, which another one replaces.
+    /// Exchanges the current code for a secret, and replaces the code.
     pub fn exchange(&self, shown: &str) -> Option<String> {
         let (next, secret) = (random().ok()?, random().ok()?);
         {

@@ -1,7 +1,8 @@
-//! `pintle dashboard`: opens the servers' page in a browser, as the user of the kubeconfig.
+//! `pintle dashboard`: opens the dashboard in a browser, as the kubeconfig's user.
 //!
-//! The browser knows neither the cluster's authority nor the user's key. So this command serves a port of the loopback interface and passes requests on
-//! ([`relay`]) for who has logged in ([`login`]). Always holds: the user's own credentials never reach the browser, and the login ends with the command.
+//! The browser has neither the cluster's CA nor the user's key. This command therefore listens on a loopback port and
+//! proxies the requests ([`relay`]) of logged-in tabs ([`login`]). Invariants: the user's credentials never reach the
+//! browser, and the login ends with the command.
 
 mod login;
 mod relay;
@@ -27,7 +28,7 @@ use crate::access::{Access, AccessArgs};
 use crate::exit::{self, Exit};
 use crate::store::ctl::go::duration;
 
-/// Connections at once: a browser opens six, and one for each log and terminal.
+/// The limit on concurrent connections. A browser opens six, plus one for each log and terminal.
 const CONNECTIONS: usize = 256;
 const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -36,10 +37,10 @@ pub struct DashboardArgs {
     /// Local port; default: any free one
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     port: u16,
-    /// Time after which the login ends, and this command with it
+    /// Time after which the login expires and this command exits
     #[arg(long, default_value = "8h", value_name = "TIME", value_parser = lifetime)]
     ttl: Duration,
-    /// Only print the address
+    /// Print the URL without opening a browser
     #[arg(long)]
     no_open: bool,
     #[command(flatten)]
@@ -62,7 +63,7 @@ pub async fn run(args: DashboardArgs) -> Result<()> {
             format!("{} refuses the kubeconfig's user; get a new one: pintle kubeconfig --merge", access.server),
         )),
         403 | 404 => {
-            Err(exit::with(Exit::NotFound, format!("{} has no page: it is no pintle, or an older one", access.server)))
+            Err(exit::with(Exit::NotFound, format!("{} has no dashboard: it is not pintle, or an older version", access.server)))
         }
         _ => Err(exit::with(Exit::Failure, refusal.message)),
     })?;
@@ -70,11 +71,11 @@ pub async fn run(args: DashboardArgs) -> Result<()> {
     let listener = listener.with_context(|| format!("listen at port {}; name another with --port", args.port))?;
     let (address, group) = (listener.local_addr()?, Group::new("dashboard"));
     crate::signals::stop_on_signal(&group)?;
-    // By the clock on the wall: the other one stands still while a laptop sleeps.
+    // Use the wall clock, because the monotonic clock stops while a laptop sleeps.
     let end = clock::wall() + args.ttl;
     let logins = Logins::new(end, move |code| println!("http://{address}{PAGE}/#login={code}"))?;
     eprintln!(
-        "The page of {} is at this address, until Ctrl-C. Each address logs in one tab; the next is printed then.",
+        "The dashboard of {} is at this address, until Ctrl-C. Each address logs in one tab; the next is printed then.",
         access.server
     );
     let code = logins.announce();
@@ -92,7 +93,7 @@ pub async fn run(args: DashboardArgs) -> Result<()> {
         let (Ok((stream, _)), Ok(place)) = (accepted, Arc::clone(&places).try_acquire_owned()) else { continue };
         let relay = Arc::clone(&relay);
         group.spawn_until_stopped("browser", async move {
-            let _ = stream.set_nodelay(true); // only for the speed of typing
+            let _ = stream.set_nodelay(true); // only reduces typing latency
             let service =
                 service_fn(|request| async { Ok::<_, std::convert::Infallible>(relay.answer(request).await) });
             let served = hyper::server::conn::http1::Builder::new()
@@ -110,7 +111,7 @@ pub async fn run(args: DashboardArgs) -> Result<()> {
     Ok(())
 }
 
-/// Has the desktop open `url`, if there is one.
+/// Opens `url` in the browser, if there is a desktop session.
 fn open(url: &str) {
     if ["DISPLAY", "WAYLAND_DISPLAY"].iter().all(|name| std::env::var_os(name).is_none()) {
         return;

@@ -1,7 +1,8 @@
-//! Passes the requests of a browser on to the API, as the kubeconfig's user.
+//! Proxies a browser's requests to the API server, as the kubeconfig's user.
 //!
-//! Always holds: only the page's files are passed on without a login. Nothing is answered under another name than the loopback's, or to a page of another
-//! origin. Of the browser's headers only those of [`PASSED`] go on, so it cannot speak as anybody else. A request ends when its browser goes.
+//! Invariants: only the dashboard's static files are served without a login. Requests for a host other than loopback,
+//! or from another origin, are rejected. Only the headers in [`PASSED`] are forwarded, so the browser cannot
+//! impersonate anybody. A request ends when its browser disconnects.
 
 use axum::body::Body;
 use base64::Engine as _;
@@ -30,7 +31,7 @@ const PASSED: [&str; 8] = [
 ];
 /// The sub-protocol in which a browser carries a token, as it can set no header on a WebSocket.
 const BEARER: &str = "base64url.bearer.authorization.k8s.io.";
-/// The API takes no larger body.
+/// The API server's own limit on request bodies.
 const BODY_BYTES: usize = 3 << 20;
 
 pub struct Relay {
@@ -47,7 +48,7 @@ impl Relay {
     async fn judge(&self, request: Request<Incoming>) -> Result<Response<Body>, Status> {
         if !is_local(request.headers()) {
             return Err(Status {
-                message: "only pages of this address may ask here".to_owned(),
+                message: "only same-origin requests to the loopback address are allowed".to_owned(),
                 ..Status::forbidden("", "", "", "")
             });
         }
@@ -115,7 +116,7 @@ impl Relay {
     }
 }
 
-/// Whether the path is that of a file of the page, and can be read as no other.
+/// Whether the path unambiguously names a static file of the dashboard.
 fn is_file(path: &str) -> bool {
     let name = path.strip_prefix(PAGE).and_then(|rest| rest.strip_prefix('/').or(rest.is_empty().then_some("")));
     name.is_some_and(|name| {
@@ -123,7 +124,7 @@ fn is_file(path: &str) -> bool {
     })
 }
 
-/// Whether the request is for the loopback by name, at any port that a tunnel may have given it, and comes from no page of another origin.
+/// Whether the Host header names loopback, on any port (a tunnel may change it), and the request is not cross-origin.
 fn is_local(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST).and_then(|host| host.to_str().ok()) else { return false };
     let name = host

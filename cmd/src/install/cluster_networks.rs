@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::client::Client;
 use crate::networks::cidrs;
 
-/// Reads what a node may read. Returns the difference, as the beginning of a sentence.
+/// Compares the CIDRs, using only objects that a node may read. Returns the difference as the beginning of a sentence.
 pub(super) async fn mismatch(client: &Client, network: &NetworkOptions) -> Result<Option<String>> {
     let service = client.object("/api/v1/namespaces/default/services/kubernetes").await?.unwrap_or_default();
     let nodes = client.object("/api/v1/nodes?limit=10").await?.unwrap_or_default();

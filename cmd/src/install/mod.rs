@@ -1,9 +1,9 @@
-//! pintle as systemd services on a machine: `pintle install`, `check` and `uninstall`, and the commands that look at an
+//! pintle as systemd services on a machine: `pintle install`, `check` and `uninstall`, and the commands that inspect an
 //! installed machine.
 //!
-//! Flow of an installation: [`plan`] (flags and existing files → configuration) → [`check`] → [`steps`].
-//! Always holds: an existing file is never replaced, and every step can be repeated. So running the command again
-//! changes nothing, and finishes an interrupted installation.
+//! Flow of an installation: [`plan`] (flags and existing files → configuration) → [`check`] → [`steps`]. Invariants: an
+//! existing file is never replaced, and every step can be repeated. Running the command again therefore changes
+//! nothing, or finishes an interrupted installation.
 
 pub(crate) mod check;
 mod client;

@@ -42,10 +42,11 @@ pub(super) struct MachineArgs {
     /// [default: the source address of the default route]
     #[arg(long, value_name = "ADDRESS")]
     address: Option<NodeAddresses>,
-    /// A founding server, this one included; once for each, the same on all of them [default: this machine alone]
+    /// An initial server, including this one; repeat for each, with the same list on all servers [default: only this
+    /// machine]
     #[arg(long = "server", value_name = "NAME=ADDRESS")]
     servers: Vec<String>,
-    /// A free address in the servers' network for the API, which moves to whichever server leads
+    /// Virtual IP for the API: an unused address in the servers' network, which follows the leader
     #[arg(long, value_name = "ADDRESS", conflicts_with = "join")]
     api_address: Option<IpAddr>,
     /// Network of the pods, the same on all machines [default: 10.244.0.0/16]

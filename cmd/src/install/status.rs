@@ -58,7 +58,7 @@ async fn cluster(
     let authority = Authority::load(&config.pki_dir)?;
     let https = administrator(&authority)?;
     let servers = config.api_addresses();
-    // The configuration does not know who has joined or left since it was written.
+    // The configuration lacks the members that have joined or left since it was written.
     let client = Client::administrator(&authority, &servers, group)?;
     *details = clock::timeout(MEMBER_TIMEOUT, client.cluster()).await.ok().and_then(Result::ok);
     let members: Vec<&MemberConfig> = match details {

@@ -28,7 +28,7 @@ use crate::{agent, images, token};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A service that systemd has restarted this often during the wait will not come up by waiting longer.
 const CRASH_LOOP: u32 = 3;
-/// How long a server is tried that is unreachable or not ready, before joining fails.
+/// How long joining retries a server that is unreachable or not ready.
 const JOIN_RETRY: Duration = Duration::from_secs(10);
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ pub(crate) struct InstallArgs {
     machine: MachineArgs,
     #[command(flatten)]
     token: TokenArgs,
-    /// With a server's token: only vote and store, and serve no API
+    /// With a server's token: join as a witness, which only votes and stores data, and serves no API
     #[arg(long, requires = "join")]
     witness: bool,
     /// Install although this check fails; repeat for each
@@ -151,7 +151,7 @@ impl Installer {
         Ok(())
     }
 
-    /// Returns false if the server has to wait for other founding servers that are not installed yet.
+    /// Returns false if the server has to wait for other initial servers that are not installed yet.
     async fn server(&self, config: &ServerConfig) -> Result<bool> {
         let step = self.progress.begin("server");
         let authority = init::write_files(Path::new(SERVICE_DIRECTORY), config)?.authority;

@@ -1,6 +1,6 @@
 //! `pintle uninstall`: stops the services, and removes the containers, mounts, interfaces and rules of this node.
 //!
-//! Always holds: data and configuration stay unless `--delete-data` is given. The configuration is deleted last, so the
+//! Invariant: data and configuration stay unless `--delete-data` is given. The configuration is deleted last, so the
 //! command can be repeated after a failure.
 
 use std::fs;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Authority, KEYRING, as_pkcs8, key_hashes, key_id, private_directory};
 
-/// What rotations have left beside `ca.crt`, `ca.key` and `sa.key`. There is no file before the first one.
+/// The state that rotations leave beside `ca.crt`, `ca.key` and `sa.key`. There is no file before the first one.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct Keyring {

@@ -1,8 +1,8 @@
-//! The cluster's certificate authority and the leaves it signs. Used by `cluster up`, `server` and `kubeconfig`.
+//! The cluster's CA and the leaf certificates that it signs. Used by `cluster up`, `server` and `kubeconfig`.
 //!
-//! New keys are ECDSA P-256; imported ones may be RSA. Private keys are written with mode 0600 before anything refers to them. The directory holds
-//! `ca.crt`, `ca.key`, `sa.key` (the key that signs service account tokens) and, after a [`rotation`], `keyring.json`; servers
-//! mint their own leaves from it, at every start and again while they run.
+//! New keys are ECDSA P-256; imported ones may be RSA. Private keys are written with mode 0600 before anything refers
+//! to them. The directory holds `ca.crt`, `ca.key`, `sa.key` (the key that signs service account tokens) and, after a
+//! [`rotation`], `keyring.json`. Servers issue their own certificates from it, at every start and again while they run.
 
 mod files;
 pub(crate) mod rotation;
@@ -33,7 +33,7 @@ use self::files::Keyring;
 
 pub(crate) const KEYRING: &str = "keyring.json";
 
-/// Leaf certificates live a year; the authority ten.
+/// Leaf certificates are valid for a year, and the CA for ten.
 pub const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Tolerates clocks that run behind the issuer's.
@@ -46,7 +46,7 @@ pub struct Leaf {
     pub key: String,
 }
 
-/// Who a leaf names and where it may be used.
+/// The subject and SANs of a leaf certificate.
 pub struct Subject<'a> {
     pub common_name: &'a str,
     pub organizations: &'a [&'a str],
@@ -126,7 +126,7 @@ impl Authority {
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key).context("read ca.key")?)
             .context("read ca.crt")?;
         if subject.organizations.len() > 1 {
-            // The library keeps one value per attribute: a second group would replace the first without a word.
+            // The library keeps one value per attribute, so a second group would silently replace the first.
             bail!("a certificate names one group, not {}", subject.organizations.len());
         }
         let key = KeyPair::generate()?;
@@ -144,7 +144,7 @@ impl Authority {
         Ok(Leaf { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
-    /// A client certificate with the subject and the end of `old`.
+    /// Issues a client certificate with the subject and expiry of `old`.
     pub(crate) fn reissue(&self, old: &CertificateDer<'_>) -> Result<Leaf> {
         let (_, parsed) = X509Certificate::from_der(old).context("parse the client certificate")?;
         let left = u64::try_from(parsed.validity().not_after.timestamp() - pintle_base::clock::unix_seconds());
@@ -154,7 +154,8 @@ impl Authority {
         self.issue_for(&Subject { common_name: &user, organizations: &groups, names: &[] }, left)
     }
 
-    /// The id of a cluster that is founded with this certificate. Its data directories keep it from then on.
+    /// Returns the id of a cluster that is bootstrapped with this certificate. Its data directories keep it from then
+    /// on.
     pub fn cluster_id(&self) -> Result<u64> {
         Ok(cluster_id_of(&self.der()?))
     }
@@ -177,18 +178,19 @@ impl Authority {
         roots(&self.certificate)
     }
 
-    /// TLS for listeners between programs of the cluster: presents `leaf`, and wants a client certificate of this
-    /// authority.
+    /// Builds the mutual TLS configuration of the cluster's internal listeners: presents `leaf`, and requires a client
+    /// certificate from this CA.
     pub fn server_config(&self, leaf: &Leaf, alpn: &[&str]) -> Result<Arc<rustls::ServerConfig>> {
         self.listening(self.clients()?, leaf, alpn)
     }
 
-    /// Who has a client certificate of this authority; for the API, which judges after the handshake.
+    /// Returns the client certificate verifier for the API server, which verifies after the handshake.
     pub fn api_clients(&self) -> Result<ClientCertificates> {
         Ok(ClientCertificates::judged_by(self.clients()?))
     }
 
-    /// TLS for the API: presents `leaf` and takes any client certificate, for `clients` to judge.
+    /// Builds the API server's TLS configuration: presents `leaf` and accepts any client certificate, for `clients` to
+    /// verify.
     pub fn api_config(
         &self,
         clients: &ClientCertificates,
@@ -198,7 +200,7 @@ impl Authority {
         self.listening(clients.for_tls(), leaf, alpn)
     }
 
-    /// What goes with `leaf` in a handshake: the cross certificates, for those who trust a former CA.
+    /// Returns the chain to present with `leaf`, including the cross certificates for clients that trust a former CA.
     fn chain(&self, leaf: &Leaf) -> Result<Vec<CertificateDer<'static>>> {
         certificates(&format!("{}\n{}", leaf.certificate, self.keyring.cross_certificates.concat()))
     }
@@ -214,7 +216,7 @@ impl Authority {
         leaf: &Leaf,
         alpn: &[&str],
     ) -> Result<Arc<rustls::ServerConfig>> {
-        // The CAs go along, so that a joining worker can compare them with the hash in its token.
+        // Include the CAs, so that a joining node can compare them with the hash in its token.
         let mut chain = self.chain(leaf)?;
         chain.extend(certificates(&self.certificate)?);
         let mut config = rustls::ServerConfig::builder()
@@ -236,7 +238,8 @@ impl Authority {
     }
 }
 
-/// The keys in `pem` in PKCS #8. Text that has no key in another form stays as it is, for its reader to judge.
+/// Converts the keys in `pem` to PKCS #8. Text without a key in another format is returned unchanged, for its reader to
+/// validate.
 fn as_pkcs8(pem: String) -> String {
     let keys: Vec<_> = PrivateKeyDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
     if keys.iter().all(|key| matches!(key, PrivateKeyDer::Pkcs8(_))) {
@@ -260,7 +263,7 @@ fn ca_params(suffix: &str) -> CertificateParams {
     params
 }
 
-/// What [`key_hashes`] gives for a certificate of the private key in `pem`.
+/// Returns the hash that [`key_hashes`] gives for a certificate of the private key in `pem`.
 fn key_id(pem: &str) -> Result<String> {
     Ok(hex::encode(Sha256::digest(KeyPair::from_pem(pem)?.subject_public_key_info())))
 }
@@ -298,7 +301,7 @@ pub(crate) fn share_key(one: &str, other: &str) -> Result<bool> {
     Ok(key_hashes(one)?.iter().any(|hash| other.contains(hash)))
 }
 
-/// A certificate signed by its own key, for a server that nobody vouches for.
+/// Creates a self-signed server certificate.
 pub fn self_signed(organization: &str, names: &[String], lifetime: Duration) -> Result<Leaf> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::default();
@@ -334,7 +337,7 @@ pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     (!name.is_empty()).then(|| name.to_owned())
 }
 
-/// When the first certificate in `pem` ends, in seconds since 1970.
+/// Returns the expiry of the first certificate in `pem`, in Unix seconds.
 pub fn end(pem: &str) -> Option<i64> {
     let der = certificates(pem).ok()?.into_iter().next()?;
     Some(x509_parser::parse_x509_certificate(&der).ok()?.1.validity().not_after.timestamp())
@@ -344,11 +347,11 @@ pub fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).context("parse private key PEM")
 }
 
-/// Where distributions keep the authorities that a machine trusts.
+/// The paths of the system's CA bundle in common distributions.
 const SYSTEM_AUTHORITIES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// The authorities that this machine trusts. `setting` is where the user can name others.
+/// Loads the system's root CAs. `setting` is the option with which the user can name others.
 pub fn system_roots(setting: &str) -> Result<rustls::RootCertStore> {
     let chosen = std::env::var("SSL_CERT_FILE").ok();
     let found =
@@ -397,7 +400,7 @@ fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
     params.serial_number = Some(SerialNumber::from_slice(&serial));
 }
 
-/// Makes a directory that only its owner may enter, or closes one that exists: what is in it are keys and Secrets.
+/// Creates a directory with owner-only access, or restricts an existing one, because it holds keys and Secrets.
 pub fn private_directory(path: &Path) -> Result<()> {
     let make = || -> std::io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
@@ -416,9 +419,9 @@ pub fn write_private(path: &Path, content: &str) -> Result<()> {
     write_private_for(path, content, None)
 }
 
-/// The same for a file that belongs to somebody else than this process: user and group.
+/// Like [`write_private`], for a file that another user and group own.
 ///
-/// It is written beside its place, to a name that nobody can have prepared, so that a link that lies there is replaced and
+/// It is written to an unpredictable temporary name and then renamed, so that a symbolic link at `path` is replaced and
 /// never followed.
 pub fn write_private_for(path: &Path, content: &str, owner: Option<(u32, u32)>) -> Result<()> {
     let mut random = [0u8; 8];

@@ -1,6 +1,7 @@
-//! `pintle plan`: what applying manifests would do. The API judges each object in a dry run; the scheduler's own code places the pods on trial.
+//! `pintle plan`: previews applying manifests. The API server validates each object in a dry run, and the scheduler's
+//! own code simulates the placement of pods.
 //!
-//! Flow: [`manifests`] → dry run of each → [`pods`] of workloads → report. Always holds: every write is a dry run.
+//! Flow: [`manifests`] → dry run of each → [`pods`] of workloads → report. Invariant: every write is a dry run.
 
 mod pods;
 
@@ -25,16 +26,16 @@ use crate::why::plain;
 #[derive(clap::Args)]
 #[command(after_help = "Exit code 0 if everything would be taken and run, 5 if something would be refused or wait.")]
 pub struct PlanArgs {
-    /// File with manifests, a directory of such files, or - for standard input; repeat for each
+    /// Manifest file, directory of manifests, or - for standard input; can be repeated
     #[arg(short, long = "filename", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Also read the directories within directories
+    /// Read directories recursively
     #[arg(short = 'R', long)]
     recursive: bool,
     /// Namespace of objects that name none; default: that of the context
     #[arg(short, long)]
     namespace: Option<String>,
-    /// `json` for programs
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
     #[command(flatten)]
@@ -48,11 +49,11 @@ enum Action {
     Change,
     Keep,
     Refuse,
-    /// The API cannot judge it before another object of the manifests is there.
+    /// The API server cannot validate it until another object of the manifests exists.
     Unchecked,
 }
 
-/// What would become of one object.
+/// The predicted outcome for one object.
 #[derive(Debug, Serialize)]
 struct Outcome {
     object: String,
@@ -99,7 +100,7 @@ struct Planner<'a> {
     access: &'a Access,
     manifests: &'a [Manifest],
     namespace: &'a str,
-    /// What the API has in each of its versions that was asked for.
+    /// The cached discovery results, by API version.
     resources: BTreeMap<String, Vec<Value>>,
     placer: Placer<'a>,
 }
@@ -116,7 +117,7 @@ impl Planner<'_> {
             return Ok(match self.manifests.iter().any(defines) {
                 true => Outcome {
                     action: Action::Unchecked,
-                    reason: Some("its definition is not there yet".to_owned()),
+                    reason: Some("its CRD does not exist yet".to_owned()),
                     ..outcome
                 },
                 false => Outcome {
@@ -132,7 +133,7 @@ impl Planner<'_> {
                 .filter(|own| !own.is_empty())
                 .unwrap_or(self.namespace)
                 .to_owned();
-            // What goes into a namespace that is yet to be made is tried in one that is there.
+            // An object whose namespace does not exist yet is tried in `default`.
             is_elsewhere = manifests::has(self.manifests, "Namespace", &outcome.namespace)
                 && self
                     .access
@@ -175,7 +176,7 @@ impl Planner<'_> {
         Ok(found.map(|one| (text(one, "/name").to_owned(), one["namespaced"] == true)))
     }
 
-    /// The object as it is, if it is there, and as it would be.
+    /// Returns the object's current state, if it exists, and its state after the dry run.
     async fn dry_run(
         &self,
         list: &str,
@@ -194,12 +195,12 @@ impl Planner<'_> {
                 .or_else(|refusal| if refusal.code == 404 { Ok(None) } else { Err(refusal) })?,
         };
         if before.is_some() && !is_elsewhere {
-            // As the manager of `kubectl apply`, so that what the manifest no longer names is dropped.
+            // Use the field manager of `kubectl apply`, so that fields removed from the manifest are dropped.
             let query = "dryRun=All&fieldValidation=Strict&force=true&fieldManager=kubectl";
             return Ok((before, self.access.send(Method::PATCH, format!("{path}?{query}"), &sent).await?));
         }
         if before.is_some() {
-            sent["metadata"]["name"] = format!("{name}-on-trial").into(); // another object has its name there
+            sent["metadata"]["name"] = format!("{name}-on-trial").into(); // its name is taken in `default`
         }
         self.placer.stand_in(&mut sent);
         Ok((None, self.access.send(Method::POST, format!("{list}?dryRun=All&fieldValidation=Strict"), &sent).await?))
@@ -215,7 +216,7 @@ fn segment(name: &str) -> String {
         .collect()
 }
 
-/// The object without what changes with every write.
+/// Returns the object without the fields that change with every write.
 fn bare(object: &Value) -> Value {
     let mut bare = object.clone();
     let books = [
@@ -231,7 +232,7 @@ fn bare(object: &Value) -> Value {
     bare
 }
 
-/// Nodes and victims that a line names.
+/// The number of nodes or preemption victims listed in one line.
 const NAMED: usize = 8;
 
 fn lines(outcome: &Outcome) -> Vec<String> {

@@ -1,6 +1,7 @@
-//! The pods that a workload of a plan would have in the end: admitted in a dry run, charged to quotas, and placed on trial.
+//! Simulates the pods of a plan's workloads: admits them in a dry run, charges them to quotas, and schedules them in a
+//! copy of the cluster.
 //!
-//! Always holds: each workload finds the room and the quota that those before it in the manifests have left.
+//! Each workload gets only the capacity and quota that the earlier ones in the manifests have left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,14 +26,14 @@ use crate::bench::progress::during;
 use crate::manifests::{self, Manifest, text};
 use crate::why::plain;
 
-/// Pods of one workload that are tried. Upstream promises clusters of 150,000.
+/// The maximum number of simulated pods per workload, which is upstream's limit for a whole cluster.
 const TRIED: usize = 150_000;
 const READING: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pods {
-    /// Its own pods that go, because they are replaced or too many.
+    /// Existing pods that would be replaced or scaled down.
     pub ending: usize,
     /// New pods, by their node.
     pub nodes: BTreeMap<String, usize>,
@@ -41,14 +42,14 @@ pub struct Pods {
     pub why_waiting: String,
     pub refused: usize,
     pub why_refused: String,
-    /// What the trial could not take into account.
+    /// The aspects that the simulation could not take into account.
     pub left_out: Vec<String>,
 }
 
 pub struct Placer<'a> {
     access: &'a Access,
     manifests: &'a [Manifest],
-    /// Made for the first pod: other objects need no right to read the whole cluster.
+    /// Created for the first pod, so that other objects need no permission to read the whole cluster.
     trial: Option<Trial>,
     /// The quotas of each namespace, with what the plan has used so far.
     quotas: BTreeMap<String, Vec<Value>>,
@@ -72,7 +73,8 @@ impl<'a> Placer<'a> {
         Self { access, manifests, trial: None, quotas: BTreeMap::new(), made: 0 }
     }
 
-    /// The pods of a workload that is to change from `before` to `after` in `namespace`; `None` if none would come or go.
+    /// Simulates the pods of a workload that changes from `before` to `after` in `namespace`. Returns `None` if its
+    /// pods would not change.
     pub async fn place(&mut self, namespace: &str, before: Option<&Value>, after: &Value) -> Result<Option<Pods>> {
         if after["kind"] == "DaemonSet" && before.is_none_or(|before| before["spec"] != after["spec"]) {
             return Ok(Some(Pods { left_out: vec!["the pods of DaemonSets".to_owned()], ..Pods::default() }));
@@ -123,7 +125,7 @@ impl<'a> Placer<'a> {
                 (pods.refused, pods.why_refused) = (count - number, why);
                 break;
             }
-            // The next one is the same pod in the same cluster.
+            // An identical pod in the same cluster would wait too.
             if pods.waiting > 0 {
                 pods.waiting += 1;
                 continue;
@@ -146,7 +148,8 @@ impl<'a> Placer<'a> {
         Ok(())
     }
 
-    /// A pod of the workload as admission makes it, with defaults, limits and priority; or why it is refused.
+    /// Returns a pod of the workload after admission, with defaults, limits and priority, or the reason for its
+    /// rejection.
     async fn admitted(&self, workload: &Value) -> Result<Value, String> {
         if workload["kind"] == "Pod" {
             return Ok(workload.clone());
@@ -170,7 +173,8 @@ impl<'a> Placer<'a> {
         Ok(pod)
     }
 
-    /// Takes from a pod what names objects of the manifests, which admission would miss. Returns its PriorityClass, if that is among them.
+    /// Removes a pod's references to objects that exist only in the manifests, since admission would not find them.
+    /// Returns its PriorityClass, if that is one of them.
     pub fn stand_in(&self, pod: &mut Value) -> Option<&'a Value> {
         let (is_pod, manifests) = (pod["kind"] == "Pod", self.manifests);
         let spec = pod.get_mut("spec")?.as_object_mut().filter(|_| is_pod)?;
@@ -186,7 +190,8 @@ impl<'a> Placer<'a> {
         take("priorityClassName", "PriorityClass")
     }
 
-    /// Takes from `pod` the claims that the scheduler cannot know yet, and says what else the trial does not do.
+    /// Removes the PVCs and ResourceClaims that the scheduler cannot know yet from `pod`, and notes what the simulation
+    /// ignores.
     fn leave_out(&self, workload: &Value, pod: &mut Value, pods: &mut Pods) {
         let mut volumes = pod["spec"]["volumes"].as_array().cloned().unwrap_or_default();
         let all = volumes.len();
@@ -202,7 +207,7 @@ impl<'a> Placer<'a> {
         let rows = [
             (
                 volumes.len() < all || workload["spec"].get("volumeClaimTemplates").is_some(),
-                "the volumes of claims that come with it",
+                "the volumes of PVCs that come with it",
             ),
             (spec.get("schedulingGates").is_some(), "its scheduling gates"),
             (spec["schedulerName"] != "default-scheduler", "that another scheduler places it"),
@@ -218,10 +223,10 @@ impl<'a> Placer<'a> {
         pod["spec"]["resourceClaims"] = Value::Null;
     }
 
-    /// Counts `pod` in the quotas of its namespace; the API's words if one has no room for it.
+    /// Charges `pod` to the quotas of its namespace. The error is the API server's message for an exceeded quota.
     async fn charge(&mut self, namespace: &str, pod: &Value) -> Result<(), String> {
         if !self.quotas.contains_key(namespace) {
-            // Who may not read them has been told of the first pod by its dry run.
+            // A user who may not read the quotas still gets the dry run's check of the first pod.
             let list = self
                 .access
                 .json(format!("/api/v1/namespaces/{}/resourcequotas", segment(namespace)))
@@ -265,12 +270,12 @@ impl<'a> Placer<'a> {
     }
 }
 
-/// A copy of the cluster to place pods in, by the rules of its scheduler.
+/// Loads a copy of the cluster in which to simulate scheduling, with its scheduler's configuration.
 pub async fn trial(access: &Access) -> Result<Trial> {
-    // Reflectors would try for ever.
+    // Check the permissions first, because reflectors would retry forever.
     for resource in ["pods", "nodes", "persistentvolumes"] {
         let listed = access.get(format!("/api/v1/{resource}?limit=1")).await;
-        listed.context("placing pods needs the rights of a scheduler to read the cluster")?;
+        listed.context("placing pods needs a scheduler's permissions to read the cluster")?;
     }
     let configuration = published::read(&access.client).await.unwrap_or_else(|why| {
         eprintln!("note: the scheduler's default rules are used, since its own cannot be read: {}", plain(&why));
@@ -278,6 +283,6 @@ pub async fn trial(access: &Access) -> Result<Trial> {
     });
     let reflectors = Reflectors::for_controllers(access.client.clone(), &Group::new("plan"));
     let read = during("reading the cluster", clock::timeout(READING, Trial::with(&reflectors, &configuration))).await;
-    let read = read.context("the cluster could not be read within a minute; this needs the rights to read of the role system:kube-scheduler")?;
+    let read = read.context("the cluster could not be read within a minute; this needs the read permissions of the role system:kube-scheduler")?;
     read.map_err(|why| anyhow!("the scheduler's configuration: {why}"))
 }

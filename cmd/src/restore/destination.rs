@@ -1,6 +1,6 @@
 //! The stopped server that a restore or an import writes to. It becomes a cluster of one, which the others then join.
 //!
-//! Always holds: nothing outside a temporary directory changes until the new data is complete, so no controller ever sees a
+//! Invariant: nothing outside a temporary directory changes until the new data is complete, so no controller ever sees a
 //! part of it.
 
 use std::fs::File;
@@ -30,7 +30,7 @@ pub(super) struct Loaded {
     pub(super) snapshot: PathBuf,
     /// Without one, this machine must have the keys and the configuration.
     pub(super) bundle: Option<Bundle>,
-    /// Of the cluster, if the source tells it.
+    /// The cluster's id, if the source records it.
     pub(super) raft_cluster_id: Option<u64>,
     /// The directory or bucket that the backup came from.
     pub(super) target: Option<Target>,

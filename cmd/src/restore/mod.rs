@@ -30,7 +30,7 @@ pub(crate) struct RestoreArgs {
     /// [default: this server's backup directory]
     #[arg(required_unless_present = "to")]
     source: Option<String>,
-    /// The moment to go back to: an RFC 3339 time, a time ago such as 10m, or `latest`
+    /// The point in time to restore: an RFC 3339 time, a duration before now such as 10m, or `latest`
     #[arg(long, value_name = "TIME", value_parser = moment)]
     to: Option<Timestamp>,
     /// The server's configuration file [default: server.yaml in --directory]
@@ -38,7 +38,7 @@ pub(crate) struct RestoreArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     machine: NewServerArgs,
-    /// Create this namespace's deleted objects again, in the running cluster
+    /// Recreate this namespace's deleted objects in the running cluster
     #[arg(short, long, requires = "to", value_name = "NAME", help_heading = "One namespace")]
     #[arg(conflicts_with_all = ["source", "config", "name", "address", "directory", "data_dir", "secret_file"])]
     namespace: Option<String>,

@@ -14,7 +14,7 @@ use crate::pki::Authority;
 
 const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
 const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";
-/// What kube-apiserver's protobuf encoding begins with.
+/// The magic prefix of kube-apiserver's protobuf encoding.
 const PROTOBUF: &[u8] = b"k8s\0";
 
 const MIN_BUMP: i64 = 1_000_000_000;
@@ -22,7 +22,7 @@ const MIN_BUMP: i64 = 1_000_000_000;
 const EPOCH: i64 = 1_767_225_600;
 const REVISIONS_PER_SECOND: i64 = 100_000;
 
-/// What a restore needs to know of a snapshot.
+/// The facts about a snapshot that a restore needs.
 pub(super) struct Contents {
     pub(super) revision: i64,
     /// `None` if it is encrypted.
@@ -75,7 +75,7 @@ pub(super) fn bump(revision: i64, recorded: i64, unix_seconds: i64) -> i64 {
     by_clock.max(revision.max(recorded).saturating_add(MIN_BUMP)).saturating_sub(revision)
 }
 
-/// Creates `directory`. With a `bump`, every older watch is told to list again.
+/// Creates `directory`. With a `bump`, every older watch must list again.
 pub(super) fn restore(file: &Path, directory: &Path, cluster_id: u64, me: Peer, bump: i64) -> Result<Restored> {
     let founding =
         Founding { cluster_id, group_id: 0, node_id: me.id, peers: vec![me], at: LogId { term: 1, index: 1 } };

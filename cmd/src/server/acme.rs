@@ -1,4 +1,4 @@
-//! The setting `acme` of a server: where certificates of Ingresses and Gateways are ordered.
+//! The `acme` section of a server's configuration: the ACME CA that issues certificates for Ingresses and Gateways.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Acme {
-    /// The operator accepts the authority's terms of service.
+    /// Whether the operator accepts the CA's terms of service.
     agree_to_terms: bool,
-    /// The URL of the authority's directory; that of Let's Encrypt otherwise.
+    /// The ACME directory URL. Default: Let's Encrypt.
     directory: Option<String>,
     email: Option<String>,
-    /// Who has signed the certificate of that URL; one that the machine trusts otherwise.
+    /// The CA bundle that verifies the directory's TLS certificate. Default: the system's roots.
     ca_file: Option<PathBuf>,
 }
 

@@ -1,7 +1,8 @@
-//! What the settings of a server must fulfil, looked at before anything is written or listened on.
+//! Validates a server's settings before it writes anything or opens a port.
 //!
-//! Always holds: what cannot run is refused. What runs and does harm is refused for a new cluster only; one that exists with it goes on, and says
-//! so at each start, because its addresses cannot be changed under its objects.
+//! Settings that cannot work are always rejected. Settings that work but do harm are rejected only for a new cluster.
+//! An existing cluster keeps running and warns at each start, because its address ranges cannot change under its
+//! objects.
 
 use std::net::SocketAddr;
 
@@ -16,10 +17,10 @@ use super::{MemberConfig, NODE_BLOCK, ServerConfig};
 use crate::exit::{self, Exit};
 use crate::{member, networks};
 
-/// Prefix lengths that the API server takes for the addresses of Services.
+/// The prefix lengths that the API server accepts for the Service CIDR.
 const SERVICES: std::ops::RangeInclusive<u8> = 12..=30;
 const SERVICES_V6: std::ops::RangeInclusive<u8> = 48..=126;
-/// The longest one in which the tenth address, that of cluster DNS, can be used.
+/// The longest prefix that leaves the tenth address usable for cluster DNS.
 const WITH_DNS: u8 = 28;
 
 /// Refuses settings that cannot run, or that a new cluster must not begin with.
@@ -102,13 +103,13 @@ fn possible(config: &ServerConfig) -> Result<()> {
     Ok(())
 }
 
-/// What a cluster suffers from for as long as it lives.
+/// Describes the first setting that would harm a cluster permanently.
 fn harm(config: &ServerConfig) -> Result<Option<String>> {
     let pairs = networks::pairs(&config.cluster_cidr, &config.service_cidr)?;
     Ok(pairs.into_iter().find_map(|(pods, services)| harm_with(config, pods, services)))
 }
 
-/// The same with the networks of one family.
+/// Like [`harm`], for the networks of one IP family.
 fn harm_with(config: &ServerConfig, pods: IpNet, services: IpNet) -> Option<String> {
     for (key, range) in [("service-cidr", services), ("cluster-cidr", pods)] {
         if range != range.trunc() {
@@ -117,7 +118,7 @@ fn harm_with(config: &ServerConfig, pods: IpNet, services: IpNet) -> Option<Stri
     }
     if services.contains(&pods.network()) || pods.contains(&services.network()) {
         return Some(format!(
-            "cluster-cidr {pods} and service-cidr {services} overlap: pods would get addresses of Services; choose networks apart"
+            "cluster-cidr {pods} and service-cidr {services} overlap: pods would get addresses of Services; choose separate networks"
         ));
     }
     if services.addr().is_ipv4() && services.prefix_len() > WITH_DNS {

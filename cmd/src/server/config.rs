@@ -32,14 +32,14 @@ pub struct ServerConfig {
     pub listen_api: SocketAddr,
     pub listen_client: SocketAddr,
     pub listen_peer: SocketAddr,
-    /// A free address in the servers' network, which the leader holds.
+    /// The API's virtual IP: an unused address in the servers' network, which the leader holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub api_address: Option<IpAddr>,
-    /// More names and addresses the API is reached by, for its certificate.
+    /// Additional host names and addresses (SANs) for the API server's certificate.
     pub tls_names: Vec<String>,
-    /// This server and others. Without `join`, they found the cluster together, and all have the same list.
+    /// This server and others. Without `join`, they bootstrap the cluster together, and all have the same list.
     pub members: Vec<MemberConfig>,
-    /// Never found a cluster: this server was added to a running one.
+    /// Never bootstrap a cluster, because this server was added to a running one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub join: bool,
     pub service_cidr: String,
@@ -47,20 +47,21 @@ pub struct ServerConfig {
     pub cluster_domain: String,
     /// Networks whose addresses Services may name as `externalIPs`; none by default.
     pub external_ip_ranges: Vec<String>,
-    /// Who gives addresses to Services of type LoadBalancer.
+    /// The source of addresses for Services of type LoadBalancer.
     pub load_balancers: LoadBalancers,
-    /// Addresses for them, of which each gets one: `192.0.2.200-192.0.2.220` or `192.0.2.128/26`. The workers announce them.
+    /// A pool from which each such Service gets one address: `192.0.2.200-192.0.2.220` or `192.0.2.128/26`. The nodes
+    /// announce the addresses.
     pub load_balancer_pool: Vec<String>,
-    /// Where certificates of Ingresses and Gateways are ordered.
+    /// The ACME CA that issues certificates for Ingresses and Gateways.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
-    /// How much is kept of metrics and logs.
+    /// The retention of metrics and logs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub records: Option<records::Kept>,
-    /// When alerts fire, and who is told.
+    /// Alert thresholds and the notification webhook.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alerts: Option<records::Alerts>,
-    /// When backups are taken, and where they are kept.
+    /// The schedule and targets of backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupConfig>,
     /// How long all servers run a new version before its upgrade is confirmed without an operator; 0 for never.
@@ -72,15 +73,15 @@ pub struct ServerConfig {
     /// A directory whose manifests this server applies at its start and when they change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
-    /// Seconds without a heartbeat after which a node is lost.
+    /// Seconds without a heartbeat after which a node counts as lost.
     pub node_grace_seconds: u64,
-    /// Seconds between two comparisons of what the servers hold; 0 for never.
+    /// Seconds between two corruption checks, which compare the servers' data; 0 disables them.
     pub corrupt_check_seconds: u64,
     /// Milliseconds between heartbeats, and the range of the election timeout. See docs/operate/servers.md.
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// What kube-apiserver has flags for.
+    /// Encryption, audit and authentication settings, named like kube-apiserver's flags.
     #[serde(skip_serializing_if = "Security::is_silent")]
     pub security: Security,
 }
@@ -88,9 +89,9 @@ pub struct ServerConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LoadBalancers {
-    /// They get those of the workers.
+    /// Services get the nodes' addresses.
     Workers,
-    /// Another controller.
+    /// Another controller assigns the addresses.
     None,
 }
 
@@ -100,12 +101,12 @@ pub struct MemberConfig {
     pub name: String,
     /// Never reused for another member.
     pub id: u64,
-    /// `host:port` each, as the others reach it. A witness has no `api`.
+    /// The `host:port` addresses at which others reach this member. A witness has no `api`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub api: String,
     pub client: String,
     pub peer: String,
-    /// Only votes and stores: no API, scheduler or controllers.
+    /// A witness only votes and stores data: it runs no API server, scheduler or controllers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
 }
@@ -121,7 +122,7 @@ impl MemberConfig {
         Self { name, id, witness: api_addr.is_empty(), api: api_addr, client: client_addr, peer: peer_addr }
     }
 
-    /// The addresses that it has.
+    /// Returns the member's non-empty addresses.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
         [&self.api, &self.client, &self.peer].into_iter().filter(|address| !address.is_empty())
     }
@@ -170,7 +171,7 @@ impl Default for ServerConfig {
 }
 
 impl ServerConfig {
-    /// What the file at `path` says.
+    /// Reads the configuration file at `path`.
     pub fn read(path: &Path) -> Result<Self> {
         yaml::read(path)
     }
@@ -217,7 +218,7 @@ impl ServerConfig {
         members.into_iter().map(|member| member.api.clone()).collect()
     }
 
-    /// The address for kubeconfigs and joining nodes: the one that moves, or else this server's.
+    /// The address for kubeconfigs and joining nodes: the virtual IP, or else this server's.
     pub(crate) fn public_api(&self) -> Result<String> {
         let moving = self.api_address.map(|address| SocketAddr::new(address, self.listen_api.port()).to_string());
         moving.or_else(|| self.api_addresses().into_iter().next()).context("members lists no server with an API")
@@ -232,7 +233,7 @@ impl ServerConfig {
         api_address::check(self).map_err(|error| exit::with(Exit::Usage, format!("{error:#}")))
     }
 
-    /// The member that this server is.
+    /// Returns this server's entry in `members`.
     pub fn myself(&self) -> Result<&MemberConfig> {
         let mut ids: Vec<u64> = self.members.iter().map(|member| member.id).collect();
         ids.sort_unstable();

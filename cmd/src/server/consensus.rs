@@ -1,7 +1,8 @@
-//! Starts a server's store and Raft, after finding out which cluster it belongs to: from its data directory, or while
-//! that is empty from the other servers.
+//! Starts a server's store and Raft, after determining its cluster from the data directory or, if that is empty, from
+//! the other servers.
 //!
-//! Always holds: only a founding takes the cluster id from the CA certificate, so that the certificate can be renewed.
+//! Invariant: the cluster id is derived from the CA certificate only at bootstrap, so that the certificate can be
+//! renewed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ struct Start {
     join: bool,
 }
 
-/// `None` if `server` stops while this member still looks for the others.
+/// Starts the store and Raft. Returns `None` if `server` stops while this member still looks for the others.
 pub(super) async fn start(
     config: &Arc<ServerConfig>,
     identity: &Identity,

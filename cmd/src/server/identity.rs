@@ -1,7 +1,7 @@
-//! The certificate that a server shows to clients and to other servers, renewed while the server runs.
+//! The certificate that a server presents to clients and peers, renewed while the server runs.
 //!
-//! Made from the cluster's authority, which every server has, and kept in memory alone. Always holds: settings that were
-//! given out hold a certificate with at least a third of its life left, unless it could not be renewed, which is logged.
+//! Each server issues its own from the cluster's CA and keeps it only in memory. Invariant: every TLS configuration
+//! handed out has a certificate with at least a third of its lifetime left, unless renewal failed, which is logged.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use crate::pki::{Authority, Leaf, Subject};
 
 /// A server that takes longer counts as down.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two tries after one that failed.
+/// The delay before a failed renewal is retried.
 const RETRY: Duration = Duration::from_secs(60);
 /// The clock may be set back by this much without a renewal. Certificates are backdated by more.
 const CLOCK_STEP: Duration = Duration::from_secs(600);
 
-/// What the server shows and dials with. Cheap to clone.
+/// The server's TLS identity, for accepting and dialing. Cheap to clone.
 #[derive(Clone)]
 pub struct Identity {
     leaf: Arc<Renewed>,
@@ -60,10 +60,11 @@ impl Renewed {
 }
 
 impl Identity {
-    /// A certificate for `common_name` in `organization`, reached by `names`, that lives so long and is then replaced.
+    /// Issues a certificate for `common_name` in `organization`, with `names` as SANs. It is valid for `lifetime` and
+    /// renewed automatically.
     ///
     /// # Errors
-    /// If the authority cannot sign it.
+    /// The CA cannot sign it.
     pub fn new(
         authority: Authority,
         common_name: String,
@@ -77,17 +78,17 @@ impl Identity {
         Ok(Self { leaf: Arc::new(Renewed { common_name, organization, names, lifetime, held }) })
     }
 
-    /// The cluster's keys as they are now.
+    /// Returns the cluster's current keys.
     pub(crate) fn authority(&self) -> Arc<Authority> {
         Arc::clone(&self.leaf.held.lock().authority)
     }
 
-    /// Takes rotated keys, and a new certificate from them, for all new connections.
+    /// Switches to rotated keys, and to a certificate issued from them, for all new connections.
     pub(super) fn replace(&self, authority: Authority) -> Result<()> {
         self.leaf.issue(Arc::new(authority)).map(|held| *self.leaf.held.lock() = held)
     }
 
-    /// The certificate as it is now.
+    /// Returns the current certificate.
     pub fn leaf(&self) -> Arc<Leaf> {
         self.credentials().1
     }
@@ -126,10 +127,10 @@ impl Identity {
         clock::timeout(STATUS_TIMEOUT, https.member_status_at(client_address)).await.ok()?.ok()
     }
 
-    /// Settings that `make` makes from the certificate, and makes anew with each new one.
+    /// Returns a value that `make` builds from the certificate, and rebuilds after each renewal.
     ///
     /// # Errors
-    /// If they cannot be made now.
+    /// The first build fails.
     pub fn current<T: Send + Sync + 'static>(
         &self,
         make: impl Fn(&Authority, &Leaf) -> Result<Arc<T>> + Send + Sync + 'static,
@@ -160,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    /// Whom a new connection finds: the serial number and the end of the server's certificate.
+    /// Connects, and returns the serial number and expiry of the server's certificate.
     async fn connect(server: &Current<rustls::ServerConfig>, client: &Current<rustls::ClientConfig>) -> (String, i64) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("port");
         let address = listener.local_addr().expect("address");
@@ -206,7 +207,7 @@ mod tests {
         let server = identity.current(|authority, leaf| authority.server_config(leaf, &["h2"])).expect("server");
         let client = identity.current(|authority, leaf| authority.client_config(leaf, &["h2"])).expect("client");
         let (first, end) = connect(&server, &client).await;
-        // A certificate names whole seconds: it may live for most of the one that it ends in.
+        // Certificate times have whole seconds, so it may stay valid for most of its last second.
         while clock::wall() <= SystemTime::UNIX_EPOCH + Duration::from_secs(end.unsigned_abs() + 1) {
             clock::sleep(Duration::from_millis(50)).await;
         }

@@ -39,7 +39,7 @@ pub(super) enum Phase {
 #[serde(rename_all = "kebab-case")]
 pub(super) struct Rotation {
     pub(super) kind: KeyKind,
-    /// Of the new key, and so of this rotation.
+    /// The id of the new key, which also identifies this rotation.
     pub(super) id: String,
     pub(super) phase: Phase,
     /// The keyring's serial once the phase is applied.
@@ -81,7 +81,7 @@ fn sealing_secret(keys: &Authority) -> Result<Secret> {
     Ok(Secret::derive(&[b"rotation", &keys.key_material()?[..]].concat()))
 }
 
-/// How far a server is, in its record.
+/// A server's progress in a rotation, published in its record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct KeyState {
@@ -91,7 +91,7 @@ pub(super) struct KeyState {
     pub(super) error: Option<String>,
 }
 
-/// What holds keys on a server with an API.
+/// The components that hold keys on a server that serves the API.
 pub(super) struct KeyUsers {
     pub(super) api: ApiServer,
     pub(super) controllers: KeyUpdates,
@@ -101,7 +101,7 @@ pub(super) struct KeyUsers {
 pub(super) fn start(parts: &Parts, users: Option<KeyUsers>, group: &Group) {
     let (parts, mut views) = (parts.clone(), parts.shared.views());
     let (view, loaded) = (parts.shared.view(), parts.identity.authority().keyring.serial);
-    // A crash may have come between the files and the backup.
+    // The server may have crashed after writing the files but before taking the backup.
     let serial = match view.rotation.as_ref().filter(|rotation| !rotation.is_finished) {
         Some(_) => view.servers.get(&parts.me.id).map_or(0, |record| record.keys.serial).min(loaded),
         None => loaded,

@@ -58,7 +58,7 @@ fn report(recorder: &Recorder, message: String) {
     recorder.warning(subject(), "ManifestFailed", message);
 }
 
-/// Files are no API objects, so their Events are about the namespace `kube-system`.
+/// Files are not API objects, so their Events refer to the namespace `kube-system`.
 fn subject() -> ObjectReference {
     let name = Some("kube-system".to_owned());
     let (api_version, kind) = (Some("v1".to_owned()), Some("Namespace".to_owned()));

@@ -1,4 +1,5 @@
-//! Keeps a server's own entry in the Raft membership right: its addresses, its vote, and that a witness does not lead.
+//! Maintains a server's own entry in the Raft membership: publishes its addresses, promotes it to a voter, and keeps a
+//! witness from leading.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::{Parts, ServerConfig};
 const RETRY: Duration = Duration::from_secs(1);
 const PROMOTION_RETRY: Duration = Duration::from_millis(250);
 
-/// Starts what needs no quorum: a server that has moved finds the leader only through this.
+/// Starts the tasks that need no quorum. A server whose address has changed finds the leader only through them.
 pub(super) fn start(parts: &Parts, group: &Group) {
     group.spawn_until_stopped("addresses", publish_addresses(parts.raft.clone(), parts.me.to_peer()));
     if parts.me.witness {
@@ -21,8 +22,8 @@ pub(super) fn start(parts: &Parts, group: &Group) {
     }
 }
 
-/// Gets a learner its vote. The server asks for it itself, so one that never starts or is refused never counts for the
-/// quorum.
+/// Promotes this server from learner to voter. It requests that itself, so a server that never starts, or is refused,
+/// never counts towards the quorum.
 pub(super) fn start_voting(parts: &Parts, group: &Group) {
     let (handle, config) = (parts.raft.clone(), Arc::clone(&parts.config));
     group.spawn_until_stopped("promotion", async move {
@@ -43,7 +44,8 @@ pub(super) fn start_voting(parts: &Parts, group: &Group) {
     });
 }
 
-/// In a joined server's file, `members` is only an address book, which is expected to age.
+/// Warns about listed servers that are not members. A joined server is exempt: its `members` list only serves
+/// discovery, and is expected to go stale.
 fn warn_of_strangers(config: &ServerConfig, status: &raft::Status) {
     for member in config.members.iter().filter(|member| !config.join && status.peer(member.id).is_none()) {
         tracing::warn!(
@@ -54,10 +56,10 @@ fn warn_of_strangers(config: &ServerConfig, status: &raft::Status) {
     }
 }
 
-/// Records the configured addresses in the membership, if that has others.
+/// Records the configured addresses in the membership, if they differ.
 async fn publish_addresses(handle: raft::Handle, configured: raft::Peer) {
     loop {
-        // The own log may be behind, and stays so while the leader calls an old address.
+        // The local log may be behind, and stays so while the leader dials an old address.
         let members = handle.newest_description().await.members;
         match members.into_iter().find(|peer| peer.id == configured.id) {
             Some(recorded) if recorded != configured => match handle.update(configured.clone()).await {
@@ -77,8 +79,8 @@ async fn publish_addresses(handle: raft::Handle, configured: raft::Peer) {
     }
 }
 
-/// Controllers and scheduler run where Raft leads, and a witness has none. It cannot refuse an election: it may be the
-/// only one left with the newest entries.
+/// Transfers leadership away from a witness, because controllers and scheduler run on the Raft leader and a witness has
+/// none. It cannot refuse an election: it may be the only member left with the newest entries.
 async fn hand_over_leadership(handle: raft::Handle) {
     let mut status = handle.status_watch();
     while status.wait_for(|status| status.leader == Some(status.id)).await.is_ok() {

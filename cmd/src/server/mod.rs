@@ -1,5 +1,5 @@
-//! `pintle server`: one master. Reads as the wiring in data-flow order: listeners, store, raft, API server,
-//! controllers and scheduler, records, wait for the end, then the reverse.
+//! `pintle server`: wires up one server in data-flow order (listeners, store, Raft, API server, controllers and
+//! scheduler, metrics and logs), waits for the stop request, and shuts down in reverse order.
 
 mod acme;
 mod admin;
@@ -60,7 +60,7 @@ pub struct ServerArgs {
     /// Configuration file (YAML); `pintle init` writes one
     #[arg(long, env = "PINTLE_CONFIG", value_name = "FILE")]
     config: PathBuf,
-    /// Where data is kept; overrides the file
+    /// Data directory; overrides the file
     #[arg(long, env = "PINTLE_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
     /// Address the API is served on; overrides the file
@@ -72,7 +72,7 @@ pub struct ServerArgs {
     /// Address the other servers connect to; overrides the file
     #[arg(long, env = "PINTLE_LISTEN_PEER", value_name = "ADDRESS")]
     listen_peer: Option<SocketAddr>,
-    /// Network whose addresses Services may name as externalIPs; repeat for each; overrides the file
+    /// Network whose addresses Services may use as externalIPs; can be repeated; overrides the file
     #[arg(long = "external-ip-range", env = "PINTLE_EXTERNAL_IP_RANGES", value_name = "CIDR", value_delimiter = ',')]
     external_ip_ranges: Vec<String>,
     /// Milliseconds between heartbeats; overrides the file
@@ -92,7 +92,7 @@ pub struct ServerArgs {
 }
 
 impl ServerArgs {
-    /// The file, with the flags applied.
+    /// Reads the configuration file and applies the flags on top.
     fn config(&self) -> Result<ServerConfig> {
         let mut config = ServerConfig::read(&self.config)?;
         config.data_dir = self.data_dir.clone().unwrap_or(config.data_dir);
@@ -142,7 +142,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let parts = Parts { config, me, identity, store, raft, shared, backups, encryption, clients };
 
     let serve = async {
-        // A server that is known to agree serves reads from its caches while there is no quorum.
+        // A server whose settings are known to match the cluster's serves cached reads while there is no quorum.
         let is_trusted = parts.shared.is_trusted(&parts.config, &parts.encryption);
         let verify = parts.shared.verify(&parts.config, &parts.encryption);
         let verify_later = match is_trusted {
@@ -183,7 +183,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     served.and(end.await)
 }
 
-/// What the tasks and routes of a running server share.
+/// The components that the tasks and routes of a running server share.
 #[derive(Clone)]
 struct Parts {
     config: Arc<ServerConfig>,
@@ -197,7 +197,7 @@ struct Parts {
     clients: ClientCertificates,
 }
 
-/// Everything that runs on top of the API.
+/// Starts everything that runs on top of the API server.
 fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group: &Group) -> Result<KeyUpdates> {
     let Parts { config, identity, store, raft, .. } = parts;
     let (reflectors, gate, key_updates) = start_actors(config, identity, api, store, group)?;
@@ -221,13 +221,13 @@ fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group:
     Ok(key_updates)
 }
 
-/// Who signs the tokens of service accounts.
+/// Returns the issuer of service account tokens.
 fn issuer(config: &ServerConfig) -> String {
     format!("https://kubernetes.default.svc.{}", config.cluster_domain)
 }
 
 pub(crate) fn identify(config: &ServerConfig, me: &MemberConfig) -> Result<Identity> {
-    let authority = Authority::load(&config.pki_dir).context("load the cluster's authority (pki-dir)")?;
+    let authority = Authority::load(&config.pki_dir).context("load the cluster's CA (pki-dir)")?;
     let mut names: Vec<String> =
         ["localhost", "127.0.0.1", "kubernetes", "kubernetes.default", "kubernetes.default.svc"]
             .map(str::to_owned)
@@ -246,8 +246,8 @@ pub(crate) fn identify(config: &ServerConfig, me: &MemberConfig) -> Result<Ident
     Identity::new(authority, common_name, SERVERS, names, LEAF_LIFETIME)
 }
 
-/// Whoever reads the store reads every Secret, and whoever writes to it rules: only the cluster's administrators and its
-/// servers do. Nodes have certificates of the same authority, and may not.
+/// Admits only cluster administrators and servers to the etcd port, because reading the store exposes every Secret and
+/// writing to it controls the cluster. Nodes have certificates from the same CA, and are refused.
 fn may_use_the_store(clients: &ClientCertificates, certificates: &[CertificateDer<'_>]) -> etcd::Admission {
     let groups =
         certificates.first().filter(|leaf| !clients.is_revoked(leaf)).map(pki::organizations).unwrap_or_default();
@@ -314,14 +314,15 @@ fn start_api(parts: &Parts, guards: Guards, listener: TcpListener, group: &Group
     let (serving, stopper) = (api.clone(), group.clone());
     group.spawn("api", async move {
         if let Err(error) = serving.serve(listener, tls).await {
-            tracing::error!(%error, "the API port is lost");
+            tracing::error!(%error, "the API listener failed");
             stopper.token().cancel();
         }
     });
     Ok(api)
 }
 
-/// Controllers and scheduler: warm on every server, acting where Raft leads. Returns their caches, and what tells them to act.
+/// Starts the controllers and the scheduler. Their caches stay warm on every server, but they act only on the Raft
+/// leader. Returns their reflectors, the leader gate and the handle for key updates.
 fn start_actors(
     config: &ServerConfig,
     identity: &Identity,
@@ -349,12 +350,12 @@ fn start_actors(
     Ok((reflectors, gate, key_updates))
 }
 
-/// The user of a part of this process.
+/// Returns the identity of an in-process component.
 fn component(name: &str) -> UserInfo {
     UserInfo { name: name.to_owned(), ..UserInfo::internal() }
 }
 
-/// Where Services of type LoadBalancer get their addresses.
+/// Returns the address source for Services of type LoadBalancer.
 fn balancers(config: &ServerConfig) -> Result<Option<Source>> {
     let networks =
         [&config.cluster_cidr, &config.service_cidr].into_iter().flat_map(|both| pintle_api::family::parts(both));
@@ -371,7 +372,7 @@ fn balancers(config: &ServerConfig) -> Result<Option<Source>> {
     }
 }
 
-/// The store's leadership in the client's terms.
+/// Converts the store's leadership state to the client crate's type.
 fn leadership(store: &Store, group: &Group) -> watch::Receiver<Leadership> {
     let mut source = store.leadership();
     let convert = |state: &pintle_store::Leadership| Leadership { leading: state.leading, term: state.term };

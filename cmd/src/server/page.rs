@@ -1,4 +1,4 @@
-//! Connects the page (`pintle-dashboard`) with the API server, the store and Raft, none of which it may import.
+//! Connects the dashboard (`pintle-dashboard`) to the API server, the store and Raft, none of which it may import.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,14 +27,14 @@ use tower::ServiceExt;
 
 use super::identity::Identity;
 
-/// Changes of the leader that a server remembers.
+/// The number of leader changes that a server remembers.
 const TERMS: usize = 200;
-/// However many pages are open, the members are asked once in this time.
+/// How long member statuses are cached, however many dashboards are open.
 const MEMBERS_AGE: Duration = Duration::from_secs(1);
-/// The largest answer of the API that an explanation reads: 500 large pods.
+/// The largest API response that a diagnosis reads: 500 large pods.
 const ANSWER_BYTES: usize = 32 << 20;
 
-/// Has `api` serve the page.
+/// Mounts the dashboard's routes on `api`.
 pub fn mount(
     api: &ApiServer,
     store: &Store,
@@ -129,7 +129,7 @@ impl Servers {
             let term = Term { since: clock::unix_millis(), term: now.term, leader: self.name_of(now.leader) };
             {
                 let mut terms = self.terms.lock();
-                // Elections that nobody wins are one time without a leader.
+                // Consecutive elections without a winner count as one leaderless period.
                 if terms
                     .back()
                     .is_none_or(|last| last.leader != term.leader || (term.leader.is_some() && last.term != term.term))
@@ -181,7 +181,7 @@ impl pintle_dashboard::Servers for Servers {
 
     fn range(&self, request: RangeRequest) -> BoxFuture<'_, Result<RangeResponse, String>> {
         Box::pin(async {
-            // What lies behind a page is not counted: that would read the whole store.
+            // Keys beyond the page are not counted, because that would read the whole store.
             let found =
                 if request.limit > 0 { self.store.page(request).await } else { self.store.range(request).await };
             found.map_err(|error| Chain(&error).to_string())

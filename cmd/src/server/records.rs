@@ -1,4 +1,5 @@
-//! The settings `records` and `alerts` of a server, and what connects `pintle-records` with the API server, the store and Raft, none of which it may import.
+//! The `records` and `alerts` sections of a server's configuration, and the adapter that connects the collector
+//! (`pintle-records`) to the API server, the store and Raft, none of which it may import.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,14 +27,15 @@ use super::page::Visitor;
 use crate::amounts::{self, Amount};
 use crate::pki;
 
-/// Seconds before their end at which an alert names the cluster's authority, and a certificate that the server should have renewed.
+/// Seconds before expiry at which an alert fires for the cluster's CA, and for a certificate that the server should
+/// have renewed.
 const AUTHORITY_NOTICE: i64 = 180 * 86_400;
 const LEAF_NOTICE: i64 = 30 * 86_400;
 const WEBHOOK_ANSWER: Duration = Duration::from_secs(5);
-/// The form of a query. Grafana writes the names of many pods into one.
+/// The size limit of a form-encoded query. Grafana puts the names of many pods into one.
 const FORM_BYTES: usize = 1 << 20;
 
-/// What is not set has the default of [`Options`].
+/// The `records` section: retention of metrics and logs. Unset keys have the defaults of [`Options`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Kept {
@@ -48,9 +50,9 @@ pub struct Kept {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Alerts {
-    /// Often holds a password, so it is never shown.
+    /// The URL that receives notifications. It often holds a password, so it is never shown.
     webhook: Option<String>,
-    /// Who has signed the certificate of the webhook; one that the machine trusts otherwise.
+    /// The CA bundle that verifies the webhook's certificate. Default: the system's roots.
     ca_file: Option<PathBuf>,
     after: Option<Amount>,
     backup_age: Option<Amount>,
@@ -79,7 +81,7 @@ pub fn options(kept: Option<&Kept>, alerts: Option<&Alerts>) -> Result<Options> 
         alert_after: time("alerts: after", &alerts.after, usual.alert_after)?,
         backup_age: time("alerts: backup-age", &alerts.backup_age, usual.backup_age)?,
     };
-    ensure!(options.age.as_secs() >= 3600, "records: age is less than an hour; a size of 0 keeps nothing");
+    ensure!(options.age.as_secs() >= 3600, "records: age is less than an hour; a size of 0 retains nothing");
     ensure!((1..=60).contains(&options.interval.as_secs()), "records: interval must be from 1s to 60s");
     Ok(options)
 }
@@ -98,7 +100,7 @@ impl Alerts {
     }
 }
 
-/// A running server, as its records see it.
+/// The collector's view of a running server.
 pub(super) struct Server {
     pub parts: Parts,
     pub api: ApiServer,
@@ -107,7 +109,8 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// A witness serves no paths. "Not found" tells the alerts that it is up and follows a leader.
+    /// Probes a witness, which serves no HTTP paths. "Not found" signals to the alerts that it is up and follows a
+    /// leader.
     async fn ask_witness(&self, name: &str) -> Result<Bytes, Status> {
         let peer = self.parts.raft.members().into_iter().find(|member| member.peer.name == name);
         let address = peer.map(|member| member.peer.client_addr).unwrap_or_default();
@@ -195,7 +198,8 @@ impl pintle_records::Server for Server {
     }
 }
 
-/// Has `api` answer for the records. The page's mount has to come later: it takes all else below its path.
+/// Mounts the metrics, logs and alerts routes on `api`. The dashboard must be mounted later, because it takes
+/// everything else below its path.
 pub fn mount(api: &ApiServer, records: &Arc<Records>, cluster: &Cluster) {
     for path in PATHS {
         let (server, records, cluster) = (api.clone(), Arc::clone(records), cluster.clone());
@@ -226,7 +230,7 @@ async fn answer(api: ApiServer, records: &Records, cluster: &Cluster, request: R
     let answer = records.answer(cluster, Arc::new(visitor), head.uri.path(), parameters).await?;
     let code = StatusCode::from_u16(answer.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = negotiate::bytes_response(code, answer.media_type, answer.body);
-    // Errors quote their query, and a browser must not take that for a page.
+    // Errors quote their query, and a browser must not sniff that as HTML.
     response.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
     Ok(response)
 }

@@ -1,6 +1,7 @@
-//! Settings with the names, defaults and meaning of kube-apiserver's flags: as flags of `pintle server`, and in its file under `security`.
+//! Security settings with the names, defaults and meaning of kube-apiserver's flags. They are flags of `pintle server`,
+//! and keys under `security` in its configuration file.
 //!
-//! Always holds: a flag goes over the file. What a setting means is said in docs/operate/security.md.
+//! A flag overrides the file. docs/operate/security.md explains the settings.
 
 use std::path::PathBuf;
 
@@ -11,7 +12,7 @@ use pintle_apiserver::encryption::Encryption;
 use pintle_base::task::Group;
 use serde::{Deserialize, Serialize};
 
-/// What the settings say, in force.
+/// The running encryption, authentication and audit components.
 pub struct Guards {
     pub encryption: Encryption,
     pub outside: Outside,
@@ -22,15 +23,15 @@ pub struct Guards {
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 #[command(next_help_heading = "Security, with the flags of kube-apiserver")]
 pub struct Security {
-    /// File that says what is encrypted in the store, and with which keys
+    /// EncryptionConfiguration file: which resources are encrypted at rest, and with which keys
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     encryption_provider_config: Option<PathBuf>,
-    /// Follow changes of that file
+    /// Reload the encryption configuration when the file changes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
     encryption_provider_config_automatic_reload: Option<bool>,
-    /// File that says what is recorded of which requests
+    /// Audit policy file: which requests are recorded, and in how much detail
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_policy_file: Option<PathBuf>,
@@ -38,23 +39,23 @@ pub struct Security {
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_path: Option<PathBuf>,
-    /// Days that full audit logs are kept
+    /// Days to retain rotated audit logs
     #[arg(long, value_name = "DAYS")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_maxage: Option<u32>,
-    /// Full audit logs that are kept
+    /// Number of rotated audit logs to retain
     #[arg(long, value_name = "NUMBER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_maxbackup: Option<u32>,
-    /// Size at which the audit log is full
+    /// Size at which the audit log is rotated
     #[arg(long, value_name = "MB")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_maxsize: Option<u32>,
-    /// Compress full audit logs
+    /// Compress rotated audit logs
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_compress: Option<bool>,
-    /// json or legacy
+    /// Format of the audit log: json or legacy
     #[arg(long, value_name = "FORMAT")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_format: Option<String>,
@@ -62,7 +63,7 @@ pub struct Security {
     #[arg(long, value_name = "MODE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_mode: Option<String>,
-    /// Events that may wait for the audit log
+    /// Number of events that can be buffered for the audit log
     #[arg(long, value_name = "NUMBER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_batch_buffer_size: Option<usize>,
@@ -70,15 +71,15 @@ pub struct Security {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_truncate_enabled: Option<bool>,
-    /// Largest event in the audit log
+    /// Maximum size of an event in the audit log
     #[arg(long, value_name = "BYTES")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_log_truncate_max_event_size: Option<usize>,
-    /// Kubeconfig of a server that audit events are sent to
+    /// Kubeconfig of the webhook that audit events are sent to
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_config_file: Option<PathBuf>,
-    /// First pause after the audit webhook has failed
+    /// Delay before the first retry of a failed audit webhook request
     #[arg(long, value_name = "DURATION")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_initial_backoff: Option<String>,
@@ -86,15 +87,15 @@ pub struct Security {
     #[arg(long, value_name = "MODE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_mode: Option<String>,
-    /// Events that may wait for the audit webhook
+    /// Number of events that can be buffered for the audit webhook
     #[arg(long, value_name = "NUMBER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_batch_buffer_size: Option<usize>,
-    /// Events sent to the audit webhook at once
+    /// Maximum number of events in one batch for the audit webhook
     #[arg(long, value_name = "NUMBER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_batch_max_size: Option<usize>,
-    /// Longest time in which events for the audit webhook are gathered
+    /// Maximum time to wait for a batch for the audit webhook to fill
     #[arg(long, value_name = "DURATION")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_batch_max_wait: Option<String>,
@@ -102,11 +103,11 @@ pub struct Security {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_batch_throttle_enable: Option<bool>,
-    /// Calls of the audit webhook a second
+    /// Maximum average number of audit webhook requests per second
     #[arg(long, value_name = "NUMBER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_batch_throttle_qps: Option<f64>,
-    /// Calls of the audit webhook at once, after a rest
+    /// Maximum burst of audit webhook requests
     #[arg(long, value_name = "NUMBER")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_batch_throttle_burst: Option<usize>,
@@ -114,74 +115,74 @@ pub struct Security {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_truncate_enabled: Option<bool>,
-    /// Largest list of events for the audit webhook
+    /// Maximum size of a batch for the audit webhook
     #[arg(long, value_name = "BYTES")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_truncate_max_batch_size: Option<usize>,
-    /// Largest event for the audit webhook
+    /// Maximum size of an event for the audit webhook
     #[arg(long, value_name = "BYTES")]
     #[serde(skip_serializing_if = "Option::is_none")]
     audit_webhook_truncate_max_event_size: Option<usize>,
-    /// File that names issuers of tokens, and who may come without one
+    /// AuthenticationConfiguration file: JWT issuers and anonymous access
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     authentication_config: Option<PathBuf>,
-    /// Whether requests may come without credentials
+    /// Allow requests without credentials
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(skip_serializing_if = "Option::is_none")]
     anonymous_auth: Option<bool>,
-    /// Issuer whose tokens are accepted
+    /// URL of the OIDC issuer whose tokens are accepted
     #[arg(long, value_name = "URL")]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_issuer_url: Option<String>,
-    /// Audience that its tokens must have
+    /// Client ID that OIDC tokens must have as their audience
     #[arg(long, value_name = "ID")]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_client_id: Option<String>,
-    /// Authorities that vouch for the issuer
+    /// CA bundle that verifies the OIDC issuer's certificate
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_ca_file: Option<PathBuf>,
-    /// Claim that is the user's name
+    /// JWT claim to use as the user name
     #[arg(long, value_name = "CLAIM")]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_username_claim: Option<String>,
-    /// What stands before it; - for nothing
+    /// Prefix for OIDC user names; - for none
     #[arg(long, value_name = "TEXT")]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_username_prefix: Option<String>,
-    /// Claim that holds the user's groups
+    /// JWT claim that holds the user's groups
     #[arg(long, value_name = "CLAIM")]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_groups_claim: Option<String>,
-    /// What stands before them
+    /// Prefix for OIDC group names
     #[arg(long, value_name = "TEXT")]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_groups_prefix: Option<String>,
-    /// Algorithms by which tokens may be signed
+    /// Accepted signing algorithms of OIDC tokens
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_signing_algs: Option<Vec<String>>,
-    /// Claim that tokens must have; repeat for each
+    /// JWT claim and value that OIDC tokens must have; can be repeated
     #[arg(long, value_name = "CLAIM=VALUE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     oidc_required_claim: Option<Vec<String>>,
-    /// Kubeconfig of a server that is asked whose a token is
+    /// Kubeconfig of the webhook that authenticates bearer tokens
     #[arg(long, value_name = "FILE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     authentication_token_webhook_config_file: Option<PathBuf>,
-    /// Version of the TokenReviews it gets
+    /// API version of the TokenReviews sent to the token webhook
     #[arg(long, value_name = "VERSION")]
     #[serde(skip_serializing_if = "Option::is_none")]
     authentication_token_webhook_version: Option<String>,
-    /// Time for which its answers are kept
+    /// How long responses of the token webhook are cached
     #[arg(long, value_name = "DURATION")]
     #[serde(skip_serializing_if = "Option::is_none")]
     authentication_token_webhook_cache_ttl: Option<String>,
 }
 
 impl Security {
-    /// These settings where they say something, else those of `file`.
+    /// Overlays these settings on those of `file`.
     pub fn over(&self, file: &Self) -> Result<Self> {
         let mut merged = serde_json::to_value(file)?;
         if let (Some(merged), serde_json::Value::Object(flags)) = (merged.as_object_mut(), serde_json::to_value(self)?)
@@ -196,7 +197,8 @@ impl Security {
         serde_json::to_value(self).is_ok_and(|settings| settings.as_object().is_some_and(serde_json::Map::is_empty))
     }
 
-    /// Brings the settings into force. `own` is the issuer of the cluster's tokens; `keep` takes audit events.
+    /// Starts encryption, authentication and auditing. `own` is the issuer of the cluster's tokens, and `keep` receives
+    /// audit events.
     pub async fn start(&self, own: &str, keep: Option<Keep>, group: &Group) -> Result<Guards> {
         let encryption = match &self.encryption_provider_config {
             Some(path) => {
@@ -205,7 +207,7 @@ impl Security {
             }
             None => Encryption::default(),
         };
-        // Those who act on the others know them by the same names.
+        // The authentication and audit modules deserialize their settings under the same names.
         let settings = serde_json::to_value(self)?;
         let outside =
             Outside::start(&serde_json::from_value(settings.clone())?, own, group).context("authentication")?;

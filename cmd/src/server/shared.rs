@@ -1,4 +1,4 @@
-//! What the servers of a cluster keep in the store for each other, below `/pintle/cluster/`:
+//! The state that the servers of a cluster share through the store, below `/pintle/cluster/`:
 //!
 //! | key | value |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | `rotation` | the running or last [`Rotation`] |
 //! | `format`, `probe` | the confirmed format, and a nonce that servers repeat in their records before it rises |
 //!
-//! Always holds: no key or secret is stored here in plain text.
+//! Invariant: no key or secret is stored here in plain text.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -54,7 +54,7 @@ const RETRY: Duration = Duration::from_millis(500);
 /// How often a server compares its record with the stored one. Encryption keys may be reloaded at any time.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a server says about itself.
+/// The status that a server publishes about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct ServerRecord {
@@ -68,11 +68,11 @@ pub(super) struct ServerRecord {
     /// The newest format that it supports, and the last probe that it has seen.
     pub(super) format: u32,
     pub(super) probe: String,
-    /// It has run for its `confirm-upgrade-after`.
+    /// Whether it has run for its `confirm-upgrade-after`.
     pub(super) is_settled: bool,
 }
 
-/// All keys, decoded.
+/// A decoded snapshot of all shared keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     /// 0 until the first server has chosen it.
@@ -81,7 +81,7 @@ pub(super) struct View {
     pub(super) servers: BTreeMap<u64, ServerRecord>,
     pub(super) policy: CertificatePolicy,
     pub(super) rotation: Option<Rotation>,
-    /// Of the key `rotation`; 0 if there is none.
+    /// The mod revision of the key `rotation`; 0 if there is none.
     rotation_revision: i64,
     /// 0 in a cluster that is older than formats.
     pub(super) format: u32,
@@ -90,7 +90,7 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Ignores what it does not know, which a newer version may have written.
+    /// Decodes one entry. Unknown keys are ignored, because a newer version may have written them.
     fn insert(&mut self, key: &str, value: &str) -> Option<()> {
         if let Some(setting) = key.strip_prefix(SETTINGS) {
             self.settings.insert(setting.to_owned(), value.to_owned());
@@ -117,7 +117,7 @@ impl View {
         status.peers.iter().filter_map(|member| Some((member.peer.name.as_str(), self.servers.get(&member.peer.id)?)))
     }
 
-    /// Why a server with this configuration must not run.
+    /// Returns the reason why a server with this configuration must not run, if there is one.
     fn disagreement(&self, config: &ServerConfig, encryption_keys: &[String], status: &raft::Status) -> Option<String> {
         let (name, version) = (&config.name, crate::VERSION);
         if self.format > FORMAT {
@@ -186,7 +186,7 @@ pub(super) async fn read(store: &Store) -> Result<View, StoreError> {
     Ok(view)
 }
 
-/// The keys as this server last saw them.
+/// This server's cached copy of the shared state.
 pub(super) struct Shared {
     store: Store,
     raft: raft::Handle,
@@ -197,7 +197,8 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Reads the keys and follows them. `clients` gets the certificate policy before this returns, and with each change.
+    /// Reads the keys and watches them. `clients` gets the certificate policy before this returns, and after each
+    /// change.
     pub(super) async fn start(
         store: Store,
         raft: raft::Handle,
@@ -304,7 +305,7 @@ impl Shared {
 
     async fn store_settings(&self, config: &ServerConfig) -> Result<Arc<View>, StoreError> {
         let (view, status) = (self.current().await?, self.raft.status());
-        // No older release can have been a member of such a history, so there is nothing to go back to.
+        // No older release can have been a member of this cluster, so there is nothing to roll back to.
         if view.format == 0 && !self.raft.has_legacy_history() {
             self.put_if_absent(FORMAT_KEY, FORMAT.to_string()).await?;
         }

@@ -1,5 +1,6 @@
-//! The cluster's format: which stored state its servers may use. It rises only when all of them support the new one, and an
-//! operator or the passing of time has confirmed the upgrade. Until then, the older release can be installed again.
+//! The cluster format, which determines the stored state that servers may use. It rises only when all of them support
+//! the new one, and an operator or a timeout has confirmed the upgrade. Until then, the older release can be
+//! reinstalled.
 //!
 //! | format | adds |
 //! |---|---|
@@ -23,7 +24,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(1);
 const CONFIRM_RETRY: Duration = Duration::from_secs(60);
 
-/// Refuses `feature`, which servers of an older release would ignore or misread, while they may come back.
+/// Refuses `feature` while a rollback is still possible, because servers of an older release would ignore or misread
+/// it.
 pub(super) fn require_confirmed(view: &View, feature: &str) -> Result<(), Status> {
     match view.format >= FORMAT {
         true => Ok(()),

@@ -1,5 +1,5 @@
-//! What one member of a store of its own is, from its flags: addresses, members, timing, certificates. Pure but for the
-//! files it reads.
+//! The configuration of a standalone store member, built from its flags: addresses, members, timing and certificates.
+//! It does no I/O except reading the files that the flags name.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -61,23 +61,23 @@ impl std::fmt::Display for Url {
     }
 }
 
-/// A founding member.
+/// A member of the initial cluster (`--initial-cluster`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founder {
     pub id: u64,
     pub name: String,
-    /// Where the others reach it, at least one.
+    /// Its peer URLs; at least one.
     pub peers: Vec<Url>,
 }
 
 impl Founder {
-    /// As members know it from each other.
+    /// Returns its peer addresses, as the membership records them.
     pub fn address(&self) -> String {
         addresses(&self.peers)
     }
 }
 
-/// URLs as flags have them.
+/// Joins URLs with commas, as in flags.
 pub fn shown(urls: &[Url]) -> String {
     urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",")
 }
@@ -92,11 +92,11 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// At least one, all with the same scheme.
     pub listen_peers: Vec<Url>,
-    /// Where the others reach this member, at least one.
+    /// The peer URLs that this member advertises; at least one.
     pub advertise_peers: Vec<Url>,
-    /// Into a cluster that exists, rather than founding one.
+    /// Whether to join an existing cluster instead of bootstrapping one.
     pub join: bool,
-    /// Go on as the only member of the cluster.
+    /// Whether to continue as the cluster's only member.
     pub force_new_cluster: bool,
     pub listen_clients: Vec<Url>,
     pub advertise_clients: Vec<Url>,
@@ -201,12 +201,12 @@ impl Config {
         })
     }
 
-    /// Where the others reach this member, as they know it.
+    /// Returns this member's peer addresses, as the membership records them.
     pub fn address(&self) -> String {
         addresses(&self.advertise_peers)
     }
 
-    /// Refuses to found a cluster in which the flags place this member differently.
+    /// Refuses to bootstrap if `--initial-cluster` and `--initial-advertise-peer-urls` disagree about this member.
     pub fn check_founding(&self) -> Result<()> {
         let Founder { name, peers, .. } = self.myself()?;
         if let Some(missing) = peers.iter().find(|url| !self.advertise_peers.contains(url)) {
@@ -249,7 +249,8 @@ fn founders(given: &Given, name: &str) -> Result<Vec<Founder>> {
     Ok(urls.into_iter().map(founder).collect())
 }
 
-/// As etcd names founding members: the beginning of the SHA-1 of URLs, in order, and token. Stable, and the same on all members.
+/// Derives an initial member's id as etcd does: from the SHA-1 of its sorted URLs and the token. All members compute
+/// the same id.
 fn member_id(urls: &str, token: &str) -> u64 {
     beginning_of_sha1(format!("{urls}{token}").as_bytes())
 }
@@ -265,14 +266,15 @@ fn beginning_of_sha1(bytes: &[u8]) -> u64 {
     digest.as_ref().first_chunk::<8>().map_or(1, |first| u64::from_be_bytes(*first)).max(1)
 }
 
-/// 0 and what is below it set no limit: etcd's default of 2 GiB is what its file can bear, not what this store can.
+/// Parses the quota. 0 or less means no limit: etcd's default of 2 GiB reflects the limits of its file, not of this
+/// store.
 fn quota(given: &Given) -> Result<Option<u64>> {
     let text = given.text("quota-backend-bytes");
-    let bytes: i64 = text.parse().with_context(|| format!("--quota-backend-bytes: {text:?} is no whole number"))?;
+    let bytes: i64 = text.parse().with_context(|| format!("--quota-backend-bytes: {text:?} is not a whole number"))?;
     Ok(u64::try_from(bytes).ok().filter(|bytes| *bytes > 0))
 }
 
-/// What stands between commas.
+/// Splits a comma-separated list.
 pub(super) fn words(text: &str) -> Vec<String> {
     text.split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
@@ -284,7 +286,7 @@ fn http2(given: &Given) -> Result<Http2> {
     Ok(Http2::new(streams, after, answer))
 }
 
-/// A request becomes one entry of the log, which has a limit of its own.
+/// Parses `--max-request-bytes`. A request becomes one Raft log entry, whose size is limited too.
 fn request_bytes(given: &Given) -> Result<usize> {
     let bytes = usize::try_from(given.number("max-request-bytes")?)?;
     if bytes > pintle_raft::limits::COMMAND_BYTES {
@@ -309,7 +311,7 @@ fn auto_compaction(given: &Given) -> Result<Option<AutoCompaction>> {
     if given.text("auto-compaction-mode") == "revision" {
         let kept: i64 = retention
             .parse()
-            .with_context(|| format!("--auto-compaction-retention: {retention:?} is no number of revisions"))?;
+            .with_context(|| format!("--auto-compaction-retention: {retention:?} is not a number of revisions"))?;
         return Ok((kept > 0).then_some(AutoCompaction::Revisions(kept)));
     }
     let hours = retention.parse::<u64>().ok().map(|hours| Duration::from_secs(hours.saturating_mul(3600)));
@@ -324,7 +326,7 @@ fn auto_compaction(given: &Given) -> Result<Option<AutoCompaction>> {
     }
 }
 
-/// `simple`, or `jwt` and its settings, separated by commas.
+/// Parses `--auth-token`: `simple`, or `jwt` and its settings, separated by commas.
 fn tokens(given: &Given) -> Result<TokenOptions> {
     let mut parts = given.text("auth-token").split(',').map(str::trim);
     match parts.next().unwrap_or_default() {
@@ -383,7 +385,7 @@ mod tests {
         let config = config(&[]).unwrap();
         assert_eq!((config.name.as_str(), config.data_dir), ("default", "default.etcd".into()));
         assert_eq!(config.founders[0].peers, [Url { tls: false, authority: "localhost:2380".into() }]);
-        // What etcd 3.5 prints for the same flags.
+        // etcd 3.5 prints this id for the same flags.
         assert_eq!(format!("{:x}", config.founders[0].id), "8e9e05c52164694d");
         assert_eq!(format!("{:x}", config.cluster_id), "cdf818194e3a8c32");
         assert_eq!((config.auto_compaction, config.quota_bytes), (None, None));
@@ -409,7 +411,7 @@ mod tests {
         let found = config(&["--name=a", &format!("--initial-cluster={list}"), both]).unwrap();
         assert_eq!((found.founders[0].address().as_str(), found.founders.len()), ("g1:2380,h1:2380", 2));
         found.check_founding().unwrap();
-        // What etcd 3.5 makes of the same flags.
+        // etcd 3.5 derives this id from the same flags.
         assert_eq!(format!("{:x}", found.founders[0].id), "533c122fa2c3740e");
         let one = "--initial-advertise-peer-urls=http://h1:2380";
         let one = config(&["--name=a", &format!("--initial-cluster={list}"), one]).unwrap();
@@ -417,7 +419,8 @@ mod tests {
         assert!(error.contains("a=http://g1:2380 but missing from --initial-advertise-peer-urls"), "{error}");
     }
 
-    /// What others write for an etcd is taken as it is: kubeadm's manifest, and a file with each key of etcd's sample.
+    /// Configuration written for etcd is accepted unchanged: kubeadm's manifest, and a file with every key of etcd's
+    /// sample.
     #[test]
     fn command_lines_and_files_made_for_etcd_are_taken() {
         let kubeadm = config(&[
@@ -452,7 +455,7 @@ mod tests {
         );
     }
 
-    /// Each key that etcd's documentation has in a file.
+    /// A file with every key in etcd's documentation.
     const SAMPLE: &str = "{name: m, data-dir: , wal-dir: , snapshot-count: 10000, heartbeat-interval: 100, election-timeout: 1000, \
         quota-backend-bytes: 0, listen-peer-urls: 'http://localhost:2380', listen-client-urls: 'http://localhost:2379', max-snapshots: 5, \
         max-wals: 5, cors: , initial-advertise-peer-urls: 'http://localhost:2380', advertise-client-urls: 'http://localhost:2379', \
@@ -523,7 +526,7 @@ mod tests {
             (&["--auth-token=jwt,key=x"], "has no setting"),
             (&["--auto-compaction-retention=x"], "is no time"),
             (&["--auto-compaction-retention=5", "--auto-compaction-mode=never"], "is not known"),
-            (&["--auto-compaction-retention=5m", "--auto-compaction-mode=revision"], "no number of revisions"),
+            (&["--auto-compaction-retention=5m", "--auto-compaction-mode=revision"], "not a number of revisions"),
             (&["--max-request-bytes=1000000000"], "the largest there can be"),
             (&["--watch-progress-notify-interval=1ms"], "less than 100ms"),
         ] {

@@ -1,7 +1,8 @@
-//! The flags of `pintle store serve`: etcd's names, defaults and forms, from the command line, the environment and a file.
+//! The flags of `pintle store serve`, with etcd's names, defaults and syntax, from the command line, the environment
+//! and a file.
 //!
-//! One table says what there is; what is read from it is text by name, with where it came from. Sources merge per key: the
-//! command line wins over `ETCD_` variables, these over the file (etcd drops the others when a file is given).
+//! One table defines all flags, and values are held as text by flag name. Sources merge per key: the command line
+//! overrides `ETCD_` variables, which override the file (etcd ignores the others when a file is given).
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,24 +13,24 @@ use serde_json::Value;
 
 use crate::yaml;
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Text,
-    /// May stand without a value.
+    /// A boolean, whose value may be omitted.
     Switch,
     Number,
-    /// Go's form, such as `1h30m`; whole nanoseconds in a file.
+    /// A Go duration, such as `1h30m`; in a file, also whole nanoseconds.
     Time,
 }
 
-/// What becomes of a flag.
+/// How a flag is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     Used,
-    /// Accepted, with one warning that says why it changes nothing.
+    /// Accepted and ignored, with a warning that gives this reason.
     Moot(&'static str),
-    /// Refused: who sets it relies on it, and would be worse off than they think.
+    /// Rejected, because users who set it rely on it, and ignoring it would mislead them.
     Refused,
 }
 
@@ -56,11 +57,11 @@ const fn refused(name: &'static str, kind: Kind) -> Flag {
 const STORAGE: &str = "the store has no bbolt file and no separate write-ahead log to tune";
 const DISCOVERY: &str = "members are named by --initial-cluster, there is no discovery";
 const NOT_YET: &str = "not supported";
-const COMPARED: &str = "members always compare what they have applied: --corrupt-check-time says how often";
-const KEPT: &str = "what is left of a lease always outlives a leader";
+const COMPARED: &str = "members always compare their applied state; --corrupt-check-time sets the interval";
+const KEPT: &str = "a lease's remaining TTL always survives a leader change";
 const VERSION_2: &str = "version 2 of the protocol is not served";
 const ROTATED: &str = "lines are appended: logrotate can copy and truncate the file at any time";
-const PEERS: &str = "a peer that does not answer pings for two seconds is taken for gone";
+const PEERS: &str = "a peer that does not answer pings for two seconds is considered down";
 
 /// Groups of flags as `--help` shows them.
 pub const GROUPS: &[(&str, &[Flag])] = &[
@@ -68,31 +69,31 @@ pub const GROUPS: &[(&str, &[Flag])] = &[
     ("Cluster", CLUSTER),
     ("Security", SECURITY),
     ("Other", OTHER),
-    ("Of this store, unknown to etcd", OWN),
+    ("Extensions that etcd does not have", OWN),
 ];
 
 const MEMBER: &[Flag] = &[
     used("name", Kind::Text, "default", "name of this member"),
-    used("data-dir", Kind::Text, "", "where data is kept; NAME.etcd if not given"),
-    used("listen-peer-urls", Kind::Text, "http://localhost:2380", "where the other members connect"),
-    used("listen-client-urls", Kind::Text, "http://localhost:2379", "where clients connect, separated by commas"),
+    used("data-dir", Kind::Text, "", "data directory; default: NAME.etcd"),
+    used("listen-peer-urls", Kind::Text, "http://localhost:2380", "URLs to listen on for peers, separated by commas"),
+    used("listen-client-urls", Kind::Text, "http://localhost:2379", "URLs to listen on for clients, separated by commas"),
     used("heartbeat-interval", Kind::Number, "100", "milliseconds between heartbeats"),
-    used("election-timeout", Kind::Number, "1000", "milliseconds without a heartbeat that start an election"),
-    used("max-txn-ops", Kind::Number, "128", "operations in one branch of a transaction"),
-    used("max-request-bytes", Kind::Number, "1572864", "largest request"),
+    used("election-timeout", Kind::Number, "1000", "milliseconds without a heartbeat before an election"),
+    used("max-txn-ops", Kind::Number, "128", "maximum operations in one branch of a transaction"),
+    used("max-request-bytes", Kind::Number, "1572864", "maximum size of a request, in bytes"),
     used(
         "snapshot-count",
         Kind::Number,
         "100000",
-        "entries applied that ask for the next snapshot, as 64 MiB of them do",
+        "applied entries that trigger a snapshot; 64 MiB of entries also do",
     ),
     used(
         "snapshot-catchup-entries",
         Kind::Number,
         "4096",
-        "entries kept although a snapshot holds them; of large ones fewer, 64 MiB in all",
+        "log entries retained after a snapshot, up to 64 MiB",
     ),
-    used("quota-backend-bytes", Kind::Text, "0", "bytes of data beyond which nothing is taken in; 0 is no limit"),
+    used("quota-backend-bytes", Kind::Text, "0", "data size above which writes are rejected; 0 is no limit"),
     moot("wal-dir", Kind::Text, STORAGE),
     moot("max-wals", Kind::Number, STORAGE),
     moot("max-snapshots", Kind::Number, STORAGE),
@@ -100,27 +101,27 @@ const MEMBER: &[Flag] = &[
     moot("backend-bbolt-freelist-type", Kind::Text, STORAGE),
     moot("backend-batch-interval", Kind::Time, STORAGE),
     moot("backend-batch-limit", Kind::Number, STORAGE),
-    moot("initial-election-tick-advance", Kind::Switch, "members that start ask each other before they wait"),
+    moot("initial-election-tick-advance", Kind::Switch, "starting members contact each other before they wait"),
     used(
         "max-concurrent-streams",
         Kind::Number,
         "4096",
-        "requests and streams open at once on one connection; 0 is no bound",
+        "maximum concurrent requests and streams per connection; 0 is no limit",
     ),
-    used("grpc-keepalive-interval", Kind::Time, "30s", "silence after which a client is pinged; at most 5m"),
-    used("grpc-keepalive-timeout", Kind::Time, "20s", "time for its answer, then the connection is closed"),
-    moot("grpc-keepalive-min-time", Kind::Time, "no client is cut off because it pings often"),
+    used("grpc-keepalive-interval", Kind::Time, "30s", "idle time after which a client is pinged; at most 5m"),
+    used("grpc-keepalive-timeout", Kind::Time, "20s", "time to wait for a ping's response before disconnecting"),
+    moot("grpc-keepalive-min-time", Kind::Time, "clients are never disconnected for frequent pings"),
     moot("socket-reuse-port", Kind::Switch, "two processes on one port would each get half of the clients"),
-    moot("socket-reuse-address", Kind::Switch, "it is always so"),
-    used("enable-grpc-gateway", Kind::Switch, "true", "serve everything as JSON over HTTP, too"),
+    moot("socket-reuse-address", Kind::Switch, "it is always enabled"),
+    used("enable-grpc-gateway", Kind::Switch, "true", "also serve the API as JSON over HTTP"),
     moot("raft-read-timeout", Kind::Time, PEERS),
     moot("raft-write-timeout", Kind::Time, PEERS),
-    moot("feature-gates", Kind::Text, "there are none: what is there is on"),
+    moot("feature-gates", Kind::Text, "there are no feature gates; all features are enabled"),
     moot("enable-lease-checkpoint", Kind::Switch, KEPT),
     moot("enable-lease-checkpoint-persist", Kind::Switch, KEPT),
     moot("txn-mode-write-with-shared-buffer", Kind::Switch, STORAGE),
     moot("stop-grpc-service-on-defrag", Kind::Switch, "there is nothing to defragment"),
-    moot("wait-cluster-ready-timeout", Kind::Time, "clients are heard at once, and wait for the leader themselves"),
+    moot("wait-cluster-ready-timeout", Kind::Time, "clients are accepted at once, and their requests wait for a leader"),
     refused("enable-v2", Kind::Switch),
     refused("enable-v2v3", Kind::Text),
     moot("v2-deprecation", Kind::Text, VERSION_2),
@@ -133,20 +134,20 @@ const MEMBER: &[Flag] = &[
 ];
 
 const CLUSTER: &[Flag] = &[
-    used("initial-advertise-peer-urls", Kind::Text, "http://localhost:2380", "where the other members reach this one"),
-    used("advertise-client-urls", Kind::Text, "http://localhost:2379", "where clients reach this member"),
-    used("initial-cluster", Kind::Text, "", "all founding members, NAME=PEER-URL, separated by commas"),
-    used("initial-cluster-state", Kind::Text, "new", "`new` founds a cluster, `existing` joins one"),
-    used("initial-cluster-token", Kind::Text, "etcd-cluster", "tells clusters with the same addresses apart"),
+    used("initial-advertise-peer-urls", Kind::Text, "http://localhost:2380", "peer URLs to advertise to the other members"),
+    used("advertise-client-urls", Kind::Text, "http://localhost:2379", "URLs to advertise to clients"),
+    used("initial-cluster", Kind::Text, "", "all initial members, NAME=PEER-URL, separated by commas"),
+    used("initial-cluster-state", Kind::Text, "new", "`new` bootstraps a cluster, `existing` joins one"),
+    used("initial-cluster-token", Kind::Text, "etcd-cluster", "distinguishes clusters with the same addresses"),
     used("auto-compaction-mode", Kind::Text, "periodic", "`periodic`: by time, `revision`: by number of revisions"),
     used(
         "auto-compaction-retention",
         Kind::Text,
         "0",
-        "history kept: hours, or a time such as 10m, or revisions; 0 keeps all",
+        "history to retain: hours, a duration such as 10m, or revisions; 0 retains all",
     ),
     moot("strict-reconfig-check", Kind::Switch, "a change that would cost the quorum is always refused"),
-    moot("pre-vote", Kind::Switch, "candidates always ask first"),
+    moot("pre-vote", Kind::Switch, "pre-vote is always enabled"),
     refused("discovery", Kind::Text),
     refused("discovery-token", Kind::Text),
     refused("discovery-endpoints", Kind::Text),
@@ -157,78 +158,78 @@ const CLUSTER: &[Flag] = &[
 ];
 
 const SECURITY: &[Flag] = &[
-    used("cert-file", Kind::Text, "", "certificate shown to clients (PEM)"),
+    used("cert-file", Kind::Text, "", "server certificate for clients (PEM)"),
     used("key-file", Kind::Text, "", "its private key (PEM)"),
-    used("client-cert-auth", Kind::Switch, "false", "clients need a certificate"),
+    used("client-cert-auth", Kind::Switch, "false", "require a certificate from clients"),
     used(
         "trusted-ca-file",
         Kind::Text,
         "",
-        "authorities that clients' certificates are checked against (PEM): clients need one",
+        "CA certificates that verify client certificates (PEM); clients then need one",
     ),
-    used("peer-cert-file", Kind::Text, "", "certificate shown to other members, as server and as client (PEM)"),
+    used("peer-cert-file", Kind::Text, "", "certificate for peers, as server and as client (PEM)"),
     used("peer-key-file", Kind::Text, "", "its private key (PEM)"),
-    used("peer-client-cert-auth", Kind::Switch, "false", "other members need a certificate"),
-    used("peer-trusted-ca-file", Kind::Text, "", "authorities that members' certificates are checked against (PEM)"),
-    used("client-crl-file", Kind::Text, "", "revoked certificates of clients (PEM or DER)"),
-    used("client-cert-allowed-hostname", Kind::Text, "", "clients' certificates are for one of these hosts"),
-    moot("client-cert-file", Kind::Text, "this member is no client of its own"),
-    moot("client-key-file", Kind::Text, "this member is no client of its own"),
-    used("auto-tls", Kind::Switch, "false", "clients are shown a certificate that this member makes for itself"),
-    used("peer-auto-tls", Kind::Switch, "false", "members make their own certificates and do not check each other's"),
+    used("peer-client-cert-auth", Kind::Switch, "false", "require a certificate from peers"),
+    used("peer-trusted-ca-file", Kind::Text, "", "CA certificates that verify peer certificates (PEM)"),
+    used("client-crl-file", Kind::Text, "", "revocation list for client certificates (PEM or DER)"),
+    used("client-cert-allowed-hostname", Kind::Text, "", "allowed host names of client certificates"),
+    moot("client-cert-file", Kind::Text, "a member never connects to its own client port"),
+    moot("client-key-file", Kind::Text, "a member never connects to its own client port"),
+    used("auto-tls", Kind::Switch, "false", "serve clients with a self-signed certificate"),
+    used("peer-auto-tls", Kind::Switch, "false", "use self-signed peer certificates, which peers do not verify"),
     used(
         "peer-client-cert-file",
         Kind::Text,
         "",
-        "certificate shown to other members as their client, if it is another (PEM)",
+        "separate client certificate for connecting to peers (PEM)",
     ),
     used("peer-client-key-file", Kind::Text, "", "its private key (PEM)"),
-    used("peer-crl-file", Kind::Text, "", "revoked certificates of members (PEM or DER)"),
-    used("peer-cert-allowed-cn", Kind::Text, "", "members' certificates have one of these common names"),
-    used("peer-cert-allowed-hostname", Kind::Text, "", "members' certificates are for one of these hosts"),
+    used("peer-crl-file", Kind::Text, "", "revocation list for peer certificates (PEM or DER)"),
+    used("peer-cert-allowed-cn", Kind::Text, "", "allowed common names of peer certificates"),
+    used("peer-cert-allowed-hostname", Kind::Text, "", "allowed host names of peer certificates"),
     moot("peer-skip-client-san-verification", Kind::Switch, NOT_YET),
-    used("self-signed-cert-validity", Kind::Number, "1", "years that certificates made by members are valid"),
-    used("cipher-suites", Kind::Text, "", "suites of TLS 1.2 that are spoken, by Go's names, separated by commas"),
-    used("tls-min-version", Kind::Text, "TLS1.2", "oldest TLS that is spoken: TLS1.2 or TLS1.3"),
-    used("tls-max-version", Kind::Text, "", "newest TLS that is spoken: TLS1.2 or TLS1.3"),
+    used("self-signed-cert-validity", Kind::Number, "1", "validity of self-signed certificates, in years"),
+    used("cipher-suites", Kind::Text, "", "allowed TLS 1.2 cipher suites, by Go's names, separated by commas"),
+    used("tls-min-version", Kind::Text, "TLS1.2", "minimum TLS version: TLS1.2 or TLS1.3"),
+    used("tls-max-version", Kind::Text, "", "maximum TLS version: TLS1.2 or TLS1.3"),
     used("cors", Kind::Text, "", "origins whose web pages may use the store, separated by commas; * for all"),
     used(
         "host-whitelist",
         Kind::Text,
         "*",
-        "hosts that are answered for in plain text, separated by commas; * for all",
+        "Host names accepted on plaintext connections, separated by commas; * for all",
     ),
     used("auth-token", Kind::Text, "simple", "`simple`, or jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=10m"),
-    used("bcrypt-cost", Kind::Number, "10", "work of hashing a password, 4 to 31: it doubles with each step"),
-    used("auth-token-ttl", Kind::Number, "300", "seconds a simple token lives without being used"),
+    used("bcrypt-cost", Kind::Number, "10", "cost of hashing a password, 4 to 31; each step doubles it"),
+    used("auth-token-ttl", Kind::Number, "300", "seconds after which an unused simple token expires"),
 ];
 
 const OTHER: &[Flag] = &[
     used("config-file", Kind::Text, "", "YAML file with these names as keys"),
     used("log-level", Kind::Text, "info", "debug, info, warn, error"),
-    used("version", Kind::Switch, "false", "print the version and end"),
-    used("help", Kind::Switch, "false", "print this text and end"),
+    used("version", Kind::Switch, "false", "print the version and exit"),
+    used("help", Kind::Switch, "false", "print this text and exit"),
     used(
         "listen-client-http-urls",
         Kind::Text,
         "",
-        "where clients connect without gRPC; the client URLs are then for gRPC alone",
+        "URLs to listen on for HTTP clients; the client URLs then serve only gRPC",
     ),
-    used("listen-metrics-urls", Kind::Text, "", "where metrics and health are served besides"),
-    moot("metrics", Kind::Text, "all metrics are always there"),
+    used("listen-metrics-urls", Kind::Text, "", "additional URLs that serve metrics and health"),
+    moot("metrics", Kind::Text, "all metrics are always exported"),
     moot("enable-pprof", Kind::Switch, NOT_YET),
-    moot("logger", Kind::Text, "there is one"),
+    moot("logger", Kind::Text, "there is only one logger"),
     used(
         "log-outputs",
         Kind::Text,
         "default",
-        "where lines go: stderr (default), stdout, or files; several with commas",
+        "log targets, separated by commas: stderr (default), stdout, or files",
     ),
-    used("log-format", Kind::Text, "json", "json, or console: for reading"),
+    used("log-format", Kind::Text, "json", "json, or console for human-readable text"),
     moot("enable-log-rotation", Kind::Switch, ROTATED),
     moot("log-rotation-config-json", Kind::Text, ROTATED),
-    used("warning-unary-request-duration", Kind::Time, "300ms", "requests that take longer are told of in the log"),
-    used("warning-apply-duration", Kind::Time, "100ms", "so are changes that take longer to write"),
+    used("warning-unary-request-duration", Kind::Time, "300ms", "log requests that take longer than this"),
+    used("warning-apply-duration", Kind::Time, "100ms", "log changes that take longer than this to apply"),
     moot("enable-distributed-tracing", Kind::Switch, NOT_YET),
     moot("distributed-tracing-address", Kind::Text, NOT_YET),
     moot("distributed-tracing-service-name", Kind::Text, NOT_YET),
@@ -238,37 +239,37 @@ const OTHER: &[Flag] = &[
         "corrupt-check-time",
         Kind::Time,
         "1m",
-        "how often members compare what they have applied; whoever differs raises an alarm; 0 is never",
+        "how often members compare their applied state; a mismatch raises an alarm; 0 is never",
     ),
     moot("initial-corrupt-check", Kind::Switch, COMPARED),
     moot("compact-hash-check-enabled", Kind::Switch, COMPARED),
     moot("compact-hash-check-time", Kind::Time, COMPARED),
     moot("compaction-batch-limit", Kind::Number, STORAGE),
     moot("compaction-sleep-interval", Kind::Time, STORAGE),
-    used("watch-progress-notify-interval", Kind::Time, "10m", "between two progress notifications of an idle watch"),
+    used("watch-progress-notify-interval", Kind::Time, "10m", "interval of an idle watch's progress notifications"),
     moot("bootstrap-defrag-threshold-megabytes", Kind::Number, STORAGE),
     used(
         "max-learners",
         Kind::Number,
         "1",
-        "members that only learn, beside those that are to vote once they have caught up",
+        "maximum number of learners, not counting new members that vote once they have caught up",
     ),
     moot("downgrade-check-time", Kind::Time, NOT_YET),
     used(
         "force-new-cluster",
         Kind::Switch,
         "false",
-        "after the quorum was lost for good: go on as the only member, with all this one has; never start the others again",
+        "after a permanent loss of quorum, continue as the only member with this member's data; never start the others again",
     ),
-    moot("unsafe-no-fsync", Kind::Switch, "what is acknowledged is always synced"),
+    moot("unsafe-no-fsync", Kind::Switch, "acknowledged writes are always synced"),
 ];
 
-/// What etcd does not have.
+/// Flags that etcd does not have.
 const OWN: &[Flag] = &[
-    used("client-cert-allowed-cn", Kind::Text, "", "clients' certificates have one of these common names"),
-    used("audit-log", Kind::Text, "", "file that is told of every write of a user, as lines of JSON; never of values"),
-    used("audit-log-max-bytes", Kind::Number, "67108864", "size from which that file is put aside"),
-    used("audit-log-max-files", Kind::Number, "10", "files of the audit log that are kept"),
+    used("client-cert-allowed-cn", Kind::Text, "", "allowed common names of client certificates"),
+    used("audit-log", Kind::Text, "", "file that records every write by a user as JSON lines, without values"),
+    used("audit-log-max-bytes", Kind::Number, "67108864", "size at which the audit log is rotated"),
+    used("audit-log-max-files", Kind::Number, "10", "number of audit log files to retain"),
 ];
 
 /// A TLS block of the configuration file.
@@ -312,12 +313,12 @@ pub fn all() -> impl Iterator<Item = &'static Flag> {
 }
 
 fn find(name: &str) -> Option<&'static Flag> {
-    // Before 3.6 what was young had a prefix.
+    // Before etcd 3.6, experimental flags had this prefix.
     let name = name.strip_prefix("experimental-").unwrap_or(name);
     all().find(|flag| flag.name == name)
 }
 
-/// What was given, by flag.
+/// The values that were set, by flag.
 #[derive(Debug, Default)]
 pub struct Given {
     flags: BTreeMap<&'static str, String>,
@@ -330,7 +331,7 @@ pub struct Given {
 const UNKNOWN: &str = "it is not known here; is it misspelt?";
 
 impl Given {
-    /// Reads `args` (without the program's name), variables and the file these name.
+    /// Reads `args` (without the binary's name), the environment variables and the configuration file that they name.
     pub fn read(args: &[String], variables: impl IntoIterator<Item = (String, String)>) -> Result<Self> {
         let mut given = Self::from_args(args)?;
         given.add(Self::from_variables(variables)?);
@@ -340,7 +341,7 @@ impl Given {
         Ok(given)
     }
 
-    /// Takes over what is not there yet.
+    /// Adds the flags of `other` that are not set yet.
     fn add(&mut self, other: Self) {
         for (name, value) in other.flags {
             self.flags.entry(name).or_insert(value);
@@ -417,7 +418,7 @@ impl Given {
         Ok(())
     }
 
-    /// Takes a list of allowed names. It refuses whatever would admit more certificates than the file says.
+    /// Sets a list of allowed names. It rejects any value that would admit more certificates than the file lists.
     fn insert_allow_list(&mut self, flag: &'static str, value: &Value) -> Result<()> {
         // The flag separates names by commas, and an empty flag allows every name.
         let is_name = |name: &Value| name.as_str().is_some_and(|name| !name.trim().is_empty() && !name.contains(','));
@@ -438,7 +439,7 @@ impl Given {
         self.flags.get(name).map_or_else(|| find(name).map_or("", |flag| flag.default), String::as_str)
     }
 
-    /// The text if there is any.
+    /// Returns the flag's value unless it is empty.
     pub fn some(&self, name: &'static str) -> Option<&str> {
         Some(self.text(name)).filter(|text| !text.is_empty())
     }
@@ -465,7 +466,8 @@ impl Given {
         duration(text).with_context(|| format!("--{name}: {text:?} is no time, such as 10m"))
     }
 
-    /// What was given and changes nothing, with why. Keys of a file and variables that are not known are such, as in etcd.
+    /// Returns the settings that are ignored, each with the reason. As in etcd, this includes unknown keys and
+    /// variables.
     pub fn moot(&self) -> impl Iterator<Item = (String, &'static str)> {
         let flags = self.flags.keys().filter_map(|name| match find(name)?.effect {
             Effect::Moot(why) => Some(((*name).to_owned(), why)),
@@ -475,7 +477,7 @@ impl Given {
         flags.chain(ignored).chain(self.unknown.iter().map(|name| (name.clone(), UNKNOWN)))
     }
 
-    /// One key of a file.
+    /// Sets one key from a file.
     fn insert(&mut self, key: &str, value: &Value) -> Result<()> {
         let Some(flag) = find(key) else {
             self.unknown.push(key.to_owned());
@@ -488,7 +490,7 @@ impl Given {
             Value::Bool(_) | Value::Number(_) => value.to_string(),
             Value::Array(list) => {
                 let texts: Option<Vec<&str>> = list.iter().map(Value::as_str).collect();
-                texts.with_context(|| format!("{key} is a list of something else than text"))?.join(",")
+                texts.with_context(|| format!("{key} is a list of something other than text"))?.join(",")
             }
             Value::Object(_) => bail!("{key} is a map"),
         };
@@ -496,8 +498,10 @@ impl Given {
         Ok(())
     }
 
+    /// Checks for unsupported flags. A switch that is off is accepted.
+    ///
     /// # Errors
-    /// Names the first flag that was given and is not supported. A switch that is off asks for nothing.
+    /// Names the first unsupported flag that was set.
     pub fn check_supported(&self) -> Result<()> {
         for name in self.flags.keys() {
             let Some(flag) = find(name).filter(|flag| flag.effect == Effect::Refused) else { continue };
@@ -512,7 +516,7 @@ impl Given {
     }
 }
 
-/// Go's notation of time: numbers with units, such as `1h30m` or `1.5s`.
+/// Parses a Go duration, such as `1h30m` or `1.5s`.
 pub fn duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
@@ -533,11 +537,11 @@ pub fn duration(text: &str) -> Option<Duration> {
     (!text.is_empty()).then_some(total)
 }
 
-/// What `--help` prints.
+/// Returns the text of `--help`.
 pub fn help(program: &str) -> String {
     let mut text = format!(
         "Usage: {program} [flags]\n\nRuns one member of the store, an etcd v3 server. Flags are etcd's; each can also be set by\n\
-         ETCD_NAME_IN_CAPITALS or in a file (--config-file). One member, for a try:  {program} --data-dir=/tmp/store\n"
+         ETCD_NAME_IN_CAPITALS or in a file (--config-file). To try a single member:  {program} --data-dir=/tmp/store\n"
     );
     for (group, flags) in GROUPS {
         let _ = writeln!(text, "\n{group}:");
@@ -650,7 +654,7 @@ mod tests {
         assert_eq!(from_file("peer-transport-security:\n  crl-file: /l\n").unwrap().text("peer-crl-file"), "/l");
     }
 
-    /// etcd takes it for no settings, and founds a member `default` in the working directory.
+    /// etcd treats this as an empty configuration, and bootstraps a member `default` in the working directory.
     #[test]
     fn an_empty_file_is_told_and_starts_nothing() {
         for text in ["", "# name: a\n"] {
@@ -701,7 +705,7 @@ mod tests {
         }
     }
 
-    /// Pieces of the file's language, names of flags, and whatever else.
+    /// Generates YAML fragments, flag names and arbitrary text.
     fn file() -> impl Strategy<Value = String> {
         const PIECES: [&str; 24] = [
             "\n",
@@ -737,7 +741,7 @@ mod tests {
             .prop_map(|pieces| pieces.concat())
     }
 
-    /// Numbers, units, and whatever else.
+    /// Generates numbers, units and arbitrary text.
     fn time() -> impl Strategy<Value = String> {
         const PIECES: [&str; 12] = ["1", "0", "9", ".", "h", "m", "s", "ms", "ns", "µs", "-", "e"];
         let piece = (0..PIECES.len()).prop_map(|at| PIECES[at].to_owned());

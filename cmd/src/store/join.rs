@@ -1,5 +1,5 @@
-//! Which member this is, and of which cluster: by its data directory once it has one; before that as a founder by its flags,
-//! and as one that was added by asking the others.
+//! Determines a member's id and cluster: from its data directory if it has one, otherwise from its flags (an initial
+//! member) or by asking the other members (an added one).
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,23 +12,23 @@ use pintle_raft as raft;
 use super::config::{Config, Founder, shown};
 use crate::member;
 
-/// How long a member that has data asks the others where they are now, before it goes by its log and its flags. After a loss of power all of them
-/// ask at once, and nobody answers.
+/// How long a member with data asks the others for their current addresses, before it falls back to its log and its
+/// flags. After a power loss all of them ask at once, and none responds.
 const MOVED: Duration = Duration::from_millis(300);
 
-/// How long a new member waits until the others have heard of it.
+/// How long a new member waits for the others to learn that it was added.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Between two questions while the others may not have heard of this member yet.
+/// The interval between queries during that wait.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// What a member needs to know to start.
+/// The identity and peers with which a member starts.
 pub struct MemberPlan {
     pub cluster_id: u64,
     pub id: u64,
     /// This member and others.
     pub peers: Vec<raft::Peer>,
-    /// It is to be let in by a cluster that exists.
+    /// Whether it joins an existing cluster.
     pub join: bool,
 }
 
@@ -51,7 +51,7 @@ pub async fn place(config: &Config, peering: &raft::Peering, raft_dir: &Path) ->
         return Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, founders(config)), join: false });
     }
     let Some((cluster_id, id)) = claimed else { return enter(config, peering).await };
-    // Where the others are may have changed while this one was away; if none answers, they are where they were.
+    // The others' addresses may have changed while this member was down. If none responds, assume that they have not.
     let asked = clock::timeout(MOVED, ask(config, peering)).await;
     let others = match asked {
         Ok(found) if found.cluster_id == cluster_id => found.members,
@@ -60,11 +60,11 @@ pub async fn place(config: &Config, peering: &raft::Peering, raft_dir: &Path) ->
     Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, others), join: true })
 }
 
-/// Finds out as which member this one was added.
+/// Finds the id under which this member was added.
 async fn enter(config: &Config, peering: &raft::Peering) -> Result<MemberPlan> {
     let own = config.address();
     let mut found = ask(config, peering).await;
-    // Who answered may not have heard of it yet.
+    // The member that responded may not know of the addition yet.
     let deadline = clock::now() + PATIENCE;
     let is_own = |member: &&raft::Peer| raft::share_address(&member.peer_addr, &own);
     while !found.members.iter().any(|member| is_own(&member)) && clock::now() < deadline {
@@ -85,7 +85,7 @@ async fn enter(config: &Config, peering: &raft::Peering) -> Result<MemberPlan> {
     Ok(MemberPlan { cluster_id: found.cluster_id, id, peers: with_me(config, id, found.members), join: true })
 }
 
-/// Asks all, until one answers that knows the cluster; what the one says that knows most.
+/// Queries all other members until one knows the cluster, and returns the newest membership.
 async fn ask(config: &Config, peering: &raft::Peering) -> raft::Description {
     let others: Vec<&Founder> = config.founders.iter().filter(|one| one.name != config.name).collect();
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -114,14 +114,15 @@ pub fn founders(config: &Config) -> Vec<raft::Peer> {
         id: founder.id,
         name: founder.name.clone(),
         peer_addr: founder.address(),
-        // Known to the member alone, who publishes it: the founders must agree on what they found.
+        // Only the member itself knows this, and publishes it later: all initial members must bootstrap with the same
+        // list.
         client_addr: String::new(),
         api_addr: String::new(),
     };
     config.founders.iter().map(peer).collect()
 }
 
-/// The others, and this member under its id and its name.
+/// Returns `others` plus this member, under its id and name.
 fn with_me(config: &Config, id: u64, others: Vec<raft::Peer>) -> Vec<raft::Peer> {
     let own = config.address();
     let me = raft::Peer { id, name: config.name.clone(), peer_addr: own.clone(), ..raft::Peer::default() };
@@ -130,7 +131,7 @@ fn with_me(config: &Config, id: u64, others: Vec<raft::Peer>) -> Vec<raft::Peer>
     others.into_iter().filter(different).chain([me]).collect()
 }
 
-/// Refuses flags that cannot lead into a cluster.
+/// Rejects flags with which this member can neither bootstrap nor join a cluster.
 pub fn check(config: &Config) -> Result<()> {
     let others = config.founders.iter().filter(|one| one.name != config.name).count();
     if config.join && others == 0 {

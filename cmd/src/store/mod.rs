@@ -1,4 +1,4 @@
-//! `pintle store`: the store alone, as an etcd: the server, and the commands of its client.
+//! `pintle store`: the store as a standalone etcd replacement, with its server and its client commands.
 
 mod config;
 pub mod ctl;
@@ -13,7 +13,7 @@ pub mod verify;
 use anyhow::{Result, bail};
 use pintle_base::telemetry;
 
-/// The etcd whose surface is served, in the line that wrappers of etcd look for.
+/// The start of the version line that etcd's wrappers look for. The emulated etcd version follows it.
 const VERSION_LINE: &str = "etcd Version: ";
 
 #[derive(clap::Args)]
@@ -27,7 +27,7 @@ pub struct StoreArgs {
 
 #[derive(clap::Subcommand)]
 pub enum StoreCommand {
-    /// Run one member of a store of its own; takes etcd's flags: pintle store serve --help
+    /// Run one member of a standalone store, with etcd's flags; see pintle store serve --help
     #[command(disable_help_flag = true)]
     Serve {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAGS")]
@@ -36,16 +36,16 @@ pub enum StoreCommand {
     /// Copy keys, values and leases of an etcd, or of its snapshot, into a store
     #[command(after_help = migrate::HELP)]
     Migrate(Box<migrate::MigrateArgs>),
-    /// Check all data of a stopped member: checksums, history, invariants; prints its hash
+    /// Check a stopped member's data (checksums, history, invariants) and print its hash
     #[command(after_help = verify::HELP)]
     Verify(verify::VerifyArgs),
     #[command(flatten)]
     Client(Box<ctl::grammar::Command>),
 }
 
-/// What a program called with the flags of an etcd is to do.
+/// The action that an etcd command line requests.
 pub enum Etcd {
-    /// Print this and end.
+    /// Print this text and exit.
     Print(String),
     Serve {
         config: Box<config::Config>,
@@ -54,7 +54,7 @@ pub enum Etcd {
     },
 }
 
-/// What is logged, how, and where to.
+/// The log level, format and outputs.
 pub struct Log {
     pub level: String,
     pub format: telemetry::Format,
@@ -69,7 +69,7 @@ impl Log {
             other => bail!("--log-format={other} is not known; `json` and `console` are"),
         };
         let output = |name: String| match name.as_str() {
-            // What a service writes there is in the journal.
+            // A service's standard error goes to the journal.
             "default" | "stderr" | "systemd/journal" => telemetry::Output::Stderr,
             "stdout" => telemetry::Output::Stdout,
             _ => telemetry::Output::File(name.into()),
@@ -79,7 +79,7 @@ impl Log {
     }
 }
 
-/// Reads flags, environment and file. `program` is what the user called.
+/// Reads the flags, the environment and the configuration file. `program` is the name that the user invoked.
 pub fn read(program: &str, args: &[String]) -> Result<Etcd> {
     let given = flags::Given::read(
         args,

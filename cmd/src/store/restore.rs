@@ -1,5 +1,5 @@
-//! `pintle store snapshot restore`: a member's data directory from a file. The flags are those the member is started with afterwards, and
-//! are read by the same code, so that both mean the same cluster.
+//! `pintle store snapshot restore`: creates a member's data directory from a snapshot. It takes the flags that the
+//! member is later started with, and parses them with the same code, so that both derive the same cluster.
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -15,10 +15,10 @@ use super::config::Config;
 use super::flags::Given;
 use super::join;
 
-/// How often a terminal is told how far it is.
+/// The interval of progress updates on a terminal.
 const PROGRESS: Duration = Duration::from_millis(200);
 
-/// The entry the state counts as the outcome of: the first of the new cluster's log.
+/// The log entry that the restored state corresponds to: the first of the new cluster's log.
 const BEGINNING: LogId = LogId { term: 1, index: 1 };
 
 #[derive(clap::Args, Clone, Debug)]
@@ -63,7 +63,7 @@ pub struct RestoreArgs {
     pub wal_dir: Option<String>,
 }
 
-/// Answers what to tell the user.
+/// Restores the snapshot, and returns the summary for the user.
 pub fn run(file: &Path, args: &RestoreArgs) -> Result<String> {
     if (args.bump_revision > 0) != args.mark_compacted {
         bail!("--mark-compacted required if --bump-revision, and the other way round");

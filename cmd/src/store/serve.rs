@@ -1,5 +1,5 @@
-//! `pintle store serve`, also as a program called `etcd`: one member of a store of its own, without Kubernetes. The wiring:
-//! flags, listeners, store, Raft, etcd front, wait for the end, then the reverse.
+//! `pintle store serve`, or the binary invoked as `etcd`: one member of a standalone store, without Kubernetes. Wires
+//! up flags, listeners, store, Raft and the etcd API, waits for the stop request, and shuts down in reverse order.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,16 +17,16 @@ use super::config::{Config, Url, shown};
 use super::{join, tls};
 use crate::member;
 
-/// Leases live at least so long that an election cannot end one before it could be renewed: three halves of its time, in
-/// whole seconds.
+/// Returns the minimum lease TTL: 1.5 election timeouts, rounded up to seconds, so that a lease cannot expire during an
+/// election.
 fn shortest_lease(election: Duration) -> i64 {
     let seconds = (election * 3 / 2).as_millis().div_ceil(1000);
     i64::try_from(seconds).unwrap_or(i64::MAX).max(1)
 }
 
-/// Raft's shortest and longest election timeout for etcd's `--election-timeout`. A follower of etcd stands for election after a silence of one
-/// to two times that flag. Here it is 1.1 to 1.4 times, the sum of the longest timeout and one drawn between both: never before etcd's could, and
-/// mostly earlier.
+/// Maps etcd's `--election-timeout` to Raft's shortest and longest election timeout. An etcd follower campaigns after a
+/// silence of one to two times that flag. Here it is 1.1 to 1.4 times (the longest timeout plus a random one between
+/// both): never before etcd's could, and usually earlier.
 fn elections(election: Duration) -> (Duration, Duration) {
     (election * 2 / 5, election * 7 / 10)
 }
@@ -70,7 +70,7 @@ pub async fn run(config: Config) -> Result<()> {
     member::run_to_end(&store, &handle, &server, &consensus, fronts).await
 }
 
-/// A new cluster beside the data of an etcd would look to its clients as if everything had gone.
+/// Refuses etcd's own data directory. A new cluster beside that data would look to clients as if everything were lost.
 fn refuse_an_etcds(data_dir: &std::path::Path) -> Result<()> {
     let database = data_dir.join("member/snap/db");
     if !database.exists() || data_dir.join(RAFT_DIR).exists() {
@@ -85,14 +85,14 @@ fn refuse_an_etcds(data_dir: &std::path::Path) -> Result<()> {
     )
 }
 
-/// Makes this the only member, if it is not already. Left in a unit file the flag does the same at each start: members added since would
-/// be cut off, so it says so.
+/// Makes this the only member, if it is not already. If the flag is left in a unit file, each start would remove the
+/// members added since, so this logs a reminder.
 fn go_on_alone(raft_dir: &std::path::Path) -> Result<()> {
     let gone = raft::offline::force_alone(raft_dir).context("--force-new-cluster")?;
     for id in &gone {
         tracing::warn!(
             member = format!("{id:x}"),
-            "--force-new-cluster: this member is no more; remove its data directory, it must never start on it again"
+            "--force-new-cluster: this member was removed; remove its data directory, it must never start on it again"
         );
     }
     if gone.is_empty() {
@@ -101,7 +101,7 @@ fn go_on_alone(raft_dir: &std::path::Path) -> Result<()> {
     Ok(())
 }
 
-/// What is served at a URL.
+/// The protocols served at a URL.
 #[derive(Clone, Copy)]
 enum Port {
     All,
@@ -163,11 +163,11 @@ async fn start(
     Ok((store, handle))
 }
 
-/// Longest time that a founder waits for its vote before it says that it serves.
+/// How long an initial member waits to become a voter before it logs that it is ready.
 const VOTE: Duration = Duration::from_secs(10);
 
-/// Says that clients are served once there is a leader: what scripts and test frameworks wait for. A founder refuses them until it has its vote,
-/// which takes a moment longer.
+/// Logs the readiness line that scripts and test frameworks wait for, once there is a leader. An initial member refuses
+/// clients until it is a voter, which takes a moment longer.
 fn announce(config: &Config, handle: &raft::Handle, group: &Group) {
     let mut status = handle.status_watch();
     let (name, urls, founds) = (config.name.clone(), shown(&config.listen_clients), !config.join);
@@ -176,7 +176,7 @@ fn announce(config: &Config, handle: &raft::Handle, group: &Group) {
             return;
         }
         if founds {
-            // One that was added as a learner later may have the same flags: it has no vote to wait for.
+            // A member that was later added as a learner may have the same flags, so this wait is bounded.
             let votes = status.wait_for(|now| now.leader.is_some() && now.role != raft::Role::Learner);
             let _ = clock::timeout(VOTE, votes).await;
         }
@@ -208,7 +208,7 @@ mod tests {
             let election = Duration::from_millis(millis);
             let (min, max) = elections(election);
             assert!(min + max >= election && max * 2 < election * 3 / 2, "{election:?}");
-            // etcd takes no heartbeat above a fifth of the election timeout.
+            // etcd rejects a heartbeat interval above a fifth of the election timeout.
             assert!(min > election / 5 * 3 / 2, "{election:?}");
         }
     }

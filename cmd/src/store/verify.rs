@@ -1,6 +1,6 @@
-//! `pintle store verify`: looks at all of a stopped member's data and says whether it is whole.
+//! `pintle store verify`: checks all of a stopped member's data for corruption.
 //!
-//! Always holds: nothing is changed, and no member runs on the directory meanwhile.
+//! It changes nothing, and keeps members from running on the directory meanwhile.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use super::ctl::print::{self, Format};
 use super::ctl::{self, Done, Failure, go};
 use crate::member::LOCK;
 
-/// How often is told how far it is; what takes less is told nothing of.
+/// The interval of progress reports. Shorter runs print none.
 const TELL: Duration = Duration::from_secs(1);
 
 pub const HELP: &str = "\
@@ -27,11 +27,11 @@ each change has its version, versions of a key count up, revisions only grow, ke
   pintle store verify --data-dir /var/lib/etcd
   pintle store verify --data-dir /var/lib/etcd -w json
 
-What is damaged is told in one sentence each, with the file and the next step. A `note` is what a crash leaves: nothing
+Each fault is reported in one sentence, with the file and the next step. A `note` is a leftover of a crash: nothing
 is lost by it, and the next start puts it right. The hash is that of `endpoint hashkv` at the revision shown: stopped
 members of one cluster with the same revision have the same.
 
-Exit codes: 0 nothing is damaged, 1 something is, or it could not be looked at, 4 format not supported.";
+Exit codes: 0 nothing is damaged, 1 something is, or it could not be checked, 4 format not supported.";
 
 #[derive(clap::Args)]
 pub struct VerifyArgs {
@@ -49,7 +49,7 @@ pub async fn run(globals: Globals, args: VerifyArgs) -> Done {
         _ => return Err(Failure::bad_feature("verify reports as simple, json or table")),
     };
     let dir = args.data_dir;
-    // Minutes of disk work.
+    // This can take minutes of blocking I/O.
     let looking = tokio::task::spawn_blocking(move || look(&dir).map(|found| (dir, found)));
     let (dir, found) = looking.await.map_err(|error| Failure::error(error.to_string()))??;
     print::out(show(&dir, &found))?;
@@ -76,7 +76,8 @@ fn look(dir: &Path) -> Result<Verified, Failure> {
     verify(dir, &mut tell).map_err(|error| Failure::error(format!("{:#}", anyhow::Error::from(error))))
 }
 
-/// Keeps members from running on the directory until dropped. One that no member ever ran on has no lock, and is not given one.
+/// Locks the directory until the result is dropped. A directory that no member ever ran on has no lock file, and none
+/// is created.
 fn claim(dir: &Path) -> Result<Option<Flock<File>>, Failure> {
     let path = dir.join(LOCK);
     let file = match File::open(&path) {
@@ -95,7 +96,7 @@ fn claim(dir: &Path) -> Result<Option<Flock<File>>, Failure> {
     }
 }
 
-/// What to do about damage.
+/// Returns the advice for recovering from corruption.
 fn next(dir: &Path, found: &Verified) -> String {
     let (id, dir) = (found.member_id, dir.display());
     match found.members.len() {

@@ -1,6 +1,6 @@
-//! `pintle why`: the explanation of `pintle-why`, for a terminal or as JSON.
+//! `pintle why`: prints the diagnosis of `pintle-why`, as text or JSON.
 //!
-//! Always holds: no text of the cluster reaches the terminal with a character that could steer it.
+//! Invariant: control characters in text from the cluster never reach the terminal.
 
 mod nodes;
 
@@ -19,17 +19,17 @@ use crate::exit::{self, Exit};
                         Exit code 0 if all is well, 5 if not or not yet, 3 if there is no such object."
 )]
 pub struct WhyArgs {
-    /// KIND/NAME, or KIND: pod, deployment, statefulset, daemonset, replicaset, job, service, claim, namespace, node
+    /// KIND/NAME, or KIND: pod, deployment, statefulset, daemonset, replicaset, job, service, pvc, namespace, node
     object: String,
-    /// Its name, if not given with the kind
+    /// Name of the object, if not given as KIND/NAME
     name: Option<String>,
     /// Namespace; default: that of the context
     #[arg(short, long)]
     namespace: Option<String>,
-    /// For a pod: what the scheduler says of each node now, with its points
+    /// For a pod: show how the scheduler currently filters and scores each node
     #[arg(long)]
     nodes: bool,
-    /// `json` for programs
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
     #[command(flatten)]
@@ -64,7 +64,7 @@ pub async fn run(args: WhyArgs) -> Result<()> {
         Format::Json => println!("{}", serde_json::to_string_pretty(&explanation)?),
     }
     if explanation.finding.verdict != Verdict::Fine {
-        // The last lines say all there is to say.
+        // The explanation is printed already, so exit without an error message.
         std::process::exit(Exit::Unhealthy as i32);
     }
     Ok(())
@@ -98,7 +98,7 @@ fn page(explanation: &Explanation) -> String {
     text
 }
 
-/// Control characters, and those that turn the direction of writing, as their escapes.
+/// Escapes control characters and bidirectional overrides.
 pub fn plain(text: &str) -> String {
     let steers = |one: char| one.is_control() || matches!(one, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     text.chars().map(|one| if steers(one) { one.escape_default().collect() } else { String::from(one) }).collect()

@@ -1,4 +1,4 @@
-//! `pintle why POD --nodes`: what the scheduler's own plugins say of each node for a pod, as the cluster is now.
+//! `pintle why POD --nodes`: runs the scheduler's filter and score plugins for a pod against the current cluster.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,18 +14,18 @@ use super::plain;
 use crate::access::Access;
 use crate::cluster::control::Format;
 
-/// Nodes that fit in the table, and nodes named for each reason; JSON has all.
+/// The number of feasible nodes in the table, and of nodes named per rejection reason. JSON has all.
 const SHOWN: usize = 10;
 const NAMED: usize = 5;
 
 #[derive(Serialize)]
 struct Report {
-    /// The pod's node, and what was noted when it was chosen.
+    /// The pod's node, and the scheduler's note on why it was chosen.
     node: Option<String>,
     decision: Option<String>,
-    /// The best first.
+    /// All nodes, highest score first.
     nodes: Vec<Judged>,
-    /// What was said of the pod before any node was looked at.
+    /// A rejection of the pod before any node was evaluated.
     refused: Option<Refusal>,
 }
 
@@ -86,7 +86,7 @@ fn page(report: &Report) -> String {
         let is_shown = |(at, node): &(usize, &&Judged)| *at < SHOWN || report.node.as_ref() == Some(&node.name);
         let shown: Vec<&Judged> = fitting.iter().enumerate().filter(is_shown).map(|(_, node)| *node).collect();
         let width = shown.iter().map(|node| node.name.len()).max().unwrap_or(0).max("NODE".len());
-        // Plugins that give all nodes the same decide nothing.
+        // Hide plugins that give all nodes the same score.
         let deciding = best
             .points
             .iter()

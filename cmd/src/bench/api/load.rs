@@ -1,6 +1,7 @@
-//! Clients of the API: each has a connection of its own and waits for its answer before it asks again, as a controller or kubectl does.
+//! Closed-loop API clients. Each has its own connection and waits for a response before its next request, as a
+//! controller or kubectl does.
 //!
-//! Always holds: an answer that is not what was asked for ends the measurement; both systems are asked by the same code.
+//! An unexpected response ends the measurement. Both systems are driven by the same code.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,19 +25,19 @@ use super::objects::{self, Kind, Place};
 use crate::bench::figures::Sample;
 use crate::bench::progress::Progress;
 
-/// Whoever waits longer for an answer waits in vain.
+/// The timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Clients that fill a system.
+/// The number of clients that populate a system.
 const FILLERS: usize = 32;
-/// Lists of hundreds of objects arrive without waiting for the reader's leave.
+/// The HTTP/2 flow-control window, large enough that lists of hundreds of objects never wait for a window update.
 const WINDOW: u32 = 8 << 20;
 
-/// What clients do again and again.
+/// The request that clients repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
     Create,
     Get,
-    /// All objects of a namespace, as clients do unless told otherwise: the newest state.
+    /// Lists all objects of a namespace with a consistent read, as clients do by default.
     List,
     /// One label by a merge patch.
     Patch,
@@ -44,7 +45,7 @@ pub enum Work {
     Apply,
 }
 
-/// Where clients connect, and as whom.
+/// The API server's address and the clients' credentials.
 #[derive(Clone)]
 pub struct Address {
     pub api: SocketAddr,
@@ -59,7 +60,7 @@ pub struct Client {
     _connection: tokio_util::task::AbortOnDropHandle<()>,
 }
 
-/// A request without what all have in common.
+/// A request, without the headers that all requests share.
 pub struct Question {
     pub method: &'static str,
     pub path: String,
@@ -86,14 +87,14 @@ impl Client {
         builder.initial_stream_window_size(WINDOW).initial_connection_window_size(WINDOW);
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.context("start HTTP/2")?;
         let connection = tokio::spawn(async move {
-            // Its end is told to whoever waits for an answer.
+            // A connection error reaches the callers that wait for a response.
             let _ = connection.await;
         });
         let connection = tokio_util::task::AbortOnDropHandle::new(connection);
         Ok(Self { sender, host: address.api.to_string(), _connection: connection })
     }
 
-    /// Status and body.
+    /// Sends a request and returns the status and body.
     pub async fn ask(&mut self, question: Question) -> Result<(u16, Bytes)> {
         let Question { method, path, body } = question;
         let mut request = Request::builder()
@@ -112,10 +113,10 @@ impl Client {
             let status = response.status().as_u16();
             anyhow::Ok((status, response.into_body().collect().await?.to_bytes()))
         };
-        clock::timeout(PATIENCE, answer).await.with_context(|| format!("{method} {path}: no answer"))?
+        clock::timeout(PATIENCE, answer).await.with_context(|| format!("{method} {path}: no response"))?
     }
 
-    /// The body of an answer that says that all went well.
+    /// Sends a request and returns the body; any status other than success is an error.
     pub async fn done(&mut self, question: Question) -> Result<Bytes> {
         let what = format!("{} {}", question.method, question.path);
         let (status, body) = self.ask(question).await?;
@@ -126,17 +127,17 @@ impl Client {
     }
 }
 
-/// What the clients of one measurement saw.
+/// The samples of one measurement.
 pub struct Seen {
     pub samples: Vec<Sample>,
     pub elapsed: Duration,
 }
 
-/// What one client asks, in its order.
+/// Generates the requests of one client.
 struct Asker {
     work: Work,
     kind: Kind,
-    /// Tells names of one measurement from those of another.
+    /// Distinguishes the object names of different measurements.
     run: usize,
     at: usize,
     clients: usize,
@@ -145,7 +146,8 @@ struct Asker {
 }
 
 impl Asker {
-    /// Clients spread over all objects, and change each its own: nobody is in another's way.
+    /// Returns the request for `step`. Clients spread over all objects, and each changes only its own, so there are no
+    /// conflicts.
     fn question(&self, step: u64) -> Question {
         let own = (self.objects / self.clients).max(1);
         #[allow(clippy::cast_possible_truncation)] // a remainder of a small number
@@ -177,7 +179,7 @@ impl Asker {
     }
 }
 
-/// `clients` clients ask one thing after the other for `time`.
+/// Runs `clients` closed-loop clients for `time`.
 pub async fn run(
     work: Work,
     kind: Kind,
@@ -216,7 +218,7 @@ pub async fn run(
     Ok(Seen { samples, elapsed: started.elapsed() })
 }
 
-/// Creates the objects `from..to`, says how far it is, and how long it took.
+/// Creates the objects `from..to` while reporting progress, and returns the time it took.
 pub async fn fill(kind: Kind, address: &Address, from: usize, to: usize) -> Result<Duration> {
     let next = Arc::new(AtomicUsize::new(from));
     let mut tasks = JoinSet::new();

@@ -1,7 +1,8 @@
-//! `bench api`: this API and a kube-apiserver with its controller manager on an etcd, on the same machine, asked by the same clients.
+//! `bench api`: compares this API server with kube-apiserver (plus its controller manager and etcd), on the same
+//! machine and with the same clients.
 //!
-//! Always holds: a figure of one system never stands without the other's; each begins with data of its own. Requests are measured in turns,
-//! one system at a time: a machine whose speed changes changes it for both.
+//! Every result is reported for both systems, and each starts with fresh data. Requests are measured on the two systems
+//! alternately, so that changes in the machine's speed affect both.
 
 mod load;
 mod objects;
@@ -26,24 +27,24 @@ use super::figures::{Figures, median};
 use super::progress::during;
 use super::{or_interrupted, usage, write_json};
 
-/// What one measurement left behind is not the next one's.
+/// The pause between measurements, so that one does not affect the next.
 const BREATH: Duration = Duration::from_millis(300);
-/// A server has come to rest after this time without requests.
+/// The idle time after which a server counts as settled.
 const SETTLED: Duration = Duration::from_secs(20);
-/// Clients that define kinds at the same time.
+/// The number of clients that create CRDs concurrently.
 const DEFINERS: usize = 8;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
     pintle bench api --against /opt/kubernetes/bin --etcd /usr/bin/etcd\n    \
     pintle bench api --against /opt/kubernetes/bin --only create,apply --clients 32\n\n\
-    `make bench-api` builds the programs to compare with. Clients run in this process, on the same cores as the servers. Data lie in the\n\
+    `make bench-api` builds the binaries to compare with. Clients run in this process, on the same cores as the servers. Data is stored in the\n\
     system's temporary directory (TMPDIR).")]
 pub struct Args {
-    /// The directory of the kube-apiserver and the kube-controller-manager to compare with
+    /// Directory of the kube-apiserver and kube-controller-manager binaries to compare with
     #[arg(long, value_name = "DIRECTORY")]
     against: PathBuf,
-    /// The etcd that kube-apiserver keeps its objects in: a path, or a name to look for
+    /// The etcd binary for kube-apiserver: a path, or a name in PATH
     #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
     etcd: PathBuf,
     /// Only these rows
@@ -52,22 +53,22 @@ pub struct Args {
     /// Only this kind of object
     #[arg(long, value_enum)]
     kind: Option<Kind>,
-    /// Clients that ask at the same time
+    /// Numbers of concurrent clients
     #[arg(long, value_delimiter = ',', default_value = "1,32,256", value_name = "COUNT")]
     clients: Vec<usize>,
-    /// Length of each measurement of requests
+    /// Duration of each request measurement
     #[arg(long, default_value_t = 4)]
     seconds: u64,
-    /// Objects of each kind that requests are about
+    /// Number of objects of each kind that requests operate on
     #[arg(long, default_value_t = 5000, value_name = "COUNT")]
     objects: usize,
-    /// Pods of row cache
+    /// Number of pods for the row `cache`
     #[arg(long, default_value_t = 100_000, value_name = "COUNT")]
     cached: usize,
-    /// Kinds of row definitions
+    /// Number of CRDs for the row `definitions`
     #[arg(long, default_value_t = 200, value_name = "COUNT")]
     definitions: usize,
-    /// Write the figures to this file as JSON
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Write the tables to this file as Markdown
@@ -77,24 +78,24 @@ pub struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Row {
-    /// New objects
+    /// Create objects
     Create,
-    /// One object
+    /// Get one object
     Get,
-    /// All 500 objects of a namespace
+    /// List all 500 objects of a namespace
     List,
-    /// A label changed by a merge patch
+    /// Change a label with a merge patch
     Patch,
-    /// A whole object by server-side apply, with one label changed
+    /// Server-side apply of a whole object, with one label changed
     Apply,
     /// Many pods: memory, lists of all, restart
     Cache,
-    /// Many definitions of custom kinds: until all are served, memory
+    /// Many CRDs: time until all are served, memory
     Definitions,
 }
 
 impl Row {
-    /// New objects come last: they would make later lists longer in the quicker system.
+    /// Creates come last, because they would make later lists longer in the faster system.
     const OF_REQUESTS: [(Self, Work); 5] = [
         (Self::Get, Work::Get),
         (Self::List, Work::List),
@@ -161,7 +162,7 @@ async fn compare(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Writes the files that were asked for, with what there is so far.
+/// Writes the requested output files with the results so far.
 fn write(args: &Args, report: &Report) -> Result<()> {
     if let Some(path) = &args.markdown {
         std::fs::write(path, report.markdown()).with_context(|| format!("write to {}", path.display()))?;
@@ -217,7 +218,7 @@ async fn requests(systems: &[System; 2], root: &Path, args: &Args) -> Result<[Ve
     Ok(lines)
 }
 
-/// Starts a system and creates the objects that requests are about.
+/// Starts a system and creates the objects that requests operate on.
 async fn filled(system: &System, root: &Path, args: &Args) -> Result<Master> {
     let mut master = system.start(root).await?;
     namespaces(&mut master, args.objects).await?;
@@ -252,9 +253,9 @@ async fn measure(
     })
 }
 
-/// Defines kinds and waits until each is served.
+/// Creates CRDs and waits until each is served.
 async fn definitions(master: &mut Master, count: usize) -> Result<Vec<Line>> {
-    during("come to rest", clock::sleep(SETTLED)).await;
+    during("let it settle", clock::sleep(SETTLED)).await;
     let idle = master.usage().memory_mb;
     let began = clock::now();
     let mut tasks = JoinSet::new();
@@ -276,7 +277,7 @@ async fn definitions(master: &mut Master, count: usize) -> Result<Vec<Line>> {
         master.wait(&format!("/apis/bench.pintle.dev/v1/thing{at}s")).await?;
     }
     let served = began.elapsed();
-    during("come to rest", clock::sleep(SETTLED)).await;
+    during("let it settle", clock::sleep(SETTLED)).await;
     let what = |text: &str| format!("{count} definitions: {text}");
     Ok(vec![
         Line::single("idle: memory, MB".to_owned(), idle),
@@ -286,11 +287,11 @@ async fn definitions(master: &mut Master, count: usize) -> Result<Vec<Line>> {
     ])
 }
 
-/// Many pods in the memory of an API server.
+/// Measures an API server with many pods in its watch cache.
 async fn cache(master: &mut Master, count: usize) -> Result<Vec<Line>> {
     namespaces(master, count).await?;
     let filled = load::fill(Kind::Pods, &master.address, 0, count).await?;
-    during("come to rest", clock::sleep(SETTLED)).await;
+    during("let it settle", clock::sleep(SETTLED)).await;
     let what = |text: &str| format!("{count} pods: {text}");
     let mut lines = vec![
         Line::single(what("created by 32 clients, s"), filled.as_secs_f64()),
@@ -308,7 +309,7 @@ async fn cache(master: &mut Master, count: usize) -> Result<Vec<Line>> {
     let last = format!("{}/{}", Kind::Pods.path(&objects::namespace(count - 1)), objects::name(count - 1));
     let restarted = master.restart(&format!("{last}?resourceVersion=0")).await?;
     lines.push(Line::single(what("restart to the first read of the cache, s"), restarted.as_secs_f64()));
-    during("come to rest", clock::sleep(SETTLED)).await;
+    during("let it settle", clock::sleep(SETTLED)).await;
     lines.push(Line::single(what("memory after the restart, MB"), master.usage().memory_mb));
     Ok(lines)
 }

@@ -1,10 +1,10 @@
-//! The objects that requests are about, built-in and custom, as large as what people have.
+//! The benchmark's built-in and custom objects, of realistic size.
 //!
-//! Always holds: an object is made from its place in the order alone, so both systems hold the same ones.
+//! An object depends only on its number, so both systems hold the same ones.
 
 use serde_json::{Value, json};
 
-/// Objects of one namespace: what a list returns.
+/// The number of objects per namespace, and so the size of a list.
 pub const PER_NAMESPACE: usize = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -15,14 +15,14 @@ pub enum Kind {
     Widgets,
 }
 
-/// An object among those that a system was filled with, or among those that one client creates.
+/// The namespace and name of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
 }
 
-/// Where the object with this number was put when the system was filled.
+/// Returns the namespace of the object with this number.
 pub fn namespace(number: usize) -> String {
     format!("bench-{}", number / PER_NAMESPACE)
 }
@@ -59,7 +59,7 @@ impl Kind {
             .map(|at| json!({"name": format!("SETTING_{at}"), "value": format!("value of setting {at}")}))
             .collect();
         match self {
-            // No scheduler is responsible: what is measured is the API.
+            // No scheduler takes these pods, so that only the API server is measured.
             Self::Pods => json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {
                 "schedulerName": "nobody",
                 "containers": [{
@@ -78,7 +78,7 @@ impl Kind {
     }
 }
 
-/// The definition of a custom kind; those for counting differ in their names only.
+/// Returns a CRD. The CRDs of one benchmark differ only in their names.
 pub fn definition(plural: &str, kind: &str) -> Value {
     let text = json!({"type": "string"});
     let schema = json!({"type": "object", "required": ["spec"], "properties": {

@@ -1,6 +1,4 @@
-//! What a run found, as text for a terminal, as Markdown for the documents, as JSON for programs.
-//!
-//! Always holds: a figure stands beside the other system's and the ratio.
+//! The results of a run, as text, Markdown or JSON. Each value appears beside the other system's and their ratio.
 
 use std::fmt::Write as _;
 
@@ -8,14 +6,14 @@ use serde_json::{Value, json};
 
 use crate::bench::figures::{COLUMNS, Column, Figures, ratio};
 
-/// Something measured of one system. Labels are the same words for both systems.
+/// One result of one system. Both systems use the same labels.
 pub enum Line {
     Requests {
         label: String,
         clients: usize,
         figures: Figures,
     },
-    /// A figure with its unit in the label.
+    /// A single value, with its unit in the label.
     Single {
         label: String,
         value: f64,
@@ -35,7 +33,7 @@ fn columns() -> impl Iterator<Item = &'static Column> {
     COLUMNS.iter().filter(|(_, name, ..)| !ABSENT.contains(name))
 }
 
-/// Figures of both systems, ours first.
+/// The results of both systems, pintle's first.
 #[derive(Default)]
 pub struct Report {
     title: String,
@@ -48,7 +46,7 @@ impl Report {
         Self { title: format!("pintle {} against {version}", env!("CARGO_PKG_VERSION")), ..Self::default() }
     }
 
-    /// Takes what both systems were found to do, in the same order.
+    /// Adds the results of both systems, which must be in the same order.
     pub fn add(&mut self, ours: Vec<Line>, theirs: Vec<Line>) {
         for pair in ours.into_iter().zip(theirs) {
             match pair {

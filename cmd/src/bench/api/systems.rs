@@ -1,7 +1,7 @@
-//! The systems that are compared, each as the processes of one master: a pintle server, which has scheduler, controllers and store in it;
-//! and kube-apiserver with kube-controller-manager on an etcd. Both speak TLS and know the same administrator.
+//! The two control planes under comparison: a pintle server, which includes scheduler, controllers and store; and
+//! kube-apiserver with kube-controller-manager and etcd. Both use TLS and the same administrator certificate.
 //!
-//! Always holds: processes and data are gone when a [`Master`] is dropped; only processes started here are ended, by id.
+//! Dropping a [`ControlPlane`] removes its processes and data. Only processes started here are killed, by pid.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,12 +23,12 @@ use crate::kubeconfig::{self, Access};
 use crate::pki::{Authority, Leaf, Subject, write_private};
 use crate::server::{MemberConfig, ServerConfig};
 
-/// How long a system may take until it serves; one with many objects reads them first.
+/// The startup timeout. A system with many objects reads them before it serves.
 const READY: Duration = Duration::from_secs(120);
 /// A process that was asked to end is killed after this time.
 const STOP: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
-/// What both systems' Services have their addresses from.
+/// The Service CIDR of both systems.
 const SERVICES: &str = "10.96.0.0/16";
 
 #[derive(Clone, Debug)]
@@ -47,12 +47,12 @@ impl System {
         }
     }
 
-    /// What the API server says it is.
+    /// Returns the version that the API server reports.
     pub fn version(&self) -> Result<String> {
         let Self::Upstream { programs, .. } = self else { return Ok(env!("CARGO_PKG_VERSION").to_owned()) };
         let program = programs.join("kube-apiserver");
         let output = Command::new(&program).arg("--version").output().with_context(|| {
-            format!("run {}; --against names the directory of the programs to compare with", program.display())
+            format!("run {}; --against names the directory of the binaries to compare with", program.display())
         })?;
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
@@ -100,7 +100,7 @@ fn pintle(directory: &Path, [api, client, peer]: [SocketAddr; 3]) -> Result<Prog
     };
     let path = directory.join("config.yaml");
     settings::update(&path, &config, settings::OF_SERVER)?;
-    let program = std::env::current_exe().context("find this program")?;
+    let program = std::env::current_exe().context("find this binary")?;
     Program::new(directory, "server", &program, vec!["server".into(), format!("--config={}", path.display())])
 }
 
@@ -141,7 +141,7 @@ fn upstream(
         // Without it, kube-apiserver needs a default route.
         "--advertise-address=127.0.0.1".into(),
         format!("--secure-port={}", api.port()),
-        // An address of the loopback interface is none for endpoints.
+        // Endpoints cannot have a loopback address.
         "--endpoint-reconciler-type=none".into(),
         format!("--cert-dir={}", file("certificates")),
         format!("--tls-cert-file={}", file("serving.crt")),
@@ -186,7 +186,7 @@ impl Program {
     fn start(&mut self) -> Result<()> {
         let log = fs::OpenOptions::new().create(true).append(true).open(&self.log).context("create a log")?;
         let mut command = Command::new(&self.path);
-        // Variables of whoever runs a benchmark are for programs of their own.
+        // Keep the user's own environment variables from configuring these processes.
         for (name, _) in std::env::vars_os() {
             let name = name.to_string_lossy();
             if name.starts_with("ETCD") || name.starts_with("PINTLE_") || name == "KUBECONFIG" {
@@ -204,7 +204,7 @@ impl Program {
         Ok(())
     }
 
-    /// An error with the last it said if it ended.
+    /// Fails with the end of the log if the process has exited.
     fn runs(&mut self) -> Result<()> {
         let Some(ended) = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten()) else { return Ok(()) };
         let log = fs::read(&self.log).unwrap_or_default();
@@ -236,11 +236,11 @@ impl Drop for Program {
     }
 }
 
-/// What all processes together use.
+/// The combined resource usage of all processes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub cpu_seconds: f64,
-    /// Resident, pages shared with others counted by their part (PSS).
+    /// The proportional set size (PSS).
     pub memory_mb: f64,
 }
 
@@ -256,7 +256,7 @@ impl Master {
     async fn serve(&mut self) -> Result<()> {
         for at in 0..self.programs.len() {
             self.programs[at].start()?;
-            // Controllers want a server that answers.
+            // The controller manager needs a ready API server.
             if self.programs[at].name != "etcd" {
                 self.wait("/readyz").await?;
             }
@@ -264,7 +264,7 @@ impl Master {
         self.wait("/api/v1/namespaces/default/serviceaccounts/default").await
     }
 
-    /// Waits until there is something at `path`.
+    /// Waits until `GET path` succeeds.
     pub async fn wait(&mut self, path: &str) -> Result<()> {
         let deadline = clock::now() + READY;
         loop {
@@ -283,7 +283,7 @@ impl Master {
         }
     }
 
-    /// Ends all processes and starts them again with their data; how long it took until `path` was answered.
+    /// Restarts all processes with their data, and returns the time until `GET path` succeeds.
     pub async fn restart(&mut self, path: &str) -> Result<Duration> {
         for program in self.programs.iter_mut().rev() {
             program.stop().await?;

@@ -1,19 +1,19 @@
-//! The store's goals beside what was measured: as a table for the terminal and as a picture (SVG) for the documents.
+//! The store's performance goals beside the results, as a text table and as an SVG chart.
 //!
-//! Always holds: a figure of one system stands beside the other's; a bar to the right of the line is better than etcd,
-//! whether more or less of the measure is good; the picture is readable on a light and on a dark background.
+//! Each value appears beside the other system's. A bar to the right of the line is better than etcd, whether higher or
+//! lower values are good. The chart is readable on light and dark backgrounds.
 
 use std::fmt::Write as _;
 
 use crate::bench::figures;
 
-/// What a measure has to be.
+/// The target for a measurement.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Goal {
     /// The ratio pintle/etcd.
     AtLeast(f64),
     AtMost(f64),
-    /// This store's own figure, whatever etcd's is.
+    /// A bound on this store's own value, regardless of etcd's.
     OwnAtLeast(f64),
     OwnAtMost(f64),
 }
@@ -36,7 +36,7 @@ impl Goal {
         }
     }
 
-    /// The ratio that would just do.
+    /// Returns the ratio that just meets the goal.
     fn bound(self, theirs: f64) -> f64 {
         match self {
             Self::AtLeast(goal) | Self::AtMost(goal) => goal,
@@ -68,7 +68,7 @@ impl Line {
         figures::ratio(self.ours, self.theirs)
     }
 
-    /// What is said of it: `met`, `missed`, or that a figure is no figure.
+    /// Returns `met`, `missed` or `not measured`.
     pub fn verdict(&self) -> &'static str {
         match self.ratio() {
             None => "not measured",
@@ -96,7 +96,7 @@ const HEIGHT: f64 = 26.0;
 /// Bars end at this many times better, or worse.
 const MOST: f64 = 8.0;
 
-/// The place of a factor on the axis, which is logarithmic: twice as good is as far from the middle as half as good.
+/// Returns a factor's position on the logarithmic axis: twice as good is as far from the middle as half as good.
 fn place(factor: f64) -> f64 {
     LEFT + WIDTH * (1.0 + factor.clamp(1.0 / MOST, MOST).log2() / MOST.log2()) / 2.0
 }
@@ -169,7 +169,7 @@ mod tests {
     fn less_is_drawn_to_the_right_where_less_is_better() {
         assert!(place(Goal::AtMost(0.5).advantage(0.25)) > place(1.0));
         assert!(place(Goal::AtLeast(2.0).advantage(0.25)) < place(1.0));
-        // A goal of our own lies where our figure would just do, beside etcd's.
+        // An absolute goal is drawn at the ratio between its bound and etcd's value.
         assert!((Goal::OwnAtMost(1.1).advantage(Goal::OwnAtMost(1.1).bound(2.2)) - 2.0).abs() < 1e-9);
         assert!((place(1e9) - (LEFT + WIDTH)).abs() < 1e-6);
     }

@@ -1,6 +1,6 @@
-//! Row `failover`: the leader is killed again and again, and a writer tries all members until a put is acknowledged.
+//! Row `failover`: kills the leader repeatedly, while a writer tries the other members until a put is acknowledged.
 //!
-//! Always holds: both systems run with the same heartbeat interval and election timeout; each kill meets a cluster whose members all take writes.
+//! Both systems use the same heartbeat interval and election timeout. Before each kill, all members accept writes.
 
 use std::path::Path;
 use std::str::FromStr;
@@ -20,12 +20,12 @@ use super::systems::System;
 
 /// Pause between two attempts of the writer. Attempts overlap: a member may hold a put until it knows a leader.
 const ATTEMPT: Duration = Duration::from_millis(10);
-/// A cluster that takes no write within this time has not survived.
+/// A cluster that accepts no write within this time has failed.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Quiet between a whole cluster and the next kill, in election timeouts.
+/// The pause between full recovery and the next kill, in election timeouts.
 const QUIET: u32 = 3;
 
-/// The two flags that decide how soon a leader is followed.
+/// The heartbeat interval and election timeout, which determine the failover time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     heartbeat: u32,
@@ -33,7 +33,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// etcd's defaults, and what suits members in one room.
+    /// etcd's defaults, and values that suit members in one data centre.
     pub const USUAL: [Self; 2] = [Self { heartbeat: 100, election: 1000 }, Self { heartbeat: 50, election: 250 }];
 }
 

@@ -1,7 +1,7 @@
-//! What a database goes through besides requests: it is filled, restarted, compacted under load, saved, restored, overwritten.
+//! Database lifecycle scenarios: fill, restart, compaction under load, snapshot save and restore, and overwriting.
 //!
-//! Always holds: both systems get the same data in the same transactions, the commands their users have, and no care beyond
-//! that: nobody defragments. What was read back was counted.
+//! Both systems get the same data in the same transactions, with their standard commands and no further maintenance:
+//! neither is defragmented. The keys are counted afterwards.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,26 +22,26 @@ use super::systems::{Cluster, System};
 use crate::bench::figures::{Figures, Sample, median};
 use crate::bench::progress::during;
 
-/// Values of the large databases: about what a pod takes.
+/// The value size of the large databases, about that of a pod.
 const LARGE_VALUE: usize = 4096;
 /// Clients of the steady load under a compaction, of reads and of writes.
 const STEADY_CLIENTS: usize = 32;
-/// A member that has not removed what was compacted after this time never will.
+/// The timeout for removing compacted history from disk.
 const COMPACTED: Duration = Duration::from_secs(900);
-/// Nobody waits longer for a directory that goes on changing.
+/// The longest wait for a directory's size to settle.
 const SETTLED: Duration = Duration::from_secs(90);
 
-/// A single figure of one system.
+/// A single result of one system.
 #[derive(Clone, Debug)]
 pub struct Point {
     pub row: Row,
-    /// What, of what, and in which unit: the same words for both systems.
+    /// The measurement and its unit. Both systems use the same labels.
     pub label: String,
     pub value: f64,
     pub goal: Option<Goal>,
 }
 
-/// What is found of one row.
+/// Collects the results of one row.
 struct Found<'a> {
     points: &'a mut Vec<Point>,
     row: Row,
@@ -60,7 +60,7 @@ fn mb(bytes: u64) -> f64 {
     bytes / 1e6
 }
 
-/// Many keys: memory, restarts, compaction; of these what `rows` asks for.
+/// Measures memory, restarts and compaction with many keys, as far as `rows` selects them.
 pub async fn many_keys(system: &System, sizes: &Sizes, rows: &[Row], dir: &Path) -> Result<Vec<Point>> {
     let mut points = Vec::new();
     let members = sizes.members.iter().copied().max().unwrap_or(1);
@@ -115,7 +115,7 @@ async fn compaction(cluster: &mut Cluster, data: Data, sizes: &Sizes, found: &mu
     during("load before compaction", puts.work(sizes.steady)).await?;
     let began = puts.started.elapsed();
     let took = during("compact under load", compact(cluster)).await?;
-    // What compaction leaves to be done afterwards belongs to it.
+    // Deferred work after the compaction counts as part of it.
     puts.work(sizes.steady.saturating_sub(took)).await?;
     gets.work(Duration::ZERO).await?;
     let ended = puts.started.elapsed();
@@ -125,7 +125,7 @@ async fn compaction(cluster: &mut Cluster, data: Data, sizes: &Sizes, found: &mu
             let within = |sample: &&Sample| (from..to).contains(&Duration::from_millis(sample.at_ms.into()));
             Figures::of(&samples.iter().filter(within).copied().collect::<Vec<_>>(), to.saturating_sub(from))
         };
-        // The first second is connections and caches.
+        // Skip the first second, in which connections and caches warm up.
         [part((began / 2).min(Duration::from_secs(1)), began), part(began, ended)]
     };
     let what = format!("compacting {} changes", data.keys);
@@ -144,15 +144,17 @@ async fn compaction(cluster: &mut Cluster, data: Data, sizes: &Sizes, found: &mu
     Ok(())
 }
 
-/// Compacts everything up to now; how long it took until the history was removed from disk, as far as the system tells.
+/// Compacts up to the current revision. Returns the time until the system reports that the history is removed from
+/// disk.
 async fn compact(cluster: &Cluster) -> Result<Duration> {
     let mut client = KvClient::new(cluster.channel().await?);
     let read = RangeRequest { key: Bytes::from_static(FIRST), ..RangeRequest::default() };
-    let header = client.range(read).await.context("ask for the revision")?.into_inner().header;
-    let revision = header.context("an answer has a header")?.revision;
+    let header = client.range(read).await.context("get the revision")?.into_inner().header;
+    let revision = header.context("the response has no header")?.revision;
     let began = clock::now();
     client.compact(CompactionRequest { revision, physical: true }).await.context("compact")?;
-    // An etcd has removed it when it answers. This store may answer before, and tells how far each member is.
+    // etcd has removed it when it responds. This store may respond earlier, and reports each member's progress in a
+    // metric.
     #[allow(clippy::cast_precision_loss)] // far below 2^52
     while cluster.system.name == "pintle"
         && cluster.each("pintle_store_scrubbed_revision").await?.iter().any(|done| *done < revision as f64)
@@ -165,7 +167,7 @@ async fn compact(cluster: &Cluster) -> Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// One member with `gb` GB: its size, a restart, a backup and what becomes of it.
+/// Measures one member with `gb` GB: disk size, restart, and snapshot save and restore.
 pub async fn large(system: &System, gb: f64, sizes: &Sizes, dir: &Path) -> Result<Vec<Point>> {
     let mut points = Vec::new();
     let mut found = Found { points: &mut points, row: Row::Database };
@@ -202,7 +204,7 @@ pub async fn large(system: &System, gb: f64, sizes: &Sizes, dir: &Path) -> Resul
     Ok(points)
 }
 
-/// A database, its snapshot, and the logs and garbage on the way.
+/// Checks for enough disk space for a database, its snapshot, and temporary logs and garbage.
 fn enough_space(dir: &Path, gb: f64) -> Result<()> {
     let found = statvfs(dir).with_context(|| format!("look at {}", dir.display()))?;
     #[allow(clippy::cast_precision_loss)] // bytes of a disk
@@ -217,7 +219,7 @@ fn enough_space(dir: &Path, gb: f64) -> Result<()> {
     Ok(())
 }
 
-/// One member whose keys are overwritten again and again, then compacted: what is left on disk.
+/// Measures the disk usage of one member whose keys are overwritten repeatedly and then compacted.
 pub async fn overwritten(system: &System, sizes: &Sizes, dir: &Path) -> Result<Vec<Point>> {
     let mut points = Vec::new();
     let mut found = Found { points: &mut points, row: Row::Overwrite };
@@ -240,7 +242,7 @@ pub async fn overwritten(system: &System, sizes: &Sizes, dir: &Path) -> Result<V
     Ok(points)
 }
 
-/// The bytes on disk once they have been the same for `calm`.
+/// Returns the disk usage once it has been stable for `calm`.
 async fn settled(cluster: &Cluster, calm: Duration) -> u64 {
     let wait = async {
         let (started, mut last, mut since) = (clock::now(), cluster.usage().disk_bytes, clock::now());
@@ -257,7 +259,7 @@ async fn settled(cluster: &Cluster, calm: Duration) -> u64 {
     during("wait until its size settles", wait).await
 }
 
-/// Holds what is there against what was written.
+/// Checks that the store has as many keys as were written.
 async fn count(cluster: &Cluster, keys: u64) -> Result<()> {
     let mut client = KvClient::new(cluster.channel().await?);
     let all = RangeRequest {

@@ -1,7 +1,7 @@
-//! What clients do in a benchmark of the store: loops of one kind of request each. A client waits for its answer before it asks
-//! again; as many clients as share a connection are one task.
+//! Closed-loop clients for the store benchmark. Each repeats one kind of request and waits for the response before the
+//! next. The clients that share a connection run in one task.
 //!
-//! Always holds: an answer that is not what was asked for ends the measurement; both systems are asked by the same code.
+//! An unexpected response ends the measurement. Both systems are driven by the same code.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::bench::progress::Progress;
 /// Clients that share one connection, unless that makes fewer connections than `CONNECTIONS_MIN`, as a kube-apiserver's callers do.
 const PER_CONNECTION: usize = 16;
 const CONNECTIONS_MIN: usize = 6;
-/// Whoever waits longer for an answer waits in vain.
+/// The timeout for outstanding responses.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Clients that fill a store; each has a transaction of many keys on its way.
+/// The number of clients that populate a store, each with one large transaction in flight.
 const FILLERS: usize = 24;
 
-/// What the clients of one measurement saw.
+/// The samples of one measurement.
 pub struct Seen {
     pub samples: Vec<Sample>,
     pub elapsed: Duration,
@@ -36,7 +36,7 @@ pub fn connections(clients: usize) -> usize {
     clients.div_ceil(PER_CONNECTION).max(CONNECTIONS_MIN.min(clients))
 }
 
-/// Clients at work until they are told to end.
+/// Clients that run until [`Running::end`] is called.
 pub struct Running {
     tasks: JoinSet<Result<Vec<Sample>>>,
     over: Arc<AtomicBool>,
@@ -44,8 +44,8 @@ pub struct Running {
 }
 
 impl Running {
-    /// Connects `clients` clients to `addresses` in turns and lets them go. With a `rate` they ask so often in a second all together,
-    /// or as often as they get answers, whichever is less.
+    /// Connects `clients` clients to `addresses` round-robin and starts them. `rate` limits their combined requests per
+    /// second.
     pub async fn start(
         workload: &Workload,
         addresses: &[String],
@@ -62,7 +62,7 @@ impl Running {
         let pause = rate.map(|rate| Duration::from_secs_f64(clients as f64 / rate));
         let mut tasks = JoinSet::new();
         for (at, wire) in wires.into_iter().enumerate() {
-            // Those at the front have one more.
+            // The first connections take the remainder.
             let here = clients / count + usize::from(at < clients % count);
             let slots = (0..here).map(|slot| {
                 // Paced clients begin spread over the first pause.
@@ -77,7 +77,7 @@ impl Running {
         Ok(Self { tasks, over, started })
     }
 
-    /// Lets them work for `time`; sooner if one of them fails.
+    /// Lets the clients run for `time`, or until one fails.
     pub async fn work(&mut self, time: Duration) -> Result<()> {
         tokio::select! {
             ended = self.tasks.join_next() => match ended {
@@ -91,7 +91,7 @@ impl Running {
         }
     }
 
-    /// Tells them to end, and waits for the answers on their way.
+    /// Stops the clients and waits for the responses in flight.
     pub async fn end(mut self) -> Result<Seen> {
         self.over.store(true, Ordering::Relaxed);
         let mut samples = Vec::new();
@@ -101,7 +101,7 @@ impl Running {
             }
             anyhow::Ok(())
         };
-        clock::timeout(PATIENCE, all).await.with_context(|| format!("no answer for {} s", PATIENCE.as_secs()))??;
+        clock::timeout(PATIENCE, all).await.with_context(|| format!("no response for {} s", PATIENCE.as_secs()))??;
         if samples.is_empty() {
             bail!("no request was answered in time");
         }
@@ -122,7 +122,7 @@ pub async fn run(
     running.end().await
 }
 
-/// Writes every key of `data`, `passes` times over; says how far it is.
+/// Writes every key of `data`, `passes` times over, while reporting progress.
 pub async fn fill(addresses: &[String], data: Data, passes: u64, what: &str) -> Result<()> {
     let next = Arc::new(AtomicU64::new(0));
     let fill = Workload::Fill(Fill { next: Arc::clone(&next), items: data.keys * passes });
@@ -148,12 +148,12 @@ pub async fn fill(addresses: &[String], data: Data, passes: u64, what: &str) -> 
 /// One client of a connection.
 struct Slot {
     asker: Asker,
-    /// Asked, and not answered yet.
+    /// Whether a request is in flight.
     busy: bool,
-    /// Will not ask again.
+    /// Whether the client has sent its last request.
     done: bool,
     began: Instant,
-    /// When a paced client asks next.
+    /// When a paced client sends its next request.
     due: Instant,
     /// Its stream, if that lasts longer than a request.
     stream: Option<u32>,
@@ -179,7 +179,7 @@ impl Slot {
 struct Connection {
     wire: Wire,
     slots: Vec<Slot>,
-    /// Whose a stream is.
+    /// The slot that owns each stream.
     streams: HashMap<u32, usize>,
     started: Instant,
     pause: Option<Duration>,
@@ -212,7 +212,7 @@ impl Connection {
                 samples.push(Sample::new(now - self.started, now - slot.began));
                 match self.pause {
                     None => slot.due = now,
-                    // Who is late asks at once and counts from when it should have.
+                    // A client that is late sends at once, and its latency counts from the scheduled time.
                     Some(pause) => slot.due += pause,
                 }
                 let over = self.over.load(Ordering::Relaxed);
@@ -231,7 +231,7 @@ impl Connection {
             slot.done = true;
             return Ok(());
         };
-        // Of a client that waited for its turn, the clock's grain is not the server's fault; the delay of one that is late is.
+        // Timer granularity is not the server's fault, but a longer delay is (coordinated omission).
         slot.began = if self.pause.is_some() && now - slot.due > GRAIN { slot.due } else { now };
         slot.busy = true;
         slot.answers = 0;
@@ -248,7 +248,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Whose request is answered by this.
+    /// Handles an event, and returns the slot whose request it completes.
     fn heard(&mut self, event: Event) -> Result<Option<usize>> {
         match event {
             Event::Data { stream, bytes } => {
@@ -272,7 +272,7 @@ impl Connection {
     }
 }
 
-/// The runtime's timers are no finer.
+/// The resolution of the runtime's timers.
 const GRAIN: Duration = Duration::from_millis(2);
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! `bench store`: this store and an etcd, on the same machine, with the same client, in turns.
+//! `bench store`: compares this store with etcd, alternately on the same machine and with the same client.
 //!
-//! Always holds: a figure of one system never stands without the other's; a figure of requests is the median of its runs; every
-//! run of a system begins with a cluster and data of its own, and the order of the systems changes from run to run.
+//! Every result is reported for both systems, and request results are medians over the runs. Each run starts a fresh
+//! cluster with fresh data, and the order of the systems alternates between runs.
 
 mod chart;
 mod failover;
@@ -33,9 +33,9 @@ use super::{or_interrupted, usage};
 
 pub use self::plan::Args;
 
-/// Everything of a run lies below this directory of the system's temporary one.
+/// The name prefix of a run's directory in the system's temporary directory.
 const PREFIX: &str = "pintle-bench-store-";
-/// What one measurement left behind is not the next one's.
+/// The pause between measurements, so that one does not affect the next.
 const BREATH: Duration = Duration::from_millis(200);
 
 /// One measurement of requests.
@@ -43,7 +43,7 @@ const BREATH: Duration = Duration::from_millis(200);
 pub struct Case {
     pub members: usize,
     pub row: Row,
-    /// Or watchers.
+    /// The number of clients or watchers.
     pub clients: usize,
 }
 
@@ -62,7 +62,7 @@ async fn compare(args: Args) -> Result<()> {
     }
     let root = Directory::new(std::env::temp_dir().join(format!("{PREFIX}{}", std::process::id())))?;
     if statfs(&root.0).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC) {
-        eprintln!("warning: {} is memory, nothing is brought to a disk there; set TMPDIR", root.0.display());
+        eprintln!("warning: {} is a tmpfs, so nothing is written to disk; set TMPDIR", root.0.display());
     }
     println!("pintle {} against {version}", env!("CARGO_PKG_VERSION"));
     let mut report = Report::new(&version, sizes.clone());
@@ -75,13 +75,13 @@ async fn compare(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Writes the files that were asked for, with what there is so far: whoever ends a long run early has that.
+/// Writes the requested output files with the results so far, so that an interrupted run leaves them.
 fn write(args: &Args, report: &Report) -> Result<()> {
     if let Some(path) = &args.svg {
         std::fs::write(path, report.svg()).with_context(|| format!("draw to {}", path.display()))?;
     }
     if let Some(path) = &args.markdown {
-        // A link from one file to the other, where they lie beside each other.
+        // The Markdown file links to the chart if both are in the same directory.
         let picture = args.svg.as_ref().filter(|svg| svg.parent() == path.parent()).and_then(|svg| svg.file_name());
         let picture = picture.map(|name| name.to_string_lossy());
         std::fs::write(path, report.markdown(picture.as_deref()))
@@ -90,7 +90,7 @@ fn write(args: &Args, report: &Report) -> Result<()> {
     super::write_json(args.json.as_deref(), &report.json())
 }
 
-/// All measurements of requests, as often as asked, the systems in turns.
+/// Runs all request measurements the requested number of times, alternating between the systems.
 async fn requests(systems: &[System; 2], sizes: &Sizes, root: &Directory, report: &mut Report) -> Result<()> {
     for run in 0..sizes.runs {
         for &members in &sizes.members {
@@ -160,7 +160,7 @@ async fn measure(cluster: &mut Cluster, case: Case, data: Data, time: Duration) 
     Ok(figures)
 }
 
-/// Leases that nobody renews any more would end in the middle of another measurement.
+/// Revokes all leases, which would otherwise expire in the middle of another measurement.
 async fn revoke_all(cluster: &Cluster) -> Result<()> {
     let mut client = LeaseClient::new(cluster.channel().await?);
     let leases = client.lease_leases(LeaseLeasesRequest {}).await?.into_inner().leases;
@@ -170,7 +170,7 @@ async fn revoke_all(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// What databases go through, each once, one system after the other; each is told of when both have been through it.
+/// Runs each lifecycle scenario once per system, and calls `save` when both have completed it.
 async fn lives(
     systems: &[System; 2],
     sizes: &Sizes,

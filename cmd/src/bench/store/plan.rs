@@ -1,4 +1,4 @@
-//! What a run measures, and how large everything is.
+//! The flags of `bench store`: which rows to measure, and at which sizes.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use crate::exit::{self, Exit};
     pintle bench store --against /usr/bin/etcd --quick            everything, scaled down: about five minutes\n    \
     pintle bench store --against /usr/bin/etcd --only put,txn     two kinds of requests\n    \
     pintle bench store --against /usr/bin/etcd --only memory,restart --keys 200000\n\n\
-    Figures of requests are medians of --runs; what a database goes through is measured once. Clients run in this process, on\n\
-    the same cores as the members. Data lie in the system's temporary directory (TMPDIR).")]
+    Request results are medians of --runs; database scenarios are measured once. Clients run in this process, on\n\
+    the same cores as the members. Data is stored in the system's temporary directory (TMPDIR).")]
 pub struct Args {
-    /// The etcd to compare with: a path, or a name to look for; etcdctl and etcdutl lie beside it
+    /// The etcd binary to compare with: a path, or a name in PATH; etcdctl and etcdutl must be next to it
     #[arg(long, default_value = "etcd", value_name = "PROGRAM")]
     pub against: PathBuf,
-    /// Everything scaled down: the whole table in about five minutes
+    /// Scale everything down, to finish in about five minutes
     #[arg(long)]
     pub quick: bool,
     /// Only these rows
@@ -30,22 +30,22 @@ pub struct Args {
     /// Members of each cluster that requests are sent to  [default: 1,3; quick: 3]
     #[arg(long, value_delimiter = ',', value_name = "COUNT")]
     pub members: Vec<usize>,
-    /// Clients that send requests at the same time  [default: 1,64,256,1000; quick: 1,64,1000]
+    /// Numbers of concurrent clients  [default: 1,64,256,1000; quick: 1,64,1000]
     #[arg(long, value_delimiter = ',', value_name = "COUNT")]
     pub clients: Vec<usize>,
     /// Watchers of rows fan-out and fan-out-keys  [default: 10,100,1000,10000; quick: 100,10000]
     #[arg(long, value_delimiter = ',', value_name = "COUNT")]
     pub watchers: Vec<usize>,
-    /// How often requests are measured; figures are medians  [default: 3; quick: 1]
+    /// Runs per request measurement; results are medians  [default: 3; quick: 1]
     #[arg(long, value_name = "COUNT")]
     pub runs: Option<usize>,
-    /// Length of each measurement of requests  [default: 5; quick: 1]
+    /// Duration of each request measurement  [default: 5; quick: 1]
     #[arg(long)]
     pub seconds: Option<u64>,
     /// Keys in the store that requests are sent to
     #[arg(long, default_value_t = 20_000, value_name = "COUNT")]
     pub load_keys: u64,
-    /// Bytes of each value; those of the large databases have 4096
+    /// Size of each value; the large databases always use 4096
     #[arg(long, default_value_t = 256, value_name = "BYTES")]
     pub value_bytes: usize,
     /// Keys of rows memory, restart and compaction  [default: 1000000; quick: 100000]
@@ -57,10 +57,10 @@ pub struct Args {
     /// Keys of row overwrite  [default: 100000; quick: 10000]
     #[arg(long, value_name = "COUNT")]
     pub overwrite_keys: Option<u64>,
-    /// How often they are overwritten  [default: 100; quick: 20]
+    /// How often each key of row overwrite is overwritten  [default: 100; quick: 20]
     #[arg(long, value_name = "COUNT")]
     pub overwrite_times: Option<u64>,
-    /// Requests a second while row compaction compacts, half of them puts, half gets; 0: as many as get answers
+    /// Requests per second during row compaction, half puts and half gets; 0 for unlimited
     #[arg(long, default_value_t = 2000, value_name = "COUNT")]
     pub rate: u32,
     /// How often row failover kills the leader, with each timing  [default: 20; quick: 3]
@@ -69,10 +69,10 @@ pub struct Args {
     /// Heartbeat interval and election timeout of row failover, in milliseconds  [default: 100/1000,50/250]
     #[arg(long, value_delimiter = ',', value_name = "HEARTBEAT/ELECTION")]
     pub timings: Vec<Timing>,
-    /// Write the figures to this file as JSON
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Draw the measures that have a goal, and the goals, to this file as SVG
+    /// Write a chart of the results and their goals to this file as SVG
     #[arg(long, value_name = "FILE")]
     pub svg: Option<PathBuf>,
     /// Write all tables to this file as Markdown
@@ -99,19 +99,19 @@ pub enum Row {
     List10000,
     /// Pages of 500 keys of a list of all, at one revision
     ListPaged,
-    /// Renewals of a lease of one's own
+    /// Keep-alives, with one lease per client
     KeepAlive,
-    /// What a busy kube-apiserver does: 60 % updates, 25 % reads, 10 % lists of 100, 5 % puts
+    /// A busy kube-apiserver's mix: 60 % updates, 25 % reads, 10 % lists of 100, 5 % puts
     Mixed,
-    /// One event to so many watchers of one key: the time to the last of them
+    /// One event to many watchers of one key: time until the last receives it
     FanOut,
-    /// The same with the watchers spread over 10,000 keys
+    /// Like fan-out, with the watchers spread over 10,000 keys
     FanOutKeys,
     /// Many keys: memory and disk of a member
     Memory,
     /// Many keys: all members restarted, to the first linearizable read
     Restart,
-    /// Many keys overwritten and compacted: what that does to requests meanwhile
+    /// Many keys overwritten and compacted: effect on concurrent requests
     Compaction,
     /// Large databases: disk, restart, snapshot save and restore
     Database,
@@ -121,13 +121,13 @@ pub enum Row {
     Failover,
 }
 
-/// Lists are asked for by so many clients at most: a thousand lists at once are another question.
+/// The maximum number of clients for list rows. A thousand concurrent lists would measure something else.
 const LISTERS: usize = 64;
 /// Keys of fan-out-keys.
 const WATCHED_KEYS: usize = 10_000;
 
 impl Row {
-    /// As `--only` takes it.
+    /// Returns the row's name, as `--only` accepts it.
     pub fn name(self) -> String {
         use clap::ValueEnum;
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
@@ -161,7 +161,7 @@ impl Row {
         }
     }
 
-    /// What its clients are called.
+    /// Returns the word for this row's clients.
     pub fn clients(self) -> &'static str {
         if self.watched_keys().is_some() { "watchers" } else { "clients" }
     }
@@ -171,10 +171,10 @@ impl Row {
     }
 }
 
-/// What is measured, everything settled.
+/// The benchmark's parameters, with defaults applied.
 #[derive(Clone, Debug)]
 pub struct Sizes {
-    /// What was not asked for is scaled down.
+    /// Whether the defaults are scaled down.
     pub quick: bool,
     pub rows: Vec<Row>,
     pub members: Vec<usize>,
@@ -185,9 +185,9 @@ pub struct Sizes {
     pub load_keys: u64,
     pub value_bytes: usize,
     pub keys: u64,
-    /// Rest after many keys were written; a directory that stays the same for so long has settled.
+    /// The pause after writing many keys, and the time for which a directory's size must be stable.
     pub settle: Duration,
-    /// A load under a compaction lasts so long before it, and at least so long from its beginning.
+    /// The duration of the load before a compaction, and its minimum duration from the start of the compaction.
     pub steady: Duration,
     pub rate: u32,
     pub gb: Vec<f64>,

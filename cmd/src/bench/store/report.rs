@@ -1,6 +1,6 @@
-//! What a run found, as text for a terminal, as Markdown and SVG for the documents, as JSON for programs.
+//! The results of a run, as text, Markdown, SVG or JSON.
 //!
-//! Always holds: a figure stands beside the other system's and the ratio; what one system lacks is left out of both.
+//! Each value appears beside the other system's and their ratio. A result that one system lacks is left out for both.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ use crate::bench::figures::{COLUMNS, Column, Figures, medians, ratio};
 
 const SYSTEMS: [&str; 2] = ["pintle", "etcd"];
 
-/// One figure of both systems.
+/// One result of both systems.
 struct Pair {
     row: Row,
     label: String,
@@ -25,7 +25,7 @@ struct Pair {
 pub struct Report {
     title: String,
     sizes: Sizes,
-    /// Of each case the runs of both systems.
+    /// The runs of both systems, for each case.
     requests: Vec<(Case, [Vec<Figures>; 2])>,
     pairs: Vec<Pair>,
 }
@@ -36,7 +36,7 @@ impl Report {
         Self { title, sizes, requests: Vec::new(), pairs: Vec::new() }
     }
 
-    /// Takes one run of a case; `which` system is 0 or 1.
+    /// Adds one run of a case. `which` is the index of the system.
     pub fn add(&mut self, case: Case, which: usize, figures: Figures) {
         if let Some((_, runs)) = self.requests.iter_mut().find(|(other, _)| *other == case) {
             return runs[which].push(figures);
@@ -46,7 +46,7 @@ impl Report {
         self.requests.push((case, runs));
     }
 
-    /// Takes what both systems, in their order, went through.
+    /// Adds the lifecycle results of both systems, pintle's first.
     pub fn pair(&mut self, both: Vec<Vec<Point>>) {
         let [ours, theirs] = &both[..] else { return };
         for our in ours {
@@ -94,7 +94,7 @@ impl Report {
         chart::svg(&self.title, &self.goals())
     }
 
-    /// All tables, and how to get them again; `picture` is the name of what was drawn of the goals.
+    /// Renders all tables, with the command that reproduces them. `picture` is the file name of the goals chart.
     pub fn markdown(&self, picture: Option<&str>) -> String {
         let mut text = format!(
             "# The store beside etcd\n\n{}, on {}, the clients on the same machine. One run of\n\n```\n{}\n```\n\n\
@@ -108,7 +108,7 @@ impl Report {
             self.sizes.value_bytes,
         );
         if self.sizes.quick {
-            text += "\nThis run is a scaled-down one; `make bench-store` writes the page anew at full size.\n";
+            text += "\nThis run is a scaled-down one; `make bench-store` regenerates the page at full size.\n";
         }
         if let Some(picture) = picture {
             text += &format!("\n![the measures that have a goal]({picture})\n");
@@ -199,7 +199,7 @@ fn requests_table(cases: &[(Case, [Figures; 2])]) -> String {
     text
 }
 
-/// The measures of a case that have a goal; goals are of three members.
+/// Returns the results of a case that have a goal. Goals apply to three members only.
 fn goals_of((case, [ours, theirs]): &(Case, [Figures; 2])) -> Vec<Line> {
     let mut lines = Vec::new();
     if case.members != 3 {
@@ -229,7 +229,7 @@ fn goals_of((case, [ours, theirs]): &(Case, [Figures; 2])) -> Vec<Line> {
     lines
 }
 
-/// What this machine is, as far as it matters here.
+/// Describes this machine's cores and memory.
 fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -238,7 +238,7 @@ fn machine() -> String {
     format!("{cores} cores and {} GB of memory", kib.unwrap_or(0).div_ceil(1 << 20))
 }
 
-/// A command line as somebody else would type it: files without where they lie here.
+/// Returns the command line with local directories stripped from its paths.
 fn command(words: impl Iterator<Item = String>) -> String {
     let bare = |word: String| match word.rsplit_once('/') {
         Some((before, name)) => match before.split_once('=') {

@@ -1,4 +1,4 @@
-//! What a client of a benchmark asks, and how it sees that the answer is right.
+//! The requests of the store benchmark, and the checks of their responses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use prost::Message;
 
 use super::wire::{Field, Fields};
 
-/// All keys of a benchmark lie in here.
+/// The key range of the benchmark.
 pub const FIRST: &[u8] = b"/bench/";
 pub const END: &[u8] = b"/bench0";
-/// What a kube-apiserver's clients ask for at once.
+/// The page size that kube-apiserver's clients use.
 const PAGE: i64 = 500;
-/// Seconds.
+/// The lease TTL in seconds.
 const LEASE: i64 = 60;
-/// Puts of one transaction that fills a store: what etcd allows.
+/// The number of puts per fill transaction, which is etcd's limit.
 const BATCH: u64 = 128;
 
 /// One kind of request.
@@ -43,7 +43,7 @@ pub enum Workload {
     Fill(Fill),
 }
 
-/// Clients that fill a store share this.
+/// The state shared by the clients that populate a store.
 #[derive(Clone, Debug)]
 pub struct Fill {
     pub next: Arc<AtomicU64>,
@@ -64,7 +64,7 @@ pub fn key(number: u64) -> Bytes {
 }
 
 fn put(number: u64, data: Data) -> PutRequest {
-    // Nothing that could be compressed: neither system is helped by values that say nothing.
+    // Use incompressible values, so that neither system gains from compression.
     let mut value = vec![0; data.value_bytes];
     rng::fill(&mut value);
     PutRequest { key: key(number), value: value.into(), ..PutRequest::default() }
@@ -74,7 +74,7 @@ fn op(request: Op) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// Where a request goes.
+/// The gRPC method of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
     pub path: &'static str,
@@ -86,7 +86,7 @@ const fn call(path: &'static str) -> Option<Call> {
     Some(Call { path, stays: false })
 }
 
-/// One client: remembers what it needs for its next request.
+/// Generates the requests of one client and checks their responses.
 pub struct Asker {
     workload: Workload,
     data: Data,
@@ -110,7 +110,7 @@ enum Asked {
     Batch,
 }
 
-/// How far a list in pages is.
+/// The progress of a paginated list.
 #[derive(Default)]
 struct Page {
     /// The last key that was seen; none before the first page.
@@ -124,7 +124,7 @@ impl Asker {
         Self { workload, data, asked: Asked::Nothing, known: HashMap::new(), page: Page::default(), lease: 0 }
     }
 
-    /// What it asked last, for people.
+    /// Describes the last request, for error messages.
     pub fn name(&self) -> &'static str {
         match self.asked {
             Asked::Nothing => "nothing",
@@ -139,7 +139,7 @@ impl Asker {
         }
     }
 
-    /// Encodes the next request into `message`; nothing if there is nothing left to ask.
+    /// Encodes the next request into `message`. Returns `None` if there are no more.
     pub fn ask(&mut self, message: &mut Vec<u8>) -> Result<Option<Call>> {
         let number = rng::below(self.data.keys);
         let kind = match &self.workload {
@@ -184,7 +184,7 @@ impl Asker {
         }
     }
 
-    /// If the key is still at the revision this client knows: put; else learn it.
+    /// Builds a compare-and-put: writes if the key is still at the known revision, and otherwise reads it.
     fn update(&self, number: u64) -> TxnRequest {
         let known = self.known.get(&number).copied().unwrap_or(0);
         let compare = Compare {
@@ -201,7 +201,7 @@ impl Asker {
         }
     }
 
-    /// As a kube-apiserver goes on where the page before ended, at the revision of the first one.
+    /// Builds the request for the next page as kube-apiserver does: after the last key, at the first page's revision.
     fn next_page(&self) -> RangeRequest {
         let mut request = range(PAGE);
         if let Some(last) = &self.page.last {
@@ -222,7 +222,7 @@ impl Asker {
         Ok(Some(Call { path: "/etcdserverpb.Lease/LeaseKeepAlive", stays: true }))
     }
 
-    /// The next keys that nobody has written yet.
+    /// Encodes a transaction with the next unwritten keys.
     fn batch(&mut self, fill: &Fill, message: &mut Vec<u8>) -> Result<Option<Call>> {
         let size = BATCH.min(self.data.keys); // no key twice in a transaction
         let first = fill.next.fetch_add(size, Ordering::Relaxed);
@@ -236,10 +236,10 @@ impl Asker {
         Ok(call("/etcdserverpb.KV/Txn"))
     }
 
-    /// Looks at an answer.
+    /// Checks a response.
     ///
     /// # Errors
-    /// It is not what was asked for.
+    /// It does not match the request.
     pub fn hear(&mut self, message: &[u8]) -> Result<()> {
         match self.asked {
             Asked::Put | Asked::Nothing => Ok(()),
@@ -304,7 +304,7 @@ fn expect(found: u64, wanted: u64) -> Result<()> {
     Ok(())
 }
 
-/// What is looked at of a list.
+/// The parts of a range response that are checked.
 #[derive(Default)]
 struct Listed<'a> {
     header: &'a [u8],
@@ -337,7 +337,7 @@ mod tests {
 
     const DATA: Data = Data { keys: 700, value_bytes: 10 };
 
-    /// What a store with the keys of `DATA` answers.
+    /// Returns the response of a store that has the keys of `DATA`.
     fn answer(request: &RangeRequest, revision: i64) -> Vec<u8> {
         let all = (0..DATA.keys).map(key).filter(|key| request.key <= *key);
         let kvs: Vec<KeyValue> = all.map(|key| KeyValue { key, ..KeyValue::default() }).collect();

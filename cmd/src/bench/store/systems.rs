@@ -1,7 +1,7 @@
-//! The systems that are compared, each as the processes a user would start: the same flags, the same disk, plain loopback; and
-//! each with the commands its users have for backups.
+//! The two stores under comparison, started as a user would start them: with the same flags, the same disk and plain
+//! loopback connections. Each is backed up with its own tools.
 //!
-//! Always holds: processes and data are gone when a [`Cluster`] is dropped; only processes started here are ended, by id.
+//! Dropping a [`Cluster`] removes its processes and data. Only processes started here are killed, by pid.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,33 +24,33 @@ use super::requests;
 use crate::bench::directory::size;
 use crate::bench::usage;
 
-/// How long a cluster may take until it takes writes: one of many GB has much to read.
+/// The startup timeout. A database of many GB has much to read before it accepts writes.
 const READY: Duration = Duration::from_secs(300);
 /// A member that was asked to end is killed after this time.
 const STOP: Duration = Duration::from_secs(30);
-/// Between two looks at something that is waited for.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(5);
-/// Between two reads of a client that waits for a cluster that starts.
+/// The interval between reads while waiting for a cluster to start.
 const READ_POLL: Duration = Duration::from_millis(25);
-/// Room that no benchmark fills: etcd's own limit is 2 GB unless told.
+/// A backend quota that no benchmark reaches. etcd's default is 2 GB.
 const QUOTA: u64 = 64 << 30;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct System {
     pub name: &'static str,
     program: PathBuf,
-    /// What comes before etcd's flags.
+    /// The arguments before etcd's flags.
     arguments: &'static [&'static str],
 }
 
 impl System {
     /// This binary.
     pub fn pintle() -> Result<Self> {
-        let program = std::env::current_exe().context("find this program")?;
+        let program = std::env::current_exe().context("find this binary")?;
         Ok(Self { name: "pintle", program, arguments: &["store", "serve"] })
     }
 
-    /// An etcd of the path, or by name from PATH. Its tools are looked for beside it.
+    /// The etcd at a path, or found by name in PATH. Its tools are expected next to it.
     pub fn etcd(program: &Path) -> Self {
         Self { name: "etcd", program: program.to_owned(), arguments: &[] }
     }
@@ -59,11 +59,11 @@ impl System {
         !self.arguments.is_empty()
     }
 
-    /// What it says it is.
+    /// Returns the version that the binary reports.
     pub fn version(&self) -> Result<String> {
         let output =
             plain(&self.program).args(self.arguments).arg("--version").output().with_context(|| {
-                format!("run {}; --against names the program to compare with", self.program.display())
+                format!("run {}; --against names the binary to compare with", self.program.display())
             })?;
         let text = String::from_utf8_lossy(&output.stdout);
         Ok(text.lines().next().unwrap_or_default().to_owned())
@@ -98,7 +98,7 @@ impl System {
         Ok(cluster)
     }
 
-    /// A user's command that works on a store, with the tool this system has for it.
+    /// Returns the system's command-line tool for saving or restoring a snapshot.
     fn tool(&self, restoring: bool) -> tokio::process::Command {
         let beside = |name: &str| self.program.with_file_name(name);
         // Before 3.5 etcdctl restored, too.
@@ -115,7 +115,7 @@ impl System {
         command.into()
     }
 
-    /// Whether what [`Cluster::save`] and [`Cluster::restore`] run is there.
+    /// Checks that the tools for [`Cluster::save`] and [`Cluster::restore`] are installed.
     pub async fn check_tools(&self) -> Result<()> {
         let version = if self.is_pintle() { "--help" } else { "version" };
         for restoring in [false, true] {
@@ -125,10 +125,10 @@ impl System {
     }
 }
 
-/// Where a member's data lie in its home; its log lies beside them.
+/// The data directory within a member's directory, next to its log.
 const DATA: &str = "data";
 
-/// A program without the variables that whoever runs a benchmark has for an etcd of their own.
+/// Builds a command without the user's `ETCD*` environment variables.
 fn plain(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
@@ -149,7 +149,7 @@ async fn run(command: &mut tokio::process::Command) -> Result<()> {
 struct Member {
     home: PathBuf,
     address: String,
-    /// Flags that a restored member was made with, too.
+    /// The bootstrap flags, which a restore needs too.
     founding: Vec<String>,
     serving: Vec<String>,
     child: Option<Child>,
@@ -163,13 +163,13 @@ pub struct Cluster {
     dir: PathBuf,
 }
 
-/// What all members together use.
+/// The combined resource usage of all members.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub cpu_seconds: f64,
-    /// Resident, pages shared with others counted by their part (PSS).
+    /// The proportional set size (PSS).
     pub memory_bytes: u64,
-    /// Of that, what is no page of a file: the system cannot take it back.
+    /// The anonymous part of that, which the kernel cannot reclaim.
     pub anonymous_bytes: u64,
     pub disk_bytes: u64,
 }
@@ -181,7 +181,7 @@ impl Cluster {
         self.wait().await
     }
 
-    /// Flags that both systems have, for members that are not started yet.
+    /// Adds flags for the members' next start. Both systems must support them.
     pub fn add_flags(&mut self, flags: &[String]) {
         self.members.iter_mut().for_each(|member| member.serving.extend_from_slice(flags));
     }
@@ -239,7 +239,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts all members; how long it took until one of them answered a linearizable read. They all serve afterwards.
+    /// Starts all members, and returns the time until one of them served a linearizable read. All serve when this
+    /// returns.
     pub async fn restart(&mut self) -> Result<Duration> {
         let began = clock::now();
         self.spawn()?;
@@ -283,11 +284,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// The addresses of clients' ports, the leader's first: who is alone asks the leader, in both systems.
+    /// Returns the client addresses, the leader's first, so that a single client talks to the leader in both systems.
     pub async fn addresses(&mut self) -> Result<Vec<String>> {
         for at in 0..self.members.len() {
             let mut client = MaintenanceClient::new(connect(&self.members[at].address).await?);
-            let status = client.status(StatusRequest::default()).await.context("ask who leads")?.into_inner();
+            let status = client.status(StatusRequest::default()).await.context("find the leader")?.into_inner();
             if status.header.is_some_and(|header| header.member_id == status.leader) {
                 self.leader = at;
             }
@@ -301,33 +302,33 @@ impl Cluster {
         connect(&self.members[self.leader].address).await
     }
 
-    /// Runs the user's command that saves what the first member has.
+    /// Saves a snapshot of the first member with the system's own tool.
     pub async fn save(&self, file: &Path) -> Result<()> {
         let endpoint = format!("--endpoints=http://{}", self.members[0].address);
         run(self.system.tool(false).arg(endpoint).args(["snapshot", "save"]).arg(file)).await
     }
 
-    /// Runs the user's command that makes the first member's data of a saved file.
+    /// Restores the first member's data from a snapshot with the system's own tool.
     pub async fn restore(&self, file: &Path) -> Result<()> {
         let mut command = self.system.tool(true);
         run(command.args(["snapshot", "restore"]).arg(file).args(&self.members[0].founding)).await
     }
 
-    /// One of the members' own figures, of each. Both systems give them etcd's names.
+    /// Reads one metric from each member. Both systems use etcd's metric names.
     ///
     /// # Errors
-    /// A member does not answer, or has no such figure.
+    /// A member does not respond, or lacks the metric.
     pub async fn each(&self, name: &str) -> Result<Vec<f64>> {
         let mut values = Vec::new();
         for Member { address, .. } in &self.members {
-            let text = metrics(address).await.with_context(|| format!("read what {address} measures"))?;
+            let text = metrics(address).await.with_context(|| format!("read the metrics of {address}"))?;
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             values.push(line.with_context(|| format!("{address} has no {name}"))?.trim().parse()?);
         }
         Ok(values)
     }
 
-    /// How often the members have brought their logs to stable storage, all together, as they count it themselves.
+    /// Returns the total number of log fsyncs that the members report.
     pub async fn syncs(&self) -> Result<f64> {
         Ok(self.each("etcd_disk_wal_fsync_duration_seconds_count").await?.iter().sum())
     }
@@ -354,7 +355,7 @@ impl Drop for Cluster {
             let _ = child.wait();
         }
         if let Err(error) = fs::remove_dir_all(&self.dir) {
-            tracing::warn!(%error, dir = %self.dir.display(), "data of a benchmark stays");
+            tracing::warn!(%error, dir = %self.dir.display(), "benchmark data was not removed");
         }
     }
 }
@@ -364,8 +365,7 @@ async fn connect(address: &str) -> Result<Channel> {
     endpoint.connect().await.with_context(|| format!("connect to {address}"))
 }
 
-/// Asks until a linearizable read of a key is answered; the next is sent before the one before has failed, because a member
-/// that starts may be slow to give up.
+/// Repeats a linearizable read until one succeeds. Attempts overlap, because a starting member may be slow to fail.
 async fn first_read(address: String) -> Result<()> {
     let channel = loop {
         match connect(&address).await {
@@ -388,7 +388,7 @@ async fn first_read(address: String) -> Result<()> {
     }
 }
 
-/// What a member measures of itself. One request, then the connection's end.
+/// Fetches a member's `/metrics` on a new connection.
 async fn metrics(address: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;

@@ -1,4 +1,4 @@
-//! One event to many watchers: a key is put, again and again, and the time is taken until the last of its watchers has heard of it.
+//! Watch fan-out: puts a key repeatedly, and measures the time until its last watcher receives the event.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::bench::figures::Sample;
 
 /// Watchers that share one stream, as those of a kube-apiserver do.
 const PER_STREAM: usize = 100;
-/// Connections that watchers share at most.
+/// The maximum number of connections that watchers share.
 const CONNECTIONS: usize = 64;
-/// A watcher that hears nothing for so long never will.
+/// The timeout for an event to reach all watchers.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How many watchers have heard of the newest event, and how many there are to hear of it.
+/// Counts the watchers that have received the newest event, against the expected number.
 #[derive(Default)]
 struct Heard {
     count: AtomicUsize,
@@ -48,7 +48,7 @@ impl Heard {
     async fn wait(&self) -> Result<()> {
         if clock::timeout(PATIENCE, self.all.notified()).await.is_err() {
             let (count, wanted) = (self.count.load(Ordering::SeqCst), self.wanted.load(Ordering::SeqCst));
-            bail!("{count} of {wanted} watchers were heard of within {} s", PATIENCE.as_secs());
+            bail!("{count} of {wanted} watchers responded within {} s", PATIENCE.as_secs());
         }
         Ok(())
     }
@@ -58,7 +58,7 @@ fn key(number: usize) -> Bytes {
     Bytes::from(format!("/bench-watched/{number:06}"))
 }
 
-/// Watchers of `keys` keys, spread evenly, all created; gone with the last stream when dropped.
+/// Established watchers, spread evenly over `keys` keys. Dropping this closes their streams.
 pub struct Watchers {
     heard: Arc<Heard>,
     streams: JoinSet<Result<()>>,
@@ -86,7 +86,7 @@ impl Watchers {
         Ok(watchers)
     }
 
-    /// Until everybody that is waited for was heard of; sooner if a stream is lost.
+    /// Waits until all expected watchers have reported, or a stream fails.
     async fn all_heard(&mut self) -> Result<()> {
         tokio::select! {
             all = self.heard.wait() => all,
@@ -97,7 +97,7 @@ impl Watchers {
         }
     }
 
-    /// Events for `time`. What is seen is the time from the beginning of a put to the last of its watchers.
+    /// Generates events for `time`. Each sample is the time from the start of a put until its last watcher receives it.
     pub async fn events(&mut self, time: Duration) -> Result<Seen> {
         let (started, mut samples) = (clock::now(), Vec::new());
         while started.elapsed() < time {
@@ -130,7 +130,7 @@ impl Watchers {
     }
 }
 
-/// Until the request on its way is answered.
+/// Waits for the response to the request in flight.
 async fn answered(wire: &mut Wire) -> Result<()> {
     let mut answers = 0;
     loop {
@@ -145,8 +145,8 @@ async fn answered(wire: &mut Wire) -> Result<()> {
     }
 }
 
-/// Opens a stream for each group of watchers, one after the other, and counts: each watcher once it is created, then each of its
-/// events. Servers cut off who sends them many small frames at once.
+/// Opens a stream for each group of watchers, and counts each watcher's creation and events. Streams open one at a
+/// time, because servers disconnect a client that sends many small frames at once.
 async fn listen(mut wire: Wire, groups: Vec<Vec<usize>>, keys: usize, heard: Arc<Heard>) -> Result<()> {
     let mut streams: HashMap<u32, Messages> = HashMap::new();
     let mut groups = groups.into_iter();
@@ -170,7 +170,7 @@ async fn listen(mut wire: Wire, groups: Vec<Vec<usize>>, keys: usize, heard: Arc
                 Event::Data { stream, bytes } => (stream, bytes),
                 Event::Ended { .. } => bail!("a stream of watchers ended"),
             };
-            let messages = streams.get_mut(&stream).context("an answer to nobody")?;
+            let messages = streams.get_mut(&stream).context("a response on an unknown stream")?;
             messages.take(&bytes, |answer| {
                 match said(answer)? {
                     Said::Created => creating -= 1,
@@ -184,7 +184,7 @@ async fn listen(mut wire: Wire, groups: Vec<Vec<usize>>, keys: usize, heard: Arc
     }
 }
 
-/// What an answer on a stream of watchers tells.
+/// The kind of a watch response.
 #[derive(Debug, PartialEq, Eq)]
 enum Said {
     Created,

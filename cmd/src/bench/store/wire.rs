@@ -1,9 +1,9 @@
-//! A client's side of HTTP/2, as far as gRPC without TLS needs it, made for measuring: one task owns a connection with all
-//! requests on it, so that an answer and the next request cost no switch of tasks and share their system calls. Whoever
-//! measures shares two cores with the measured; what a client costs is missing to both systems.
+//! A minimal HTTP/2 client for plaintext gRPC, built for low overhead. One task owns a connection and all its requests,
+//! so a response and the next request need no task switch and share their system calls. The client shares two cores
+//! with the servers, so its CPU time is lost to both systems.
 //!
-//! Always holds: the peer's flow control is kept, its settings and pings are acknowledged. Headers of answers are not decoded:
-//! an answer is a message and then the end of its stream, an end without a message is a refusal.
+//! It respects the peer's flow control, and acknowledges settings and pings. Response headers are not decoded: a
+//! message followed by the end of the stream is a success, and an end without a message is an error.
 
 use std::collections::HashMap;
 
@@ -14,17 +14,17 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The largest window there is (RFC 9113, 6.9.1): a benchmark's client is never what a server waits for.
+/// The largest possible window (RFC 9113, 6.9.1), so that a server never waits for the client.
 const WINDOW: u32 = (1 << 31) - 1;
-/// Windows before anybody said anything.
+/// The initial window size, before any SETTINGS frame.
 const FIRST_WINDOW: u32 = 65_535;
-/// After so many bytes the connection's window is filled up again.
+/// The connection's window is replenished after this many bytes.
 const REFILL: u32 = 1 << 24;
-/// What a peer takes in one frame unless it says more.
+/// The default maximum frame size.
 const FRAME: usize = 16_384;
-/// Room for what arrives at once.
+/// The size of the read buffer.
 const READ: usize = 256 << 10;
-/// Of the peer's table of headers no more is used than this; every server keeps 4096 bytes unless it says less.
+/// The most that this client uses of the peer's HPACK table, whose default size is 4096 bytes.
 const HEADER_TABLE: u32 = 1024;
 
 mod kind {
@@ -46,13 +46,13 @@ const INITIAL_WINDOW_SIZE: u16 = 4;
 const HEADER_TABLE_SIZE: u16 = 1;
 const ENABLE_PUSH: u16 = 2;
 
-/// What arrived on a stream.
+/// An event on a stream.
 pub enum Event {
     Data {
         stream: u32,
         bytes: Bytes,
     },
-    /// No more comes; what was sent after the last message tells how it went, and is not looked at.
+    /// The stream has ended. Its trailers, which hold the status, are ignored.
     Ended {
         stream: u32,
     },
@@ -64,14 +64,14 @@ pub struct Wire {
     authority: String,
     input: BytesMut,
     output: Vec<u8>,
-    /// What the peer's table of headers holds, oldest first.
+    /// The entries of the peer's HPACK dynamic table, oldest first.
     table: Vec<String>,
     next_stream: u32,
-    /// Bytes that may be sent: on all streams, on a new one, on each of the open ones.
+    /// The send windows: of the connection, of a new stream, and of each open stream.
     window: i64,
     first_window: i64,
     windows: HashMap<u32, i64>,
-    /// What no window had room for, in the order it was sent.
+    /// Messages that wait for a window update, in sending order.
     held: Vec<Held>,
     /// Bytes received since the connection's window was last filled up.
     received: u32,
@@ -153,11 +153,11 @@ impl Wire {
         }
     }
 
-    /// Sends of what was held as much as there is room for now.
+    /// Sends as much of the held data as the windows allow.
     fn release(&mut self) {
         let mut held = std::mem::take(&mut self.held);
         held.retain_mut(|Held { stream, rest, last }| {
-            // An ended stream has no window, and nobody waits for what was still to be sent on it.
+            // An ended stream has no window, and its remaining data is dropped.
             while let Some(window) = self.windows.get(stream).copied() {
                 let room = usize::try_from(window.min(self.window)).unwrap_or(0).min(FRAME).min(rest.len());
                 if room == 0 {
@@ -176,7 +176,7 @@ impl Wire {
         self.held = held;
     }
 
-    /// Sends what is to be sent, and waits until something arrives or `due` has come.
+    /// Flushes the output, and waits until input arrives or `due` is reached.
     ///
     /// # Errors
     /// The connection is lost.
@@ -216,10 +216,10 @@ impl Wire {
         Ok(())
     }
 
-    /// The next of what has arrived.
+    /// Returns the next event in the input buffer.
     ///
     /// # Errors
-    /// The peer gave up a stream or the connection, or does what this client does not do.
+    /// The peer reset a stream, closed the connection, or used a feature that this client lacks.
     pub fn event(&mut self) -> Result<Option<Event>> {
         while self.input.len() >= 9 {
             let length =
@@ -254,7 +254,7 @@ impl Wire {
                 self.windows.remove(&stream);
                 return Ok(Some(Event::Ended { stream }));
             }
-            // A server that answered before it read the end of the request says with it that it will not read it any more.
+            // A server that responded before it read the end of the request resets the stream; that is harmless.
             kind::RESET if payload.len() == 4 && !self.windows.contains_key(&stream) => {}
             kind::RESET if payload.len() == 4 => bail!("{} reset a request: {}", self.authority, payload.get_u32()),
             kind::SETTINGS if flags & ACK == 0 => self.settings(payload)?,
@@ -272,7 +272,7 @@ impl Wire {
                 }
                 self.release();
             }
-            _ => {} // headers of an answer, acknowledgements, and what the future may bring
+            _ => {} // response headers, acknowledgements and unknown frames
         }
         Ok(None)
     }
@@ -311,16 +311,16 @@ fn frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8])
 }
 
 enum Name {
-    /// By its number in the table that every peer has (RFC 7541, appendix A).
+    /// An index into the HPACK static table (RFC 7541, appendix A).
     Known(u8),
     New(&'static str),
 }
 
-/// Adds a header to `block`: in full and for the peer's table the first time, by its number in that table afterwards.
+/// Adds a header to `block`: as a literal with indexing the first time, and as a table index afterwards.
 fn field(table: &mut Vec<String>, block: &mut Vec<u8>, name: Name, value: &str) {
-    let short = |text: &str| u8::try_from(text.len()).unwrap_or(u8::MAX) & 0x7f; // all of them are
+    let short = |text: &str| u8::try_from(text.len()).unwrap_or(u8::MAX) & 0x7f; // all lengths are below 128
     if let Some(at) = table.iter().position(|known| known == value) {
-        let number = 62 + (table.len() - 1 - at); // the newest has the first number after the fixed table
+        let number = 62 + (table.len() - 1 - at); // the newest entry comes first after the static table
         block.push(0x80 | u8::try_from(number).unwrap_or(0));
         return;
     }
@@ -336,10 +336,10 @@ fn field(table: &mut Vec<String>, block: &mut Vec<u8>, name: Name, value: &str) 
     table.push(value.to_owned());
 }
 
-/// The messages of one stream, put together of what arrives.
+/// Reassembles the gRPC messages of one stream.
 #[derive(Default)]
 pub struct Messages {
-    /// The beginning of one that has not arrived in whole.
+    /// The start of an incomplete message.
     begun: Vec<u8>,
 }
 
@@ -358,7 +358,7 @@ impl Messages {
     }
 }
 
-/// Hands each complete message at the beginning of `bytes` to `each`; the rest.
+/// Passes each complete message at the start of `bytes` to `each`, and returns the rest.
 fn whole<'a>(mut bytes: &'a [u8], each: &mut impl FnMut(&[u8]) -> Result<()>) -> Result<&'a [u8]> {
     while let [compressed, a, b, c, d, rest @ ..] = bytes {
         if *compressed != 0 {
@@ -372,13 +372,13 @@ fn whole<'a>(mut bytes: &'a [u8], each: &mut impl FnMut(&[u8]) -> Result<()>) ->
     Ok(bytes)
 }
 
-/// A field of an encoded message: its number, and what it holds.
+/// A protobuf field: its number and its value.
 pub enum Field<'a> {
     Number(u32, u64),
     Bytes(u32, &'a [u8]),
 }
 
-/// Walks over the fields of an encoded message without decoding it: what is counted need not be built.
+/// Iterates over the fields of a protobuf message without decoding it, so that counting allocates nothing.
 pub struct Fields<'a>(pub &'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {

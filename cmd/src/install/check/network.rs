@@ -22,7 +22,7 @@ pub(super) struct Ports {
     listeners: Vec<(Unit, SocketAddr)>,
     /// The port of cluster DNS.
     dns: Option<u16>,
-    /// What other machines connect to, as `6443/tcp`.
+    /// The ports that other machines connect to, such as `6443/tcp`.
     public: Vec<String>,
 }
 

@@ -36,7 +36,7 @@ const K3S: Layout = Layout {
 };
 
 pub(super) struct Keys {
-    /// Those by which old kubeconfigs may name the API.
+    /// The host names by which old kubeconfigs may reach the API.
     pub(super) tls_names: Vec<String>,
     pub(super) default_pod_network: Option<&'static str>,
 }

@@ -1,6 +1,6 @@
 //! `pintle import`: makes a pintle cluster of one server from the etcd snapshot and the keys of a kubeadm or k3s cluster.
 //!
-//! Flow: [`keys`] and [`objects`] → report → a temporary store → [`Destination::install`], as for a restore. Always holds:
+//! Flow: [`keys`] and [`objects`] → report → a temporary store → [`Destination::install`], as for a restore. Invariant:
 //! what cannot be imported is reported before anything is installed, and is left out only on request.
 
 mod crd;
@@ -37,7 +37,7 @@ pub(crate) struct ImportArgs {
     /// The cluster's keys: a copy of /etc/kubernetes/pki, or of /var/lib/rancher/k3s/server/tls
     #[arg(long, value_name = "DIRECTORY")]
     pki: PathBuf,
-    /// The file of kube-apiserver's flag, if the cluster encrypts objects
+    /// The file of kube-apiserver's --encryption-provider-config, if the cluster encrypts objects
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
     /// Network of the pods [default: from kubeadm's configuration, or k3s's default]

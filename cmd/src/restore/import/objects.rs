@@ -1,4 +1,4 @@
-//! Turns what kube-apiserver has stored into what pintle stores: JSON in place of protobuf, under the same keys.
+//! Converts kube-apiserver's stored objects to pintle's: JSON instead of protobuf, under the same keys.
 
 use std::collections::BTreeMap;
 
@@ -30,12 +30,12 @@ pub(super) struct Converted {
     pub(super) networks: Networks,
 }
 
-/// What the objects say about the cluster's networks.
+/// The cluster's networks, as inferred from its objects.
 #[derive(Default)]
 pub(super) struct Networks {
     /// Values of pintle's settings, by key.
     pub(super) settings: BTreeMap<&'static str, String>,
-    /// Of the Service `kubernetes`.
+    /// The cluster IP of the Service `kubernetes`.
     pub(super) api_service_ip: Option<String>,
     /// Node name and one of its pod ranges.
     pub(super) pod_ranges: Vec<(String, String)>,

@@ -24,7 +24,7 @@ impl Routes {
 
     pub(super) async fn download_backup(&self, name: &str) -> Result<Response, Status> {
         let missing = || not_found(format!("server {} has no backup {name:?}", self.parts.me.name));
-        // Only such a name is known to stay within the directory.
+        // Only a valid backup name is known to stay within the directory.
         let name = BackupName::parse(name).ok_or_else(missing)?;
         let file = tokio::fs::File::open(self.parts.backups.plan.directory.join(name.to_string())).await;
         let pieces = ReaderStream::with_capacity(file.map_err(|_| missing())?, 256 << 10);

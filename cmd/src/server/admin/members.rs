@@ -29,7 +29,7 @@ const MAX_LEARNERS: usize = 4;
 const SKEWED_NODES_SHOWN: usize = 10;
 
 impl Routes {
-    /// Needs no quorum.
+    /// Returns the cluster's status. Needs no quorum.
     pub(super) async fn status(&self) -> ClusterStatus {
         let (parts, view) = (&self.parts, self.parts.shared.view());
         let raft = parts.raft.status();
@@ -92,7 +92,7 @@ impl Routes {
                 "this machine's clock is {minutes} minutes {side} the server's; set both right"
             )));
         }
-        // No member is added that could not get its files.
+        // Collect the bundle first, so that no member is added that cannot get its files.
         let mut bundle = Bundle::collect(&self.parts.config).map_err(internal)?;
         let mut members = self.current_members().await?;
         tracing::info!(to = user.name, "handing out the keys of the cluster, for a join");
@@ -129,7 +129,7 @@ impl Routes {
         let mut status = self.status().await;
         self.parts.raft.remove(member.peer.id).await.map_err(|error| refused(&error, name))?;
         tracing::info!(name, "removed a server");
-        // This may be the removed server, which hears of no change any more.
+        // This may be the removed server, which receives no further changes.
         status.members.retain(|status| status.member.name != name);
         Ok(status)
     }

@@ -1,6 +1,6 @@
 //! The routes of the administration API, on the API's port. [`crate::admin::wire`] lists them.
 //!
-//! Always holds: a request is authorized by RBAC as one for a non-resource URL, which by default only `cluster-admin` may
+//! Invariant: a request is authorized by RBAC as one for a non-resource URL, which by default only `cluster-admin` may
 //! use. The exceptions are a join, which a server's token authorizes, and the CA certificates, which are public.
 
 mod backups;
@@ -37,7 +37,7 @@ use crate::admin::segment;
 use crate::admin::wire::{self, JobOutcome};
 
 const REQUEST_BYTES: usize = 64 << 10;
-/// Of a call to the Kubernetes API: one object, or the bindings of all users.
+/// The size limit of a Kubernetes API response: one object, or the bindings of all users.
 const RESPONSE_BYTES: usize = 64 << 20;
 const PAGE_OBJECTS: usize = 500;
 const JOB_KEEPALIVE: Duration = Duration::from_secs(10);
@@ -113,7 +113,7 @@ impl Routes {
         }
     }
 
-    /// What `take` keeps of each object of a list, which is read page by page.
+    /// Lists objects page by page, and maps each with `take`.
     async fn list<T>(&self, path: &str, query: &str, take: impl Fn(&Value) -> T) -> Result<Vec<T>, Status> {
         let (mut all, mut next) = (Vec::new(), String::new());
         loop {
@@ -127,7 +127,8 @@ impl Routes {
         }
     }
 
-    /// Runs `work` to its end, also if the client leaves. The response begins at once, so that no request deadline applies.
+    /// Runs `work` to completion, even if the client disconnects. The response begins at once, so that no request
+    /// deadline applies.
     fn job<T: Serialize>(&self, work: impl Future<Output = anyhow::Result<T>> + Send + 'static) -> Response {
         let (sender, outcome) = oneshot::channel();
         self.group.spawn_until_stopped("admin-job", async move {

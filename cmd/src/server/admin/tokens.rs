@@ -29,7 +29,7 @@ impl Routes {
     /// Succeeds if `user` has authenticated with the bootstrap token that `proof` was made for.
     pub(super) async fn check_token(&self, user: &UserInfo, proof: &str) -> Result<(), Status> {
         let refused =
-            || forbidden("this is no token for servers; create one with `pintle token create --server`".into());
+            || forbidden("this is not a token for servers; create one with `pintle token create --server`".into());
         let id = user.name.strip_prefix(USER_PREFIX).and_then(|id| token::id_of(id).ok()).ok_or_else(refused)?;
         let proof = hex::decode(proof).map_err(|_| refused())?;
         let secret = self.call(&UserInfo::internal(), Method::GET, &token::secret_path(id), &Value::Null).await?;

@@ -1,4 +1,4 @@
-//! Puts an address on a network interface for a limited time, and tells the neighbours.
+//! Adds an address to a network interface for a limited time, and announces it to the neighbours.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -56,7 +56,7 @@ pub(super) fn announce(interface: &str, address: IpAddr) -> io::Result<()> {
     Ok(())
 }
 
-/// Without a protocol it receives nothing.
+/// Opens a packet socket for sending. It has no protocol, so it receives nothing.
 pub(super) fn packet_socket() -> io::Result<OwnedFd> {
     Ok(socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?)
 }

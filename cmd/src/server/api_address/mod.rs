@@ -1,8 +1,9 @@
-//! `api-address`: one address for the API, which the Raft leader holds.
+//! `api-address`: a virtual IP for the API, which the Raft leader holds.
 //!
-//! The leader renews it as a lease in the kernel. So a server that loses its quorum, hangs or is killed gives it up without
-//! doing anything, and one that hands over can still finish its open requests. Until the lease ends two servers have the
-//! address, and the repeated announcements of the new one decide.
+//! The leader adds it with a lifetime and keeps renewing it, like a lease in the kernel. A server that loses its
+//! quorum, hangs or is killed therefore gives it up without doing anything, and one that transfers leadership can still
+//! finish its open requests. Until the lease expires two servers have the address, and the new holder's repeated
+//! announcements win.
 
 mod kernel;
 
@@ -21,7 +22,7 @@ use crate::networks;
 
 const LEASE_SECONDS: u32 = 3;
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// While the previous holder may still answer ARP requests, and after that.
+/// The period of frequent announcements, which outlasts the time in which the previous holder may answer ARP requests.
 const TAKEOVER: Duration = Duration::from_secs(LEASE_SECONDS as u64 + 2);
 const TAKEOVER_INTERVAL: Duration = Duration::from_millis(250);
 /// Corrects the neighbours after a partition, in which they may have learned another holder.

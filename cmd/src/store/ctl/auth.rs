@@ -1,4 +1,4 @@
-//! `auth`, `user` and `role`: who may do what.
+//! `auth`, `user` and `role`: authentication and role-based access control.
 
 use std::ffi::OsString;
 
@@ -34,7 +34,7 @@ pub async fn auth(context: &Context, command: AuthCommand) -> Done {
     }
 }
 
-/// Also gives the user root its role, without which nobody could ever disable it.
+/// Enables authentication. Also grants the root role to the user root, without which nobody could disable it again.
 async fn enable(client: &Client) -> Done {
     match client.ask(e::AuthEnableRequest {}).await {
         Err(error) if error.says("etcdserver: root user does not have root role") => (),
@@ -206,7 +206,7 @@ async fn revoke(context: &Context, args: &PermissionArgs) -> Done {
     context.printer.tell(told, &answer)
 }
 
-/// First key and end of what a permission is about.
+/// Returns the key range of a permission.
 fn range(key: &OsString, end: Option<&OsString>, args: &PermissionArgs) -> Result<(Bytes, Bytes), Failure> {
     let (prefix, from_key, open) = (args.prefix, args.from_key, Bytes::from_static(b"\0"));
     let key = bytes(key);

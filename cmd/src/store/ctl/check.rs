@@ -1,4 +1,4 @@
-//! `check perf` and `check datascale`: a fixed load, and a verdict.
+//! `check perf` and `check datascale`: run a fixed load and print PASS or FAIL.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::dial::Target;
 use super::grammar::{CheckCommand, LoadArgs};
 use super::{Context, Done, Failure, go, print};
 
-/// One size: its names, writes a second of `perf`, keys of `datascale`, clients.
+/// A load size: its names, the writes per second of `perf`, the keys of `datascale`, and the clients.
 struct Size {
     names: [&'static str; 2],
     rate: u64,
@@ -31,12 +31,12 @@ const SIZES: [Size; 4] = [
 ];
 
 const PERF_TIME: Duration = Duration::from_secs(60);
-/// What `perf` asks of a cluster: no write slower, and not more spread.
+/// The limits of `perf`, in seconds: the slowest write, and the standard deviation.
 const SLOWEST: f64 = 0.5;
 const SPREAD: f64 = 0.1;
-/// How often writes are let go.
+/// How often writes are released.
 const TICK: Duration = Duration::from_millis(2);
-/// Writes that wait for a client where no rate is kept.
+/// The number of writes that are queued for the clients when there is no rate limit.
 const STOCK: u64 = 1000;
 /// How long cleaning up may take.
 const CLEAN_UP: Duration = Duration::from_secs(30);
@@ -103,7 +103,7 @@ fn verdict(results: &[Result<f64, String>], took: f64, rate: u64) -> Done {
     if passed { Ok(()) } else { Err(Failure::told(1)) }
 }
 
-/// Tells of refused writes; whether there were none.
+/// Prints the failed writes, and returns whether there were none.
 fn errors(results: &[Result<f64, String>]) -> Result<bool, Failure> {
     let mut counts = std::collections::BTreeMap::<&str, usize>::new();
     results.iter().filter_map(|result| result.as_ref().err()).for_each(|error| *counts.entry(error).or_default() += 1);
@@ -138,7 +138,7 @@ async fn datascale(context: &Context, args: &LoadArgs) -> Done {
     print::out(format!("PASS: Approximate system memory used : {:.2} MB.\n", (after - before) / f64::from(1 << 20)))
 }
 
-/// Bytes of memory that the server says it uses.
+/// Returns the resident memory that the server reports, in bytes.
 async fn memory(server: &Target, when: &str) -> Result<f64, Failure> {
     let read = server.get("/metrics").await.map_err(|error| format!("{error:#}"));
     let found = read.and_then(|text| {
@@ -202,7 +202,7 @@ struct Load {
 }
 
 impl Load {
-    /// Seconds of each write, or why it was refused.
+    /// Runs the load, and returns each write's latency in seconds or its error.
     async fn run(&self, clients: &[Arc<Client>], rate: Option<u64>) -> Vec<Result<f64, String>> {
         let permits = Arc::new(Semaphore::new(0));
         let mut tasks = JoinSet::new();
@@ -233,7 +233,7 @@ impl Load {
         all
     }
 
-    /// Lets as many writes go as there are to be, `rate` in a second, or as fast as they are done.
+    /// Releases permits for all writes: `rate` per second, or as fast as they complete.
     async fn release(&self, permits: &Semaphore, rate: Option<u64>) {
         let began = clock::now();
         let mut ticker = clock::ticker(TICK);
@@ -242,7 +242,7 @@ impl Load {
             ticker.tick().await;
             let waiting = permits.available_permits() as u64;
             let due = match rate {
-                // By the time that passed: a late tick does not lower the rate.
+                // Use the elapsed time, so that a late tick does not lower the rate.
                 Some(rate) => u64::try_from((clock::now() - began).as_millis()).unwrap_or(u64::MAX) * rate / 1000,
                 None => released + STOCK.saturating_sub(waiting),
             };

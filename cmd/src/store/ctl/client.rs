@@ -1,6 +1,6 @@
-//! A client of a cluster: one connection at a time, to the next member where one does not answer, with the user's token.
+//! The gRPC client. It holds one connection at a time, fails over to the next member, and sends the user's token.
 //!
-//! Always holds: what may have been carried out is not sent again unless asking twice is harmless ([`Request::REPEATABLE`]).
+//! Invariant: a request that may have been executed is retried only if it is idempotent ([`Request::REPEATABLE`]).
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use super::dial::Target;
 use super::rpc::Request;
 use super::settings::Settings;
 
-/// What clients of etcd do not send beyond.
+/// The request size limit of etcd's clients.
 const REQUEST_BYTES: usize = 2 << 20;
 
-/// Between two tries, growing from the first to the second.
+/// The shortest and the longest delay between retries.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
 
-/// Why a call has no answer.
+/// The error of a call.
 #[derive(Debug)]
 pub enum CallError {
     Late,
@@ -45,19 +45,19 @@ impl std::fmt::Display for CallError {
 impl std::error::Error for CallError {}
 
 impl CallError {
-    /// Whether the server said exactly this.
+    /// Whether the server returned exactly this message.
     pub fn says(&self, text: &str) -> bool {
         matches!(self, Self::Refused(status) if status.message() == text)
     }
 }
 
-/// A refusal as clients of etcd show it: its text where it is etcd's, else all of it.
+/// Formats a gRPC status as etcd's clients do: only the message for etcd's own errors, and otherwise code and message.
 pub fn told(status: &Status) -> String {
     if status.message().starts_with("etcdserver: ") {
         return status.message().to_owned();
     }
     let code = match status.code() {
-        Code::Cancelled => "Canceled".to_owned(), // gRPC's other spelling is Rust's alone
+        Code::Cancelled => "Canceled".to_owned(), // only tonic spells it with two Ls
         code => format!("{code:?}"),
     };
     format!("rpc error: code = {code} desc = {}", status.message())
@@ -78,10 +78,10 @@ struct Link {
 }
 
 impl Client {
-    /// Reads what connections need, and authenticates if a user is given.
+    /// Loads the TLS files, and authenticates if a user is given.
     ///
     /// # Errors
-    /// Files that cannot be used; no member that answers in time; a wrong password.
+    /// A file is unusable, no member responds in time, or the password is wrong.
     pub async fn new(settings: Settings) -> Result<Self, Failure> {
         let targets: Result<Vec<Target>, Failure> =
             settings.endpoints.iter().map(|endpoint| Target::new(endpoint, &settings)).collect();
@@ -92,22 +92,22 @@ impl Client {
         Ok(client)
     }
 
-    /// The same for one member.
+    /// Like [`Self::new`], for a single endpoint.
     pub async fn of(endpoint: &str, settings: &Settings) -> Result<Self, Failure> {
         Self::new(Settings { endpoints: vec![endpoint.to_owned()], ..settings.clone() }).await
     }
 
-    /// When a command that is not meant to stay has to be done.
+    /// Returns the deadline of a short-running command.
     pub fn deadline(&self) -> Instant {
         clock::now() + self.settings.command_timeout
     }
 
-    /// Asks within the command's time.
+    /// Sends a request within the command timeout.
     pub async fn ask<Q: Request>(&self, request: Q) -> Result<Q::Answer, CallError> {
         self.ask_until(request, Some(self.deadline())).await
     }
 
-    /// Asks for as long as it takes, once there is a connection.
+    /// Sends a request without a timeout; only connecting has one.
     pub async fn ask_patiently<Q: Request>(&self, request: Q) -> Result<Q::Answer, CallError> {
         self.channel(Some(self.deadline())).await?;
         self.ask_until(request, None).await
@@ -158,10 +158,10 @@ impl Client {
         Ok(grpc.unary(request, PathAndQuery::from_static(Q::PATH), codec).await?.into_inner())
     }
 
-    /// A connection for a stream; [`Client::next`] gives it up.
+    /// Returns the current connection, or opens one; [`Client::next`] drops it.
     ///
     /// # Errors
-    /// [`CallError::Late`] if no member answers before `deadline`.
+    /// [`CallError::Late`] if no member responds before `deadline`.
     pub async fn channel(&self, deadline: Option<Instant>) -> Result<Channel, CallError> {
         let mut link = self.link.lock().await;
         let (mut pause, mut why) = (BACKOFF.0, String::new());
@@ -206,19 +206,19 @@ impl Client {
         }
     }
 
-    /// Gives the connection up, for one to the next member.
+    /// Drops the connection, so that the next call goes to the next member.
     pub async fn next(&self) {
         let mut link = self.link.lock().await;
         link.channel = None;
         link.at = (link.at + 1) % self.targets.len();
     }
 
-    /// What is sent with every call.
+    /// Returns the metadata that is sent with every call.
     pub async fn identity(&self) -> Identity {
         Identity { token: self.link.lock().await.token.clone(), has_leader: false }
     }
 
-    /// Whether the cluster asked for a user and took the one given.
+    /// Whether authentication is enabled and has succeeded.
     pub async fn is_known(&self) -> bool {
         self.link.lock().await.token.is_some()
     }
@@ -227,7 +227,7 @@ impl Client {
     async fn authenticate(&self) -> Result<(), CallError> {
         let Some((name, password)) = self.settings.user.clone() else { return Ok(()) };
         let deadline = clock::now() + self.settings.dial_timeout;
-        // The password is not to be seen by whoever still knows an old token.
+        // Drop the old token, so that it is not sent along with the password.
         self.link.lock().await.token = None;
         let asked = Box::pin(self.ask_until(AuthenticateRequest { name, password }, Some(deadline))).await;
         let token = match asked {
@@ -241,7 +241,7 @@ impl Client {
     }
 }
 
-/// Whether the member is not to be had, rather than said no.
+/// Whether the member is unreachable, as opposed to having rejected the request.
 pub fn lost(status: &Status) -> bool {
     let transport = std::error::Error::source(status).is_some();
     status.code() == Code::Unavailable || transport && matches!(status.code(), Code::Unknown | Code::Internal)
@@ -261,7 +261,7 @@ async fn wait(pause: &mut Duration, deadline: Option<Instant>) -> Result<(), Cal
     Ok(())
 }
 
-/// The user's token, and which API this program speaks.
+/// Request metadata: the user's token and the client's API version.
 #[derive(Clone)]
 pub struct Identity {
     token: Option<MetadataValue<Ascii>>,
@@ -269,7 +269,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Rather an error than an answer of a member without a leader.
+    /// Makes a member without a leader return an error instead of a response.
     pub fn requiring_leader(mut self) -> Self {
         self.has_leader = true;
         self

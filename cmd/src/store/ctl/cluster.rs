@@ -1,4 +1,4 @@
-//! The cluster itself: `member`, `endpoint`, `move-leader`, `alarm` and `defrag`.
+//! Cluster administration: `member`, `endpoint`, `move-leader`, `alarm` and `defrag`.
 
 use pintle_base::clock;
 use pintle_proto::etcdserverpb as e;
@@ -59,7 +59,7 @@ pub fn urls(text: &str) -> Result<Vec<String>, Failure> {
     Ok(text.split(',').map(str::to_owned).collect())
 }
 
-/// Adds a member, and says what it is to be started with.
+/// Adds a member, and prints the variables to start it with.
 async fn add(context: &Context, words: &[String], peer_urls: &str, is_learner: bool) -> Done {
     let name = match words {
         [] => return Err(Failure::bad_args("member name not provided")),
@@ -129,7 +129,7 @@ async fn hashes(context: &Context, endpoints: &[String], revision: i64) -> Done 
     let (mut list, mut failed) = (Vec::new(), None);
     for endpoint in endpoints {
         match Client::of(endpoint, &context.settings).await?.ask(e::HashKvRequest { revision }).await {
-            // Servers since 3.6 tell more than etcdctl 3.5 prints.
+            // Servers since 3.6 return more than etcdctl 3.5 prints.
             Ok(hash) => list.push((endpoint.clone(), e::HashKvResponse { hash_revision: 0, ..hash })),
             Err(error) => {
                 eprintln!("Failed to get the hash of endpoint {endpoint} ({error})");
@@ -141,12 +141,12 @@ async fn hashes(context: &Context, endpoints: &[String], revision: i64) -> Done 
     failed.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// A status as of 3.5.
+/// Strips the fields that etcd 3.5 does not have.
 fn known(status: e::StatusResponse) -> e::StatusResponse {
     e::StatusResponse { storage_version: String::new(), db_size_quota: 0, downgrade_info: None, ..status }
 }
 
-/// Those of the flag, or of all members.
+/// Returns the endpoints of `--endpoints`, or with `cluster` those of all members.
 async fn endpoints(context: &Context, cluster: bool) -> Result<Vec<String>, Failure> {
     if !cluster {
         return Ok(context.settings.endpoints.clone());
@@ -166,7 +166,7 @@ async fn health(context: &Context, endpoints: &[String]) -> Done {
     Ok(())
 }
 
-/// A member is healthy if it answers a read that a majority confirms, and no alarm is raised.
+/// Checks one member. It is healthy if it serves a linearizable read and no alarm is raised.
 async fn health_of(context: &Context, endpoint: &str) -> Health {
     let endpoint = endpoint.to_owned();
     let client = match Client::of(&endpoint, &context.settings).await {
@@ -178,7 +178,7 @@ async fn health_of(context: &Context, endpoint: &str) -> Health {
     let took = go::time(clock::now() - asked);
     let error = match read {
         Err(error) if !error.says("etcdserver: permission denied") => error.to_string(),
-        // Who may not read was refused by a member that could have.
+        // "Permission denied" also shows that the member can serve requests.
         Ok(_) | Err(_) => match client.ask(e::AlarmRequest::default()).await {
             Err(_) => "Unable to fetch the alarm list".to_owned(),
             Ok(list) if list.alarms.is_empty() => String::new(),
@@ -224,7 +224,7 @@ pub async fn alarm(context: &Context, command: AlarmCommand) -> Done {
     context.printer.print(&Answer::Alarm(&list))
 }
 
-/// Takes back every alarm of every member.
+/// Disarms every alarm of every member.
 async fn disarm(client: &Client) -> Result<e::AlarmResponse, Failure> {
     let raised = client.ask(e::AlarmRequest::default()).await?;
     let mut gone = e::AlarmResponse::default();

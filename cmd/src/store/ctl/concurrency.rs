@@ -1,7 +1,6 @@
-//! `lock` and `elect`: hold something that only one can hold, for as long as this program runs.
+//! `lock` and `elect`: hold a distributed lock, or leadership, for as long as this process runs.
 //!
-//! What is held hangs on a lease that is renewed here; when the program ends in order it is given back, when it dies the
-//! lease ends after its time to live.
+//! Both are tied to a lease that is renewed here. A clean exit releases them; after a crash the lease expires.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use super::grammar::{ElectArgs, LockArgs};
 use super::print::Answer;
 use super::{Context, Done, Failure, bytes, lease};
 
-/// Seconds a candidate's lease lives.
+/// The TTL of a candidate's lease, in seconds.
 const CANDIDATE_TTL: i64 = 60;
 
 pub async fn lock(context: &Context, args: LockArgs) -> Done {
@@ -46,7 +45,7 @@ pub async fn lock(context: &Context, args: LockArgs) -> Done {
             tokio::select! {
                 ran = &mut running => ran,
                 () = session.lost() => {
-                    // The command may be in the middle of something that only it can end well.
+                    // Let the command finish: it may be in the middle of something that only it can complete safely.
                     eprintln!("warning: the lock is lost, while its command goes on");
                     running.await
                 }
@@ -74,7 +73,7 @@ pub async fn lock(context: &Context, args: LockArgs) -> Done {
     }
 }
 
-/// Runs the command that the lock is for; its exit code is this program's.
+/// Runs the command that holds the lock, and passes on its exit code.
 async fn execute(program: &OsString, args: &[OsString], key: &[u8], revision: i64) -> Done {
     use std::os::unix::ffi::OsStrExt;
     let mut command = tokio::process::Command::new(program);
@@ -155,7 +154,7 @@ async fn follow(context: &Context, client: &Client, name: &OsString) -> Done {
                 loop {
                     match answers.next().await {
                         Some(Ok(answer)) => {
-                            // After a loss of the connection the leader is told again.
+                            // After a reconnect the server sends the current leader again.
                             if answer.kv.is_some() && shown != answer.kv {
                                 shown.clone_from(&answer.kv);
                                 let kvs = answer.kv.into_iter().collect();
@@ -205,13 +204,13 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Ends the lease; if that fails it ends by itself.
+    /// Revokes the lease. If that fails, it expires by itself.
     async fn end(self) {
         let _ = self.client.ask(LeaseRevokeRequest { id: self.lease }).await;
     }
 }
 
-/// What ends a command that stays.
+/// The signals that end a long-running command.
 struct Signals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,

@@ -20,10 +20,10 @@ use super::Failure;
 use super::settings::{Settings, TlsFiles};
 use crate::pki;
 
-/// Pings more often than this are taken for an attack by servers.
+/// The shortest ping interval; servers treat more frequent pings as abuse.
 const KEEPALIVE_LEAST: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// No server has more metrics.
+/// The size limit of a `/metrics` response.
 const METRICS_BYTES: usize = 16 << 20;
 
 trait Stream: AsyncRead + AsyncWrite + Send {}
@@ -47,10 +47,10 @@ enum Address {
 }
 
 impl Target {
-    /// Reads an endpoint: `host:port`, with a scheme or without one.
+    /// Parses an endpoint: `host:port`, with or without a scheme.
     ///
     /// # Errors
-    /// Files that cannot be read or used.
+    /// A TLS file cannot be read or used.
     pub fn new(endpoint: &str, settings: &Settings) -> Result<Self, Failure> {
         let files = &settings.tls;
         let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
@@ -71,8 +71,10 @@ impl Target {
         Ok(Self { name: endpoint.to_owned(), address, host, tls })
     }
 
+    /// Connects to the member.
+    ///
     /// # Errors
-    /// Whatever kept it from connecting within the settings' time, with its cause.
+    /// The root cause of the failure, or the dial timeout.
     pub async fn connect(&self, settings: &Settings) -> Result<Channel> {
         let target = self.clone();
         let connector = tower::service_fn(move |_: http::Uri| {
@@ -95,7 +97,7 @@ impl Target {
         tokio::time::timeout(settings.dial_timeout, connecting).await.with_context(late)?.map_err(innermost)
     }
 
-    /// `GET path` over HTTP/1.1: the text of a good answer.
+    /// Sends `GET path` over HTTP/1.1, and returns the body of a successful response.
     pub async fn get(&self, path: &str) -> Result<String> {
         let mut target = self.clone();
         target.tls = self.tls.as_ref().map(|tls| {
@@ -140,7 +142,7 @@ impl Target {
     }
 }
 
-/// The layers between say only that it went wrong; the last cause says what.
+/// Returns the root cause, because the outer errors say only that the transport failed.
 fn innermost(error: tonic::transport::Error) -> anyhow::Error {
     let error = anyhow::Error::from(error);
     let cause = error.root_cause().to_string();

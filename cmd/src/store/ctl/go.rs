@@ -1,15 +1,15 @@
-//! Go's notations, in which etcdctl reads and prints: numbers, truth values, times, quoted text, sizes.
+//! Go's formats, in which etcdctl parses and prints numbers, booleans, durations, quoted strings and sizes.
 //!
-//! Pure. What is read comes from users, so everything that is not the notation is an error in Go's words.
+//! These functions are pure. Invalid input is an error with Go's wording.
 
 use std::time::Duration;
 
 use super::super::flags;
 
-/// A whole number in base ten, or with `0x`, `0o`, `0b` in front; the form of numeric flags.
+/// Parses a numeric flag: decimal, or with the prefix `0x`, `0o` or `0b`.
 ///
 /// # Errors
-/// Go's text for text that is no number, or one beyond 64 bits.
+/// Go's message for text that is not a number, or exceeds 64 bits.
 pub fn flag_int(text: &str) -> Result<i64, String> {
     let (sign, digits) = text.strip_prefix('-').map_or(("", text), |digits| ("-", digits));
     let based = [("0x", 16), ("0X", 16), ("0o", 8), ("0b", 2)];
@@ -22,7 +22,7 @@ pub fn int(text: &str, base: u32) -> Result<i64, String> {
     parse("ParseInt", text, i64::from_str_radix(text, base))
 }
 
-/// Like Go's, it takes no sign.
+/// Parses a hexadecimal number. Like Go's `ParseUint`, it accepts no sign.
 pub fn hex(text: &str) -> Result<u64, String> {
     let digits = if text.starts_with('+') { "" } else { text };
     parse("ParseUint", text, u64::from_str_radix(digits, 16))
@@ -135,7 +135,8 @@ fn printable(c: char) -> bool {
     c == ' ' || c == '\'' || ['a', c].iter().collect::<String>().escape_debug().count() == 2
 }
 
-/// What a quoted text stands for, and what follows it. `None` if `text` does not start with one.
+/// Parses a quoted string, and returns its value and the remaining text. Returns `None` if `text` does not start with
+/// one.
 pub fn unquote(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let raw = text.first() == Some(&b'`');
     if raw {
@@ -188,7 +189,7 @@ fn unescape<'a>(text: &'a [u8], value: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// The end of the range of all keys that start with `key`; one byte of zero, "to the end", if there is none.
+/// Returns the range end for the prefix `key`, or a zero byte ("to the end") if there is none.
 pub fn prefix_end(key: &[u8]) -> Vec<u8> {
     let Some(last) = key.iter().rposition(|byte| *byte < 0xff) else { return vec![0] };
     let mut end = key[..=last].to_vec();

@@ -1,6 +1,6 @@
-//! The commands and flags of etcdctl, for `pintle store` and for the program called `etcdctl` alike.
+//! The commands and flags of etcdctl, for both `pintle store` and the binary invoked as `etcdctl`.
 //!
-//! Arguments are counted by the commands themselves, which answer a wrong count in etcdctl's words and with its exit code.
+//! Each command checks its own argument count, so that it can fail with etcdctl's message and exit code.
 
 use std::ffi::OsString;
 

@@ -45,10 +45,10 @@ pub async fn compaction(context: &Context, args: CompactionArgs) -> Done {
     print::out(format!("compacted revision {revision}\n"))
 }
 
-/// What `get` asks for.
+/// Builds the request of `get`.
 ///
 /// # Errors
-/// Arguments that contradict each other.
+/// The arguments contradict each other.
 pub fn range(args: &GetArgs) -> Result<RangeRequest, Failure> {
     let Some(first) = args.words.first() else {
         return Err(Failure::bad_args("get command needs one argument as key and an optional argument as range_end"));
@@ -92,7 +92,7 @@ fn choose<T: Copy>(what: &str, given: &str, known: &[(&str, T)]) -> Result<Optio
     found.map(|(_, choice)| Some(*choice)).ok_or_else(|| Failure::bad_feature(format!("bad sort {what} {given}")))
 }
 
-/// Whether the answer of the member asked is enough.
+/// Parses `--consistency`, and returns whether the read is serializable.
 pub fn serializable(consistency: &str) -> Result<bool, Failure> {
     match consistency {
         "s" => Ok(true),
@@ -116,7 +116,7 @@ fn one_key(has_end: bool, prefix: bool, from_key: bool) -> Done {
     Ok(())
 }
 
-/// First key and end of what is meant.
+/// Returns the key and range end that the arguments select.
 fn span(key: Bytes, end: Option<Bytes>, prefix: bool, from_key: bool) -> (Bytes, Bytes) {
     let open = Bytes::from_static(OPEN);
     match (prefix, from_key) {
@@ -130,10 +130,10 @@ fn span(key: Bytes, end: Option<Bytes>, prefix: bool, from_key: bool) -> (Bytes,
     }
 }
 
-/// What `put` asks for; reads the value from standard input if it is not an argument.
+/// Builds the request of `put`, reading the value from standard input if it is not an argument.
 ///
 /// # Errors
-/// Wrong arguments, or nothing on standard input.
+/// The arguments are invalid, or standard input is empty.
 pub fn write(args: &PutArgs) -> Result<PutRequest, Failure> {
     let needed = || Failure::bad_args("put command needs 1 argument and input from stdin or 2 arguments");
     let key = args.words.first().map(bytes).ok_or_else(needed)?;
@@ -163,10 +163,10 @@ pub fn write(args: &PutArgs) -> Result<PutRequest, Failure> {
     })
 }
 
-/// What `del` asks for.
+/// Builds the request of `del`.
 ///
 /// # Errors
-/// Arguments that contradict each other.
+/// The arguments contradict each other.
 pub fn delete(args: &DelArgs) -> Result<DeleteRangeRequest, Failure> {
     let (first, end) = match &args.words[..] {
         [first] => (first, None),

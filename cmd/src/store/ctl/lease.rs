@@ -1,4 +1,4 @@
-//! `lease`: grant, revoke, look at, list and keep alive.
+//! `lease`: `grant`, `revoke`, `timetolive`, `list` and `keep-alive`.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::grammar::LeaseCommand;
 use super::print::{self, Answer, Format, Keys};
 use super::{Context, Done, Failure, exactly, go};
 
-/// A lease that is looked at in vain is asked about again after.
+/// The delay before a failed renewal is retried.
 const AGAIN: Duration = Duration::from_millis(500);
 
 pub async fn run(context: &Context, command: LeaseCommand) -> Done {
@@ -71,7 +71,7 @@ async fn keep(context: &Context, client: &Client, id: i64) -> Done {
     loop {
         let renewed = match renewed(client, id).await {
             Ok(answer) => answer,
-            // While the lease may live, it is worth trying.
+            // Keep retrying while the lease may still be alive.
             Err(_) if ends.is_none_or(|ends| clock::now() < ends) => {
                 tokio::time::sleep(AGAIN).await;
                 continue;

@@ -1,6 +1,7 @@
-//! `make-mirror`: keys of one cluster, kept the same in another.
+//! `make-mirror`: replicates the keys of one cluster to another.
 //!
-//! First what there is at one revision, then every change behind it. Changes of one revision arrive as one transaction.
+//! It copies the keys at one revision, then applies every later change. The changes of one revision arrive as one
+//! transaction.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,10 +19,10 @@ use super::settings::{Settings, TlsFiles, switch, user};
 use super::watch::Following;
 use super::{Context, Done, Failure, exactly, go, print};
 
-/// Keys that are read at once.
+/// The page size of the initial copy.
 const PAGE: i64 = 1000;
 
-/// How often the count of keys is told.
+/// How often the key count is printed.
 const TELL: Duration = Duration::from_secs(30);
 
 pub async fn run(context: &Context, args: MirrorArgs) -> Done {
@@ -65,15 +66,15 @@ struct Mirror {
     from: Client,
     to: Client,
     prefix: String,
-    /// What stands there for `prefix`.
+    /// The replacement for `prefix` in the destination.
     there: String,
-    /// Changes in one transaction.
+    /// The maximum number of changes in one transaction.
     most: usize,
     done: Arc<AtomicI64>,
 }
 
 impl Mirror {
-    /// First and end of the keys that are mirrored.
+    /// Returns the key range that is mirrored.
     fn range(&self) -> (Bytes, Bytes) {
         if self.prefix.is_empty() {
             return (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
@@ -81,7 +82,7 @@ impl Mirror {
         (self.prefix.clone().into(), go::prefix_end(self.prefix.as_bytes()).into())
     }
 
-    /// Never done: it ends with an error.
+    /// Mirrors changes until an error occurs.
     async fn follow(&self, from: i64) -> Done {
         let start = if from > 1 { from } else { self.copy().await? + 1 };
         let (key, range_end) = self.range();
@@ -99,7 +100,7 @@ impl Mirror {
         }
     }
 
-    /// Copies what there is; the revision it was read at.
+    /// Copies the existing keys, and returns the revision at which they were read.
     async fn copy(&self) -> Result<i64, Failure> {
         let (mut key, range_end) = self.range();
         let mut revision = 0;
@@ -122,7 +123,7 @@ impl Mirror {
                 self.done.fetch_add(1, Ordering::Relaxed);
             }
             let Some(last) = last.filter(|_| page.more) else { return Ok(revision) };
-            // The next key there can be.
+            // Continue at the smallest key after the last one.
             key = [&last[..], &[0]].concat().into();
         }
     }

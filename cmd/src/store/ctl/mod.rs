@@ -1,7 +1,8 @@
-//! The client half of the store's command line: etcdctl's grammar, outputs and exit codes (v3 API, as of etcdctl 3.5).
+//! The store's command-line client, with etcdctl's syntax, output and exit codes (v3 API, as of etcdctl 3.5).
 //!
-//! Flow: [`grammar`] → [`settings`] → a command's file → [`client`] → [`print`]. Answers go to standard output, everything
-//! else to standard error; a command that fails prints one line `Error: …` there and ends with etcdctl's exit code.
+//! Flow: [`grammar`] → [`settings`] → a command's file → [`client`] → [`print`]. Responses go to standard output,
+//! everything else to standard error. A command that fails prints one line `Error: …` there and exits with etcdctl's
+//! code.
 
 mod auth;
 mod check;
@@ -35,7 +36,7 @@ use grammar::{Command, Globals};
 pub use parse::{plain_switches, refused, tuned};
 use print::Printer;
 
-/// Why a command failed, with etcdctl's exit code. An empty text has been told already.
+/// A command's error, with etcdctl's exit code. An empty text means that it has been reported already.
 #[derive(Debug)]
 pub struct Failure {
     pub code: u8,
@@ -116,10 +117,10 @@ pub async fn run(globals: Globals, command: Command) -> Done {
     }
 }
 
-/// What the global flags and variables come to.
+/// Resolves the global flags and environment variables.
 ///
 /// # Errors
-/// The first that is wrong.
+/// The first invalid one.
 pub fn settings(globals: Globals) -> Result<settings::Settings, Failure> {
     let variables =
         std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -134,7 +135,7 @@ fn version() -> Done {
     print::out(format!("etcdctl version: {version}\nAPI version: {}\n", api.join(".")))
 }
 
-/// What every command has.
+/// The settings and printer that all commands share.
 struct Context {
     settings: settings::Settings,
     printer: Printer,
@@ -146,7 +147,7 @@ impl Context {
     }
 }
 
-/// An argument as the bytes it is.
+/// Returns an argument's raw bytes.
 fn bytes(word: &OsString) -> Bytes {
     Bytes::copy_from_slice(word.as_bytes())
 }

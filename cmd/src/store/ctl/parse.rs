@@ -1,5 +1,5 @@
-//! Command lines as etcdctl takes them, where the parser's own ways differ: switches with a value, prefixes of commands,
-//! and the words in which a wrong line is refused.
+//! Adapts clap to etcdctl's command-line parsing: boolean flags with values, abbreviated commands, and the wording of
+//! usage errors.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -9,8 +9,8 @@ use clap::{ArgAction, FromArgMatches};
 
 use super::{Failure, go};
 
-/// The grammar with etcdctl's manners, all the way down: a flag may be repeated, its value may start with a dash, and a
-/// command may be cut short.
+/// Applies etcdctl's rules to a command and all its subcommands: a flag may be repeated, its value may start with a
+/// dash, and a command may be abbreviated.
 pub fn tuned(command: clap::Command) -> clap::Command {
     let valued = |arg: &clap::Arg| {
         !arg.is_positional()
@@ -64,7 +64,7 @@ fn collect_switches(command: &clap::Command, found: &mut Vec<String>) {
     command.get_subcommands().for_each(|sub| collect_switches(sub, found));
 }
 
-/// A refused line in etcdctl's words; `None` if it asked for help, which is `error` itself.
+/// Converts a usage error to etcdctl's wording. Returns `None` if `error` is a request for help.
 pub fn refused(error: &clap::Error, program: &str) -> Option<Failure> {
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),

@@ -6,10 +6,10 @@ use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 
 use super::Failure;
 
-/// Asks on standard error, so that what a pipeline reads stays clean.
+/// Prompts for a password on standard error, so that standard output stays clean.
 ///
 /// # Errors
-/// The terminal cannot be set, or standard input ends first.
+/// Echo cannot be turned off, or standard input ends first.
 pub fn ask(prompt: &str) -> io::Result<String> {
     eprint!("{prompt}");
     io::stderr().flush()?;

@@ -1,4 +1,4 @@
-//! `quota`: how much may be under a prefix, and how much a user may ask for.
+//! `quota`: storage quotas for key prefixes, and rate limits for users.
 
 use bytes::Bytes;
 use pintle_proto::store_v1::{
@@ -37,7 +37,7 @@ fn told(context: &Context, text: &str, revision: i64) -> Done {
     }
 }
 
-/// One of both.
+/// The subject of a quota.
 enum Of {
     Prefix(Bytes),
     User(String),

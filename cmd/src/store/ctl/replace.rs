@@ -1,9 +1,9 @@
-//! `member replace`: one member's place is taken by another, in one command. Beside `cluster`, whose calls it strings together; nothing
-//! here needs more of the server than etcd's own API, so that it works on an etcd, too.
+//! `member replace`: replaces one member with another in a single command. It strings together the calls in `cluster`,
+//! and uses only etcd's own API, so it works on etcd too.
 //!
-//! The command looks at the members, does the next thing that is missing, and looks again: called a second time it goes on where the
-//! first was interrupted. The new member learns before it votes and the old one goes last, so that the cluster never needs more members
-//! than it has; only where the new one takes the old one's address must the old one go first.
+//! The command lists the members, takes the next missing step, and repeats, so a second run resumes an interrupted one.
+//! The new member is a learner before it votes and the old one is removed last, so the quorum never needs more members
+//! than are available. The old one goes first only if the new one takes its address.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use super::cluster::{started_with, urls};
 use super::print::{self, Format};
 use super::{Context, Done, Failure, go};
 
-/// Between two looks at a member that is to be started or has to catch up.
+/// The polling interval while the new member starts or catches up.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What is asked for.
+/// The arguments of a replacement.
 pub struct Replacement {
     /// The old member: its id in hexadecimal, or its name.
     pub old: String,
@@ -28,14 +28,14 @@ pub struct Replacement {
     pub patience: Duration,
 }
 
-/// What has to be done next.
+/// The next step of a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Add,
     /// The new member is known but has not been started.
     AwaitStart(u64),
     Promote(u64),
-    /// The old member goes, because the new one votes or needs its address.
+    /// Remove the old member, because the new one votes or needs its address.
     Remove(u64),
     Done(u64),
 }
@@ -55,7 +55,7 @@ fn find_old(members: &[e::Member], old: &str, urls: &[String]) -> Result<u64, St
     }
 }
 
-/// The next step; `removed` tells whether the old member was removed by this command.
+/// Returns the next step. `removed` is whether this command has removed the old member.
 fn next(members: &[e::Member], old: u64, urls: &[String], removed: bool) -> Step {
     let new = members.iter().find(|member| member.id != old && same(&member.peer_ur_ls, urls));
     let old = members.iter().find(|member| member.id == old);
@@ -73,7 +73,7 @@ fn same(one: &[String], other: &[String]) -> bool {
     one.len() == other.len() && one.iter().all(|url| other.contains(url))
 }
 
-/// Refusals that end by themselves: the member has to catch up, or the others have to be heard of.
+/// Whether the error is transient: the new member has yet to catch up, or the others to become reachable.
 fn passes(error: &CallError) -> bool {
     const PASSING: [&str; 3] = [
         "etcdserver: can only promote a learner member which is in sync with leader",
@@ -83,7 +83,7 @@ fn passes(error: &CallError) -> bool {
     PASSING.iter().any(|text| error.says(text))
 }
 
-/// Does what is missing until the new member votes and the old one is gone.
+/// Takes the missing steps until the new member votes and the old one is gone.
 pub async fn run(context: &Context, wanted: &Replacement) -> Done {
     let urls = urls(&wanted.peer_urls)?;
     let client = context.client().await?;
@@ -105,7 +105,7 @@ pub async fn run(context: &Context, wanted: &Replacement) -> Done {
             Step::AwaitStart(new) => format!("member {new:x} to be started"),
             Step::Promote(id) => match client.ask(e::MemberPromoteRequest { id }).await {
                 Ok(_) => continue,
-                // It was promoted by itself meanwhile.
+                // It was promoted automatically in the meantime.
                 Err(error) if error.says("etcdserver: can only promote a learner member") => continue,
                 Err(error) if passes(&error) => format!("member {id:x} to catch up"),
                 Err(error) => return Err(error.into()),
@@ -141,17 +141,17 @@ async fn finished(context: &Context, client: &Client, old: u64, new: u64) -> Don
     context.printer.tell_only(text, &answer)
 }
 
-/// To standard error: what is printed in another format is for programs.
+/// Prints a message: to standard output in the simple format, and to standard error in the machine-readable ones.
 fn say(context: &Context, text: &str) {
     if context.printer.format == Format::Simple {
-        // Whoever closed standard output still wants the member replaced.
+        // A closed standard output must not abort the replacement.
         let _ = print::out(format!("{text}\n"));
     } else {
         eprintln!("{text}");
     }
 }
 
-/// Tells what is waited for, once for each reason, and then how long it has been.
+/// Reports each reason for waiting once, and then the elapsed time periodically.
 #[derive(Default)]
 struct Waiting {
     why: String,
@@ -160,7 +160,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Seconds between two lines about the same.
+    /// The seconds between two lines for the same reason.
     const EVERY: u64 = 10;
 
     fn tell(&mut self, why: &str) {

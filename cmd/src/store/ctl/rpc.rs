@@ -1,17 +1,17 @@
-//! The calls of etcd's API that answer once: for each request its path, its answer and whether asking twice is harmless.
+//! The unary calls of etcd's API: each request's path, response type and idempotence.
 
 use pintle_proto::{etcdserverpb as e, store_v1 as own, v3electionpb as election, v3lockpb as lock};
 use prost::Message;
 
-/// A request of a call with one answer.
+/// The request of a unary call.
 pub trait Request: Message + Clone + Default + 'static {
     type Answer: Answer;
     const PATH: &'static str;
-    /// Whether a lost answer may be asked for again at another member.
+    /// Whether the request may be retried on another member if its response is lost.
     const REPEATABLE: bool;
 }
 
-/// An answer, with its name in the protocol: what it can be printed as JSON by.
+/// A response with its protobuf message name, which JSON printing needs.
 pub trait Answer: Message + Default + 'static {
     const NAME: &'static str;
     fn header(&self) -> e::ResponseHeader;
@@ -118,7 +118,7 @@ own_calls! {
     true "Top": own::TopRequest => own::TopResponse, "TopResponse";
 }
 
-/// Answers of streams.
+/// Responses of streaming calls.
 macro_rules! streamed {
     ($($answer:path => $name:literal;)*) => {
         $(impl Answer for $answer {

@@ -1,4 +1,4 @@
-//! What the global flags and `ETCDCTL_` variables mean: where to connect, as whom, how long to wait, how to print.
+//! Resolves the global flags and `ETCDCTL_` variables: endpoints, credentials, timeouts and output format.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub struct Settings {
     pub user: Option<(String, String)>,
     pub dial_timeout: Duration,
     pub command_timeout: Duration,
-    /// Whether the user set it: some commands wait for ever otherwise.
+    /// Whether the user set `command_timeout`; some commands have no timeout otherwise.
     pub command_timeout_given: bool,
     pub keepalive_time: Duration,
     pub keepalive_timeout: Duration,
@@ -39,14 +39,14 @@ impl TlsFiles {
     }
 }
 
-/// Variables of this program that are no flags: which API, and what `watch` reads itself.
+/// The variables that are not flags: the API version, and those that `watch` reads itself.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 impl Globals {
-    /// Takes over variables.
+    /// Merges environment variables into the flags.
     ///
     /// # Errors
-    /// A flag that is also a variable: one of them is not meant. Another API than 3.
+    /// A flag is also set as a variable, or `ETCDCTL_API` is not 3.
     pub fn with_variables(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, Failure> {
         for (variable, value) in variables {
             let Some(name) = variable.strip_prefix("ETCDCTL_") else { continue };
@@ -98,8 +98,10 @@ impl Globals {
         })
     }
 
+    /// Validates the flags.
+    ///
     /// # Errors
-    /// The first flag that is wrong, in the words and with the exit code of etcdctl.
+    /// The first invalid flag, with etcdctl's wording and exit code.
     pub fn settings(self) -> Result<Settings, Failure> {
         if self.discovery_srv.as_ref().is_some_and(|domain| !domain.is_empty()) {
             return Err(Failure::bad_feature("--discovery-srv is not supported; name the members with --endpoints"));
@@ -167,7 +169,7 @@ pub fn user(user: Option<&str>, given: Option<&str>, prompt: &str) -> Result<Opt
 }
 
 impl Settings {
-    /// What `--debug` tells of them; never the password.
+    /// Prints the settings if `--debug` is set, but never the password.
     pub fn tell(&self) -> Done {
         if self.debug {
             eprintln!("ETCDCTL_ENDPOINTS={}", self.endpoints.join(","));

@@ -1,7 +1,7 @@
-//! `snapshot save`: one member's data in a file; `snapshot status`: what such a file holds.
+//! `snapshot save`, which writes one member's data to a file, and `snapshot status`, which summarizes such a file.
 //!
-//! Always holds: a saved file of that name is whole, or is not there. What arrives goes to NAME.part; its checksum is checked,
-//! it is synced, and then renamed.
+//! Invariant: the target file is complete or absent. Data goes to NAME.part, which is verified against its checksum,
+//! synced, and then renamed.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
@@ -24,7 +24,7 @@ use crate::store::restore;
 /// Bytes of the checksum that a snapshot ends with.
 const CHECKSUM: usize = 32;
 
-/// Where etcd has the history, by revision.
+/// The bbolt bucket in which etcd stores the history, by revision.
 const KEY_BUCKET: &[u8] = b"key";
 
 pub const STATUS_HELP: &str = "\
@@ -57,7 +57,7 @@ pub async fn run(context: &Context, command: SnapshotCommand) -> Done {
 }
 
 async fn restored(file: PathBuf, args: restore::RestoreArgs) -> Done {
-    // Minutes of disk work.
+    // This can take minutes of blocking I/O.
     let restored = tokio::task::spawn_blocking(move || restore::run(&file, &args)).await;
     let told = restored.map_err(|error| Failure::error(error.to_string()))?;
     print::out(told.map_err(|error| Failure::error(format!("{error:#}")))?)
@@ -72,7 +72,7 @@ async fn save(context: &Context, path: &Path) -> Done {
     }
     let client = context.client().await?;
     let part = Part::create(path)?;
-    // Without a time given it may take as long as it takes.
+    // There is no timeout unless the user sets one.
     let limit = context.settings.command_timeout_given.then_some(context.settings.command_timeout);
     let fetching = fetch(&client, part);
     let fetched = match limit {
@@ -103,26 +103,26 @@ async fn fetch(client: &Client, mut part: Part) -> Result<Part, Failure> {
     Ok(part)
 }
 
-/// What a snapshot comes to, as etcdutl sees it.
+/// The summary of a snapshot, as etcdutl computes it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FileStatus {
     /// CRC-32C over the names of all buckets, and all keys and values in them.
     pub hash: u32,
-    /// The newest of the history.
+    /// The newest revision.
     pub revision: i64,
-    /// Items of all buckets.
+    /// The number of items in all buckets.
     pub keys: u64,
-    /// Of the database, the checksum behind it aside.
+    /// The size of the database, without the trailing checksum.
     pub bytes: u64,
 }
 
 impl FileStatus {
-    /// Reads all of a snapshot, or of a database that was copied from a data directory.
+    /// Reads a whole snapshot, or a database that was copied from a data directory.
     ///
     /// # Errors
-    /// It is not there, damaged, or with `check` not what its checksum is of.
+    /// The file is missing or corrupt, or `check` is set and its checksum does not match.
     fn read(path: &Path, check: bool) -> Result<Self, Failure> {
-        // In the words that scripts know.
+        // Use Go's wording, which scripts match on.
         if let Err(error) = std::fs::metadata(path) {
             return Err(Failure::error(format!("stat {}: {}", path.display(), go::system_error(&error))));
         }
@@ -152,12 +152,12 @@ impl FileStatus {
     }
 }
 
-/// The file while it grows; removed unless it is finished.
+/// The partial file, which is removed unless it is finished.
 struct Part {
     path: PathBuf,
     file: File,
     hash: Sha256,
-    /// What may be the checksum: the last bytes, not yet part of `hash`.
+    /// The last bytes, which may be the checksum and are therefore not yet part of `hash`.
     tail: Vec<u8>,
     bytes: u64,
     finished: bool,
@@ -200,7 +200,7 @@ impl Part {
 impl Drop for Part {
     fn drop(&mut self) {
         if !self.finished {
-            // What is left of a failure is of no use.
+            // A partial file is useless.
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -210,7 +210,7 @@ impl Drop for Part {
 mod tests {
     use super::*;
 
-    /// Writes `blobs` as a snapshot; what stands below the directory afterwards.
+    /// Writes `blobs` as a snapshot, and returns the result and the directory's entries afterwards.
     fn saved(blobs: &[&[u8]]) -> (Result<(), String>, Vec<String>) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("x");

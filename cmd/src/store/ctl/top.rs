@@ -1,4 +1,4 @@
-//! `top`: the busiest and the largest prefixes of a member, from what it counts.
+//! `top`: shows a member's busiest and largest prefixes, from its own counters.
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
@@ -14,10 +14,10 @@ use super::print::{self, Format};
 use super::{Context, Done, Failure, go};
 
 const HEADINGS: &[&str] = &["PREFIX", "KEYS", "BYTES", "WRITES/S", "READS/S"];
-/// To the first place of the screen, and nothing below it.
+/// Moves the cursor to the top left and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 
-/// A prefix with what was done to it in a second.
+/// A prefix with its size and its rates per second.
 #[derive(Clone, Debug, PartialEq)]
 struct Row {
     prefix: Bytes,
@@ -36,7 +36,7 @@ pub async fn run(context: &Context, args: TopArgs) -> Done {
     if !matches!(context.printer.format, Format::Simple | Format::Table | Format::Json) {
         return Err(Failure::bad_feature("top prints simple, table and json"));
     }
-    // Always the same member: each counts for itself.
+    // Always query the same member, because each has its own counters.
     let endpoint = context.settings.endpoints.first().cloned().unwrap_or_default();
     let client = Client::of(&endpoint, &context.settings).await?;
     let request = TopRequest { depth: args.depth, limit: 0 };
@@ -59,13 +59,13 @@ pub async fn run(context: &Context, args: TopArgs) -> Done {
     }
 }
 
-/// What was done in a second between two answers. Counting may have begun anew.
+/// Computes the rates between two responses. The counters may have been reset in between.
 fn rates(before: &TopResponse, now: &TopResponse) -> (Row, Vec<Row>) {
     let continued = before.member_id == now.member_id && before.millis < now.millis;
     let millis = if continued { now.millis - before.millis } else { now.millis };
     let known: HashMap<&[u8], &TopRow> =
         if continued { before.rows.iter().map(|row| (&row.prefix[..], row)).collect() } else { HashMap::new() };
-    #[allow(clippy::cast_precision_loss)] // for people
+    #[allow(clippy::cast_precision_loss)] // only for display
     let rate = |after: u64, earlier: u64| after.saturating_sub(earlier) as f64 * 1000.0 / millis.max(1) as f64;
     let row = |row: &TopRow, earlier: Option<&TopRow>| Row {
         prefix: row.prefix.clone(),

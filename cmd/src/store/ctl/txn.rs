@@ -33,7 +33,7 @@ fn part<T>(read: fn(&[u8]) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
     let mut items = Vec::new();
     loop {
         let mut line = Vec::new();
-        // Not held while a request waits for its value, which comes from there too.
+        // Lock standard input for one line only, because a `put` may read its value from there too.
         let length = std::io::stdin().lock().read_until(b'\n', &mut line);
         length.map_err(|error| Failure::invalid_input(error.to_string()))?;
         if line.pop() != Some(b'\n') {
@@ -116,10 +116,10 @@ fn request(line: &[u8]) -> Result<RequestOp, Failure> {
     Ok(RequestOp { request: Some(request) })
 }
 
-/// Splits a line at spaces; text in single quotes is as it is, text in double quotes may hold escapes.
+/// Splits a line at spaces. Text in single quotes is literal, and text in double quotes may hold escapes.
 ///
 /// # Errors
-/// An escape that is none.
+/// An escape is invalid.
 pub fn words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -216,7 +216,7 @@ mod tests {
         }
     }
 
-    /// Pieces of the language, and whatever else.
+    /// Generates fragments of the language and arbitrary text.
     fn line() -> impl Strategy<Value = Vec<u8>> {
         const PIECES: [&str; 22] = [
             "mod",

@@ -1,6 +1,7 @@
-//! `watch`: changes as they come, printed or handed to a command, over losses of connections and members.
+//! `watch`: prints events, or runs a command for each, across lost connections and members.
 //!
-//! Always holds: after a loss it goes on behind the last revision it has shown, so that nothing is shown twice or left out.
+//! Invariant: after a reconnect it resumes after the last revision that it has shown, so no event is repeated or
+//! skipped.
 
 use std::ffi::OsString;
 use std::io::BufRead;
@@ -21,7 +22,7 @@ use super::grammar::{WatchArgs, WatchLine};
 use super::print::{self, Answer, Printer};
 use super::{Context, Done, Failure, bytes, go, parse, txn};
 
-/// Requests under way on one stream: it is created, and progress is asked for by hand.
+/// The capacity for pending requests on one stream: its creation, and manual progress requests.
 const REQUESTS: usize = 16;
 
 const AGAIN: Duration = Duration::from_millis(100);
@@ -77,7 +78,7 @@ async fn interactive(
         let mut words = txn::words(&line)?;
         match words.first().and_then(|word| word.to_str()) {
             None => eprintln!("Invalid command: {shown} (watch and progress supported)"),
-            Some("progress") => drop(progress.send(())), // nobody watches yet: nothing to tell
+            Some("progress") => drop(progress.send(())), // there may be no watch yet
             Some("watch") if words.len() < 2 && range.is_empty() => {
                 eprintln!("Invalid command {shown} (command type or key is not provided)");
             }
@@ -139,7 +140,7 @@ impl Watch {
         Ok(Self { create, exec: args.exec })
     }
 
-    /// Shows what happens until the server cancels it.
+    /// Prints events until the server cancels the watch.
     async fn run(self, client: &Client, printer: Printer, mut progress: broadcast::Receiver<()>) -> Done {
         let mut following = Following::new(self.create);
         loop {
@@ -157,7 +158,7 @@ impl Watch {
     }
 }
 
-/// A watch over all its streams.
+/// A watch that resumes across reconnects.
 pub struct Following {
     create: WatchCreateRequest,
     live: Option<Live>,
@@ -173,10 +174,10 @@ impl Following {
         Self { create, live: None }
     }
 
-    /// The next answer with something in it: events, progress or the end. Nothing is lost if it is dropped before.
+    /// Returns the next response with events, progress or a cancellation. Cancel-safe.
     ///
     /// # Errors
-    /// The server does not let watch; a member that is not there is waited for, or another one asked.
+    /// The server rejects the watch. An unreachable member is not an error: the watch waits, or moves to another.
     pub async fn next(&mut self, client: &Client) -> Result<WatchResponse, Failure> {
         loop {
             let answer = match &mut self.live {
@@ -225,7 +226,7 @@ impl Following {
         let mut watcher = WatchClient::with_interceptor(channel, identity).max_decoding_message_size(usize::MAX);
         let (requests, sent) = mpsc::channel(REQUESTS);
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.create.clone())) };
-        // Room for the first request is there.
+        // The new channel has capacity for the first request.
         let _ = requests.try_send(create);
         let sent = futures::stream::unfold(sent, |mut sent| async { sent.recv().await.map(|request| (request, sent)) });
         Ok(watcher.watch(sent).await.map(|answers| Live { requests, answers: answers.into_inner() }))
@@ -240,7 +241,7 @@ impl Following {
     }
 }
 
-/// Shows one answer; whether it was the last.
+/// Prints one response, and returns whether it was the last.
 async fn show(answer: &WatchResponse, printer: Printer, exec: &[OsString]) -> Result<bool, Failure> {
     let revision = answer.header.unwrap_or_default().revision;
     if answer.canceled {

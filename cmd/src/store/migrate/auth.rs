@@ -1,4 +1,5 @@
-//! Users and roles of the source. They are not copied, since passwords cannot be read: the commands that make them anew are told.
+//! The source's users and roles. They are not copied, since passwords cannot be read; the report lists the commands
+//! that recreate them.
 
 use pintle_proto::authpb::{Permission, Role, User};
 use pintle_proto::etcdserverpb as e;
@@ -8,21 +9,21 @@ use prost::Message;
 use crate::store::ctl::client::{CallError, Client};
 use crate::store::ctl::go;
 
-/// Users, and roles, that are told of one by one.
+/// The maximum number of users, and of roles, that are listed.
 const TOLD: usize = 1000;
 
 #[derive(Debug, Default)]
 pub struct Auth {
     pub enabled: bool,
-    /// Names, and whether they have no password.
+    /// Each user's name, whether it has no password, and its roles.
     pub users: Vec<(String, bool, Vec<String>)>,
     pub roles: Vec<(String, Vec<Permission>)>,
-    /// Why they are not known.
+    /// The reason why users or roles could not be read.
     pub hidden: Option<String>,
 }
 
 impl Auth {
-    /// What a running etcd lets its user see.
+    /// Reads the users and roles that a running etcd shows to this user.
     pub async fn of_etcd(client: &Client) -> Self {
         match Self::ask(client).await {
             Ok(auth) => auth,
@@ -40,7 +41,7 @@ impl Auth {
             let user = client.ask(e::AuthUserGetRequest { name: name.clone() }).await?;
             auth.users.push((name, false, user.roles));
         }
-        // Of 3.4 it cannot be asked, but there a password is taken only where it is on.
+        // etcd 3.4 has no AuthStatus call, but it accepts a password only if authentication is enabled.
         let told = client.ask(e::AuthStatusRequest {}).await;
         auth.enabled = client.is_known().await || told.is_ok_and(|status| status.enabled);
         Ok(auth)
@@ -77,10 +78,10 @@ impl Auth {
         self.users.is_empty() && self.roles.is_empty() && !self.enabled && self.hidden.is_none()
     }
 
-    /// What a shell has to run at the target; each asks for what only its user knows.
+    /// Returns the shell commands that recreate the users and roles at the target. They prompt for passwords.
     pub fn commands(&self) -> Vec<String> {
         let mut commands = Vec::new();
-        // A role of this name is there before anybody makes one.
+        // The role `root` is built in.
         for (name, permissions) in self.roles.iter().filter(|(name, _)| name != "root") {
             let role = shell(name.as_bytes());
             commands.push(format!("pintle store role add {role}"));
@@ -116,7 +117,7 @@ fn range(key: &[u8], end: &[u8]) -> String {
     }
 }
 
-/// Bytes as a word of a shell.
+/// Quotes bytes as one shell word.
 fn shell(bytes: &[u8]) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_./:@%+,=".contains(byte);
     match bytes {

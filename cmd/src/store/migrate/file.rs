@@ -1,7 +1,7 @@
 //! A snapshot as a source: the newest version of each key that is not deleted.
 //!
-//! The file is in the order of revisions. It is read twice: first to learn which revision is the newest of each key, which is
-//! remembered under a hash of 128 bits that the file's maker cannot foresee, then to send those.
+//! The file is ordered by revision, and is read twice. The first pass finds each key's newest revision and indexes it
+//! by a randomly keyed 128-bit hash, which the file's author cannot predict. The second pass sends those versions.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -18,10 +18,10 @@ use super::auth::Auth;
 use super::source::{Lease, Outline, PAGE_BYTES, Page};
 use crate::store::ctl::{Failure, go};
 
-/// Bytes of a revision's name: its number, `_`, the number of the change in it; one more for deletions.
+/// The length of an encoded revision: main revision, `_` and sub revision. A tombstone has one more byte.
 const REVISION: usize = 17;
 
-/// Cheap to clone.
+/// An open snapshot. Cheap to clone.
 #[derive(Clone)]
 pub struct File(Arc<Opened>);
 
@@ -38,7 +38,7 @@ struct Newest {
     revisions: HashMap<u128, Revision>,
 }
 
-/// Number, and number of the change in it.
+/// The main revision and the sub revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Revision(i64, i64);
 
@@ -96,7 +96,7 @@ impl File {
     pub fn read(&self, out: &mpsc::Sender<Page>) -> Result<(), Failure> {
         let Opened { path, bolt, newest, .. } = &*self.0;
         let (mut page, mut bytes) = (Vec::new(), 0);
-        let gone = || Failure::error("nobody takes the keys any more");
+        let gone = || Failure::error("the writer has stopped");
         each_row(path, bolt, |row| {
             if row.deleted || newest.revisions.get(&newest.hash(&row.pair.key)) != Some(&row.revision) {
                 return Ok(());
@@ -134,13 +134,13 @@ fn each_row(path: &Path, bolt: &Bolt, mut take: impl FnMut(Row) -> Result<(), Fa
     for item in items {
         let (name, value) = item.map_err(|error| damaged(path, error))?;
         take(row(&name, value).ok_or_else(|| {
-            Failure::error(format!("{}: what stands under {} is no version of a key", path.display(), go::quote(&name)))
+            Failure::error(format!("{}: the entry {} is not a version of a key", path.display(), go::quote(&name)))
         })?)?;
     }
     Ok(())
 }
 
-/// A row of etcd's bucket `key`. `None` if it is none.
+/// Decodes a row of etcd's bucket `key`. Returns `None` if it is malformed.
 fn row(name: &[u8], value: Bytes) -> Option<Row> {
     let (revision, mark) = name.split_at_checked(REVISION)?;
     let deleted = match mark {
@@ -154,7 +154,7 @@ fn row(name: &[u8], value: Bytes) -> Option<Row> {
     Some(Row { revision, deleted, pair })
 }
 
-/// A lease as etcd stores it. What is none has no id, and no key can be attached to it.
+/// Decodes a lease as etcd stores it. A malformed one is skipped: without an id, no key can be attached to it.
 fn lease(raw: Bytes) -> Option<Lease> {
     let stored = StoredLease::decode(raw).ok().filter(|stored| stored.id != 0)?;
     let remaining = (stored.remaining > 0).then_some(stored.remaining);

@@ -1,10 +1,10 @@
-//! `pintle store migrate`: what an etcd or a snapshot of one holds, written anew into a store over its client's API.
+//! `pintle store migrate`: copies the contents of an etcd, or of its snapshot, into a store through the client API.
 //!
-//! Flow: [`source`] (one revision of the source, page by page) → [`target`] (transactions) → counted and compared →
-//! [`report`], which says what was kept and what could not be.
+//! Flow: [`source`] (one revision, page by page) → [`target`] (transactions) → comparison → [`report`], which lists
+//! what was and was not preserved.
 //!
-//! Always holds: the source is only read. A target that has keys is refused unless that is wanted, and then the same command
-//! again ends the same: it is how an interrupted one goes on.
+//! The source is only read. A target that has keys is refused without `--overwrite`. With it the command is idempotent,
+//! which is how an interrupted migration resumes.
 
 mod auth;
 mod file;
@@ -28,14 +28,14 @@ use report::Report;
 use source::Source;
 use target::{Mode, Target};
 
-/// Pages that are read ahead of what is written.
+/// The number of pages that are read ahead of the writes.
 const PAGES_AHEAD: usize = 2;
-/// How often the progress is told.
+/// The interval of progress reports.
 const TELL: Duration = Duration::from_secs(1);
 
 pub const HELP: &str = "\
 Copies all keys, values and leases as they were at one revision, compares what arrived, and reports what could not be
-kept: revisions, versions and history of keys, users and roles (with the commands that make them again), alarms.
+kept: revisions, versions and history of keys, users and roles (with the commands that recreate them), alarms.
 The source goes on serving. Stop its writers first: what they write after that revision is not copied.
 
   From a running etcd, to a store on this machine:
@@ -44,7 +44,7 @@ The source goes on serving. Stop its writers first: what they write after that r
   From what `etcdctl snapshot save` wrote, or from a copy of a stopped member's member/snap/db:
     pintle store migrate --from-etcd backup.db --to 127.0.0.1:2379
     pintle store migrate --from-etcd db --skip-hash-check --to 127.0.0.1:2379
-  Going on after an interruption: the same again with --overwrite; what is there already is written once more.
+  To resume after an interruption, run the same command with --overwrite; existing keys are written again.
 
 Warning: never copy into a running `pintle server`. Its controllers act on half-copied data, and can delete pods, PVCs
 and volumes. Follow \"Restoring a Kubernetes cluster\" in docs/operate/backup.md.
@@ -54,37 +54,37 @@ Exit codes: 0 all there, 1 not, 2 no connection, 128 wrong arguments.";
 
 #[derive(clap::Args)]
 pub struct MigrateArgs {
-    /// Where from: addresses of an etcd, separated by commas, or the file of a snapshot
+    /// The source: endpoints of an etcd, separated by commas, or a snapshot file
     #[arg(long, value_name = "URL|SNAPSHOT", required = true)]
     pub from_etcd: String,
-    /// Where to: the same as --endpoints
+    /// The target; the same as --endpoints
     #[arg(long, value_name = "URLS")]
     pub to: Option<String>,
-    /// Writes into a store that has keys; keys that the source has not stay there
+    /// Write into a store that already has keys; keys that the source lacks are left in place
     #[arg(long)]
     pub overwrite: bool,
-    /// How long leases live there: `remaining`, what is left of them, or `granted`, as if all were renewed now
+    /// TTL of the copied leases: `remaining`, or `granted`, as if all were renewed now
     #[arg(long, value_name = "TIME", default_value = "remaining")]
     pub lease_ttl: String,
-    /// At most so many keys in one transaction
+    /// Maximum number of keys in one transaction
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = go::flag_int)]
     pub max_txn_ops: i64,
-    /// Reads a snapshot without looking at its checksum; a copied database has none
+    /// Read a snapshot without verifying its checksum; a copied database has none
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// Authorities that the source's certificate is checked against (PEM)
+    /// CA certificates that verify the source's certificate (PEM)
     #[arg(long, value_name = "FILE")]
     pub from_cacert: Option<String>,
-    /// Certificate to show to the source (PEM)
+    /// Client certificate for the source (PEM)
     #[arg(long, value_name = "FILE")]
     pub from_cert: Option<String>,
-    /// Its private key (PEM)
+    /// Private key of --from-cert (PEM)
     #[arg(long, value_name = "FILE")]
     pub from_key: Option<String>,
-    /// Does not check the source's certificate
+    /// Do not verify the source's certificate
     #[arg(long)]
     pub from_insecure_skip_tls_verify: bool,
-    /// NAME or NAME:PASSWORD at the source; needs to read all keys
+    /// NAME or NAME:PASSWORD at the source; the user must be able to read all keys
     #[arg(long, value_name = "USER")]
     pub from_user: Option<String>,
     /// Password of --from-user
@@ -122,7 +122,7 @@ pub async fn run(mut globals: Globals, args: MigrateArgs) -> Done {
     if report.verified() { Ok(()) } else { Err(Failure::error("the target does not have what the source had")) }
 }
 
-/// Where the source is reached, if it is a running etcd.
+/// Returns the connection settings for a source that is a running etcd.
 fn source_settings(args: &MigrateArgs, target: &Settings) -> Result<Settings, Failure> {
     let endpoints = args.from_etcd.split(',').map(|url| url.trim().to_owned()).filter(|url| !url.is_empty());
     let tls = TlsFiles {
@@ -158,14 +158,14 @@ async fn migrate(source: Source, target: Target, settings: &Settings) -> Result<
     Ok(Report { to, outline, before, leases, written, there, took: clock::now() - began })
 }
 
-/// How far it is.
+/// The keys and bytes written so far.
 #[derive(Default)]
 pub struct Progress {
     keys: AtomicU64,
     bytes: AtomicU64,
 }
 
-/// Tells of the progress again and again.
+/// Prints the progress periodically.
 async fn tell(done: &Progress, keys: u64) -> Infallible {
     let began = clock::now();
     loop {

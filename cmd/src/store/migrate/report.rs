@@ -1,4 +1,4 @@
-//! What was copied, whether it arrived, and what could not be kept.
+//! The migration report: what was copied, whether it was verified, and what could not be preserved.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub struct Report {
     pub before: Before,
     pub leases: Leases,
     pub written: Written,
-    /// What the target has afterwards: keys that no lease ends, and how many others.
+    /// The target's contents afterwards: the digest of the keys without a lease, and the number of those with one.
     pub there: (Sum, u64),
     pub took: Duration,
 }
@@ -27,7 +27,7 @@ impl Report {
         there == self.written.lasting || self.others() > 0
     }
 
-    /// Keys of the target that the source has not.
+    /// Returns the number of keys that only the target has.
     fn others(&self) -> u64 {
         match self.before.keys {
             0 => 0,
@@ -78,7 +78,7 @@ impl Report {
         let (there, leased) = self.there;
         let aside = match leased {
             0 => String::new(),
-            leased => format!("; {leased} more hang on leases and are not compared"),
+            leased => format!("; {leased} more are attached to leases and are not compared"),
         };
         match (there == self.written.lasting, self.others()) {
             (true, _) => format!("Verified: the target has the same {} keys with the same values{aside}.", there.keys),
@@ -93,13 +93,13 @@ impl Report {
         }
     }
 
-    /// Each with what it means.
+    /// Lists what was not preserved, each with its consequence.
     fn not_kept(&self) -> Vec<(&'static str, String)> {
         let outline = &self.outline;
         let mut list = vec![
             (
                 "revisions",
-                "every key was created anew, as its version 1: whoever holds revisions starts over".to_owned(),
+                "every key was recreated at version 1: clients that hold revisions must start over".to_owned(),
             ),
             ("history", format!("nothing before revision {} can be read or watched", outline.revision)),
         ];

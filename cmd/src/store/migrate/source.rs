@@ -1,4 +1,4 @@
-//! Where keys come from: a running etcd, read page by page at one revision, or a file.
+//! The source of a migration: a running etcd, read page by page at one revision, or a snapshot file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use crate::store::ctl::settings::Settings;
 
 /// Keys of the first page; later ones grow towards [`PAGE_BYTES`].
 const FIRST_KEYS: i64 = 16;
-/// Keys of any page.
+/// The maximum number of keys per page.
 const PAGE_KEYS: i64 = 4000;
-/// Bytes that a page aims at.
+/// The target size of a page.
 pub const PAGE_BYTES: usize = 1 << 20;
-/// Leases that are asked for, or made, at the same time.
+/// The number of leases that are read or granted concurrently.
 pub const LEASES_AT_ONCE: usize = 16;
 
 pub type Page = Result<Vec<KeyValue>, Failure>;
 
-/// What a source says of itself before anything is copied.
+/// A source's metadata, read before anything is copied.
 #[derive(Debug, Default)]
 pub struct Outline {
     pub name: String,
     /// `None` for a file.
     pub cluster: Option<u64>,
-    /// All is as it was then.
+    /// The revision that is copied.
     pub revision: i64,
     pub keys: u64,
     pub leases: Vec<Lease>,
@@ -45,7 +45,7 @@ pub struct Outline {
 pub struct Lease {
     pub id: i64,
     pub granted: i64,
-    /// Seconds; `None` where nobody counted.
+    /// The remaining TTL in seconds; `None` if the source did not record it.
     pub remaining: Option<i64>,
 }
 
@@ -95,7 +95,7 @@ impl Source {
         }
     }
 
-    /// Sends all keys; an error is the last that is sent.
+    /// Sends all keys to `out`. An error is the last item sent.
     pub async fn read(self, out: mpsc::Sender<Page>) {
         let done = match self {
             Self::Etcd(etcd) => etcd.read(&out).await,
@@ -105,7 +105,7 @@ impl Source {
             }
         };
         if let Err(failure) = done {
-            // Nobody may be there any more.
+            // The receiver may be gone.
             let _ = out.send(Err(failure)).await;
         }
     }
@@ -150,7 +150,7 @@ pub struct Pages<'a> {
     client: &'a Client,
     next: Option<Bytes>,
     limit: i64,
-    /// 0 until the first page tells.
+    /// 0 until the first page sets it.
     revision: i64,
 }
 
@@ -175,14 +175,14 @@ impl<'a> Pages<'a> {
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let fitting = i64::try_from(PAGE_BYTES * page.kvs.len() / bytes.max(1)).unwrap_or(PAGE_KEYS);
         self.limit = fitting.min(self.limit * 4).clamp(1, PAGE_KEYS);
-        // The next key there can be.
+        // Continue at the smallest key after the last one.
         let last = page.kvs.last().filter(|_| page.more);
         self.next = last.map(|last| [&last.key[..], &[0]].concat().into());
         Ok(Some(page.kvs))
     }
 }
 
-/// What was tried, and why it failed; nobody who answers has a code of its own.
+/// Builds the error for a failed operation. A timeout gets the exit code for "no connection".
 pub fn failed(what: &str, error: &CallError) -> Failure {
     match error {
         CallError::Late => Failure::bad_connection(format!("{what}: {error}")),
@@ -193,7 +193,7 @@ pub fn failed(what: &str, error: &CallError) -> Failure {
 fn compacted(revision: i64, error: &CallError) -> Failure {
     if error.says("etcdserver: mvcc: required revision has been compacted") {
         let text = format!(
-            "the source forgot revision {revision} while it was copied; run the same again with --overwrite, \
+            "the source compacted revision {revision} while it was copied; run the same again with --overwrite, \
              and with its automatic compaction set to longer"
         );
         return Failure::error(text);
@@ -206,7 +206,7 @@ fn is_address(text: &str) -> bool {
     text.split(',').all(|one| one.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()))
 }
 
-/// Runs what reads files.
+/// Runs blocking file I/O off the runtime's threads.
 async fn blocking<T: Send + 'static>(run: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Result<T, Failure> {
     tokio::task::spawn_blocking(run).await.map_err(|error| Failure::error(error.to_string()))?
 }

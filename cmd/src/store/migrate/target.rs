@@ -1,4 +1,4 @@
-//! Where keys go to: a running store, written in transactions of bounded size, several on their way at a time.
+//! The target of a migration: a running store, written in transactions of bounded size, several in flight at a time.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher};
@@ -22,21 +22,22 @@ use crate::store::ctl::go;
 use crate::store::ctl::rpc::Request as Call;
 use crate::store::ctl::settings::Settings;
 
-/// Bytes of keys and values in one transaction, unless one pair alone has more: well below what etcd takes by default.
+/// The bytes of keys and values in one transaction, unless one pair alone has more. It is well below etcd's default
+/// request limit.
 const TXN_BYTES: usize = 1 << 20;
-/// Transactions on their way.
+/// The maximum number of transactions in flight.
 const IN_FLIGHT: usize = 4;
-/// How long a member that went away is waited for.
+/// How long requests to an unreachable target are retried.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
 const NO_LEASE: &str = "etcdserver: requested lease not found";
 
-/// How it is written.
+/// The options for writing.
 #[derive(Clone, Copy)]
 pub struct Mode {
-    /// Leases live as long as is left of them, not as long as they were granted for.
+    /// Whether leases get their remaining TTL instead of the granted one.
     pub remaining: bool,
     pub overwrite: bool,
-    /// Keys in one transaction.
+    /// The maximum number of keys in one transaction.
     pub most: usize,
 }
 
@@ -45,37 +46,37 @@ pub struct Target {
     mode: Mode,
 }
 
-/// What there was before.
+/// The target's state before the migration.
 #[derive(Debug, Default)]
 pub struct Before {
     pub keys: u64,
 }
 
-/// What became of the source's leases.
+/// The outcome of copying the source's leases.
 #[derive(Debug, Default)]
 pub struct Leases {
     /// The ids that keys can be attached to.
     granted: BTreeSet<i64>,
     pub made: u64,
-    /// They had that id already.
+    /// Leases whose id the target already had.
     pub found: u64,
-    /// Ended before they were made.
+    /// Leases that expired before they were copied.
     pub ended: u64,
 }
 
-/// What was written.
+/// The totals of what was written.
 #[derive(Debug, Default)]
 pub struct Written {
     pub keys: u64,
     pub bytes: u64,
     pub transactions: u64,
-    /// The part of it that no lease ends.
+    /// The digest of the keys without a lease.
     pub lasting: Sum,
-    /// Keys whose lease ended meanwhile: the source has no more of them either.
+    /// Keys whose lease expired meanwhile, so that the source no longer has them either.
     pub ended: u64,
 }
 
-/// Keys, and a digest of them and their values that does not depend on their order.
+/// A key count, and an order-independent digest of the keys and values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
     pub keys: u64,
@@ -98,10 +99,10 @@ impl Target {
         Ok(Self { client: Arc::new(Client::new(settings).await?), mode })
     }
 
-    /// Looks whether this may be written to.
+    /// Checks that the target may be written to.
     ///
     /// # Errors
-    /// It is `source` itself, or has keys and that is not wanted.
+    /// It is the cluster `source`, or it has keys and `--overwrite` is not set.
     pub async fn look(&self, source: Option<u64>) -> Result<Before, Failure> {
         let all = Bytes::from_static(b"\0");
         let count = e::RangeRequest { key: all.clone(), range_end: all, count_only: true, ..Default::default() };
@@ -118,7 +119,7 @@ impl Target {
         Ok(Before { keys })
     }
 
-    /// Makes leases with the same ids.
+    /// Grants leases with the source's ids.
     pub async fn grant(&self, leases: &[Lease]) -> Result<Leases, Failure> {
         let mut made = Leases::default();
         let (ended, living): (Vec<Lease>, Vec<Lease>) = leases.iter().partition(|lease| lease.remaining == Some(0));
@@ -136,7 +137,7 @@ impl Target {
         Ok(made)
     }
 
-    /// The lease's id, and whether it was not there yet.
+    /// Grants one lease. Returns its id, and whether it is new.
     async fn grant_one(&self, Lease { id, granted, remaining }: Lease) -> Result<(i64, bool), Failure> {
         let ttl = remaining.filter(|_| self.mode.remaining).unwrap_or(granted);
         match self.ask(e::LeaseGrantRequest { id, ttl }).await {
@@ -146,7 +147,7 @@ impl Target {
         }
     }
 
-    /// Writes all that arrives.
+    /// Writes all pages that arrive.
     pub async fn write(
         &self,
         mut pages: mpsc::Receiver<Page>,
@@ -200,7 +201,7 @@ impl Target {
         let mut written = Written { transactions: 1, ..Written::default() };
         match self.ask(transaction(&batch)).await {
             Ok(_) => batch.iter().for_each(|pair| written.add(pair)),
-            // A lease ended here, as it does there: what does not hang on it is written.
+            // A lease has expired, as it has at the source. Write the keys that are not attached to it.
             Err(error) if error.says(NO_LEASE) => {
                 for pair in &batch {
                     match self.ask(transaction(std::slice::from_ref(pair))).await {
@@ -215,7 +216,7 @@ impl Target {
         Ok(written)
     }
 
-    /// Asks until a member answers. Only for what may be done twice.
+    /// Retries a request until a member responds. Only for idempotent requests.
     async fn ask<Q: Call>(&self, request: Q) -> Result<Q::Answer, CallError> {
         let end = clock::now() + PATIENCE;
         loop {
@@ -227,7 +228,7 @@ impl Target {
         }
     }
 
-    /// What the target has now: all that no lease ends, and how many keys one does.
+    /// Reads the target back. Returns the digest of the keys without a lease, and the number of those with one.
     pub async fn sum(&self) -> Result<(Sum, u64), Failure> {
         let (mut lasting, mut leased) = (Sum::default(), 0);
         let mut pages = Pages::new(&self.client, 0);
@@ -252,7 +253,7 @@ impl Written {
         }
     }
 
-    /// Adds what one transaction wrote.
+    /// Adds the totals of one transaction.
     fn take(
         &mut self,
         done: Result<Result<Self, Failure>, tokio::task::JoinError>,
@@ -271,7 +272,7 @@ impl Written {
     }
 }
 
-/// Puts of keys that are all different.
+/// Builds a transaction of puts. The keys must be distinct.
 fn transaction(batch: &[KeyValue]) -> e::TxnRequest {
     let put = |pair: &KeyValue| {
         let (key, value, lease) = (pair.key.clone(), pair.value.clone(), pair.lease);

@@ -1,8 +1,8 @@
-//! What is asked of the other side's certificate beside an authority's signature: it is not revoked, and it names somebody
-//! who is allowed. Judged in the handshake, so that nothing is served before.
+//! Certificate checks beyond the CA's signature: revocation lists, and allowed common names or hosts. They run in the
+//! handshake, before anything is served.
 //!
-//! As etcd: serial numbers on the list count whoever signed the certificate, the chain shown along is looked at too, and a
-//! list past its date still counts.
+//! As in etcd, a listed serial number counts whoever issued the certificate, the presented chain is checked too, and an
+//! expired list still applies.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl Rules {
     }
 }
 
-/// A verifier, and rules beside it.
+/// A verifier with additional rules.
 #[derive(Debug)]
 pub struct Checked<V: ?Sized> {
     pub inner: Arc<V>,

@@ -1,4 +1,4 @@
-//! What the flags of one side, clients or peers, say about TLS. Pure: no file is read here.
+//! The TLS flags of one side, clients or peers. No file is read here.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion, crypto::ring as pro
 use super::super::config::words;
 use super::super::flags::Given;
 
-/// Certificate files of one side, and what is asked of the other.
+/// The certificate files of one side, and the requirements on the other party.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Files {
     pub is_peer: bool,
@@ -19,18 +19,18 @@ pub struct Files {
     pub need_client: bool,
     pub allowed: Allowed,
     pub protocol: Protocol,
-    /// A certificate is made if none is given.
+    /// Whether to generate a self-signed certificate if none is given.
     pub auto: bool,
     pub validity_years: u32,
-    /// The certificate is one this member made for itself.
+    /// Whether the certificate is self-signed by this member.
     pub own: bool,
-    /// Certificate and key for dialling, if they are others.
+    /// A separate certificate and key for outgoing connections.
     pub dialling: Option<(PathBuf, PathBuf)>,
-    /// These are the ones for dialling.
+    /// Whether `certificate` and `key` are the ones for outgoing connections.
     pub is_dialling: bool,
 }
 
-/// Whose certificates are taken, of those the authorities signed.
+/// The certificates that are accepted, of those that the CAs have signed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {
     #[default]
@@ -39,7 +39,7 @@ pub enum Allowed {
     Hosts(Vec<String>),
 }
 
-/// Which TLS is spoken.
+/// The enabled TLS versions and cipher suites.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Protocol {
     pub versions: Vec<&'static SupportedProtocolVersion>,
@@ -52,10 +52,10 @@ impl Default for Protocol {
     }
 }
 
-/// Longer than anybody runs one installation; dates beyond cannot be written in a certificate.
+/// Longer than any installation runs. Much later dates cannot be encoded in a certificate.
 const VALIDITY_YEARS_MAX: u64 = 100;
 
-/// Suites that etcd knows by these names and that are not spoken here, because they are weak.
+/// Name fragments of the cipher suites that etcd supports and that are disabled here as weak.
 const WEAK: [&str; 3] = ["_CBC_", "_RC4_", "TLS_RSA_WITH_"];
 
 impl Files {
@@ -110,7 +110,7 @@ impl Files {
         if self.authorities.is_some() {
             return Ok(self);
         }
-        // Nobody would be asked for a certificate: what is to be checked of it never would be.
+        // Without a CA no certificate is requested, so these checks would never run.
         if self.need_client && !(self.is_peer && self.auto) {
             bail!("{} needs {authorities}", self.flag("client-cert-auth"));
         }
@@ -123,13 +123,13 @@ impl Files {
         Ok(self)
     }
 
-    /// The same with the certificate that is shown to whoever is dialled.
+    /// Returns these settings with the certificate for outgoing connections.
     pub fn for_dialling(&self) -> Self {
         let Some((certificate, key)) = self.dialling.clone() else { return self.clone() };
         Self { certificate: Some(certificate), key: Some(key), is_dialling: true, ..self.clone() }
     }
 
-    /// A flag as it is called for this side.
+    /// Returns a flag's name for this side.
     pub fn flag(&self, name: &str) -> String {
         if self.is_dialling && ["cert-file", "key-file"].contains(&name) {
             return format!("--peer-client-{name}");
@@ -141,7 +141,7 @@ impl Files {
         if self.is_peer { "--peer-crl-file" } else { "--client-crl-file" }
     }
 
-    /// Everything that is read.
+    /// Returns the paths of all files that are read.
     pub fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         [&self.certificate, &self.key, &self.authorities, &self.revoked].into_iter().flatten()
     }
@@ -188,13 +188,13 @@ fn protocol(given: &Given) -> Result<Protocol> {
     let suites = suites(&names)?;
     if to == 2 && !suites.iter().any(|suite| suite.version().version == rustls::ProtocolVersion::TLSv1_2) {
         bail!(
-            "--cipher-suites: none of {names:?} is one of TLS 1.2 that is spoken; add one such as TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
+            "--cipher-suites: none of {names:?} is a supported TLS 1.2 suite; add one such as TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
         );
     }
     Ok(Protocol { versions, suites })
 }
 
-/// The list chooses among those of TLS 1.2; those of 1.3 are all spoken, as etcd does.
+/// Selects the cipher suites. As in etcd, the list applies to TLS 1.2, and all suites of TLS 1.3 stay enabled.
 fn suites(names: &[String]) -> Result<Vec<SupportedCipherSuite>> {
     let mut chosen = Vec::new();
     let name_of = |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replace("TLS13_", "TLS_");
@@ -203,7 +203,7 @@ fn suites(names: &[String]) -> Result<Vec<SupportedCipherSuite>> {
         match provider::ALL_CIPHER_SUITES.iter().find(|suite| name_of(suite) == whole) {
             Some(suite) => chosen.push(*suite),
             None if name.starts_with("TLS_") && WEAK.iter().any(|part| name.contains(part)) => {
-                tracing::warn!(suite = name, "--cipher-suites: this one is weak and not spoken");
+                tracing::warn!(suite = name, "--cipher-suites: this suite is weak and is not enabled");
             }
             None => bail!("--cipher-suites: unexpected TLS cipher suite {name:?}"),
         }

@@ -21,16 +21,16 @@ use super::check::{Checked, Revoked, Rules};
 use super::files::Protocol;
 use crate::pki;
 
-/// No file of certificates is larger; lists of revoked ones of a large authority come near.
+/// The file size limit. Only the revocation list of a large CA comes near it.
 const FILE_BYTES: u64 = 16 << 20;
 
-/// Settings for a listener. Who is given authorities asks every client for a certificate, as etcd does.
+/// Builds a listener's configuration. As in etcd, a trusted CA makes it require a certificate from every client.
 pub fn server(files: &Files) -> Result<ServerConfig> {
     let provider = provider(&files.protocol);
     let (chain, key) = own(files)?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&files.protocol.versions)
-        .context("--cipher-suites, --tls-min-version and --tls-max-version leave nothing to speak")?;
+        .context("--cipher-suites, --tls-min-version and --tls-max-version leave no usable cipher suite")?;
     let builder = match roots(files)? {
         Some(roots) => {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
@@ -47,7 +47,7 @@ pub fn client(files: &Files) -> Result<ClientConfig> {
     let provider = provider(&files.protocol);
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&files.protocol.versions)
-        .context("--cipher-suites, --tls-min-version and --tls-max-version leave nothing to speak")?
+        .context("--cipher-suites, --tls-min-version and --tls-max-version leave no usable cipher suite")?
         .dangerous();
     let builder = match roots(files)? {
         Some(roots) => {
@@ -87,7 +87,7 @@ fn own(files: &Files) -> Result<Own> {
     let private = pki::private_key(&text(key, &files.flag("key-file"))?)
         .with_context(|| broken(&files.flag("key-file"), key, "a private key in PEM"))?;
     if chain.first().is_some_and(|leaf| !is_valid_now(leaf)) {
-        tracing::warn!(file = %certificate.display(), "this certificate is not valid today: who checks it will refuse it; renew it");
+        tracing::warn!(file = %certificate.display(), "this certificate is not valid today: anyone who verifies it will reject it; renew it");
     }
     Ok((chain, private))
 }

@@ -1,8 +1,8 @@
-//! TLS of a member: what its flags ask for, made from files that are looked at again with each connection.
+//! A member's TLS configuration, built from its flags and from files that are checked for changes at each connection.
 //!
-//! Flow: flags → [`Files`] → [`load`] → [`renew`], asked for by each listener and each dial. Always holds: every listener of
-//! one side has its settings from the same place, so that none forgets a check; a member that started keeps working
-//! settings whatever becomes of its files.
+//! Flow: flags → [`Files`] → [`load`] → [`renew`], which each listener and each dial consults. Invariants: all
+//! listeners of one side share one configuration, so that none misses a check; a running member keeps a working
+//! configuration whatever happens to its files.
 
 mod check;
 mod files;
@@ -23,7 +23,7 @@ pub use self::files::Files;
 use super::config::{Config, Url};
 use crate::pki;
 
-/// TLS for clients, for all listeners whose URL asks for it; none if no URL does.
+/// Returns the TLS configuration of the client listeners, or `None` if no URL is https.
 pub fn clients(config: &Config) -> Result<Option<etcd::Tls>> {
     let urls = || config.listen_clients.iter().chain(&config.listen_http).chain(&config.listen_metrics);
     let hosts: Vec<&Url> = config.listen_clients.iter().chain(&config.listen_http).collect();
@@ -46,7 +46,7 @@ pub fn clients(config: &Config) -> Result<Option<etcd::Tls>> {
     Ok(Some(etcd::Tls { config: renew::current(files, load::server)?, admit: Arc::new(admit) }))
 }
 
-/// How this member talks with others: as the scheme of its peer URL says.
+/// Returns the peer transport: TLS or plaintext, according to the scheme of the peer URLs.
 pub fn peering(config: &Config) -> Result<raft::Peering> {
     if !config.listen_peers.iter().any(|url| url.tls) {
         return Ok(raft::Peering::Plain);
@@ -59,7 +59,7 @@ pub fn peering(config: &Config) -> Result<raft::Peering> {
     }
     if files.own {
         tracing::warn!(
-            "--peer-auto-tls: members do not check each other's certificates, whoever reaches the port is believed"
+            "--peer-auto-tls: members do not check each other's certificates, so anyone who reaches the port is trusted"
         );
     } else if files.authorities.is_none() {
         bail!("--peer-trusted-ca-file is needed: members check each other's certificates");
@@ -69,7 +69,7 @@ pub fn peering(config: &Config) -> Result<raft::Peering> {
     Ok(raft::Peering::Trusting(raft::Tls { server, client }))
 }
 
-/// The files, of a certificate this member made for itself if it was to and has no other.
+/// Returns `files`, with a self-signed certificate if auto-TLS is on and no other is given.
 fn with_own(files: &Files, data_dir: &Path, urls: &[&Url]) -> Result<Files> {
     let flag = files.flag("auto-tls");
     if !files.auto {

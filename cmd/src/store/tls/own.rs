@@ -1,5 +1,5 @@
-//! Certificates that a member makes for itself: `--auto-tls`, `--peer-auto-tls`. They keep nobody out who reaches the port;
-//! they keep what is said from those who only listen.
+//! Self-signed certificates for `--auto-tls` and `--peer-auto-tls`. They protect against eavesdropping, but keep out
+//! nobody who can reach the port.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::pki;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The certificate and key in `directory`, where etcd keeps them; made if there are none that can be used today.
+/// Returns the certificate and key in `directory`, where etcd keeps them, and creates them if no valid pair exists.
 pub fn load_or_create(directory: &Path, hosts: &[String], years: u32) -> Result<(PathBuf, PathBuf)> {
     let (certificate, key) = (directory.join("cert.pem"), directory.join("key.pem"));
     if certificate.exists() && key.exists() {

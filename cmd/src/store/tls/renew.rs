@@ -1,7 +1,7 @@
-//! Settings made from files, made anew when the files change: certificates are renewed without a restart.
+//! Reloads the TLS configuration when its files change, so that certificates are renewed without a restart.
 //!
-//! Always holds: what is given out was made from files that belonged together. A pair that is broken or half-written leaves
-//! what there was in use and is told once; it is tried again when a file changes.
+//! Invariant: the configuration in use was built from matching files. A broken or half-written pair leaves the previous
+//! one in use and is logged once; it is retried when a file changes.
 
 use std::fmt::Write;
 use std::os::unix::fs::MetadataExt;
@@ -15,22 +15,23 @@ use pintle_base::current::Current;
 
 use super::Files;
 
-/// A file written less than so long ago may be written again without looking different: clocks of file systems are coarse.
+/// File timestamps are coarse, so a file younger than this may change again without a new timestamp.
 const COARSE: Duration = Duration::from_millis(50);
 
 struct State<T> {
     seen: String,
     current: Arc<T>,
-    /// The last failure, told already.
+    /// The last failure, which has been logged.
     failure: Option<String>,
 }
 
-/// Settings that follow `files`. Asking for them costs looking at each file's metadata, which a handshake dwarfs.
+/// Returns a configuration that follows `files`. Each use costs one `stat` per file, which is little beside a
+/// handshake.
 ///
 /// # Errors
-/// What is wrong with the files as they are now.
+/// The files are currently unusable.
 pub fn current<T: Send + Sync + 'static>(files: Files, make: fn(&Files) -> Result<T>) -> Result<Current<T>> {
-    // Looked at before they are read: what changes meanwhile is seen as a change next time.
+    // Take the fingerprint before reading, so that a concurrent change is detected next time.
     let seen = look(&files);
     let state = Mutex::new(State { seen, current: Arc::new(make(&files)?), failure: None });
     Ok(Current::new(move || {
@@ -57,7 +58,7 @@ impl<T> State<T> {
                 if self.failure.as_ref() != Some(&failure) {
                     tracing::warn!(
                         error = failure,
-                        "certificate files changed and cannot be used: the ones before stay in use"
+                        "certificate files changed and cannot be used: the previous ones stay in use"
                     );
                 }
                 self.failure = Some(failure);
@@ -66,7 +67,7 @@ impl<T> State<T> {
     }
 }
 
-/// What tells one state of the files from another. Never the same while one of them may still be being written.
+/// Returns a fingerprint of the files' metadata. It never repeats while a file may still be being written.
 fn look(files: &Files) -> String {
     let mut seen = String::new();
     let now = clock::wall();

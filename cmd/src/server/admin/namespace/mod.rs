@@ -1,6 +1,6 @@
-//! Brings a namespace's deleted objects back into the running cluster, as they were at some moment.
+//! Restores a namespace's deleted objects into the running cluster, as they were at a point in time.
 //!
-//! Flow: backup and changes → stored values → [`plan`] → the API, as the caller. Always holds: only missing objects are
+//! Flow: backup and changes → stored values → [`plan`] → the API, as the caller. Invariant: only missing objects are
 //! created, and none is deleted or overwritten, so the restore can be repeated.
 
 mod plan;
@@ -52,7 +52,7 @@ impl Routes {
         ensure!(!plan.history.is_zero(), "this server records no changes (backup: history is 0)");
         self.parts.backups.wait_until_recorded(time).await?;
         let mut stored = self.stored_values(&plan.local(), namespace, time).await;
-        // The bucket also has what the other servers recorded while this one was down.
+        // The bucket also has the changes that the other servers recorded while this one was down.
         if let (Err(_), Some(remote)) = (&stored, plan.remote()) {
             stored = self.stored_values(&remote, namespace, time).await;
         }
@@ -187,7 +187,7 @@ impl<'a> Restore<'a> {
         Ok(Some((if fields.is_empty() { Action::Unchanged } else { Action::Differs }, fields.join(", "))))
     }
 
-    /// Lets a PVC have its volume again if that was retained, and otherwise a new one. Returns what the user must know.
+    /// Rebinds a PVC to its volume if that was retained; otherwise it gets a new one. Returns a note for the user.
     async fn rebind(&self, claim: &Old, body: &mut Value) -> Result<&'static str> {
         let Some(name) = body["spec"]["volumeName"].as_str() else { return Ok("") };
         let path = format!("/api/v1/persistentvolumes/{}", segment(name));
@@ -206,7 +206,8 @@ impl<'a> Restore<'a> {
         Ok("with its retained volume")
     }
 
-    /// The owner references with today's UIDs. One to an owner that is gone would have the object garbage collected.
+    /// Returns the owner references with current UIDs. References to missing owners are dropped, because they would get
+    /// the object garbage collected.
     fn owners(&self, old: &Old) -> Vec<Value> {
         let current = |owner: &Value| {
             let mut owner = owner.clone();

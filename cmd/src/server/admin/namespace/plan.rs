@@ -1,7 +1,7 @@
-//! Which of a namespace's old objects to create again, in which order, and in which form. Pure.
+//! Decides, without I/O, which of a namespace's old objects to recreate, in which order and in which form.
 //!
-//! Data comes first and without its owners: a StatefulSet or operator that found its PVC or Secret missing would create an
-//! empty one. Everything else follows its owners. Owner references are restored last, with the new UIDs.
+//! Data comes first and without its owners: a StatefulSet or operator that found its PVC or Secret missing would create
+//! an empty one. Everything else follows its owners. Owner references are restored last, with the new UIDs.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// Core resources that hold data or configuration, and that no object needs its owner for.
 const DATA: [&str; 5] = ["serviceaccounts", "configmaps", "secrets", "persistentvolumeclaims", "services"];
-/// They would refuse objects that existed before them, or whose usage is not counted yet.
+/// Restored last, because they would reject objects that predate them, or whose usage is not counted yet.
 const LIMITS: [&str; 2] = ["resourcequotas", "limitranges"];
 
 /// An object as it was stored.
@@ -66,7 +66,7 @@ impl Old {
             || (is_controlled && (self.is("v1", "pods") || self.is("discovery.k8s.io/v1", "endpointslices")))
     }
 
-    /// Why it must not be created again.
+    /// Returns the reason why the object must not be recreated, if there is one.
     pub(super) fn skip_reason(&self) -> Option<&'static str> {
         let status = &self.object["status"];
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
@@ -131,7 +131,7 @@ pub(super) fn sort(objects: &mut [Old]) {
     });
 }
 
-/// Makes a Service take new addresses and node ports, for when another has its old ones by now.
+/// Clears a Service's cluster IPs and node ports, for when another Service has taken them.
 pub(super) fn release_addresses(service: &mut Value) {
     if service["spec"]["clusterIP"] != "None" {
         remove(service, "/spec", &["clusterIP", "clusterIPs"]);

@@ -130,7 +130,8 @@ impl Routes {
         state
     }
 
-    /// The caller's client certificate from the CA that signs now; `None` if it has none, or needs no other.
+    /// Reissues the caller's client certificate from the current CA. Returns `None` if the caller has none, or needs no
+    /// new one.
     pub(super) fn reissue(&self, presented: Option<&PeerCerts>) -> Result<Option<Credentials>, Status> {
         let keys = self.parts.identity.authority();
         let certificate = presented.filter(|presented| presented.trusted).and_then(|presented| presented.chain.first());

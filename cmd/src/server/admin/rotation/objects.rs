@@ -27,7 +27,7 @@ const PARALLEL_WRITES: usize = 16;
 const SLICE: Duration = Duration::from_secs(1);
 
 impl Routes {
-    /// Goes on at `cursor`, a key in hex. The response's cursor is empty at the end.
+    /// Re-encrypts objects from `cursor`, a key in hex. The response's cursor is empty at the end.
     pub(super) async fn reencrypt(&self, cursor: &str) -> Result<RotationState, Status> {
         let cursor = hex::decode(cursor).map_err(|_| Status::bad_request("the cursor is not hexadecimal"))?;
         let (store, began) = (&self.parts.store, clock::now());
@@ -53,7 +53,7 @@ impl Routes {
         Ok(state)
     }
 
-    /// Returns a note if the value cannot be read. Whoever changes the object meanwhile uses the new key.
+    /// Re-encrypts one value, and returns a note if it cannot be decrypted. A concurrent write uses the new key anyway.
     async fn rewrite(&self, pair: KeyValue) -> Result<Option<String>, Status> {
         match self.parts.encryption.reencrypt(&pair.key, &pair.value).await {
             Ok(Some(value)) => {

@@ -1,5 +1,5 @@
-//! JSON as etcdctl prints it: messages under the names of their protocol, unset fields left out, bytes in base64, enums as
-//! numbers. Some answers have a form of their own, which scripts know.
+//! JSON as etcdctl prints it: protobuf field names, unset fields left out, bytes in base64, enums as numbers. Some
+//! responses have a special form, which scripts rely on.
 
 use std::fmt::Write;
 use std::sync::OnceLock;
@@ -66,7 +66,7 @@ pub fn text(answer: &Answer<'_>, hex: bool) -> Option<Vec<u8>> {
     Some(text.into_bytes())
 }
 
-/// Nothing is `null` here, as an empty list that was never made is there.
+/// Writes an array. An empty one is `null`, like a nil slice in Go.
 fn array(text: &mut String, items: impl ExactSizeIterator<Item = String>) {
     if items.len() == 0 {
         return text.push_str("null");
@@ -221,7 +221,7 @@ fn capitalized(name: &str) -> String {
     letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
 }
 
-/// A string of JSON that is also safe within HTML, as Go writes it.
+/// Quotes a JSON string with HTML escaping, as Go does.
 fn quoted(value: &str) -> String {
     let mut text = String::from("\"");
     for c in value.chars() {

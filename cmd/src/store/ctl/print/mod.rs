@@ -1,6 +1,6 @@
-//! Answers on standard output, in etcdctl's five formats.
+//! Prints responses to standard output, in etcdctl's five formats.
 //!
-//! A format that an answer cannot be printed in is an error with etcdctl's code, after the command was carried out.
+//! A format that a response does not support is an error with etcdctl's code, after the command has been executed.
 
 mod fields;
 mod json;
@@ -55,7 +55,7 @@ impl Format {
     }
 }
 
-/// What there is to print.
+/// A result to print.
 pub enum Answer<'a> {
     Get(&'a e::RangeResponse),
     Put(&'a e::PutResponse),
@@ -76,7 +76,8 @@ pub enum Answer<'a> {
     File(&'a FileStatus),
     Role(&'a str, &'a e::AuthRoleGetResponse),
     Roles(&'a e::AuthRoleListResponse),
-    /// A sentence to people, the whole answer to programs; in `fields` its header, or nothing.
+    /// A message in the simple format, and the whole response in the machine-readable ones. `fields` prints its header,
+    /// or is unsupported.
     Told {
         text: String,
         whole: Whole,
@@ -84,14 +85,14 @@ pub enum Answer<'a> {
     },
 }
 
-/// Whether keys were asked for.
+/// Whether a lease's keys were requested.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Keys {
     Asked,
     NotAsked,
 }
 
-/// An answer of any kind.
+/// An encoded response of any type.
 pub struct Whole {
     name: &'static str,
     bytes: Vec<u8>,
@@ -104,7 +105,7 @@ impl Whole {
     }
 }
 
-/// How one member does.
+/// The health of one member.
 pub struct Health {
     pub endpoint: String,
     pub health: bool,
@@ -120,8 +121,10 @@ pub struct Printer {
 }
 
 impl Printer {
+    /// Prints a result.
+    ///
     /// # Errors
-    /// The format does not exist for this answer; or standard output is gone.
+    /// The result does not support the format, or standard output is closed.
     pub fn print(self, answer: &Answer<'_>) -> Done {
         let printed = match self.format {
             Format::Simple => Some(simple::text(answer, self)),
@@ -134,21 +137,21 @@ impl Printer {
         out(printed.ok_or_else(unsupported)?)
     }
 
-    /// A sentence, and in the other formats the answer it is about.
+    /// Prints `text` in the simple format, and the response in the others.
     pub fn tell<A: Named>(self, text: String, answer: &A) -> Done {
         self.print(&Answer::Told { text, whole: Whole::of(answer), in_fields: true })
     }
 
-    /// The same for answers that `fields` does not show.
+    /// Like [`Self::print_message`], for responses that do not support `fields`.
     pub fn tell_only<A: Named>(self, text: String, answer: &A) -> Done {
         self.print(&Answer::Told { text, whole: Whole::of(answer), in_fields: false })
     }
 }
 
-/// Writes to standard output, at once and in one piece: a reader waits for every event.
+/// Writes to standard output, unbuffered and in one piece, because a reader waits for every event.
 ///
 /// # Errors
-/// The reader went away: silently, with the code that a shell gives to a program that died of it.
+/// If the pipe is closed, a silent failure with the exit code that a shell reports for SIGPIPE.
 pub fn out(text: impl AsRef<[u8]>) -> Done {
     let written = std::io::stdout().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).write_all(text.as_ref()));
     written.map_err(|error| match error.kind() {
@@ -157,13 +160,13 @@ pub fn out(text: impl AsRef<[u8]>) -> Done {
     })
 }
 
-/// A table of what etcdctl does not have, of box-drawing lines; each row has a cell below each heading.
+/// Draws a table for commands that etcdctl does not have. Each row has one cell per heading.
 pub fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
     table::draw(headings, rows)
 }
 
 fn protobuf(answer: &Answer<'_>) -> Option<Vec<u8>> {
-    // Of leases etcdctl prints the header alone, and scripts read that.
+    // For leases etcdctl prints only the header, and scripts rely on that.
     let header = |header: &Option<e::ResponseHeader>| header.unwrap_or_default().encode_to_vec();
     Some(match answer {
         Answer::Get(answer) => answer.encode_to_vec(),
@@ -237,7 +240,7 @@ fn health_rows(list: &[Health]) -> Vec<Vec<String>> {
     list.iter().map(row).collect()
 }
 
-/// Whether a permission lets read, and whether it lets write.
+/// Returns whether a permission allows reading, and whether it allows writing.
 fn lets(permission: &Permission) -> (bool, bool) {
     (permission.perm_type != 1, permission.perm_type != 0)
 }

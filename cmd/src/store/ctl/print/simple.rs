@@ -1,4 +1,4 @@
-//! The format for people: keys and values as lines, everything else as short sentences.
+//! The human-readable format: keys and values as lines, everything else as short sentences.
 
 use pintle_proto::authpb::Permission;
 use pintle_proto::etcdserverpb as e;

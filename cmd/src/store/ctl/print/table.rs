@@ -1,4 +1,4 @@
-//! Tables of box-drawing lines: headings in the middle, cells to the right.
+//! Tables of box-drawing lines, with centred headings and right-aligned cells.
 
 use super::{Answer, file_rows, hash_rows, health_rows, member_rows, status_rows};
 
@@ -19,7 +19,7 @@ const STATUS: &[&str] = &[
     "ERRORS",
 ];
 
-/// `None` for what is no list.
+/// Formats a result as a table. Returns `None` if it is not a list.
 pub fn text(answer: &Answer<'_>) -> Option<String> {
     let (headings, rows) = match answer {
         Answer::MemberList(answer) => (MEMBERS, member_rows(answer)),
