@@ -1,6 +1,7 @@
-//! The paths of the API's port at which records are read: those of Prometheus and Loki, alerts, and what servers ask each other.
+//! The collector's routes on the API port: the Prometheus and Loki APIs, alerts, and the internal routes between
+//! servers.
 //!
-//! Always holds: a query runs in a thread of its own below the priority of the server, and ends when its client is gone or its time is over.
+//! Invariant: a query runs in its own low-priority thread, and ends when its client disconnects or it times out.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +23,7 @@ const LOKI: &str = "/pintle/v1/loki";
 const ALERTS: &str = "/pintle/v1/alerts";
 const STATE: &str = "/metrics/state";
 pub(crate) const RECORDS: &str = "/pintle/v1/records";
-/// [`Records::answer`] is for these paths and all below them.
+/// The path prefixes that [`Records::answer`] serves.
 pub const PATHS: [&str; 5] = [PROMETHEUS, LOKI, ALERTS, STATE, RECORDS];
 
 const JSON: &str = "application/json";
@@ -37,10 +38,11 @@ pub struct Answer {
 type Parameters = Vec<(String, String)>;
 
 impl Records {
-    /// Answers a request for `path`, with the parameters of its query and form. Nothing is changed.
+    /// Serves a read-only request for `path`, with its query and form parameters.
     ///
     /// # Errors
-    /// 403 without the right, 404 for what is not kept, 503 while it is being opened. Errors of queries are answers, in the forms of their interfaces.
+    /// 403 without permission, 404 for data that is not retained, 503 while it is being opened. Query errors are
+    /// ordinary responses, in the format of Prometheus or Loki.
     pub async fn answer(
         &self,
         cluster: &Cluster,
@@ -58,7 +60,7 @@ impl Records {
         let (needed, right) = match path {
             ALERTS => ("/api/v1/namespaces/kube-system", "get the namespace kube-system".to_owned()),
             STATE => (STATE, format!("get the non-resource URL {STATE}")),
-            // These answers are not filtered. Only a role for all resources has this one.
+            // These responses are not filtered, so they need a permission that only a wildcard role has.
             _ => ("/apis/pintle.io/v1/records", "list records.pintle.io".to_owned()),
         };
         if !visitor.may_get(needed) {
@@ -118,7 +120,7 @@ impl Records {
             return Err(Status::too_many_requests("this server is still reading the cluster", 1));
         }
         self.query(move |_| {
-            // The format wants the samples of a metric together.
+            // The text format requires the samples of a metric to be adjacent.
             let mut families: BTreeMap<String, Writer> = BTreeMap::new();
             objects.each(&mut |name, labels, value| {
                 let family = families.entry(name.to_owned()).or_insert_with(|| {
@@ -138,10 +140,10 @@ impl Records {
         .await
     }
 
-    /// What another server asks.
+    /// Serves the internal routes that other servers call.
     async fn of_server(&self, cluster: &Cluster, path: &str, parameters: Parameters) -> Result<Answer, Status> {
         let parameter = |name: &str| parameters.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value);
-        let time = |name| parameter(name).parse::<i64>().map_err(|_| Status::bad_request(format!("{name} is no time")));
+        let time = |name| parameter(name).parse::<i64>().map_err(|_| Status::bad_request(format!("{name} is not a timestamp")));
         let tsdb = || self.shelves.metrics.get()?.ok_or_else(|| not_kept("metrics"));
         let read = match path {
             "/standing" => return Ok(json(&self.standing(&*cluster.server).await)),
@@ -169,7 +171,7 @@ impl Records {
         read.map(|body| Answer { code: 200, media_type: BYTES, body }).map_err(failed)
     }
 
-    /// Runs `work`, which is to ask now and then whether it is given up.
+    /// Runs `work` in a query thread. It must poll its argument to learn whether it is cancelled.
     async fn query(
         &self,
         work: impl FnOnce(&(dyn Fn() -> bool + Sync)) -> Answer + Send + 'static,

@@ -1,7 +1,7 @@
-//! Keeps the cluster's Events as lines, since the API forgets them after an hour.
+//! Retains the cluster's Events as log lines, since the API server deletes them after an hour.
 //!
-//! Always holds: the cursor is the resource version of the last one that was kept, so a server that was down for less than that hour misses only
-//! repetitions.
+//! The cursor is the resourceVersion of the last stored Event, so a server that was down for less than that hour misses
+//! only repetitions.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -38,7 +38,7 @@ pub(crate) async fn run((records, cluster): Both) {
     let follow = async {
         loop {
             if let Err(error) = keeper.follow().await {
-                tracing::debug!(%error, "events are not kept, will retry");
+                tracing::debug!(%error, "storing events failed, will retry");
             }
             clock::sleep(limits::PULL_BUSY).await;
         }
@@ -76,13 +76,13 @@ impl Keeper {
         }
     }
 
-    /// Keeps those that have changed since the cursor. Returns the version of the list.
+    /// Stores the Events that have changed since the cursor, and returns the list's resourceVersion.
     async fn list(&self) -> Result<String, Box<dyn Error + Send + Sync>> {
         let (cursor, mut params) = (self.archive.cursor(EVENTS), ListParams::default().limit(limits::EVENTS as u32));
         loop {
             let mut page = self.events.list(&params).await?;
             let version = page.metadata.resource_version.unwrap_or_default();
-            // Revisions begin anew in a cluster that was restored.
+            // Revisions may have gone backwards in a restored cluster.
             let kept =
                 cursor.parse().ok().filter(|kept| Ok(*kept) <= version.parse::<u64>().map_err(drop)).unwrap_or(0);
             page.items.retain(|event| resource_version(&event.metadata) > kept);
@@ -116,7 +116,7 @@ fn batch(events: &[Event], now: i64) -> Batch {
             event.last_timestamp.as_ref().map(|time| time.0),
             event.event_time.as_ref().map(|time| time.0),
         ];
-        // Whoever writes an event chooses its time.
+        // The time comes from the Event's author, so it is not trusted.
         let at = times.into_iter().flatten().next().and_then(|time| i64::try_from(time.as_nanosecond()).ok());
         let cut = |text: &Option<String>| text.as_deref().unwrap_or_default().chars().take(2048).collect::<String>();
         let source =

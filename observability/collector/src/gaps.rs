@@ -1,4 +1,4 @@
-//! Copies from other servers the metrics of the time in which this one was down, or not there yet.
+//! Backfills metrics from other servers, for the periods in which this one was down or did not exist.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::shelves::{blocking, now_millis};
 use crate::{Both, Cluster, Records, Target, limits};
 
 pub(crate) async fn run((records, cluster): Both) {
-    // The first scrape closes the gap, which says how long it is.
+    // Wait for the first scrape, which ends the gap and so determines its length.
     clock::sleep(2 * records.options.interval).await;
     loop {
         if let Ok(Some(tsdb)) = records.shelves.metrics.get() {
@@ -41,17 +41,18 @@ async fn fill(records: &Records, cluster: &Cluster, tsdb: &Arc<Tsdb>, other: &Ta
             let answer = ask(format!("{RECORDS}/metrics?start={start}&end={end}")).await?;
             let until = answer.first_chunk().map(|until| Millis::from_be_bytes(*until));
             let until =
-                until.filter(|until| (start + 1..=end).contains(until)).ok_or("the answer is of another time")?;
+                until.filter(|until| (start + 1..=end).contains(until)).ok_or("the response is for another time range")?;
             let (tsdb, block) = (Arc::clone(tsdb), answer.slice(size_of::<Millis>()..));
             blocking(move || tsdb.import(start..until, &block)).await.map_err(|error| error.to_string())?;
-            tracing::info!(from = other.name(), start, until, "metrics of a gap are copied");
+            tracing::info!(from = other.name(), start, until, "backfilled a gap in the metrics");
             start = until;
         }
     }
     Ok(())
 }
 
-/// The parts of `wanted` that lie in none of `lacking`. Slivers come of two clocks, and hold no sample.
+/// Returns the parts of `wanted` outside `lacking`. Slivers come from clock skew and hold no sample, so they are
+/// dropped.
 fn without(mut wanted: Vec<Range<Millis>>, lacking: &[Range<Millis>]) -> Vec<Range<Millis>> {
     for lack in lacking {
         let parts =

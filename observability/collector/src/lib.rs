@@ -1,8 +1,12 @@
-//! What a server remembers of its cluster, and what it raises an alert for: metrics, logs of containers, the audit log, events.
+//! The observability collector of a server: retains metrics, container logs, the audit log and Events, and raises
+//! alerts.
 //!
-//! Flow: [`scrape`] and [`state`] → time series; [`pull`] and [`events`] → archives of lines; both → [`answer`]. [`alerts`] looks at the servers themselves.
-//! Always holds: each server collects for itself, and nothing of this goes through Raft, so it neither slows the store nor needs it to be read (ADR 31).
-//! Nothing is added while the disk is nearly full, and no failure here stops the server.
+//! Flow: [`scrape`] and [`state`] → time series; [`pull`] and [`events`] → log archives; both → [`routes`]. [`alerts`]
+//! checks the servers themselves.
+//!
+//! Invariants: each server collects independently, and none of this goes through Raft, so it neither slows the store
+//! nor needs it for queries (ADR 31). Nothing is written while the disk is nearly full, and no failure here stops the
+//! server.
 
 mod alerts;
 mod answer;
@@ -37,7 +41,7 @@ pub use rights::Visitor;
 use shelves::Shelves;
 pub use targets::Target;
 
-/// How much is kept, and when alerts fire. A size of 0 keeps nothing of that kind.
+/// Retention limits and alert thresholds. A size of 0 disables that kind of data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     pub metrics_bytes: u64,
@@ -45,11 +49,11 @@ pub struct Options {
     pub audit_bytes: u64,
     pub events_bytes: u64,
     pub age: Duration,
-    /// Time between two samples of a series.
+    /// The scrape interval.
     pub interval: Duration,
-    /// How long something has to be wrong before its alert fires.
+    /// How long a condition must hold before its alert fires.
     pub alert_after: Duration,
-    /// How old the last backup may be; zero for any age.
+    /// The maximum age of the last backup; zero disables that alert.
     pub backup_age: Duration,
 }
 
@@ -68,16 +72,16 @@ impl Default for Options {
     }
 }
 
-/// The server that keeps the records, with its ways to the others.
+/// The server that runs the collector, and its connections to other servers and nodes.
 pub trait Server: Send + Sync + 'static {
     fn name(&self) -> &str;
-    /// All servers, this one among them.
+    /// Returns all servers, including this one.
     fn members(&self) -> Vec<Member>;
-    /// Names of the members that only vote. They have no API, metrics or logs.
+    /// Returns the names of the witnesses, which have no API, metrics or logs.
     fn witnesses(&self) -> Vec<String> {
         Vec::new()
     }
-    /// Keys that one server uses and another lacks, a phrase for each.
+    /// Describes each key that one server uses and another lacks.
     fn key_conflicts(&self) -> Vec<String> {
         Vec::new()
     }
@@ -85,13 +89,13 @@ pub trait Server: Send + Sync + 'static {
     fn unreadable_keys(&self) -> Vec<String> {
         Vec::new()
     }
-    /// What `target` answers to `GET path`, up to `most` bytes. It has no deadline.
+    /// Sends `GET path` to `target`, and returns a body of up to `most` bytes. It has no timeout.
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>>;
     /// The alarms and certificates that this server knows of.
     fn standing(&self) -> Standing;
-    /// Whether a leader confirms a read. It has no deadline.
+    /// Whether a leader confirms a linearizable read (ReadIndex). It has no timeout.
     fn reaches_leader(&self) -> BoxFuture<'_, bool>;
-    /// The metrics of its store, in the text format of Prometheus.
+    /// Returns the store's metrics, in the Prometheus text format.
     fn store_metrics(&self) -> String;
     /// Backups that were taken of this server since it started.
     fn backups(&self) -> u64;
@@ -105,7 +109,7 @@ pub struct Member {
     pub is_voter: bool,
 }
 
-/// The cluster as a server's controllers have it.
+/// The collector's access to the cluster: the server, and the clients and caches of its controllers.
 #[derive(Clone)]
 pub struct Cluster {
     pub server: Arc<dyn Server>,
@@ -118,7 +122,7 @@ pub struct Records {
     options: Options,
     shelves: Shelves,
     alerts: Mutex<alerts::Report>,
-    /// Places for queries in work.
+    /// Permits for concurrent queries.
     queries: Arc<Semaphore>,
 }
 
@@ -129,7 +133,7 @@ impl Records {
         Arc::new(Self { options, shelves, alerts: Mutex::default(), queries })
     }
 
-    /// Opens what was kept and goes on collecting, in the background, until `group` stops.
+    /// Opens the retained data and starts collecting in the background, until `group` stops.
     pub fn start(self: &Arc<Self>, cluster: &Cluster, group: &Group) {
         let both = || (Arc::clone(self), cluster.clone());
         group.spawn_until_stopped("kept-metrics", scrape::run(both()));
@@ -140,14 +144,15 @@ impl Records {
         group.spawn_until_stopped("alerts", alerts::run(both(), group.clone()));
     }
 
-    /// Leaves this server's audit events, each with its time in nanoseconds, where all servers collect them. Blocks.
+    /// Appends this server's audit events, each with its time in nanoseconds, to the spool from which all servers pull
+    /// them. Blocks.
     ///
     /// # Errors
-    /// That of the file system.
+    /// Writing to the file system fails.
     pub fn keep_audit(&self, events: &[(i64, Bytes)]) -> io::Result<()> {
         self.shelves.spool_audit(events)
     }
 }
 
-/// What each task works with.
+/// The state that each task gets.
 type Both = (Arc<Records>, Cluster);

@@ -1,64 +1,65 @@
-//! The bounds of this crate (I11).
+//! The limits of this crate (I11).
 
 use std::time::Duration;
 
-/// The smallest size of a kind of records that is kept at all: a few of its files.
+/// The smallest non-zero size limit for one kind of data: a few of its files.
 pub const LEAST_BYTES: u64 = 8 << 20;
-/// Free bytes of the disk below which nothing is added: the store needs them more.
+/// The free disk space below which nothing is written, because the store needs it more.
 pub const RESERVE_BYTES: u64 = 512 << 20;
-/// Audit events that wait on their own server for the others: hours of a busy cluster.
+/// The size of the spool in which a server's audit events wait to be pulled: hours of a busy cluster.
 pub const AUDIT_SPOOL_BYTES: u64 = 64 << 20;
-/// Pause before files that could not be opened are tried again.
+/// The delay before opening a storage directory is retried.
 pub const OPEN_AGAIN: Duration = Duration::from_secs(30);
-/// Time between two syncs of an archive. What a power cut takes of it is collected again.
+/// The interval between syncs of an archive. Lines lost in a power cut are pulled again.
 pub const ARCHIVE_SYNC: Duration = Duration::from_secs(10);
 
-/// Series that get samples: those of some 50,000 pods.
+/// The maximum number of active series: enough for about 50,000 pods.
 pub const SERIES: usize = 1_000_000;
-/// Series of one node, so that no node takes the room of the others: ten times those of 110 pods.
+/// The maximum number of series per node, so that no node crowds out the others: ten times those of 110 pods.
 pub const NODE_SERIES: usize = 30_000;
-/// The text of one target's metrics.
+/// The size limit of one scrape response.
 pub const SCRAPE_BYTES: usize = 16 << 20;
-/// A sample that was measured this near to its scrape counts as measured then, which costs no bytes.
+/// A sample this close to its scrape time gets the scrape's timestamp, which takes no extra bytes.
 pub const SAME_TIME_MILLIS: i64 = 500;
-/// Time for one answer of a node or server.
+/// The timeout of one request to a node or server.
 pub const ANSWER: Duration = Duration::from_secs(10);
-/// Time between two looks for nodes and servers that have come or gone.
+/// The interval of target discovery.
 pub const TARGETS_LOOK: Duration = Duration::from_secs(2);
 
-/// Time between two looks for what other servers have of the time in which this one was down.
+/// The interval between attempts to backfill gaps from other servers.
 pub const GAPS_LOOK: Duration = Duration::from_secs(300);
-/// One piece of it, and the time for that piece.
+/// The size limit and timeout of one backfill request.
 pub const EXPORT_BYTES: usize = 64 << 20;
 pub const EXPORT_ANSWER: Duration = Duration::from_secs(60);
 
-/// Pause between two pulls of lines: after one that brought some, and at most after those that brought none.
+/// The pause between two log pulls: after one that returned lines, and at most after empty ones.
 pub const PULL_BUSY: Duration = Duration::from_secs(1);
 pub const PULL_QUIET: Duration = Duration::from_secs(4);
-/// The longest pause for a target that keeps no lines, such as a simulated node; in a large cluster ten rounds of all nodes.
+/// The longest pause for a target without a spool, such as a simulated node. In a large cluster it is ten rounds of all
+/// nodes.
 pub const PULL_ABSENT: Duration = Duration::from_secs(120);
-/// Nodes that a server asks for lines in a second; in a larger cluster each is asked less often.
+/// The number of nodes that a server pulls from per second. In a larger cluster each is pulled less often.
 pub const PULLS_A_SECOND: u32 = 50;
-/// Pages that are on their way, and that are being stored. A page has 1 MB, and tens of MB when unpacked.
+/// The number of pages in flight, and of pages being stored. A page has 1 MB, and tens of MB when decompressed.
 pub const PULLS: usize = 16;
 pub const APPENDS: usize = 2;
 /// Events that are listed or stored at once.
 pub const EVENTS: usize = 500;
-/// Pause after a few of them, so that a flood is stored in few appends.
+/// The pause after a small batch of Events, so that a flood is stored in few appends.
 pub const EVENTS_GATHER: Duration = Duration::from_millis(100);
 
-/// Queries in work, each in a thread that yields to the rest of the server; others wait.
+/// The number of concurrent queries, each in a low-priority thread. Others wait.
 pub const QUERIES: usize = 2;
 pub const QUERY_NICENESS: i32 = 10;
-/// The longest time of one query; Grafana gives up then, too.
+/// The query timeout, which matches Grafana's.
 pub const QUERY_TIME: Duration = Duration::from_secs(30);
 
-/// Time for a leader to confirm a read: more than an election takes.
+/// The timeout for a leader to confirm a read; longer than an election takes.
 pub const LEADER_ANSWER: Duration = Duration::from_secs(2);
-/// Time for a server to say how it is, with that.
+/// The timeout for a server's health report, which includes that read.
 pub const STANDING_ANSWER: Duration = Duration::from_secs(3);
 pub const STANDING_BYTES: usize = 1 << 20;
-/// An alert that goes on is sent again after this time, as Alertmanager does.
+/// The repeat interval of notifications for an alert that keeps firing, as in Alertmanager.
 pub const ALERT_REPEAT: Duration = Duration::from_secs(4 * 3600);
-/// Names in the message of an alert; the rest is counted.
+/// The number of names listed in an alert's message; the rest are counted.
 pub const ALERT_NAMES: usize = 5;

@@ -1,7 +1,7 @@
-//! Collects lines from the spools of nodes (containers) and of servers (audit events).
+//! Pulls log lines from the spools of nodes (container logs) and of servers (audit events).
 //!
-//! Always holds: lines and the cursor after them are stored together, so each line is kept once; `job`, `node` and `server` say where a line was
-//! collected, whatever the sender says.
+//! Invariants: lines are stored together with the cursor that follows them, so each is stored once. The labels `job`,
+//! `node` and `server` are set here, whatever the sender claims.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::{Both, Cluster, limits};
 /// The values of the label `job`.
 pub(crate) const PODS: &str = "pods";
 pub(crate) const AUDIT: &str = "audit";
-/// The labels that a node may give.
+/// The labels that a node may set.
 const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
 
 struct Puller {
@@ -35,14 +35,14 @@ struct Puller {
     appends: Semaphore,
 }
 
-/// What a pull has brought.
+/// The result of one pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Brought {
-    /// Lines, and there are more.
+    /// Some lines, with more to come.
     Part,
     Lines,
     Nothing,
-    /// The target keeps none.
+    /// The target has no spool.
     NoSpool,
 }
 
@@ -93,7 +93,8 @@ impl Puller {
         let page = match cluster.ask(target, &path, PAGE_BYTES, limits::ANSWER).await {
             Ok(answer) => Page::decode(&answer).map_err(io::Error::other)?,
             Err(status) if status.code == 404 => return Ok(Brought::NoSpool),
-            // Others tell of a node or server that is gone or starting, or of a lost quorum. Its lines wait there.
+            // The target is down or starting, or the quorum is lost. That is reported elsewhere, and the lines wait in
+            // its spool.
             Err(status) if matches!(status.code, 429 | 503 | 504) => return Ok(Brought::Nothing),
             Err(status) => return Err(io::Error::other(status.message)),
         };
@@ -110,7 +111,7 @@ impl Puller {
             let told = |error: &_| tracing::warn!(%target, %error, "lines are lost");
             let batches = page.batches().filter_map(|batch| batch.inspect_err(told).ok());
             match archive.append(&source, &page.cursor, &mut batches.map(|batch| labelled(batch, &target, &jobs))) {
-                // It would be too large each time, and all later lines would wait behind it.
+                // Skip the page: it would be too large on every retry, and would block all later lines.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                     tracing::warn!(%target, %error, "lines are lost");
                     archive.append(&source, &page.cursor, &mut std::iter::empty())
@@ -135,7 +136,7 @@ fn labelled(mut batch: Batch, target: &Target, jobs: &SharedReflector<Job>) -> B
     batch
 }
 
-/// The CronJob that has made the Job of a stream.
+/// Returns the CronJob that owns a stream's Job.
 fn cron_job(labels: &Labels, jobs: &SharedReflector<Job>) -> Option<String> {
     labels.get("workload_kind").filter(|kind| *kind == "Job")?;
     let job = jobs.get(&Key::new(labels.get("namespace")?, labels.get("workload")?))?;

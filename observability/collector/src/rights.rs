@@ -1,6 +1,8 @@
-//! What somebody sees of the records: what their Kubernetes rights show them of the present.
+//! Authorization of metrics and logs: users see the history of what their Kubernetes permissions let them see in the
+//! present.
 //!
-//! Always holds: queries read only through [`Seen`] and [`Sight::stream`], so no function of a query can tell anything of other series or lines.
+//! Invariant: queries read only through [`Filtered`] and [`Permissions::stream`], so no query function can reveal
+//! anything about other series or lines.
 
 use std::collections::HashMap;
 use std::io;
@@ -15,27 +17,28 @@ use crate::events::EVENTS;
 use crate::pull::{AUDIT, PODS};
 use crate::scrape::SERVER_JOB;
 
-/// Somebody who asks.
+/// The authenticated user of a request.
 pub trait Visitor: Send + Sync + 'static {
-    /// Whether they may `GET` this path of the API.
+    /// Whether the user may `GET` this path of the Kubernetes API.
     fn may_get(&self, path: &str) -> bool;
 }
 
-/// A right that is given by namespace: the path below it.
+/// A namespaced permission. `BELOW` has its path within the namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Right {
     Pods,
-    /// Of any pod: no pod has this name, so no rule for some of them applies.
+    /// The logs of all pods. The path names an impossible pod, so that rules for specific pods do not apply.
     Logs,
     Events,
 }
 
 const BELOW: [&str; 3] = ["pods", "pods/_/log", "events"];
 
-/// Audit events may hold Secrets. So their right is that of a resource, although the API has none: roles that only read often get all non-resource URLs.
+/// Audit events may hold Secrets, so they need a resource permission, although the API has no such resource: read-only
+/// roles often get all non-resource URLs.
 const AUDIT_EVENTS: &str = "/apis/audit.k8s.io/v1/events";
 
-/// The rights of one visitor during one query.
+/// The permissions of one user, cached for one query.
 pub(crate) struct Sight {
     visitor: Arc<dyn Visitor>,
     has_nodes: bool,
@@ -81,7 +84,7 @@ impl Sight {
     }
 }
 
-/// The series of a source that are in sight.
+/// A source of series, filtered by a user's permissions.
 pub(crate) struct Seen<'a>(pub &'a dyn Source, pub &'a Sight);
 
 impl Source for Seen<'_> {

@@ -1,7 +1,7 @@
-//! Takes the metrics of each node and server, and those of the cluster's objects, once in an interval.
+//! Scrapes the metrics of each node and server, and those of the cluster's objects, once per interval.
 //!
-//! Series get the labels that kube-prometheus would give them, which the usual dashboards select by.
-//! Always holds: a node adds series only under its own name and under the names of a node's metrics.
+//! Series get the labels that kube-prometheus would give them, which the usual dashboards select by. Invariant: a node
+//! can add series only under its own name, and only with the prefixes of node metrics.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::state::Objects;
 use crate::targets::{self, Target};
 use crate::{Both, Cluster, Records, limits};
 
-/// A job: how the names of its metrics begin, and its labels.
+/// A scrape job: the prefix of its metric names, and its labels.
 type Job = (&'static str, &'static [(&'static str, &'static str)]);
 
 const NODE_JOBS: &[Job] = &[
@@ -29,10 +29,11 @@ const NODE_JOBS: &[Job] = &[
 const SERVER_JOBS: &[Job] = &[("", &[("job", SERVER_JOB)])];
 pub(crate) const SERVER_JOB: &str = "apiserver";
 const STATE_JOB: &str = "kube-state-metrics";
-/// Labels of cAdvisor that change with each start of a container. Without them a crash loop is one series.
+/// The cAdvisor labels that change with each start of a container. They are dropped, so that a crash loop is one
+/// series.
 const DROPPED: [&str; 2] = ["id", "name"];
 
-/// Takes labels with the name among them, a time of the sample's own, and a value.
+/// Receives a sample: its labels including the name, its own timestamp if any, and its value.
 type Add<'a> = &'a mut dyn FnMut(&[(&str, &str)], Option<Millis>, f64);
 
 pub(crate) async fn run((records, cluster): Both) {
@@ -43,11 +44,12 @@ pub(crate) async fn run((records, cluster): Both) {
     tokio::join!(of_targets, of_objects(&records, Objects::new(&cluster.reflectors), &tsdb));
 }
 
-/// The next moment at which `name` is scraped. Targets are spread over the interval, and all servers come at the same moment.
+/// Waits for the next scrape time of `name`, and returns it. Targets are spread over the interval, and all servers
+/// scrape a target at the same moment.
 async fn turn(name: &str, interval: Duration) -> Millis {
     let interval = interval.as_millis() as i64;
     let offset = (BuildHasherDefault::<DefaultHasher>::default().hash_one(name) % interval as u64) as i64;
-    // A timer may fire a moment before the wall clock has come to its time.
+    // A timer may fire slightly before the wall clock reaches its time.
     let now = now_millis();
     let wait = interval - (now + 50 - offset).rem_euclid(interval) + 50;
     clock::sleep(Duration::from_millis(wait as u64)).await;
@@ -88,7 +90,7 @@ async fn text_of(cluster: &Cluster, target: &Target) -> Option<Vec<u8>> {
     };
     match target {
         Target::Node(_) => ask("/metrics/kept").await.map(Vec::from),
-        // Both tell of the process; of two samples with one time the first is kept.
+        // Both have process metrics; of two samples with the same timestamp, the first wins.
         Target::Server(_) => {
             Some([ask("/metrics").await?, ask(&format!("{RECORDS}/store")).await.unwrap_or_default()].concat())
         }
@@ -102,7 +104,7 @@ fn refusals(refused: usize) -> Result<(), String> {
     }
 }
 
-/// The samples in the answer of a target, if it gave one, and whether it is `up`.
+/// Adds the samples of a target's response, if there is one, and the `up` series.
 fn samples(target: &Target, text: Option<&str>, scraped: Millis, add: Add<'_>) {
     let (jobs, own, most): (_, &[_], _) = match target {
         Target::Node(name) => (NODE_JOBS, &[("instance", name.as_str()), ("node", name)], limits::NODE_SERIES),
@@ -115,9 +117,9 @@ fn samples(target: &Target, text: Option<&str>, scraped: Millis, add: Add<'_>) {
         count += 1;
         if count <= most {
             let kept = labels.iter().filter(|(label, _)| *prefix != "container_" || !DROPPED.contains(label));
-            // Of two labels with one name the first counts.
+            // Of two labels with the same name, the first wins.
             let labels: Vec<_> = job.iter().chain(own).chain(kept).copied().collect();
-            // Only a rate needs the very moment.
+            // Only counters need their exact timestamp, for rates.
             let is_apart =
                 |at: &Millis| name.ends_with("_total") && at.abs_diff(scraped) > limits::SAME_TIME_MILLIS as u64;
             add(&labels, at.filter(is_apart), value);
@@ -129,7 +131,7 @@ fn samples(target: &Target, text: Option<&str>, scraped: Millis, add: Add<'_>) {
     }
 }
 
-/// The objects of the cluster and this server's records; after them the round is synced.
+/// Samples the cluster's objects and this server's alerts once per interval, and then syncs the database.
 async fn of_objects(records: &Arc<Records>, objects: Objects, tsdb: &Arc<Tsdb>) {
     let (objects, mut trouble) = (Arc::new(objects), Trouble::default());
     loop {

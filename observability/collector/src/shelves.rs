@@ -1,6 +1,7 @@
-//! The files of the records: one directory for each kind, each with a bound of its own, so that a flood of one kind pushes out no other.
+//! The collector's storage: one directory per kind of data, each with its own size limit, so that a flood of one kind
+//! evicts no other.
 //!
-//! Always holds: a kind is opened in the background, by the task that fills it; until then queries are told to come again.
+//! Each kind is opened in the background by the task that fills it. Until then, queries get a retryable error.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,7 +28,7 @@ pub(crate) struct Shelves {
     pub logs: Shelf<Archive>,
     pub audit: Shelf<Archive>,
     pub events: Shelf<Archive>,
-    /// Opened by the first audit event: most servers have no policy.
+    /// Opened by the first audit event, because most servers have no audit policy.
     audit_spool: Mutex<Option<Arc<Spool>>>,
     is_crowded: AtomicBool,
 }
@@ -41,7 +42,7 @@ pub(crate) struct Shelf<T> {
     opened: OnceLock<Arc<T>>,
 }
 
-/// Bytes of a file system.
+/// The size and free space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Disk {
     pub size: u64,
@@ -70,14 +71,14 @@ impl Shelves {
         [&self.logs, &self.audit, &self.events]
     }
 
-    /// The disk of the server's data.
+    /// Returns the usage of the disk that holds the server's data.
     pub fn disk(&self) -> Option<Disk> {
         let found = statvfs(self.directory.parent()?).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
         Some(Disk { size: bytes(found.blocks()), available: bytes(found.blocks_available()) })
     }
 
-    /// Whether anything may be added.
+    /// Whether the disk has enough free space to write.
     pub fn has_room(&self) -> bool {
         let is_crowded = self.disk().is_some_and(|disk| disk.available < limits::RESERVE_BYTES);
         match (self.is_crowded.swap(is_crowded, Ordering::Relaxed), is_crowded) {
@@ -120,7 +121,7 @@ impl<T: Send + Sync + 'static> Shelf<T> {
         Self { name, directory: directory.join(name), bytes, age, open, opened: OnceLock::new() }
     }
 
-    /// Tries until it is open. `None` if nothing of this kind is kept.
+    /// Opens the storage, retrying until it succeeds. Returns `None` if this kind is disabled.
     pub async fn open(&self) -> Option<Arc<T>> {
         if self.bytes == 0 {
             return None;
@@ -130,18 +131,18 @@ impl<T: Send + Sync + 'static> Shelf<T> {
             match blocking(move || open(&directory, bytes, age)).await {
                 Ok(opened) => return Some(Arc::clone(self.opened.get_or_init(|| Arc::new(opened)))),
                 Err(error) => {
-                    tracing::error!(%error, directory = %self.directory.display(), "records cannot be opened, will retry");
+                    tracing::error!(%error, directory = %self.directory.display(), "cannot open metrics or log storage, will retry");
                     clock::sleep(limits::OPEN_AGAIN).await;
                 }
             }
         }
     }
 
-    /// `None` if nothing of this kind is kept.
+    /// Returns the open storage, or `None` if this kind is disabled.
     pub fn get(&self) -> Result<Option<Arc<T>>, Status> {
         match self.opened.get() {
             None if self.bytes > 0 => Err(Status::service_unavailable(format!(
-                "this server is still opening its kept {}; if that lasts, its log says why",
+                "this server is still opening its retained {}; if that lasts, its log says why",
                 self.name
             ))),
             opened => Ok(opened.cloned()),
@@ -149,7 +150,7 @@ impl<T: Send + Sync + 'static> Shelf<T> {
     }
 }
 
-/// Syncs an archive and drops what is too old, until this is dropped.
+/// Syncs an archive and deletes expired lines periodically, until dropped.
 pub(crate) async fn maintain(name: &'static str, archive: Arc<Archive>) {
     let (mut ticker, mut trouble) = (clock::ticker(limits::ARCHIVE_SYNC), Trouble::default());
     loop {
@@ -159,7 +160,7 @@ pub(crate) async fn maintain(name: &'static str, archive: Arc<Archive>) {
     }
 }
 
-/// Runs work on files outside the runtime's threads. A panic in it is an error.
+/// Runs blocking file I/O off the runtime's threads. A panic in it becomes an error.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -174,7 +175,7 @@ pub(crate) fn now_nanos() -> i64 {
     jiff::Timestamp::try_from(clock::wall()).unwrap_or_default().as_nanosecond() as i64
 }
 
-/// Logs the first of a row of failures.
+/// Logs only the first of consecutive failures.
 #[derive(Default)]
 pub(crate) struct Trouble {
     is_failing: bool,
@@ -183,7 +184,7 @@ pub(crate) struct Trouble {
 impl Trouble {
     pub fn tell<T>(&mut self, what: &str, outcome: Result<T, impl std::fmt::Display>) -> Option<T> {
         if let (Err(error), false) = (&outcome, self.is_failing) {
-            tracing::warn!(what, %error, "records are not kept, will retry");
+            tracing::warn!(what, %error, "collecting metrics or logs failed, will retry");
         }
         self.is_failing = outcome.is_err();
         outcome.ok()

@@ -1,6 +1,7 @@
-//! The objects of the cluster as metrics, by the names of kube-state-metrics, out of the caches that the controllers have anyway.
+//! Object metrics with the names of kube-state-metrics, computed from the controllers' informer caches.
 //!
-//! Unlike there, a phase or condition has a series only for the state that it is in: that halves the series of a pod.
+//! Unlike in kube-state-metrics, a phase or condition has a series only for its current state, which halves the series
+//! per pod.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use pintle_client::object::controller_of;
 use pintle_client::reflector::Reflected;
 use pintle_client::{Reflectors, SharedReflector};
 
-/// Takes the name of a metric, labels and a value.
+/// Receives a sample: metric name, labels and value.
 pub(crate) type Add<'a> = &'a mut dyn FnMut(&str, &[(&str, &str)], f64);
 
 pub(crate) struct Objects(Vec<Box<dyn Kind>>);
@@ -23,7 +24,7 @@ trait Kind: Send + Sync {
     fn each(&self, add: Add<'_>);
 }
 
-/// The objects of a kind, the label that names one, and its metrics.
+/// The cache of one kind, the label that names an object, and the function that emits its metrics.
 struct Table<K>(SharedReflector<K>, &'static str, fn(&K, Add<'_>));
 
 impl<K: Reflected> Kind for Table<K> {
@@ -56,7 +57,7 @@ impl Objects {
         ])
     }
 
-    /// Caches that are still filling would say that everything has ended.
+    /// Whether all caches have synced. Before that, it would look as if every object were gone.
     pub fn are_ready(&self) -> bool {
         self.0.iter().all(|kind| kind.is_ready())
     }

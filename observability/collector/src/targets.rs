@@ -1,4 +1,4 @@
-//! The nodes and servers that are collected from, and a task for each of them as long as it is there.
+//! Target discovery: the nodes and servers to collect from, with one task for each while it exists.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -53,11 +53,12 @@ impl Cluster {
 
     pub(crate) async fn ask(&self, target: &Target, path: &str, most: usize, time: Duration) -> Result<Bytes, Status> {
         let asked = clock::timeout(time, self.server.ask(target, path, most)).await;
-        asked.unwrap_or_else(|_| Err(Status::service_unavailable(format!("no answer within {time:?}"))))
+        asked.unwrap_or_else(|_| Err(Status::service_unavailable(format!("no response within {time:?}"))))
     }
 }
 
-/// Runs `work` once for each target that `all` names, until this is dropped. The work ends by itself when its target is gone.
+/// Runs `work` once for each target that `all` returns, until dropped. The work must end by itself when its target is
+/// gone.
 pub(crate) async fn each<F>(all: impl Fn() -> Vec<Target>, work: impl Fn(Target) -> F)
 where
     F: Future<Output = ()> + Send + 'static,

@@ -1,6 +1,8 @@
-//! The files of the page, as `make page` has built them into `built/`. They are part of the program, so cargo needs no npm.
+//! The dashboard's static files, which `make page` builds into `built/`. They are embedded in the binary, so cargo
+//! needs no npm.
 //!
-//! Always holds: the page runs only its own scripts, talks only to where it came from, and is shown in no frame.
+//! Invariant: the Content Security Policy lets the dashboard run only its own scripts and connect only to its origin,
+//! and forbids framing it.
 
 use std::io::Write;
 use std::sync::LazyLock;
@@ -39,12 +41,12 @@ const GUARDS: [(&str, &str); 6] = [
     ("x-content-type-options", "nosniff"),
     ("cross-origin-opener-policy", "same-origin"),
     ("referrer-policy", "no-referrer"),
-    // Names stay the same from version to version, so the browser asks each time whether its copy still holds.
+    // File names stay the same across versions, so the browser must revalidate its copy each time.
     ("cache-control", "no-cache"),
     ("vary", "accept-encoding"),
 ];
 
-/// Tag and compressed content of each file, made when the first is asked for.
+/// The ETag and gzipped content of each file, computed at the first request.
 static PACKED: LazyLock<[(String, Option<Bytes>); FILES.len()]> = LazyLock::new(|| {
     FILES.map(|(_, _, content)| {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
@@ -53,7 +55,7 @@ static PACKED: LazyLock<[(String, Option<Bytes>); FILES.len()]> = LazyLock::new(
     })
 });
 
-/// Answers a request for [`PAGE`] or a path below it.
+/// Serves a request for [`PAGE`] or a path below it.
 pub fn serve<B>(request: &Request<B>) -> Response<Bytes> {
     let mut response = answer(request).unwrap_or_default();
     response

@@ -1,7 +1,7 @@
-//! The store's keys as folders, and the versions of one key. Only reads.
+//! A read-only browser for the store: keys as folders, and the versions of one key.
 //!
-//! Keys are any bytes, so they travel as base64url beside their readable form. Always holds: the work grows with what is shown, not with what lies in the
-//! folders, but for counting these.
+//! Keys are arbitrary bytes, so they are sent as base64url beside their readable form. Apart from counting each
+//! folder's keys, the work grows only with the entries shown.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
@@ -24,7 +24,7 @@ fn end_of(prefix: &[u8]) -> Vec<u8> {
 }
 
 async fn read(servers: &dyn Servers, request: RangeRequest) -> Result<RangeResponse, Status> {
-    // This server's own copy: also a cluster without a leader can be looked into.
+    // Read this server's own replica, so that a cluster without a leader can be inspected too.
     servers.range(RangeRequest { serializable: true, ..request }).await.map_err(Status::internal)
 }
 

@@ -1,8 +1,9 @@
-//! The page that every server shows, and the few answers that it needs beside the Kubernetes API.
+//! The web dashboard that every server serves, and the few API routes that it needs beside the Kubernetes API.
 //!
-//! [`files`] are the page itself, built from `page/`. [`Dashboard`] answers below [`API`] with what a browser should not work out from whole lists, or
-//! cannot get from that API: counts, members, keys of the store, explanations.
-//! Always holds: a [`Visitor`] sees nothing that their rights would not let them read by other means, and every answer is bounded (`limits`).
+//! [`files`] are its static files, built from `page/`. [`Dashboard`] serves the routes below [`API`] with data that a
+//! browser should not compute from whole lists, or cannot get from the Kubernetes API: counts, members, store keys and
+//! diagnoses. Invariants: a [`Visitor`] sees nothing that their permissions would not let them read by other means, and
+//! every response is bounded (`limits`).
 
 pub mod files;
 mod keys;
@@ -22,15 +23,15 @@ use pintle_why::Subject;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Where the page is, and where its answers are.
+/// The URL paths of the dashboard and of its API.
 pub const PAGE: &str = "/ui";
 pub const API: &str = "/pintle/v1";
 
-/// Somebody who asks, with their way to the Kubernetes API.
+/// The authenticated user of a request, with their access to the Kubernetes API.
 pub trait Visitor: pintle_why::Source {
-    /// Whether they may `GET` this path of the API.
+    /// Whether the user may `GET` this path of the Kubernetes API.
     fn may_get(&self, path: &str) -> bool;
-    /// Whether the store's own port would let them in.
+    /// Whether the store's etcd port would admit the user.
     fn may_use_the_store(&self) -> bool;
 }
 
@@ -45,11 +46,11 @@ pub trait Servers: Send + Sync {
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Members {
-    /// The server that answers.
+    /// The server that responds.
     pub asked: String,
     pub leader: Option<String>,
     pub members: Vec<Member>,
-    /// Who led since that server started, the oldest first.
+    /// The leaders since that server started, oldest first.
     pub terms: Vec<Term>,
 }
 
@@ -59,7 +60,7 @@ pub struct Member {
     pub name: String,
     pub address: String,
     pub is_voter: bool,
-    /// `None` if it does not answer.
+    /// `None` if the member does not respond.
     pub state: Option<MemberState>,
 }
 
@@ -70,7 +71,7 @@ pub struct MemberState {
     /// Index of the last entry that it has applied.
     pub applied: u64,
     pub database_bytes: i64,
-    /// Alarms, in etcd's words.
+    /// Its alarms, as etcd reports them.
     pub errors: Vec<String>,
 }
 
@@ -83,21 +84,21 @@ pub struct Term {
     pub leader: Option<String>,
 }
 
-/// The value of a parameter of the query; empty if it is not given.
+/// Looks up a query parameter, which is empty if it is not given.
 pub type Parameters<'a> = &'a (dyn Fn(&str) -> String + Sync);
 
 pub struct Dashboard {
     pub servers: Arc<dyn Servers>,
-    /// The caches that the controllers of this server have anyway.
+    /// The informer caches of this server's controllers.
     pub pods: SharedReflector<Pod>,
     pub nodes: SharedReflector<Node>,
 }
 
 impl Dashboard {
-    /// Answers `GET` of the path `name` below [`API`].
+    /// Serves `GET` for the path `name` below [`API`].
     ///
     /// # Errors
-    /// 403 without the right, 400 for parameters that cannot be read, 404 for what is not there.
+    /// 403 without permission, 400 for invalid parameters, 404 for an unknown path or object.
     pub async fn answer(&self, visitor: &dyn Visitor, name: &str, parameter: Parameters<'_>) -> Result<Value, Status> {
         match name {
             "overview" => {
@@ -154,7 +155,7 @@ impl Dashboard {
         }
     }
 
-    /// Caches that are still filling would show an empty cluster.
+    /// Fails until the caches have synced, because they would show an empty cluster.
     fn require_caches(&self) -> Result<(), Status> {
         match self.pods.is_ready() && self.nodes.is_ready() {
             true => Ok(()),

@@ -1,6 +1,6 @@
-//! Bounds of the answers (I11). Each is what a person reads at once; the page asks again for more.
+//! The limits on responses (I11). Each is about what a person reads at once; the dashboard requests more as needed.
 
-/// Groups of pods that are not ready, and nodes that are not.
+/// The number of groups of unready pods, and of unready nodes.
 pub const TROUBLES: usize = 100;
 /// Rows of the table of nodes.
 pub const NODES: usize = 100;

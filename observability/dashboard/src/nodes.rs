@@ -1,4 +1,4 @@
-//! A window into the nodes, each with what its pods have requested. Pure.
+//! One page of the node table, with the resource requests of each node's pods. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -25,11 +25,11 @@ struct Row {
     is_ready: bool,
     is_cordoned: bool,
     allocatable: Load,
-    /// `None` for who may not list pods.
+    /// `None` if the user may not list pods.
     requested: Option<Load>,
 }
 
-/// Cores, bytes, pods.
+/// CPU in cores, memory in bytes, and a pod count.
 #[derive(Debug, Default, PartialEq, Serialize)]
 struct Load {
     cpu: f64,

@@ -1,4 +1,4 @@
-//! The counts of the first view, and the pods that are not ready, in groups that have one cause. Pure.
+//! The overview's counts, and the unready pods grouped by cause. No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub struct Pods<'a> {
     succeeded: usize,
     /// Not ready, and nothing has failed.
     starting: usize,
-    /// Number of groups, also of those beyond `troubles`.
+    /// The number of groups, including those cut from `troubles`.
     groups: usize,
     troubles: Vec<Trouble<'a>>,
 }
@@ -26,7 +26,7 @@ pub struct Pods<'a> {
 #[serde(rename_all = "camelCase")]
 struct Trouble<'a> {
     namespace: &'a str,
-    /// The first of them.
+    /// The name of the group's first pod.
     pod: &'a str,
     reason: &'a str,
     count: usize,
@@ -37,7 +37,7 @@ struct Trouble<'a> {
 pub struct Nodes {
     total: usize,
     ready: usize,
-    /// The first of those that are not.
+    /// The names of the first unready nodes.
     unready: Vec<String>,
 }
 

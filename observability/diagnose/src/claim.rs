@@ -1,4 +1,4 @@
-//! Why a claim has no volume, does not grow, or does not go.
+//! Explains why a PVC is unbound, fails to resize, or is stuck in deletion.
 
 use pintle_api::selector::Labels;
 use serde_json::Value;
@@ -32,7 +32,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, claim: &Value) -> Finding {
         "Lost" => Finding::broken(
             Cause::Volume,
             format!("Its volume {volume} is gone."),
-            "Make that volume again, or delete the claim and restore its data from a backup.",
+            "Recreate that volume, or delete the PVC and restore its data from a backup.",
         ),
         _ => pending(inquiry, &me, claim).await,
     }
@@ -46,10 +46,10 @@ async fn leaving(inquiry: &mut Inquiry<'_>, me: &Subject, claim: &Value) -> Find
     match pods.iter().find(uses).map(|pod| Subject::of(Kind::Pod, pod)) {
         Some(user) => Finding::broken(
             Cause::Finalizer,
-            format!("The claim stays as long as {user} uses it."),
-            format!("Remove that pod, or what makes it: {}", me.kubectl(format_args!("delete {user}"))),
+            format!("The PVC stays as long as {user} uses it."),
+            format!("Remove that pod, or its controller: {}", me.kubectl(format_args!("delete {user}"))),
         ),
-        None => pod::held(me, claim).unwrap_or_else(|| Finding::waiting("It is about to go.")),
+        None => pod::held(me, claim).unwrap_or_else(|| Finding::waiting("It is about to be deleted.")),
     }
 }
 
@@ -60,29 +60,29 @@ async fn pending(inquiry: &mut Inquiry<'_>, me: &Subject, claim: &Value) -> Find
     if matches!(found, Found::Missing) {
         let others = inquiry.list(CLASSES, &[]).await.unwrap_or_default();
         let others: Vec<Value> = others.iter().map(|other| other["metadata"]["name"].clone()).collect();
-        let next = format!("Make that class, or make the claim anew with one that is there: {}.", joined(&others));
+        let next = format!("Create that class, or recreate the PVC with an existing one: {}.", joined(&others));
         return Finding::broken(
             Cause::StorageClass,
-            format!("The claim {} asks for the StorageClass {class}, and there is none of that name.", me.name),
+            format!("The PVC {} asks for the StorageClass {class}, and there is none of that name.", me.name),
             next,
         );
     }
     let events = inquiry.events(claim).await;
     let unbound = |why: String, next: &str| {
-        Finding::broken(Cause::Unbound, format!("The claim {} gets no volume: {why}.", me.name), next)
+        Finding::broken(Cause::Unbound, format!("The PVC {} gets no volume: {why}.", me.name), next)
     };
     match (
         events.last_warning(),
         events.last(&["ExternalProvisioning", "FailedBinding", "WaitForFirstConsumer", "WaitForPodScheduled"]),
     ) {
         (Some((_, message)), _) => {
-            unbound(quoted(message), "Make the claim anew with what its class can give, or use another class.")
+            unbound(quoted(message), "Recreate the PVC with a request that its class can satisfy, or use another class.")
         }
         (_, Some(("ExternalProvisioning", _))) => {
             let provisioner = text(claim, "/metadata/annotations/volume.kubernetes.io~1storage-provisioner");
             unbound(
                 format!("the provisioner {provisioner} has not made one"),
-                "Look whether that provisioner is installed and runs, and read its log.",
+                "Check whether that provisioner is installed and runs, and read its log.",
             )
         }
         (_, Some(("FailedBinding", _))) => {
@@ -90,13 +90,13 @@ async fn pending(inquiry: &mut Inquiry<'_>, me: &Subject, claim: &Value) -> Find
                 (text(claim, "/spec/resources/requests/storage"), joined(items(claim, "/spec/accessModes")));
             unbound(
                 format!("it has no class, and no free volume has {size} with {modes}"),
-                "Make such a PersistentVolume, or make the claim anew with a class.",
+                "Create such a PersistentVolume, or recreate the PVC with a class.",
             )
         }
         (_, Some(_)) => Finding {
             next: "Start a pod that uses it, or ask why that pod waits.".to_owned(),
-            ..Finding::waiting("Its volume is made when a pod that uses it has a node.")
+            ..Finding::waiting("Its volume is provisioned when a pod that uses it is scheduled.")
         },
-        (_, None) => Finding::waiting("Its volume is being made."),
+        (_, None) => Finding::waiting("Its volume is being provisioned."),
     }
 }

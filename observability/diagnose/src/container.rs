@@ -1,4 +1,4 @@
-//! What the status of one container, and the events about it, say is wrong. Pure.
+//! Diagnoses one container from its status and Events. No I/O.
 
 use pintle_api::names;
 use serde_json::Value;
@@ -7,10 +7,10 @@ use crate::finding::{Cause, Finding, LogPlace};
 use crate::inquiry::{Events, items, number, quoted, text};
 use crate::kind::Subject;
 
-/// Reasons for waiting that are no trouble.
+/// The waiting reasons that are normal during startup.
 pub const STARTING: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
 
-/// Words in the error of a pull, what they mean, and what to do. The first row that fits counts.
+/// Fragments of image pull errors, with their meaning and the next step. The first matching row wins.
 const PULLS: [(&[&str], &str, &str); 5] = [
     (
         &["pull policy of never"],
@@ -35,7 +35,7 @@ const PULLS: [(&[&str], &str, &str); 5] = [
     ),
 ];
 
-/// The finding about a container; `None` if it is as it should be.
+/// Returns the finding about a container, or `None` if it is healthy.
 pub fn explain(me: &Subject, pod: &Value, spec: &Value, status: &Value, events: &Events) -> Option<Finding> {
     let name = text(spec, "/name");
     let log = |previous| Some(LogPlace { pod: me.name.clone(), container: name.to_owned(), previous });
@@ -56,7 +56,7 @@ pub fn explain(me: &Subject, pod: &Value, spec: &Value, status: &Value, events: 
             }
             None if before.is_object() => Finding { log: log(true), ..end(me, spec, status, before, events) },
             None if is_to_end => {
-                Finding { log: log(false), ..Finding::waiting(format!("The init container {name} is still at work.")) }
+                Finding { log: log(false), ..Finding::waiting(format!("The init container {name} is still running.")) }
             }
             None => Finding::waiting(format!("The container {name} runs, and waits for its first probe.")),
         });
@@ -66,8 +66,8 @@ pub fn explain(me: &Subject, pod: &Value, spec: &Value, status: &Value, events: 
         "PodInitializing" if items(pod, "/spec/containers").contains(spec) => return None,
         reason if STARTING.contains(&reason) => match events.last(&["Pulling", "Pulled"]) {
             Some(("Pulling", message)) => Finding::waiting(format!("{}.", quoted(message))),
-            _ if message.is_empty() => Finding::waiting(format!("The container {name} is being made.")),
-            _ => Finding::waiting(format!("The container {name} is being made: {}.", quoted(message))),
+            _ if message.is_empty() => Finding::waiting(format!("The container {name} is being created.")),
+            _ => Finding::waiting(format!("The container {name} is being created: {}.", quoted(message))),
         },
         "CrashLoopBackOff" => Finding { log: log(true), ..end(me, spec, status, before, events) },
         "RunContainerError" => cannot_start(name, message),
@@ -77,7 +77,7 @@ pub fn explain(me: &Subject, pod: &Value, spec: &Value, status: &Value, events: 
         _ => missing(me, message).unwrap_or_else(|| {
             Finding::broken(
                 Cause::Configuration,
-                format!("The container {name} cannot be made: {}.", quoted(message)),
+                format!("The container {name} cannot be created: {}.", quoted(message)),
                 "Change the pod's spec accordingly.",
             )
         }),
@@ -88,7 +88,7 @@ fn image(image: &str, message: &str) -> Finding {
     let lower = message.to_lowercase();
     let row = PULLS.iter().find(|(words, ..)| words.iter().any(|word| lower.contains(word)));
     let (what, next) = row.map_or(("cannot be used", "Check its name and tag."), |(_, what, next)| (*what, *next));
-    // The chain of an error ends with its cause.
+    // An error chain ends with its root cause.
     let cause = message.rsplit_once("\": ").map_or(message, |(_, cause)| cause);
     Finding::broken(Cause::Image, format!("The image {image} {what}: {}.", quoted(cause)), next)
 }
@@ -137,11 +137,11 @@ fn probe(cause: Cause, what: &str, spec: &Value, message: &str) -> Finding {
     Finding::broken(
         cause,
         sentence,
-        "Compare the probe's port, path or command with what the program serves. If it only starts slowly, give it a longer startupProbe.",
+        "Compare the probe's port, path or command with what the application serves. If it only starts slowly, give it a longer startupProbe.",
     )
 }
 
-/// Why a container has ended.
+/// Explains why a container has terminated.
 fn end(me: &Subject, spec: &Value, status: &Value, ended: &Value, events: &Events) -> Finding {
     let (name, code) = (text(spec, "/name"), number(ended, "/exitCode"));
     let restarts = match number(status, "/restartCount") {
@@ -164,7 +164,7 @@ fn end(me: &Subject, spec: &Value, status: &Value, ended: &Value, events: &Event
             Finding::broken(
                 Cause::OutOfMemory,
                 sentence,
-                "Raise resources.limits.memory and its request, or have the program take less.",
+                "Raise resources.limits.memory and its request, or make the application use less.",
             )
         }
         ("StartError" | "ContainerCannotRun", _) => cannot_start(name, text(ended, "/message")),

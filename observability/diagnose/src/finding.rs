@@ -1,4 +1,4 @@
-//! What an explanation is made of. Plain data; its JSON is what `pintle why -o json` prints and the page reads.
+//! The types of an explanation. Their JSON is what `pintle why -o json` prints and the dashboard reads.
 
 use serde::Serialize;
 
@@ -8,23 +8,23 @@ use crate::kind::Subject;
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     Fine,
-    /// Nothing is wrong so far, and it goes on by itself.
+    /// Nothing is wrong so far, and it will progress by itself.
     Waiting,
-    /// It stays so until somebody acts.
+    /// It will not recover until somebody acts.
     Broken,
 }
 
-/// The cause as programs tell it from others.
+/// The machine-readable category of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
     None,
     InProgress,
-    // No pod is made.
+    // No pod is created.
     Paused,
     Quota,
     Refused,
-    // A pod gets no node.
+    // A pod is not scheduled.
     Gated,
     NoScheduler,
     NoNodes,
@@ -36,14 +36,14 @@ pub enum Cause {
     HostPort,
     Gang,
     Devices,
-    // It does not start.
+    // A pod does not start.
     Image,
     MissingReference,
     Configuration,
     Volume,
     Sandbox,
     Command,
-    // It does not keep running.
+    // A pod does not keep running.
     Crash,
     Exits,
     OutOfMemory,
@@ -52,38 +52,38 @@ pub enum Cause {
     Evicted,
     Deadline,
     Node,
-    // It is not reached, or does not reach others.
+    // A pod is unreachable, or cannot reach others.
     Dns,
     NetworkPolicy,
     Selector,
     Port,
     NoAddress,
-    // Claims.
+    // PVCs.
     StorageClass,
     Unbound,
-    // It does not go.
+    // An object is stuck in deletion.
     Finalizer,
-    /// The facts that can be read name none.
+    /// The readable facts point to no cause.
     Unknown,
 }
 
-/// The log that tells more.
+/// The container log that has more details.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LogPlace {
     pub pod: String,
     pub container: String,
-    /// Whether it is that of the run before the present one.
+    /// Whether it is the log of the previous container instance.
     pub previous: bool,
 }
 
-/// Where an inquiry ends.
+/// The conclusion of a diagnosis.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub verdict: Verdict,
     pub cause: Cause,
     /// The cause in a sentence.
     pub sentence: String,
-    /// What to do; empty if nothing is.
+    /// The next step; empty if none is needed.
     pub next: String,
     pub log: Option<LogPlace>,
 }
@@ -116,6 +116,6 @@ pub struct Explanation {
     pub steps: Vec<Step>,
     #[serde(flatten)]
     pub finding: Finding,
-    /// What could not be read, in the API's words.
+    /// The API server's errors for everything that could not be read.
     pub unread: Vec<String>,
 }

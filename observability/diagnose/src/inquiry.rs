@@ -1,6 +1,7 @@
-//! One inquiry: reads objects, events and logs for the modules of the kinds, and notes the way. Also the small readers of JSON that all of them use.
+//! The state of one diagnosis: reads objects, Events and logs for the per-kind modules, and records their steps. Also
+//! has the JSON helpers that they share.
 //!
-//! Always holds: every list and log that is asked for is bounded, whatever the size of the cluster.
+//! Invariant: every list and log request is bounded, whatever the size of the cluster.
 
 use futures::future::BoxFuture;
 use pintle_api::selector::Labels;
@@ -9,15 +10,15 @@ use serde_json::Value;
 use crate::finding::{Explanation, Finding, LogPlace, Step};
 use crate::kind::{Kind, Subject, encoded};
 
-/// Objects of one list. An answer is wanted within a second.
+/// The limit of one list request, chosen for a response within a second.
 pub const LISTED: usize = 500;
-/// The end of a log that is read: a program's last words, and the trace behind them.
+/// The tail of a log that is read: enough for a final error and its stack trace.
 const LOG_LINES: usize = 40;
 const LOG_BYTES: usize = 64 << 10;
-/// Characters of a foreign text that a sentence quotes.
+/// The maximum length of quoted text, in characters.
 const QUOTED: usize = 400;
 
-/// The API's refusal; the code is 0 if it did not answer.
+/// An API error. The code is 0 if the API server did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
@@ -26,7 +27,7 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// From an answer that is no success.
+    /// Builds the error from a failed response.
     pub fn of(code: u16, body: &[u8]) -> Self {
         let status: Value = serde_json::from_slice(body).unwrap_or_default();
         Self {
@@ -36,7 +37,7 @@ impl Refusal {
     }
 }
 
-/// The API, as the one who asks may read it.
+/// Read access to the Kubernetes API, with the user's permissions.
 pub trait Source: Send + Sync {
     /// The body of `GET path`.
     fn get(&self, path: String) -> BoxFuture<'_, Result<Vec<u8>, Refusal>>;
@@ -48,7 +49,7 @@ pub struct Inquiry<'a> {
     unread: Vec<String>,
 }
 
-/// What a look for one object found.
+/// The result of looking up one object.
 pub enum Found {
     Object(Value),
     Missing,
@@ -71,7 +72,7 @@ impl<'a> Inquiry<'a> {
     pub async fn read(&self, path: &str) -> Result<Value, Refusal> {
         let body = self.source.get(path.to_owned()).await?;
         serde_json::from_slice(&body)
-            .map_err(|error| Refusal { code: 0, message: format!("the API's answer is no JSON: {error}") })
+            .map_err(|error| Refusal { code: 0, message: format!("the API's response is not JSON: {error}") })
     }
 
     fn miss(&mut self, refusal: Refusal) {
@@ -98,7 +99,8 @@ impl<'a> Inquiry<'a> {
         Some(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
     }
 
-    /// The pods that `labels` select in the namespace of `about`. Of more than can be listed, those that do not run are among them.
+    /// Lists the pods that `labels` select in the namespace of `about`. If there are too many, a second list makes sure
+    /// that those not running are included.
     pub async fn pods(&mut self, about: &Subject, labels: &Labels) -> Option<Vec<Value>> {
         let (path, labels) = (Kind::Pod.list(&about.namespace), labels.to_string());
         let mut pods = self.list(&path, &[("labelSelector", &labels)]).await?;
@@ -115,7 +117,7 @@ impl<'a> Inquiry<'a> {
         let path = format!("/api/v1/namespaces/{}/events", encoded(text(object, "/metadata/namespace")));
         let about = format!("involvedObject.uid={}", text(object, "/metadata/uid"));
         let mut events = self.list(&path, &[("fieldSelector", &about)]).await.unwrap_or_default();
-        // Times have whole seconds; the version says what was written last.
+        // Timestamps have whole seconds, so order by resourceVersion.
         events.sort_by_key(|event| {
             std::cmp::Reverse(text(event, "/metadata/resourceVersion").parse::<u64>().unwrap_or(0))
         });
@@ -188,7 +190,7 @@ pub fn is_leaving(object: &Value) -> bool {
     !text(object, "/metadata/deletionTimestamp").is_empty()
 }
 
-/// A foreign text on one line, as long as a sentence bears it.
+/// Collapses text from the cluster to one line, truncated to fit into a sentence.
 pub fn quoted(foreign: &str) -> String {
     let line = foreign.split_whitespace().collect::<Vec<_>>().join(" ");
     match line.char_indices().nth(QUOTED) {

@@ -1,4 +1,4 @@
-//! The kinds that can be explained, what people call them, and where the API has them. Pure.
+//! The kinds that can be diagnosed, with their kubectl names and API paths. No I/O.
 
 use std::fmt;
 
@@ -47,12 +47,12 @@ impl Kind {
         KINDS.iter().find(|(kind, _, _, short)| is_it(*kind, short)).map(|(kind, ..)| *kind)
     }
 
-    /// As `kind` of its objects.
+    /// Returns the name in the `kind` field of its objects.
     pub fn name(self) -> &'static str {
         KINDS[self as usize].1
     }
 
-    /// As in commands of kubectl.
+    /// Returns the lower-case name that kubectl uses.
     pub fn word(self) -> String {
         self.name().to_ascii_lowercase()
     }
@@ -93,8 +93,10 @@ pub struct Subject {
 }
 
 impl Subject {
+    /// Parses and validates a subject.
+    ///
     /// # Errors
-    /// A sentence for people, if the kind cannot be explained or no object can have these names.
+    /// A message for the user, if the kind is not supported or a name is invalid.
     pub fn new(kind: &str, namespace: &str, name: &str) -> Result<Self, String> {
         let known = || KINDS.map(|(kind, ..)| kind.word()).join(", ");
         let kind =
@@ -123,7 +125,7 @@ impl Subject {
         Self { kind, namespace, name: name.to_owned() }
     }
 
-    /// Where the API has it.
+    /// Returns the object's API path.
     pub fn path(&self) -> String {
         format!("{}/{}", self.kind.list(&self.namespace), encoded(&self.name))
     }

@@ -1,9 +1,12 @@
-//! Why an object does not work: follows owners, conditions, events and logs from the object to a cause, and names the next step.
+//! Diagnoses why an object does not work: follows owners, conditions, Events and logs to a cause, and names the next
+//! step.
 //!
-//! Flow: [`Subject`] → the module of its kind, which may hand on to another (Deployment → pod → claim) → [`Explanation`]. `pintle why` and the page
-//! both call [`explain`].
-//! Always holds: the cluster is only read, through a [`Source`] with the rights of who asks. What they may not read is left out, and the
-//! explanation says so. Texts of the cluster are passed on as they are; whoever shows them keeps them text.
+//! Flow: [`Subject`] → the module of its kind, which may delegate to another (Deployment → pod → PVC) →
+//! [`Explanation`]. `pintle why` and the dashboard both call [`explain`].
+//!
+//! Invariant: the cluster is only read, through a [`Source`] with the user's permissions. Anything that the user may
+//! not read is left out, and the explanation says so. Text from the cluster is passed on unchanged, so callers must
+//! escape it for display.
 
 mod claim;
 mod container;
@@ -37,7 +40,7 @@ pub async fn explain(source: &dyn Source, subject: &Subject) -> Result<Explanati
     Ok(inquiry.close(subject.clone(), finding))
 }
 
-/// Hands `object` to the module of its kind. Kinds lead only towards claims and nodes, so this ends.
+/// Dispatches `object` to the module of its kind. Kinds delegate only towards PVCs and nodes, so the recursion ends.
 fn follow<'a>(inquiry: &'a mut Inquiry<'_>, kind: Kind, object: &'a Value) -> BoxFuture<'a, Finding> {
     Box::pin(async move {
         match kind {

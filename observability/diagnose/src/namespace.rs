@@ -1,4 +1,4 @@
-//! Why a namespace does not go, or which of its workloads, pods and claims do not work.
+//! Explains why a namespace is stuck terminating, or which of its workloads, pods and PVCs do not work.
 
 use pintle_api::selector::Labels;
 use serde_json::Value;
@@ -9,17 +9,17 @@ use crate::kind::{Kind, Subject};
 use crate::pod;
 use crate::workload::Counts;
 
-/// Objects that are followed before a namespace is called waiting. Each takes a few requests.
+/// The number of objects that are diagnosed before a namespace is reported as waiting. Each takes a few requests.
 const FOLLOWED: usize = 5;
 
-/// Conditions of a namespace that stays, and what to do.
+/// The conditions that block a namespace's deletion, with the next step.
 const STAYS: [(&str, &str); 3] = [
     ("NamespaceDeletionDiscoveryFailure", "Bring that API back, or remove its APIService: kubectl get apiservices"),
     (
         "NamespaceFinalizersRemaining",
         "Bring back the controllers of these finalizers, or remove the finalizers from the objects.",
     ),
-    ("NamespaceDeletionContentFailure", "Look whether a webhook refuses the deletion."),
+    ("NamespaceDeletionContentFailure", "Check whether a webhook refuses the deletion."),
 ];
 
 pub async fn explain(inquiry: &mut Inquiry<'_>, namespace: &Value) -> Finding {
@@ -43,7 +43,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, namespace: &Value) -> Finding {
     if !unwell.is_empty() {
         inquiry.note(&me, format!("not ready: {}{more}", names.join(", ")));
     }
-    let mut worst = Finding::fine("Its workloads and pods are ready, and its claims are bound.");
+    let mut worst = Finding::fine("Its workloads and pods are ready, and its PVCs are bound.");
     for (kind, object) in unwell.iter().take(FOLLOWED) {
         let finding = crate::follow(inquiry, *kind, object).await;
         if finding.verdict > worst.verdict {
@@ -56,7 +56,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, namespace: &Value) -> Finding {
     worst
 }
 
-/// The workloads that lack pods, then the worst pod, then the claims without a volume.
+/// Lists the workloads that lack pods, then the worst pod, then the unbound PVCs.
 async fn unwell(inquiry: &mut Inquiry<'_>, namespace: &str) -> Vec<(Kind, Value)> {
     let mut found = Vec::new();
     for kind in [Kind::Deployment, Kind::StatefulSet, Kind::DaemonSet] {

@@ -1,6 +1,7 @@
-//! Causes in the network: a name that a program could not resolve, and policies that let nothing through.
+//! Network causes: DNS names that an application could not resolve, and NetworkPolicies that block its traffic.
 //!
-//! Always holds: a log only raises the suspicion. It becomes the cause if objects of the cluster bear it out, or if it names the host.
+//! A log line only raises a suspicion. It becomes the cause if the cluster's objects confirm it, or if it names the
+//! host.
 
 use pintle_api::names;
 use pintle_api::selector::Labels;
@@ -10,7 +11,8 @@ use crate::finding::{Cause, Finding};
 use crate::inquiry::{Found, Inquiry, items, text};
 use crate::kind::{Kind, Subject, encoded};
 
-/// What programs write before a name that they cannot resolve: busybox, curl, wget, Go, Node.js, Java, Python, libpq, nginx, nslookup.
+/// The text that precedes an unresolvable name in the errors of busybox, curl, wget, Go, Node.js, Java, Python, libpq,
+/// nginx and nslookup.
 const BEFORE_NAME: [&str; 11] = [
     "bad address ",
     "could not resolve host: ",
@@ -26,16 +28,16 @@ const BEFORE_NAME: [&str; 11] = [
 ];
 /// Go writes `lookup` in other errors, too.
 const AFTER_LOOKUP: [&str; 3] = ["no such host", "server misbehaving", ":53"];
-/// What programs write when packets are dropped.
+/// Error fragments that suggest dropped packets.
 const SILENCES: [&str; 4] = ["timed out", "timeout", "etimedout", "deadline exceeded"];
 
-/// The cause in the network for what `said` tells of; `None` if there is none.
+/// Returns the network cause of the errors in `output`, if there is one.
 pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value, said: &str) -> Option<Finding> {
     let said = said.to_lowercase();
     if let Some(host) = said.lines().rev().find_map(unresolved) {
         return name(inquiry, pod, host).await;
     }
-    // A probe comes from the pod's own node, which no policy keeps out.
+    // A probe comes from the pod's own node, which no policy blocks.
     let mut own =
         said.lines().filter(|line| !line.contains("probe failed: get ") && !line.contains("probe failed: dial "));
     if own.any(|line| SILENCES.iter().any(|word| line.contains(word))) { shut_out(inquiry, pod).await } else { None }
@@ -48,7 +50,7 @@ pub fn unresolved(line: &str) -> Option<&str> {
     let rest = rest.trim_start_matches(['\'', '"', '‘']);
     let host =
         rest.split(|one: char| !one.is_ascii_alphanumeric() && one != '-' && one != '.').next()?.trim_end_matches('.');
-    // "can't find" and "failed to resolve" are said of files and modules, too.
+    // "can't find" and "failed to resolve" also occur for files and modules.
     let is_of_dns = !line.contains("can't find ") || line.contains("nxdomain");
     let is_quoted = !line.contains("failed to resolve ") || line.contains("failed to resolve '");
     Some(host).filter(|host| is_of_dns && is_quoted && names::dns_subdomain(host).is_empty())
@@ -61,8 +63,8 @@ async fn name(inquiry: &mut Inquiry<'_>, pod: &Value, host: &str) -> Option<Find
     };
     let outside = || {
         broken(
-            "it is no Service of the cluster".to_owned(),
-            "Check its spelling, and whether the workers themselves can resolve it.".to_owned(),
+            "it is not a Service of the cluster".to_owned(),
+            "Check its spelling, and whether the nodes themselves can resolve it.".to_owned(),
         )
     };
     let (name, namespace, is_sure) = match host.split('.').collect::<Vec<_>>()[..] {
@@ -116,7 +118,7 @@ fn names_of(policies: &[Value]) -> String {
     policies.iter().map(|policy| text(policy, "/metadata/name")).collect::<Vec<_>>().join(", ")
 }
 
-/// The finding if policies limit where the pod may connect.
+/// Returns a finding if NetworkPolicies restrict the pod's egress.
 async fn shut_out(inquiry: &mut Inquiry<'_>, pod: &Value) -> Option<Finding> {
     let policies = isolating(inquiry, pod, "Egress").await;
     let mut rules = policies.iter().flat_map(|policy| items(policy, "/spec/egress")).peekable();
@@ -136,14 +138,14 @@ async fn shut_out(inquiry: &mut Inquiry<'_>, pod: &Value) -> Option<Finding> {
     ))
 }
 
-/// The finding if policies let nobody reach one of these `ports` of the pod.
+/// Returns a finding if NetworkPolicies block all ingress to one of the pod's `ports`.
 pub async fn shut_in(inquiry: &mut Inquiry<'_>, pod: &Value, ports: &[i64]) -> Option<Finding> {
     let (me, policies) = (Subject::of(Kind::Pod, pod), isolating(inquiry, pod, "Ingress").await);
     if policies.is_empty() {
         return None;
     }
     let opens = |rule: &Value, port: i64| {
-        // One without a number is open to all, or has a name, which may well mean this port.
+        // An entry without a number allows all ports, or has a port name, which may well mean this port.
         let has = |one: &Value| {
             one["port"].as_i64().is_none_or(|first| (first..=one["endPort"].as_i64().unwrap_or(first)).contains(&port))
         };

@@ -1,4 +1,4 @@
-//! Why a node takes or runs no pods. Pure but for its notes.
+//! Explains why a node accepts or runs no pods. It makes no requests.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::inquiry::{Inquiry, condition, quoted, text};
 use crate::kind::{Kind, Subject};
 
 const PRESSURES: [(&str, &str); 3] =
-    [("MemoryPressure", "memory"), ("DiskPressure", "disk"), ("PIDPressure", "process numbers")];
+    [("MemoryPressure", "memory"), ("DiskPressure", "disk"), ("PIDPressure", "process IDs")];
 
 pub fn explain(inquiry: &mut Inquiry<'_>, node: &Value) -> Finding {
     let me = Subject::of(Kind::Node, node);
@@ -26,7 +26,7 @@ pub fn explain(inquiry: &mut Inquiry<'_>, node: &Value) -> Finding {
             condition(node, "Ready", "Unknown").map(|lost| format!(" since {}", text(lost, "/lastTransitionTime")));
         inquiry.note(&me, format!("is silent{}", since.unwrap_or_default()));
         let next = format!(
-            "Start its machine and agent, and check their way to the servers. If it is gone for good: kubectl delete {me}"
+            "Start its machine and agent, and check their connection to the servers. If it is gone for good: kubectl delete {me}"
         );
         return Finding::broken(Cause::Node, format!("The agent of {name} does not report to the servers."), next);
     }

@@ -1,4 +1,4 @@
-//! Why a pod does not run, or does not go: the stations of its life, in their order.
+//! Explains why a pod does not run or is stuck terminating, by checking the stages of its lifecycle in order.
 
 use serde_json::Value;
 
@@ -7,9 +7,9 @@ use crate::inquiry::{Events, Found, Inquiry, condition, is_leaving, items, joine
 use crate::kind::{Kind, Subject};
 use crate::{container, network, node, scheduling};
 
-/// Warnings by which a pod has no containers yet: their reasons, the cause, and what to do.
+/// The warnings that keep a pod's containers from being created: Event reasons, cause and next step.
 const BEFORE_CONTAINERS: [(&[&str], Cause, &str); 3] = [
-    (&["FailedMount"], Cause::Volume, "Mend the volume, or the pod's use of it."),
+    (&["FailedMount"], Cause::Volume, "Fix the volume, or the pod's use of it."),
     (
         &["FailedAttachVolume", "SlowMount"],
         Cause::Volume,
@@ -99,7 +99,7 @@ fn containers(pod: &Value) -> impl Iterator<Item = (&Value, &Value)> {
     })
 }
 
-/// The finding about the pod's node, if that is lost.
+/// Returns the finding about the pod's node, if that is missing or not ready.
 async fn of_node(inquiry: &mut Inquiry<'_>, me: &Subject, name: &str) -> Option<Finding> {
     if name.is_empty() {
         return None;
@@ -122,14 +122,14 @@ fn leaving(me: &Subject, pod: &Value, events: &Events) -> Finding {
     if let Some((_, message)) = events.last(&["FailedUnmount"]) {
         return Finding::broken(
             Cause::Volume,
-            format!("A volume cannot be taken back: {}.", quoted(message)),
+            format!("A volume cannot be unmounted: {}.", quoted(message)),
             "Look at the log of the storage driver.",
         );
     }
     let runs = containers(pod).any(|(_, status)| status["state"]["running"].is_object());
     match held(me, pod) {
         Some(finding) if !runs => finding,
-        _ => Finding::waiting("Its containers have been told to end, and have their grace period for it."),
+        _ => Finding::waiting("Its containers are terminating, within their grace period."),
     }
 }
 
@@ -143,14 +143,14 @@ pub fn held(me: &Subject, object: &Value) -> Option<Finding> {
     Some(Finding::broken(Cause::Finalizer, format!("{me} is held by the finalizer {finalizers}."), next))
 }
 
-/// The finding about a pod that its node has ended or refused.
+/// Returns the finding about a pod that its node has terminated or rejected.
 fn ended(me: &Subject, pod: &Value) -> Option<Finding> {
     let (reason, message) = (text(pod, "/status/reason"), quoted(text(pod, "/status/message")));
     let (cause, next) = match (text(pod, "/status/phase"), reason) {
         ("Succeeded", _) => return Some(Finding::fine("All its containers have ended with success.")),
         ("Failed", "Evicted") => (
             Cause::Evicted,
-            "Give the pod requests and limits for what it really takes, or make room on the node.".to_owned(),
+            "Give the pod requests and limits for what it really takes, or free resources on the node.".to_owned(),
         ),
         ("Failed", "DeadlineExceeded") => {
             (Cause::Deadline, "Raise activeDeadlineSeconds, or find out why it takes so long.".to_owned())
@@ -160,7 +160,7 @@ fn ended(me: &Subject, pod: &Value) -> Option<Finding> {
         }
         ("Failed", reason) if !reason.is_empty() => (
             Cause::Node,
-            format!("Remove the pod, so that it can be made anew: {}", me.kubectl(format_args!("delete {me}"))),
+            format!("Remove the pod, so that it can be recreated: {}", me.kubectl(format_args!("delete {me}"))),
         ),
         _ => return None,
     };
@@ -179,7 +179,7 @@ fn before_containers(me: &Subject, pod: &Value, events: &Events) -> Option<Findi
     }))
 }
 
-/// Adds what the container's log says. If that is a name or a connection that failed, the cause may be the network's.
+/// Adds the last line of the container's log. A DNS or connection error there may turn the cause into a network one.
 async fn with_last_words(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value, finding: Finding) -> Finding {
     let Some(place) = finding.log.clone().filter(|_| finding.verdict == Verdict::Broken) else { return finding };
     let log = inquiry.log(me, &place).await;
@@ -196,7 +196,7 @@ async fn with_last_words(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value, f
     Finding { log: Some(place), ..cause.unwrap_or(finding) }
 }
 
-/// The finding about a pod whose containers are as they should be.
+/// Returns the finding about a pod whose containers are all healthy.
 fn settled(me: &Subject, pod: &Value) -> Finding {
     if is_ready(pod) {
         return Finding::fine("It runs and is ready.");
@@ -211,7 +211,7 @@ fn settled(me: &Subject, pod: &Value) -> Finding {
             format!(
                 "Its containers are ready, but nobody has set the condition {gate}, which is a readiness gate of {me}."
             ),
-            "Look whether the controller that sets this condition runs.",
+            "Check whether the controller that sets this condition runs.",
         ),
         None => Finding::waiting("Its node is starting it."),
     }

@@ -1,4 +1,5 @@
-//! Why a pod has no node: reads the scheduler's sentence, and adds the figures, taints and labels that it leaves out.
+//! Explains why a pod is unschedulable: parses the scheduler's message, and adds the amounts, taints and labels that it
+//! leaves out.
 
 use pintle_api::amounts::{self, Amounts, Side};
 use pintle_api::quantity::Quantity;
@@ -8,8 +9,8 @@ use crate::finding::{Cause, Finding, Verdict};
 use crate::inquiry::{Found, Inquiry, condition, items, pairs, quoted, text};
 use crate::kind::{Kind, Subject};
 
-/// Words of the scheduler with their cause. Filters run in the reverse order, and each node names the first that refused it: so the first row that
-/// fits is what stopped the pod on the node where it came furthest.
+/// Fragments of the scheduler's message, with their causes. Filters run in the reverse order, and each node reports the
+/// first that rejected it. The first matching row is therefore what stopped the pod on the node where it got furthest.
 const REFUSALS: [(&str, Cause); 16] = [
     ("PodGroup ", Cause::Gang),
     ("resourceclaim", Cause::Devices),
@@ -36,7 +37,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value) -> Finding {
         return Finding::broken(
             Cause::Gated,
             sentence,
-            "Look whether the controller that removes this gate runs, or take it from spec.schedulingGates.",
+            "Check whether the controller that removes this gate runs, or take it from spec.schedulingGates.",
         );
     }
     let Some(refused) = condition(pod, "PodScheduled", "False") else {
@@ -53,9 +54,9 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value) -> Finding {
     let message = message.split(" preemption:").next().unwrap_or(message);
     inquiry.note(&me, format!("the scheduler says: {}", quoted(message)));
     if let Some(nominated) = Some(text(pod, "/status/nominatedNodeName")).filter(|name| !name.is_empty()) {
-        return Finding::waiting(format!("Pods of lower priority are making room for it on {nominated}."));
+        return Finding::waiting(format!("Pods of lower priority are being preempted for it on {nominated}."));
     }
-    // Insufficient ephemeral-storage is no matter of volumes.
+    // "Insufficient ephemeral-storage" must not match the volume rows.
     let plain = message.replace("ephemeral-storage", "disk");
     let cause = REFUSALS.iter().find(|(words, _)| plain.contains(words)).map_or(Cause::Unknown, |(_, cause)| *cause);
     if let Some(finding) = of_claims(inquiry, &me, pod).await {
@@ -71,7 +72,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value) -> Finding {
     Finding::broken(cause, sentence, next)
 }
 
-/// The finding about the first claim of the pod that is missing, or cannot be bound.
+/// Returns the finding about the pod's first PVC that is missing or cannot be bound.
 async fn of_claims(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value) -> Option<Finding> {
     for volume in items(pod, "/spec/volumes") {
         let name = match text(volume, "/persistentVolumeClaim/claimName") {
@@ -81,7 +82,7 @@ async fn of_claims(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value) -> Opti
         };
         match inquiry.find(&me.beside(Kind::Claim, &name).path()).await {
             Found::Missing => {
-                let sentence = format!("The pod needs the claim {name}, and its namespace has none of that name.");
+                let sentence = format!("The pod needs the PVC {name}, and its namespace has none of that name.");
                 return Some(Finding::broken(
                     Cause::MissingReference,
                     sentence,
@@ -128,13 +129,13 @@ fn words(cause: Cause, pod: &Value, message: &str, nodes: &[Value]) -> (String, 
         ),
         Cause::Gang => (
             format!("It starts only together with its gang: {}", quoted(message)),
-            "Look whether all its pods exist and have room, or ask for fewer at once: kubectl get podgroups".to_owned(),
+            "Check whether all its pods exist and fit, or ask for fewer at once: kubectl get podgroups".to_owned(),
         ),
         Cause::Devices => plain(
             "No node that fits can give it the devices that it claims.",
             "Look at what is claimed and what is on offer: kubectl get resourceclaims,resourceslices",
         ),
-        Cause::NoNodes => plain("The cluster has no nodes.", "Let a worker join: pintle token create"),
+        Cause::NoNodes => plain("The cluster has no nodes.", "Let a node join: pintle token create"),
         _ => (
             format!("No node takes it: {}.", quoted(message)),
             "Change the pod's spec, or the nodes, accordingly.".to_owned(),
@@ -148,18 +149,18 @@ fn no_room(pod: &Value, message: &str, nodes: &[Value]) -> (String, String) {
     else {
         return (
             "Every node that fits has as many pods as it takes.".to_owned(),
-            "Add a worker, or raise max-pods of the agents.".to_owned(),
+            "Add a node, or raise max-pods of the agents.".to_owned(),
         );
     };
     let has = nodes.iter().map(|node| Amounts::at(node, "/status/allocatable").get(resource).unwrap_or_default());
     match has.max_by_key(Quantity::milli).filter(|most| most.milli() < amount.milli()) {
         Some(most) => (
             format!("It requests {amount} of {resource}, and the largest node has {most} in all."),
-            "Lower the request, or add a worker that is large enough.".to_owned(),
+            "Lower the request, or add a node that is large enough.".to_owned(),
         ),
         None => (
             format!("It requests {amount} of {resource}, and other pods leave less on every node that fits."),
-            "Lower this request or those of others, or add a worker. What the nodes have promised: kubectl describe nodes".to_owned(),
+            "Lower this request or those of others, or add a node. See the allocated resources: kubectl describe nodes".to_owned(),
         ),
     }
 }

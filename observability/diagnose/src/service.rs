@@ -1,4 +1,5 @@
-//! Why a Service leads nowhere: its selector, the pods behind it, their ports, the policies before them, its address from outside.
+//! Explains why a Service does not work, by checking its selector, its pods, their ports, NetworkPolicies and its
+//! external address.
 
 use pintle_api::selector::Labels;
 use serde_json::Value;
@@ -106,7 +107,8 @@ fn target(port: &Value, pod: &Value) -> Option<i64> {
     wanted.as_i64().or_else(|| ports_of(pod).find(|one| one["name"] == *wanted)?["containerPort"].as_i64())
 }
 
-/// A program may listen at a port that its pod does not name, so a number is taken for wrong only if the pods name others.
+/// Checks a `targetPort`. A container may listen on a port that it does not declare, so a number counts as wrong only
+/// if the pods declare others.
 fn wrong_port(port: &Value, pods: &[&Value]) -> Option<Finding> {
     let wanted = &port["targetPort"];
     let fits = |pod: &&Value| ports_of(pod).any(|one| one["name"] == *wanted || one["containerPort"] == *wanted);

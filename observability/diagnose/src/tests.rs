@@ -1,11 +1,13 @@
-//! Explanations over clusters that are a table of answers: what real clusters show seldom or slowly. `tests/tests/why.rs` has real ones.
+//! Diagnoses against fake clusters made of canned responses, for states that real clusters reach rarely or slowly.
+//! `tests/tests/why.rs` uses real ones.
 
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::*;
 
-/// Answers by the end of the path before the query; a number is a refusal, a text is a log. Other lists are empty.
+/// Responses by path suffix, ignoring the query. A number is an error status, and a string is a log. Other lists are
+/// empty.
 struct Table(Vec<(&'static str, Value)>);
 
 impl Source for Table {

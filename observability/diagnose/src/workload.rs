@@ -1,4 +1,5 @@
-//! Why a Deployment, StatefulSet, DaemonSet, ReplicaSet or Job lacks pods: either it cannot make them, or one of them shows the cause.
+//! Explains why a Deployment, StatefulSet, DaemonSet, ReplicaSet or Job lacks pods: either it cannot create them, or
+//! one of them shows the cause.
 
 use pintle_api::selector::Labels;
 use serde_json::Value;
@@ -8,7 +9,8 @@ use crate::inquiry::{Inquiry, condition, is_leaving, items, number, quoted, text
 use crate::kind::{Kind, Subject};
 use crate::pod;
 
-/// Words in the API's refusal of a pod, the cause, and what to do. `{}` is kubectl in the workload's namespace.
+/// Fragments of the API server's rejection of a pod, with the cause and next step. `{}` is kubectl in the workload's
+/// namespace.
 const REFUSALS: [(&str, Cause, &str); 7] = [
     ("exceeded quota", Cause::Quota, "Ask for less, or have the quota raised: {} describe resourcequota"),
     ("failed quota", Cause::Quota, "Give every container the requests and limits that the quota counts."),
@@ -27,7 +29,7 @@ const REFUSALS: [(&str, Cause, &str); 7] = [
     ("", Cause::Refused, "Change the template of the pods accordingly."),
 ];
 
-/// Pods that a workload wants, those that are ready, and those of the present template.
+/// A workload's desired, ready and up-to-date replicas.
 pub struct Counts {
     wanted: i64,
     ready: i64,
@@ -73,7 +75,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, kind: Kind, object: &Value) -> F
         _ => vec![object.clone()],
     };
     let mut pods = owned(inquiry.pods(&me, &labels).await, &makers.iter().collect::<Vec<_>>());
-    // Pods that were evicted stay for people to look at, also when others have their place.
+    // Evicted pods stay for inspection, even after they have been replaced.
     if counts.are_full() && kind != Kind::Job {
         pods.retain(|pod| !is_leaving(pod) && text(pod, "/status/phase") != "Failed");
     }
@@ -99,7 +101,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, kind: Kind, object: &Value) -> F
             "It has failed, and its pods are gone.",
             me.kubectl(format_args!("describe {me}")),
         ),
-        (Kind::Job, _) => Finding::waiting("Its pods are at work."),
+        (Kind::Job, _) => Finding::waiting("Its pods are running."),
         (Kind::DaemonSet, true) if wanted == 0 => Finding::broken(
             Cause::NodeSelector,
             "No node fits its nodeSelector, affinity and tolerations.",
@@ -110,11 +112,11 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, kind: Kind, object: &Value) -> F
         _ if object["spec"]["paused"] == true => {
             Finding::broken(Cause::Paused, "Its rollout is paused.", me.kubectl(format_args!("rollout resume {me}")))
         }
-        _ => Finding::waiting("Its pods are being made."),
+        _ => Finding::waiting("Its pods are being created."),
     }
 }
 
-/// Those of `objects` that one of `owners` has made.
+/// Returns the `objects` that one of `owners` owns.
 fn owned(objects: Option<Vec<Value>>, owners: &[&Value]) -> Vec<Value> {
     let is_owner = |reference: &Value| owners.iter().any(|owner| owner["metadata"]["uid"] == reference["uid"]);
     objects
@@ -124,7 +126,7 @@ fn owned(objects: Option<Vec<Value>>, owners: &[&Value]) -> Vec<Value> {
         .collect()
 }
 
-/// The finding about a Job that needs no look at its pods.
+/// Returns the finding about a Job whose own state explains it.
 fn of_job(me: &Subject, job: &Value) -> Option<Finding> {
     if condition(job, "Complete", "True").is_some() {
         return Some(Finding::fine("It is complete."));
@@ -138,10 +140,11 @@ fn of_job(me: &Subject, job: &Value) -> Option<Finding> {
     }
     condition(job, "Failed", "True").filter(|failed| failed["reason"] == "DeadlineExceeded")?;
     let sentence = format!("It was ended after its deadline of {} s.", number(job, "/spec/activeDeadlineSeconds"));
-    Some(Finding::broken(Cause::Deadline, sentence, "Make it anew with a longer activeDeadlineSeconds."))
+    Some(Finding::broken(Cause::Deadline, sentence, "Recreate it with a longer activeDeadlineSeconds."))
 }
 
-/// The finding if the API refuses the workload's pods. Events outlast their cause, so they count only while pods are lacking.
+/// Returns a finding if the API server rejects the workload's pods. Events outlast their cause, so they count only
+/// while pods are missing.
 async fn refusal(inquiry: &mut Inquiry<'_>, me: &Subject, object: &Value, lacks_pods: bool) -> Option<Finding> {
     let message = match condition(object, "ReplicaFailure", "True") {
         Some(failure) => text(failure, "/message").to_owned(),

@@ -1,6 +1,8 @@
-//! Since when each rule holds, and what the webhook has been told. Pure; times are seconds since 1970.
+//! Alert state: since when each rule has held, and which notifications the webhook has received. It does no I/O, and
+//! times are Unix seconds.
 //!
-//! Always holds: an alert is told at least once, and so is its end. A server that takes over the telling repeats what fires.
+//! Invariant: an alert and its resolution are each sent at least once. A server that takes over as the sender repeats
+//! the firing alerts.
 
 use std::collections::BTreeMap;
 
@@ -24,12 +26,13 @@ pub(super) struct Alert {
 #[derive(Default)]
 pub(super) struct Book {
     holds_since: BTreeMap<&'static str, i64>,
-    /// With the time at which this server has told it; `None` if another was to.
+    /// The firing alerts, each with the time at which this server sent it; `None` if another server was the sender.
     told: BTreeMap<&'static str, (Alert, Option<i64>)>,
 }
 
 impl Book {
-    /// The alerts whose rules have held for `after` seconds. `known` says since when one fires by the cluster's conditions, which outlive this process.
+    /// Returns the alerts whose rules have held for `after` seconds. `known` gives an alert's start time from the
+    /// cluster's conditions, which outlive this process.
     pub fn firing(&mut self, facts: &Facts, after: i64, known: impl Fn(&str) -> Option<i64>) -> Vec<Alert> {
         let mut firing = Vec::new();
         for rule in &RULES {
@@ -52,7 +55,7 @@ impl Book {
         firing
     }
 
-    /// What the webhook has to hear now, as Alertmanager would send it, with a `text` for chats.
+    /// Returns the notification that is due, if any, in Alertmanager's webhook format plus a `text` for chat services.
     pub fn news(&self, firing: &[Alert], server: &str, now: i64) -> Option<Value> {
         let is_told = |alert: &Alert| {
             let told = self.told.get(alert.name).filter(|(told, _)| told.message == alert.message);
@@ -81,7 +84,7 @@ impl Book {
                 "fingerprint": alert.name,
             })
         });
-        // Chats read these three as markup, and users choose some of the names.
+        // Chat services read these three as markup, and users choose some of the names.
         let text = all.iter().map(|(alert, fires)| match fires {
             true => format!("{}: {} {}", alert.name, alert.message, alert.next)
                 .replace('&', "&amp;")
@@ -97,7 +100,7 @@ impl Book {
         }))
     }
 
-    /// Notes that `firing` was told at this time, or is another server's to tell.
+    /// Records that `firing` was sent at time `at`, or with `None` that another server sends it.
     pub fn note(&mut self, firing: &[Alert], at: Option<i64>) {
         self.told = firing.iter().map(|alert| (alert.name, (alert.clone(), at))).collect();
     }

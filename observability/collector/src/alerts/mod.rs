@@ -1,7 +1,8 @@
-//! Alerts: every server asks all servers how they are, and judges by [`rules`]; [`book`] says what fires and what is news.
+//! Alerting: every server polls the health of all servers and evaluates the [`rules`]. [`state`] tracks which alerts
+//! fire and which need a notification.
 //!
-//! The leader writes conditions and events on the Namespace `kube-system`, and tells the webhook.
-//! Always holds: judging and telling need no leader and no store, so the loss of the quorum is told, too.
+//! The leader writes conditions and Events on the Namespace `kube-system`, and notifies the webhook. Invariant:
+//! evaluation and notification need neither a leader nor the store, so a lost quorum is reported too.
 
 mod book;
 mod rules;
@@ -31,10 +32,10 @@ pub use rules::{Certificate, Standing};
 use rules::{Facts, RULES};
 
 const HOME: &str = "kube-system";
-/// When a snapshot was last taken of any server. Other tools for backups may set it, too.
+/// The annotation with the time of the last snapshot of any server. Other backup tools may set it too.
 const LAST_BACKUP: &str = "pintle.io/last-backup";
 
-/// The outcome of the last round, for the page.
+/// The result of the last evaluation, for the dashboard.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Report {
@@ -53,7 +54,7 @@ struct ServerReport {
 }
 
 impl Report {
-    /// As metrics.
+    /// Emits the report as metrics.
     pub fn each(&self, add: Add<'_>) {
         let job = ("job", SERVER_JOB);
         for alert in &self.alerts {
@@ -92,7 +93,7 @@ struct Watch {
     cluster: Cluster,
     recorder: Recorder,
     book: Book,
-    /// What events have been recorded for.
+    /// This and the next three fields track which Events have been recorded.
     has_started: bool,
     led_term: Option<u64>,
     silent: Vec<String>,
@@ -120,7 +121,7 @@ pub(crate) async fn run((records, cluster): Both, group: Group) {
         let is_led = gate.current().leading || !watch.has_started;
         tokio::select! {
             _ = ticker.tick() => (),
-            // A new leader says so at once, and who is missing.
+            // A new leader records its election, and the missing servers, at once.
             Some(_) = gate.leading(), if !is_led => (),
             // The start is recorded as soon as its namespace is known.
             () = namespaces.changed(), if !watch.has_started => (),
@@ -167,9 +168,9 @@ impl Watch {
             let standing = match self.cluster.ask(&target, &path, limits::STANDING_BYTES, limits::STANDING_ANSWER).await
             {
                 Ok(answer) => serde_json::from_slice(&answer).ok(),
-                // A server of an earlier version, during an upgrade.
+                // The server runs an earlier version, during an upgrade.
                 Err(status) if status.code == 404 => Some(Standing::default()),
-                // One that is starting answers, but takes no part yet.
+                // A starting server responds, but does not take part yet.
                 Err(status) if status.code == 429 => Some(Standing { is_leaderless: true, ..Standing::default() }),
                 Err(_) => None,
             };
@@ -199,9 +200,9 @@ impl Watch {
         }
     }
 
-    /// Writes what has happened to this server, and as the leader what has happened to the cluster.
+    /// Records Events about this server and, on the leader, the cluster's Events and conditions.
     async fn write(&mut self, home: &Namespace, facts: &Facts, firing: &[Alert]) -> kube::Result<()> {
-        // In that namespace, so that those who may read the conditions find the events.
+        // Put the Events in that namespace, so that users who may read the conditions find them.
         let about = || ObjectReference { namespace: Some(HOME.to_owned()), ..reference(home) };
         let (cluster, name) = (&self.cluster, self.cluster.server.name());
         if !std::mem::replace(&mut self.has_started, true) {
@@ -236,7 +237,7 @@ impl Watch {
         if changed.is_empty() {
             return Ok(());
         }
-        // With the version, so that a cache that is behind has nothing recorded twice.
+        // Include the resourceVersion, so that a stale cache does not record anything twice.
         let patch =
             json!({"metadata": {"resourceVersion": home.metadata.resource_version}, "status": {"conditions": changed}});
         let namespaces = Api::<Namespace>::all(cluster.clients.fenced(leadership.term));
@@ -252,7 +253,7 @@ impl Watch {
         Ok(())
     }
 
-    /// The leader tells; where none answers, the first server that does.
+    /// Notifies the webhook if this server is the leader or, without a leader, the first reachable server by name.
     async fn tell(&mut self, facts: &Facts, firing: &[Alert]) {
         let (server, mut answering) =
             (&self.cluster.server, facts.servers.iter().filter(|(_, standing)| standing.is_some()));
@@ -279,7 +280,7 @@ fn conditions(namespace: &Namespace) -> &[NamespaceCondition] {
     namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
 }
 
-/// The conditions that do not yet say what `firing` does.
+/// Returns the conditions that must change to reflect `firing`.
 fn changes(written: &[NamespaceCondition], firing: &[Alert]) -> Vec<NamespaceCondition> {
     let changed = RULES.iter().filter_map(|rule| {
         let (status, reason, message) = match firing.iter().find(|alert| alert.name == rule.name) {

@@ -1,6 +1,7 @@
-//! What is wrong with a cluster, from what its servers say. Pure.
+//! The alert rules: pure functions of the servers' health reports.
 //!
-//! Always holds: a message changes only when the trouble does, since each change is written to the store and sent to somebody.
+//! Invariant: a message changes only when the problem does, since each change is written to the store and sent as a
+//! notification.
 
 use std::time::Duration;
 
@@ -10,34 +11,34 @@ use serde::{Deserialize, Serialize};
 use crate::shelves::Disk;
 use crate::{Member, limits};
 
-/// How a server is, in its own words.
+/// A server's report of its own health.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Standing {
-    /// It reaches no leader.
+    /// Whether it cannot reach a leader.
     pub is_leaderless: bool,
-    /// The alarms of the store, in etcd's words.
+    /// The store's alarms, by their etcd names.
     pub alarms: Vec<String>,
-    /// Those that are near their end.
+    /// The certificates that expire soon.
     pub certificates: Vec<Certificate>,
     pub disk: Option<Disk>,
-    /// Bytes of each kind of records.
+    /// The disk usage of each kind of retained data, in bytes.
     pub records: Vec<(String, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Certificate {
-    /// Seconds since 1970.
+    /// The expiry, in Unix seconds.
     pub ends: i64,
-    /// Such as `the user "ann"`.
+    /// The subject, such as `the user "ann"`.
     pub of: String,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts {
-    /// Seconds since 1970, as the other times.
+    /// The current time. All times are Unix seconds.
     pub now: i64,
-    /// `None` for one that does not answer.
+    /// Each server with its report; `None` if it does not respond.
     pub servers: Vec<(Member, Option<Standing>)>,
     pub key_conflicts: Vec<String>,
     pub unreadable_keys: Vec<String>,
@@ -51,7 +52,7 @@ pub(super) struct Facts {
 pub(super) struct Rule {
     pub name: &'static str,
     pub severity: &'static str,
-    /// What is wrong, if anything.
+    /// Returns the alert's message if the rule holds.
     pub check: fn(&Facts) -> Option<String>,
     pub next: &'static str,
 }
@@ -109,7 +110,7 @@ pub(super) static RULES: [Rule; 9] = [
 ];
 
 impl Facts {
-    /// Those that do not take part: they are silent, or cut off from a leader that the others have.
+    /// Returns the servers that are unreachable, or cut off from a leader that the others have.
     fn missing(&self) -> impl Iterator<Item = &Member> {
         let has_leader = self.standings().any(|(_, standing)| !standing.is_leaderless);
         let is_missing =
@@ -151,7 +152,7 @@ fn unreadable(facts: &Facts) -> Option<String> {
 }
 
 fn disks(facts: &Facts) -> Option<String> {
-    // A tenth of a large disk is room for years.
+    // Cap the threshold, because a tenth of a large disk lasts for years.
     let is_short = |disk: Disk| disk.available < (disk.size / 10).clamp(2 * limits::RESERVE_BYTES, 20 << 30);
     let servers = facts.standings().filter(|(_, standing)| standing.disk.is_some_and(is_short));
     let nodes = facts.nodes_short_of_disk.iter().map(|name| format!("node {name}"));
