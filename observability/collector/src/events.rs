@@ -17,27 +17,27 @@ use pintle_logs::archive::Archive;
 use pintle_logs::batch::{Batch, Labels, Lines, Stream};
 use serde_json::json;
 
-use crate::shelves::{self, blocking, now_nanos};
-use crate::{Both, Records, limits};
+use crate::storage::{self, blocking, now_nanos};
+use crate::{Context, Records, limits};
 
 /// The value of the label `job`, and the name of the cursor.
 pub(crate) const EVENTS: &str = "events";
 
 type Outcome = Result<(), Box<dyn Error + Send + Sync>>;
 
-struct Keeper {
+struct EventCollector {
     records: Arc<Records>,
     archive: Arc<Archive>,
     events: Api<Event>,
 }
 
-pub(crate) async fn run((records, cluster): Both) {
-    let Some(archive) = records.shelves.events.open().await else { return };
-    let maintained = shelves::maintain(EVENTS, Arc::clone(&archive));
-    let keeper = Keeper { records, archive, events: Api::all(cluster.clients.unfenced()) };
+pub(crate) async fn run((records, cluster): Context) {
+    let Some(archive) = records.storage.events.open().await else { return };
+    let maintained = storage::maintain(EVENTS, Arc::clone(&archive));
+    let collector = EventCollector { records, archive, events: Api::all(cluster.clients.unfenced()) };
     let follow = async {
         loop {
-            if let Err(error) = keeper.follow().await {
+            if let Err(error) = collector.follow().await {
                 tracing::debug!(%error, "storing events failed, will retry");
             }
             clock::sleep(limits::PULL_BUSY).await;
@@ -46,9 +46,9 @@ pub(crate) async fn run((records, cluster): Both) {
     tokio::join!(maintained, follow);
 }
 
-impl Keeper {
+impl EventCollector {
     async fn follow(&self) -> Outcome {
-        if !self.records.shelves.has_room() {
+        if !self.records.storage.has_free_space() {
             return Ok(());
         }
         let mut version = self.list().await?;
@@ -68,7 +68,7 @@ impl Keeper {
                         WatchEvent::Error(status) => return Err(status.message.into()),
                     }
                 }
-                self.keep(version.clone(), &events).await?;
+                self.store(version.clone(), &events).await?;
                 if events.len() < limits::EVENTS / 2 {
                     clock::sleep(limits::EVENTS_GATHER).await;
                 }
@@ -83,23 +83,23 @@ impl Keeper {
             let mut page = self.events.list(&params).await?;
             let version = page.metadata.resource_version.unwrap_or_default();
             // Revisions may have gone backwards in a restored cluster.
-            let kept =
-                cursor.parse().ok().filter(|kept| Ok(*kept) <= version.parse::<u64>().map_err(drop)).unwrap_or(0);
-            page.items.retain(|event| resource_version(&event.metadata) > kept);
+            let stored =
+                cursor.parse().ok().filter(|stored| Ok(*stored) <= version.parse::<u64>().map_err(drop)).unwrap_or(0);
+            page.items.retain(|event| resource_version(&event.metadata) > stored);
             params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             let is_last = params.continue_token.is_none();
-            self.keep(if is_last { version.clone() } else { cursor.clone() }, &page.items).await?;
+            self.store(if is_last { version.clone() } else { cursor.clone() }, &page.items).await?;
             if is_last {
                 return Ok(version);
             }
         }
     }
 
-    async fn keep(&self, cursor: String, events: &[Event]) -> Outcome {
+    async fn store(&self, cursor: String, events: &[Event]) -> Outcome {
         if events.is_empty() && self.archive.cursor(EVENTS).is_empty() {
             return Ok(());
         }
-        if !self.records.shelves.has_room() {
+        if !self.records.storage.has_free_space() {
             return Err("the disk is nearly full".into());
         }
         let (archive, batch) = (Arc::clone(&self.archive), batch(events, now_nanos()));
@@ -147,9 +147,9 @@ mod tests {
             let event = json!({"metadata": {"namespace": "a"}, "involvedObject": {"kind": "Pod", "name": "p"}, "message": "one\ntwo", "lastTimestamp": time});
             serde_json::from_value(event).expect("an event")
         };
-        let kept = batch(&[event("1970-01-01T00:00:01Z"), event("9999-01-01T00:00:00Z")], 5_000_000_000);
-        assert_eq!(kept.streams[0].lines.times(), [1_000_000_000, 5_000_000_000]);
-        let (_, line) = kept.streams[0].lines.iter().next().expect("a line");
+        let stored = batch(&[event("1970-01-01T00:00:01Z"), event("9999-01-01T00:00:00Z")], 5_000_000_000);
+        assert_eq!(stored.streams[0].lines.times(), [1_000_000_000, 5_000_000_000]);
+        let (_, line) = stored.streams[0].lines.iter().next().expect("a line");
         assert_eq!(serde_json::from_slice::<serde_json::Value>(line).expect("JSON")["message"], "one\ntwo");
     }
 }

@@ -7,22 +7,22 @@ use pintle_base::clock;
 use pintle_metrics::series::Millis;
 use pintle_metrics::tsdb::Tsdb;
 
-use crate::answer::RECORDS;
-use crate::shelves::{blocking, now_millis};
-use crate::{Both, Cluster, Records, Target, limits};
+use crate::routes::RECORDS;
+use crate::storage::{blocking, now_millis};
+use crate::{Cluster, Context, Records, Target, limits};
 
-pub(crate) async fn run((records, cluster): Both) {
+pub(crate) async fn run((records, cluster): Context) {
     // Wait for the first scrape, which ends the gap and so determines its length.
     clock::sleep(2 * records.options.interval).await;
     loop {
-        if let Ok(Some(tsdb)) = records.shelves.metrics.get() {
+        if let Ok(Some(tsdb)) = records.storage.metrics.get() {
             for other in cluster.servers().iter().filter(|other| other.name() != cluster.server.name()) {
                 if let Err(error) = fill(&records, &cluster, &tsdb, other).await {
                     tracing::debug!(%other, error, "metrics not copied, will retry");
                 }
             }
         }
-        clock::sleep(limits::GAPS_LOOK).await;
+        clock::sleep(limits::BACKFILL_INTERVAL).await;
     }
 }
 
@@ -32,17 +32,18 @@ async fn fill(records: &Records, cluster: &Cluster, tsdb: &Arc<Tsdb>, other: &Ta
         return Ok(());
     }
     let ask = async |path: String| {
-        cluster.ask(other, &path, limits::EXPORT_BYTES, limits::EXPORT_ANSWER).await.map_err(|status| status.message)
+        cluster.ask(other, &path, limits::EXPORT_BYTES, limits::EXPORT_TIMEOUT).await.map_err(|status| status.message)
     };
     let lacking: Vec<Range<Millis>> =
         serde_json::from_slice(&ask(format!("{RECORDS}/gaps")).await?).map_err(|error| error.to_string())?;
     for Range { mut start, end } in without(own, &lacking) {
-        while start < end && records.shelves.has_room() {
-            let answer = ask(format!("{RECORDS}/metrics?start={start}&end={end}")).await?;
-            let until = answer.first_chunk().map(|until| Millis::from_be_bytes(*until));
-            let until =
-                until.filter(|until| (start + 1..=end).contains(until)).ok_or("the response is for another time range")?;
-            let (tsdb, block) = (Arc::clone(tsdb), answer.slice(size_of::<Millis>()..));
+        while start < end && records.storage.has_free_space() {
+            let response = ask(format!("{RECORDS}/metrics?start={start}&end={end}")).await?;
+            let until = response.first_chunk().map(|until| Millis::from_be_bytes(*until));
+            let until = until
+                .filter(|until| (start + 1..=end).contains(until))
+                .ok_or("the response is for another time range")?;
+            let (tsdb, block) = (Arc::clone(tsdb), response.slice(size_of::<Millis>()..));
             blocking(move || tsdb.import(start..until, &block)).await.map_err(|error| error.to_string())?;
             tracing::info!(from = other.name(), start, until, "backfilled a gap in the metrics");
             start = until;

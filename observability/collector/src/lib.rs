@@ -9,15 +9,16 @@
 //! server.
 
 mod alerts;
-mod answer;
+mod compat;
 mod events;
 mod gaps;
 mod limits;
+mod permissions;
 mod pull;
-mod rights;
+mod routes;
 mod scrape;
-mod shelves;
 mod state;
+mod storage;
 mod targets;
 
 use std::io;
@@ -34,11 +35,13 @@ use pintle_client::{Clients, LeaderGate, Reflectors};
 use pintle_kinds as _;
 use tokio::sync::Semaphore;
 
-pub use alerts::{Certificate, Standing};
-pub use answer::{Answer, PATHS};
+pub use alerts::{Certificate, Health};
+#[doc(hidden)]
+pub use compat::*;
 pub use limits::LEAST_BYTES;
-pub use rights::Visitor;
-use shelves::Shelves;
+pub use permissions::Visitor;
+pub use routes::{PATHS, Response};
+use storage::Storage;
 pub use targets::Target;
 
 /// Retention limits and alert thresholds. A size of 0 disables that kind of data.
@@ -92,7 +95,7 @@ pub trait Server: Send + Sync + 'static {
     /// Sends `GET path` to `target`, and returns a body of up to `most` bytes. It has no timeout.
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>>;
     /// The alarms and certificates that this server knows of.
-    fn standing(&self) -> Standing;
+    fn standing(&self) -> Health;
     /// Whether a leader confirms a linearizable read (ReadIndex). It has no timeout.
     fn reaches_leader(&self) -> BoxFuture<'_, bool>;
     /// Returns the store's metrics, in the Prometheus text format.
@@ -120,7 +123,7 @@ pub struct Cluster {
 
 pub struct Records {
     options: Options,
-    shelves: Shelves,
+    storage: Storage,
     alerts: Mutex<alerts::Report>,
     /// Permits for concurrent queries.
     queries: Arc<Semaphore>,
@@ -129,19 +132,19 @@ pub struct Records {
 impl Records {
     /// Nothing is read or written before [`Records::start`] or [`Records::keep_audit`].
     pub fn new(directory: PathBuf, options: Options) -> Arc<Self> {
-        let (shelves, queries) = (Shelves::new(directory, &options), Arc::new(Semaphore::new(limits::QUERIES)));
-        Arc::new(Self { options, shelves, alerts: Mutex::default(), queries })
+        let (storage, queries) = (Storage::new(directory, &options), Arc::new(Semaphore::new(limits::QUERIES)));
+        Arc::new(Self { options, storage, alerts: Mutex::default(), queries })
     }
 
     /// Opens the retained data and starts collecting in the background, until `group` stops.
     pub fn start(self: &Arc<Self>, cluster: &Cluster, group: &Group) {
-        let both = || (Arc::clone(self), cluster.clone());
-        group.spawn_until_stopped("kept-metrics", scrape::run(both()));
-        group.spawn_until_stopped("kept-metrics-gaps", gaps::run(both()));
-        group.spawn_until_stopped("kept-logs", pull::of_nodes(both()));
-        group.spawn_until_stopped("kept-audit", pull::of_servers(both()));
-        group.spawn_until_stopped("kept-events", events::run(both()));
-        group.spawn_until_stopped("alerts", alerts::run(both(), group.clone()));
+        let context = || (Arc::clone(self), cluster.clone());
+        group.spawn_until_stopped("kept-metrics", scrape::run(context()));
+        group.spawn_until_stopped("kept-metrics-gaps", gaps::run(context()));
+        group.spawn_until_stopped("kept-logs", pull::of_nodes(context()));
+        group.spawn_until_stopped("kept-audit", pull::of_servers(context()));
+        group.spawn_until_stopped("kept-events", events::run(context()));
+        group.spawn_until_stopped("alerts", alerts::run(context(), group.clone()));
     }
 
     /// Appends this server's audit events, each with its time in nanoseconds, to the spool from which all servers pull
@@ -150,9 +153,9 @@ impl Records {
     /// # Errors
     /// Writing to the file system fails.
     pub fn keep_audit(&self, events: &[(i64, Bytes)]) -> io::Result<()> {
-        self.shelves.spool_audit(events)
+        self.storage.spool_audit(events)
     }
 }
 
 /// The state that each task gets.
-type Both = (Arc<Records>, Cluster);
+type Context = (Arc<Records>, Cluster);

@@ -9,7 +9,7 @@ pub const RESERVE_BYTES: u64 = 512 << 20;
 /// The size of the spool in which a server's audit events wait to be pulled: hours of a busy cluster.
 pub const AUDIT_SPOOL_BYTES: u64 = 64 << 20;
 /// The delay before opening a storage directory is retried.
-pub const OPEN_AGAIN: Duration = Duration::from_secs(30);
+pub const OPEN_RETRY: Duration = Duration::from_secs(30);
 /// The interval between syncs of an archive. Lines lost in a power cut are pulled again.
 pub const ARCHIVE_SYNC: Duration = Duration::from_secs(10);
 
@@ -22,15 +22,15 @@ pub const SCRAPE_BYTES: usize = 16 << 20;
 /// A sample this close to its scrape time gets the scrape's timestamp, which takes no extra bytes.
 pub const SAME_TIME_MILLIS: i64 = 500;
 /// The timeout of one request to a node or server.
-pub const ANSWER: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval of target discovery.
-pub const TARGETS_LOOK: Duration = Duration::from_secs(2);
+pub const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval between attempts to backfill gaps from other servers.
-pub const GAPS_LOOK: Duration = Duration::from_secs(300);
+pub const BACKFILL_INTERVAL: Duration = Duration::from_secs(300);
 /// The size limit and timeout of one backfill request.
 pub const EXPORT_BYTES: usize = 64 << 20;
-pub const EXPORT_ANSWER: Duration = Duration::from_secs(60);
+pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause between two log pulls: after one that returned lines, and at most after empty ones.
 pub const PULL_BUSY: Duration = Duration::from_secs(1);
@@ -55,10 +55,10 @@ pub const QUERY_NICENESS: i32 = 10;
 pub const QUERY_TIME: Duration = Duration::from_secs(30);
 
 /// The timeout for a leader to confirm a read; longer than an election takes.
-pub const LEADER_ANSWER: Duration = Duration::from_secs(2);
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a server's health report, which includes that read.
-pub const STANDING_ANSWER: Duration = Duration::from_secs(3);
-pub const STANDING_BYTES: usize = 1 << 20;
+pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+pub const HEALTH_BYTES: usize = 1 << 20;
 /// The repeat interval of notifications for an alert that keeps firing, as in Alertmanager.
 pub const ALERT_REPEAT: Duration = Duration::from_secs(4 * 3600);
 /// The number of names listed in an alert's message; the rest are counted.

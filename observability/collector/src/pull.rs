@@ -17,10 +17,10 @@ use pintle_logs::batch::{Batch, Labels};
 use pintle_logs::spool::{PAGE_BYTES, Page};
 use tokio::sync::Semaphore;
 
-use crate::answer::RECORDS;
-use crate::shelves::{self, Shelf, Trouble, blocking};
+use crate::routes::RECORDS;
+use crate::storage::{self, DataDir, FailureLog, blocking};
 use crate::targets::{self, Target};
-use crate::{Both, Cluster, limits};
+use crate::{Cluster, Context, limits};
 
 /// The values of the label `job`.
 pub(crate) const PODS: &str = "pods";
@@ -29,7 +29,7 @@ pub(crate) const AUDIT: &str = "audit";
 const OF_NODES: [&str; 7] = ["namespace", "pod", "container", "stream", "workload", "workload_kind", "app"];
 
 struct Puller {
-    both: Both,
+    context: Context,
     archive: Arc<Archive>,
     pulls: Semaphore,
     appends: Semaphore,
@@ -37,7 +37,7 @@ struct Puller {
 
 /// The result of one pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Brought {
+enum Pulled {
     /// Some lines, with more to come.
     Part,
     Lines,
@@ -46,70 +46,70 @@ enum Brought {
     NoSpool,
 }
 
-pub(crate) async fn of_nodes(both: Both) {
-    run(&both, &both.0.shelves.logs, Cluster::nodes).await;
+pub(crate) async fn of_nodes(context: Context) {
+    run(&context, &context.0.storage.logs, Cluster::nodes).await;
 }
 
-pub(crate) async fn of_servers(both: Both) {
-    run(&both, &both.0.shelves.audit, Cluster::servers).await;
+pub(crate) async fn of_servers(context: Context) {
+    run(&context, &context.0.storage.audit, Cluster::servers).await;
 }
 
-async fn run(both: &Both, shelf: &Shelf<Archive>, all: fn(&Cluster) -> Vec<Target>) {
-    let Some(archive) = shelf.open().await else { return };
-    let maintained = shelves::maintain(shelf.name, Arc::clone(&archive));
+async fn run(context: &Context, dir: &DataDir<Archive>, all: fn(&Cluster) -> Vec<Target>) {
+    let Some(archive) = dir.open().await else { return };
+    let maintained = storage::maintain(dir.name, Arc::clone(&archive));
     let (pulls, appends) = (Semaphore::new(limits::PULLS), Semaphore::new(limits::APPENDS));
-    let puller = Arc::new(Puller { both: both.clone(), archive, pulls, appends });
-    tokio::join!(maintained, targets::each(|| all(&both.1), |target| Arc::clone(&puller).follow(target)));
+    let puller = Arc::new(Puller { context: context.clone(), archive, pulls, appends });
+    tokio::join!(maintained, targets::each(|| all(&context.1), |target| Arc::clone(&puller).follow(target)));
 }
 
 impl Puller {
     async fn follow(self: Arc<Self>, target: Target) {
-        let (records, cluster) = &self.both;
-        let (mut pause, mut trouble) = (limits::PULL_BUSY, Trouble::default());
+        let (records, cluster) = &self.context;
+        let (mut pause, mut failures) = (limits::PULL_BUSY, FailureLog::default());
         let round = || Duration::from_secs(cluster.reflectors.of::<Node>().len() as u64) / limits::PULLS_A_SECOND;
         clock::sleep(Duration::from_millis(rng::below(round().as_millis() as u64 + 1))).await;
         while cluster.has(&target) {
-            let pulled = if records.shelves.has_room() { self.pull(&target).await } else { Ok(Brought::Nothing) };
-            pause = match trouble.tell(&target.to_string(), pulled) {
-                Some(Brought::Part) => continue,
-                Some(Brought::Lines) => limits::PULL_BUSY,
-                Some(Brought::Nothing) | None => (2 * pause).min(limits::PULL_QUIET),
-                Some(Brought::NoSpool) => (2 * pause).min(limits::PULL_ABSENT.max(10 * round())),
+            let pulled = if records.storage.has_free_space() { self.pull(&target).await } else { Ok(Pulled::Nothing) };
+            pause = match failures.record(&target.to_string(), pulled) {
+                Some(Pulled::Part) => continue,
+                Some(Pulled::Lines) => limits::PULL_BUSY,
+                Some(Pulled::Nothing) | None => (2 * pause).min(limits::PULL_QUIET),
+                Some(Pulled::NoSpool) => (2 * pause).min(limits::PULL_ABSENT.max(10 * round())),
             }
             .max(round());
             clock::sleep(pause).await;
         }
     }
 
-    async fn pull(&self, target: &Target) -> io::Result<Brought> {
-        let (cluster, source, archive) = (&self.both.1, target.to_string(), Arc::clone(&self.archive));
-        let _place = self.pulls.acquire().await;
+    async fn pull(&self, target: &Target) -> io::Result<Pulled> {
+        let (cluster, source, archive) = (&self.context.1, target.to_string(), Arc::clone(&self.archive));
+        let _permit = self.pulls.acquire().await;
         let asked = (Arc::clone(&archive), source.clone());
         let cursor = blocking(move || Ok(asked.0.cursor(&asked.1))).await?;
         let path = match target {
             Target::Node(_) => format!("/kept/logs?{cursor}"),
             Target::Server(_) => format!("{RECORDS}/audit?cursor={cursor}"),
         };
-        let page = match cluster.ask(target, &path, PAGE_BYTES, limits::ANSWER).await {
-            Ok(answer) => Page::decode(&answer).map_err(io::Error::other)?,
-            Err(status) if status.code == 404 => return Ok(Brought::NoSpool),
+        let page = match cluster.ask(target, &path, PAGE_BYTES, limits::REQUEST_TIMEOUT).await {
+            Ok(response) => Page::decode(&response).map_err(io::Error::other)?,
+            Err(status) if status.code == 404 => return Ok(Pulled::NoSpool),
             // The target is down or starting, or the quorum is lost. That is reported elsewhere, and the lines wait in
             // its spool.
-            Err(status) if matches!(status.code, 429 | 503 | 504) => return Ok(Brought::Nothing),
+            Err(status) if matches!(status.code, 429 | 503 | 504) => return Ok(Pulled::Nothing),
             Err(status) => return Err(io::Error::other(status.message)),
         };
         if page.missed > 0 && !cursor.is_empty() && page.cursor != cursor {
             tracing::warn!(%target, batches = page.missed, "lines are lost: their spool was full before they were collected");
         }
         if page.cursor == cursor || (page.is_empty() && page.missed == 0) {
-            return Ok(Brought::Nothing);
+            return Ok(Pulled::Nothing);
         }
-        let brought = if page.has_more { Brought::Part } else { Brought::Lines };
+        let outcome = if page.has_more { Pulled::Part } else { Pulled::Lines };
         let (target, jobs) = (target.clone(), cluster.reflectors.of::<Job>());
-        let _turn = self.appends.acquire().await;
+        let _append_permit = self.appends.acquire().await;
         let append = move || {
-            let told = |error: &_| tracing::warn!(%target, %error, "lines are lost");
-            let batches = page.batches().filter_map(|batch| batch.inspect_err(told).ok());
+            let warn_lost = |error: &_| tracing::warn!(%target, %error, "lines are lost");
+            let batches = page.batches().filter_map(|batch| batch.inspect_err(warn_lost).ok());
             match archive.append(&source, &page.cursor, &mut batches.map(|batch| labelled(batch, &target, &jobs))) {
                 // Skip the page: it would be too large on every retry, and would block all later lines.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
@@ -119,7 +119,7 @@ impl Puller {
                 other => other,
             }
         };
-        blocking(append).await.map(|()| brought)
+        blocking(append).await.map(|()| outcome)
     }
 }
 

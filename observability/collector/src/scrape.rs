@@ -12,11 +12,11 @@ use pintle_metrics::exposition;
 use pintle_metrics::series::{Millis, NAME};
 use pintle_metrics::tsdb::Tsdb;
 
-use crate::answer::RECORDS;
-use crate::shelves::{Trouble, blocking, now_millis};
+use crate::routes::RECORDS;
 use crate::state::Objects;
+use crate::storage::{FailureLog, blocking, now_millis};
 use crate::targets::{self, Target};
-use crate::{Both, Cluster, Records, limits};
+use crate::{Cluster, Context, Records, limits};
 
 /// A scrape job: the prefix of its metric names, and its labels.
 type Job = (&'static str, &'static [(&'static str, &'static str)]);
@@ -36,8 +36,8 @@ const DROPPED: [&str; 2] = ["id", "name"];
 /// Receives a sample: its labels including the name, its own timestamp if any, and its value.
 type Add<'a> = &'a mut dyn FnMut(&[(&str, &str)], Option<Millis>, f64);
 
-pub(crate) async fn run((records, cluster): Both) {
-    let Some(tsdb) = records.shelves.metrics.open().await else { return };
+pub(crate) async fn run((records, cluster): Context) {
+    let Some(tsdb) = records.storage.metrics.open().await else { return };
     let all = || [cluster.nodes(), cluster.servers()].concat();
     let of_targets =
         targets::each(all, |target| of_target((Arc::clone(&records), cluster.clone()), Arc::clone(&tsdb), target));
@@ -46,7 +46,7 @@ pub(crate) async fn run((records, cluster): Both) {
 
 /// Waits for the next scrape time of `name`, and returns it. Targets are spread over the interval, and all servers
 /// scrape a target at the same moment.
-async fn turn(name: &str, interval: Duration) -> Millis {
+async fn next_scrape(name: &str, interval: Duration) -> Millis {
     let interval = interval.as_millis() as i64;
     let offset = (BuildHasherDefault::<DefaultHasher>::default().hash_one(name) % interval as u64) as i64;
     // A timer may fire slightly before the wall clock reaches its time.
@@ -56,13 +56,13 @@ async fn turn(name: &str, interval: Duration) -> Millis {
     now + wait
 }
 
-async fn of_target((records, cluster): Both, tsdb: Arc<Tsdb>, target: Target) {
-    let (key, mut trouble) = (target.to_string(), Trouble::default());
+async fn of_target((records, cluster): Context, tsdb: Arc<Tsdb>, target: Target) {
+    let (key, mut failures) = (target.to_string(), FailureLog::default());
     let mut is_there = true;
     while is_there {
-        let at = turn(&key, records.options.interval).await;
+        let at = next_scrape(&key, records.options.interval).await;
         is_there = cluster.has(&target);
-        if is_there && !records.shelves.has_room() {
+        if is_there && !records.storage.has_free_space() {
             continue;
         }
         let text = match is_there {
@@ -78,15 +78,15 @@ async fn of_target((records, cluster): Both, tsdb: Arc<Tsdb>, target: Target) {
                 }
             })
         };
-        let told = blocking(store).await.map_err(|error| error.to_string());
-        trouble.tell(&key, told.and_then(|told| refusals(told.refused)));
+        let outcome = blocking(store).await.map_err(|error| error.to_string());
+        failures.record(&key, outcome.and_then(|outcome| refusals(outcome.refused)));
     }
 }
 
 async fn text_of(cluster: &Cluster, target: &Target) -> Option<Vec<u8>> {
     let ask = async |path: &str| {
-        let answer = cluster.ask(target, path, limits::SCRAPE_BYTES, limits::ANSWER).await;
-        answer.inspect_err(|status| tracing::debug!(%target, path, why = status.message, "a scrape has failed")).ok()
+        let response = cluster.ask(target, path, limits::SCRAPE_BYTES, limits::REQUEST_TIMEOUT).await;
+        response.inspect_err(|status| tracing::debug!(%target, path, why = status.message, "a scrape has failed")).ok()
     };
     match target {
         Target::Node(_) => ask("/metrics/kept").await.map(Vec::from),
@@ -133,14 +133,14 @@ fn samples(target: &Target, text: Option<&str>, scraped: Millis, add: Add<'_>) {
 
 /// Samples the cluster's objects and this server's alerts once per interval, and then syncs the database.
 async fn of_objects(records: &Arc<Records>, objects: Objects, tsdb: &Arc<Tsdb>) {
-    let (objects, mut trouble) = (Arc::new(objects), Trouble::default());
+    let (objects, mut failures) = (Arc::new(objects), FailureLog::default());
     loop {
-        let at = turn(STATE_JOB, records.options.interval).await;
+        let at = next_scrape(STATE_JOB, records.options.interval).await;
         let (records, objects, tsdb) = (Arc::clone(records), Arc::clone(&objects), Arc::clone(tsdb));
         let round = move || {
             let mut refused = 0;
-            if objects.are_ready() && records.shelves.has_room() {
-                let told = tsdb.scrape(STATE_JOB, at, |scrape| {
+            if objects.are_ready() && records.storage.has_free_space() {
+                let outcome = tsdb.scrape(STATE_JOB, at, |scrape| {
                     let mut add = |name: &str, labels: &[(&str, &str)], value| {
                         scrape.add(&[&[(NAME, name)], labels, &[("job", STATE_JOB)]].concat(), None, value);
                     };
@@ -148,11 +148,11 @@ async fn of_objects(records: &Arc<Records>, objects: Objects, tsdb: &Arc<Tsdb>) 
                     objects.each(&mut add);
                     records.alerts.lock().clone().each(&mut add);
                 });
-                refused = told?.refused;
+                refused = outcome?.refused;
             }
             tsdb.maintain(now_millis()).map(|()| refused)
         };
-        trouble.tell("metrics", blocking(round).await.map_err(|error| error.to_string()).and_then(refusals));
+        failures.record("metrics", blocking(round).await.map_err(|error| error.to_string()).and_then(refusals));
     }
 }
 

@@ -64,7 +64,7 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     let (mut tasks, mut running) = (JoinSet::new(), HashSet::new());
-    let mut ticker = clock::ticker(limits::TARGETS_LOOK);
+    let mut ticker = clock::ticker(limits::DISCOVERY_INTERVAL);
     loop {
         ticker.tick().await;
         while let Some(ended) = tasks.try_join_next() {

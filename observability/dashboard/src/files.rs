@@ -57,14 +57,14 @@ static PACKED: LazyLock<[(String, Option<Bytes>); FILES.len()]> = LazyLock::new(
 
 /// Serves a request for [`PAGE`] or a path below it.
 pub fn serve<B>(request: &Request<B>) -> Response<Bytes> {
-    let mut response = answer(request).unwrap_or_default();
+    let mut response = respond(request).unwrap_or_default();
     response
         .headers_mut()
         .extend(GUARDS.map(|(name, value)| (header::HeaderName::from_static(name), HeaderValue::from_static(value))));
     response
 }
 
-fn answer<B>(request: &Request<B>) -> http::Result<Response<Bytes>> {
+fn respond<B>(request: &Request<B>) -> http::Result<Response<Bytes>> {
     let (name, response) = (request.uri().path().strip_prefix(PAGE).unwrap_or("?"), Response::builder());
     let asked = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if !matches!(*request.method(), Method::GET | Method::HEAD) {

@@ -5,6 +5,7 @@
 //! diagnoses. Invariants: a [`Visitor`] sees nothing that their permissions would not let them read by other means, and
 //! every response is bounded (`limits`).
 
+mod compat;
 pub mod files;
 mod keys;
 mod limits;
@@ -99,7 +100,7 @@ impl Dashboard {
     ///
     /// # Errors
     /// 403 without permission, 400 for invalid parameters, 404 for an unknown path or object.
-    pub async fn answer(&self, visitor: &dyn Visitor, name: &str, parameter: Parameters<'_>) -> Result<Value, Status> {
+    pub async fn serve(&self, visitor: &dyn Visitor, name: &str, parameter: Parameters<'_>) -> Result<Value, Status> {
         match name {
             "overview" => {
                 let namespace = parameter("namespace");
@@ -167,8 +168,8 @@ impl Dashboard {
 const PODS: &str = "/api/v1/pods";
 const NODES: &str = "/api/v1/nodes";
 
-fn require(is_allowed: bool, right: &str) -> Result<(), Status> {
-    if is_allowed { Ok(()) } else { Err(forbidden(format!("this needs the right to {right}"))) }
+fn require(is_allowed: bool, permission: &str) -> Result<(), Status> {
+    if is_allowed { Ok(()) } else { Err(forbidden(format!("this needs the right to {permission}"))) }
 }
 
 fn forbidden(message: String) -> Status {

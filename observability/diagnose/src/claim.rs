@@ -4,7 +4,7 @@ use pintle_api::selector::Labels;
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding};
-use crate::inquiry::{Found, Inquiry, condition, is_leaving, items, joined, quoted, text};
+use crate::inquiry::{Found, Inquiry, condition, is_terminating, items, joined, quoted, text};
 use crate::kind::{Kind, Subject, encoded};
 use crate::pod;
 
@@ -13,9 +13,9 @@ const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 pub async fn explain(inquiry: &mut Inquiry<'_>, claim: &Value) -> Finding {
     let me = Subject::of(Kind::Claim, claim);
     let (phase, volume) = (text(claim, "/status/phase"), text(claim, "/spec/volumeName"));
-    if is_leaving(claim) {
+    if is_terminating(claim) {
         inquiry.note(&me, "is being deleted");
-        return leaving(inquiry, &me, claim).await;
+        return terminating(inquiry, &me, claim).await;
     }
     inquiry.note(&me, format!("is {phase}"));
     match phase {
@@ -38,7 +38,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, claim: &Value) -> Finding {
     }
 }
 
-async fn leaving(inquiry: &mut Inquiry<'_>, me: &Subject, claim: &Value) -> Finding {
+async fn terminating(inquiry: &mut Inquiry<'_>, me: &Subject, claim: &Value) -> Finding {
     let pods = inquiry.pods(me, &Labels::everything()).await.unwrap_or_default();
     let uses = |pod: &&Value| {
         items(pod, "/spec/volumes").iter().any(|volume| text(volume, "/persistentVolumeClaim/claimName") == me.name)
@@ -75,9 +75,10 @@ async fn pending(inquiry: &mut Inquiry<'_>, me: &Subject, claim: &Value) -> Find
         events.last_warning(),
         events.last(&["ExternalProvisioning", "FailedBinding", "WaitForFirstConsumer", "WaitForPodScheduled"]),
     ) {
-        (Some((_, message)), _) => {
-            unbound(quoted(message), "Recreate the PVC with a request that its class can satisfy, or use another class.")
-        }
+        (Some((_, message)), _) => unbound(
+            quoted(message),
+            "Recreate the PVC with a request that its class can satisfy, or use another class.",
+        ),
         (_, Some(("ExternalProvisioning", _))) => {
             let provisioner = text(claim, "/metadata/annotations/volume.kubernetes.io~1storage-provisioner");
             unbound(

@@ -3,7 +3,7 @@
 use pintle_api::names;
 use serde_json::Value;
 
-use crate::finding::{Cause, Finding, LogPlace};
+use crate::finding::{Cause, Finding, LogRef};
 use crate::inquiry::{Events, items, number, quoted, text};
 use crate::kind::Subject;
 
@@ -38,7 +38,7 @@ const PULLS: [(&[&str], &str, &str); 5] = [
 /// Returns the finding about a container, or `None` if it is healthy.
 pub fn explain(me: &Subject, pod: &Value, spec: &Value, status: &Value, events: &Events) -> Option<Finding> {
     let name = text(spec, "/name");
-    let log = |previous| Some(LogPlace { pod: me.name.clone(), container: name.to_owned(), previous });
+    let log = |previous| Some(LogRef { pod: me.name.clone(), container: name.to_owned(), previous });
     let is_to_end = items(pod, "/spec/initContainers").contains(spec) && spec["restartPolicy"] != "Always";
     let (state, before) = (&status["state"], &status["lastState"]["terminated"]);
     if let Some(ended) = state.get("terminated") {

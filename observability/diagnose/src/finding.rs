@@ -69,7 +69,7 @@ pub enum Cause {
 
 /// The container log that has more details.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct LogPlace {
+pub struct LogRef {
     pub pod: String,
     pub container: String,
     /// Whether it is the log of the previous container instance.
@@ -85,7 +85,7 @@ pub struct Finding {
     pub sentence: String,
     /// The next step; empty if none is needed.
     pub next: String,
-    pub log: Option<LogPlace>,
+    pub log: Option<LogRef>,
 }
 
 impl Finding {

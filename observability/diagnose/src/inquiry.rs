@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use pintle_api::selector::Labels;
 use serde_json::Value;
 
-use crate::finding::{Explanation, Finding, LogPlace, Step};
+use crate::finding::{Explanation, Finding, LogRef, Step};
 use crate::kind::{Kind, Subject, encoded};
 
 /// The limit of one list request, chosen for a response within a second.
@@ -125,11 +125,11 @@ impl<'a> Inquiry<'a> {
     }
 
     /// The last lines of a log; empty if there is none.
-    pub async fn log(&mut self, pod: &Subject, place: &LogPlace) -> String {
+    pub async fn log(&mut self, pod: &Subject, location: &LogRef) -> String {
         let query = format!(
             "container={}&previous={}&tailLines={LOG_LINES}&limitBytes={LOG_BYTES}",
-            encoded(&place.container),
-            place.previous
+            encoded(&location.container),
+            location.previous
         );
         match self.source.get(format!("{}/log?{query}", pod.path())).await {
             Ok(body) => String::from_utf8_lossy(&body).into_owned(),
@@ -186,7 +186,7 @@ pub fn condition<'v>(object: &'v Value, kind: &str, status: &str) -> Option<&'v 
     items(object, "/status/conditions").iter().find(|one| one["type"] == kind && one["status"] == status)
 }
 
-pub fn is_leaving(object: &Value) -> bool {
+pub fn is_terminating(object: &Value) -> bool {
     !text(object, "/metadata/deletionTimestamp").is_empty()
 }
 

@@ -9,6 +9,7 @@
 //! escape it for display.
 
 mod claim;
+mod compat;
 mod container;
 mod finding;
 mod inquiry;
@@ -21,7 +22,9 @@ mod scheduling;
 mod service;
 mod workload;
 
-pub use finding::{Cause, Explanation, Finding, LogPlace, Step, Verdict};
+#[doc(hidden)]
+pub use compat::*;
+pub use finding::{Cause, Explanation, Finding, LogRef, Step, Verdict};
 pub use inquiry::{Refusal, Source};
 pub use kind::{Kind, Subject};
 

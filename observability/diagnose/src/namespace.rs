@@ -4,7 +4,7 @@ use pintle_api::selector::Labels;
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding, Verdict};
-use crate::inquiry::{Inquiry, condition, is_leaving, quoted, text};
+use crate::inquiry::{Inquiry, condition, is_terminating, quoted, text};
 use crate::kind::{Kind, Subject};
 use crate::pod;
 use crate::workload::Counts;
@@ -24,7 +24,7 @@ const STAYS: [(&str, &str); 3] = [
 
 pub async fn explain(inquiry: &mut Inquiry<'_>, namespace: &Value) -> Finding {
     let me = Subject::of(Kind::Namespace, namespace);
-    if is_leaving(namespace) {
+    if is_terminating(namespace) {
         inquiry.note(&me, "is being deleted");
         if let Some(left) = condition(namespace, "NamespaceContentRemaining", "True") {
             inquiry.note(&me, quoted(text(left, "/message")));
@@ -36,15 +36,16 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, namespace: &Value) -> Finding {
             .or_else(|| pod::held(&me, namespace))
             .unwrap_or_else(|| Finding::waiting("Its content is being deleted."));
     }
-    let unwell = unwell(inquiry, &me.name).await;
+    let unhealthy = unhealthy(inquiry, &me.name).await;
     let names: Vec<String> =
-        unwell.iter().take(FOLLOWED).map(|(kind, object)| Subject::of(*kind, object).to_string()).collect();
-    let more = if unwell.len() > FOLLOWED { format!(" and {} more", unwell.len() - FOLLOWED) } else { String::new() };
-    if !unwell.is_empty() {
+        unhealthy.iter().take(FOLLOWED).map(|(kind, object)| Subject::of(*kind, object).to_string()).collect();
+    let more =
+        if unhealthy.len() > FOLLOWED { format!(" and {} more", unhealthy.len() - FOLLOWED) } else { String::new() };
+    if !unhealthy.is_empty() {
         inquiry.note(&me, format!("not ready: {}{more}", names.join(", ")));
     }
     let mut worst = Finding::fine("Its workloads and pods are ready, and its PVCs are bound.");
-    for (kind, object) in unwell.iter().take(FOLLOWED) {
+    for (kind, object) in unhealthy.iter().take(FOLLOWED) {
         let finding = crate::follow(inquiry, *kind, object).await;
         if finding.verdict > worst.verdict {
             worst = finding;
@@ -57,7 +58,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, namespace: &Value) -> Finding {
 }
 
 /// Lists the workloads that lack pods, then the worst pod, then the unbound PVCs.
-async fn unwell(inquiry: &mut Inquiry<'_>, namespace: &str) -> Vec<(Kind, Value)> {
+async fn unhealthy(inquiry: &mut Inquiry<'_>, namespace: &str) -> Vec<(Kind, Value)> {
     let mut found = Vec::new();
     for kind in [Kind::Deployment, Kind::StatefulSet, Kind::DaemonSet] {
         let all = inquiry.list(&kind.list(namespace), &[]).await.unwrap_or_default();

@@ -29,18 +29,22 @@ const BEFORE_NAME: [&str; 11] = [
 /// Go writes `lookup` in other errors, too.
 const AFTER_LOOKUP: [&str; 3] = ["no such host", "server misbehaving", ":53"];
 /// Error fragments that suggest dropped packets.
-const SILENCES: [&str; 4] = ["timed out", "timeout", "etimedout", "deadline exceeded"];
+const TIMEOUT_WORDS: [&str; 4] = ["timed out", "timeout", "etimedout", "deadline exceeded"];
 
 /// Returns the network cause of the errors in `output`, if there is one.
-pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value, said: &str) -> Option<Finding> {
-    let said = said.to_lowercase();
-    if let Some(host) = said.lines().rev().find_map(unresolved) {
+pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value, output: &str) -> Option<Finding> {
+    let output = output.to_lowercase();
+    if let Some(host) = output.lines().rev().find_map(unresolved) {
         return name(inquiry, pod, host).await;
     }
     // A probe comes from the pod's own node, which no policy blocks.
     let mut own =
-        said.lines().filter(|line| !line.contains("probe failed: get ") && !line.contains("probe failed: dial "));
-    if own.any(|line| SILENCES.iter().any(|word| line.contains(word))) { shut_out(inquiry, pod).await } else { None }
+        output.lines().filter(|line| !line.contains("probe failed: get ") && !line.contains("probe failed: dial "));
+    if own.any(|line| TIMEOUT_WORDS.iter().any(|word| line.contains(word))) {
+        egress_blocked(inquiry, pod).await
+    } else {
+        None
+    }
 }
 
 /// The name that a line of a log says could not be resolved.
@@ -119,7 +123,7 @@ fn names_of(policies: &[Value]) -> String {
 }
 
 /// Returns a finding if NetworkPolicies restrict the pod's egress.
-async fn shut_out(inquiry: &mut Inquiry<'_>, pod: &Value) -> Option<Finding> {
+async fn egress_blocked(inquiry: &mut Inquiry<'_>, pod: &Value) -> Option<Finding> {
     let policies = isolating(inquiry, pod, "Egress").await;
     let mut rules = policies.iter().flat_map(|policy| items(policy, "/spec/egress")).peekable();
     let allowed = if rules.peek().is_none() { "none at all" } else { "only some" };
@@ -139,7 +143,7 @@ async fn shut_out(inquiry: &mut Inquiry<'_>, pod: &Value) -> Option<Finding> {
 }
 
 /// Returns a finding if NetworkPolicies block all ingress to one of the pod's `ports`.
-pub async fn shut_in(inquiry: &mut Inquiry<'_>, pod: &Value, ports: &[i64]) -> Option<Finding> {
+pub async fn ingress_blocked(inquiry: &mut Inquiry<'_>, pod: &Value, ports: &[i64]) -> Option<Finding> {
     let (me, policies) = (Subject::of(Kind::Pod, pod), isolating(inquiry, pod, "Ingress").await);
     if policies.is_empty() {
         return None;

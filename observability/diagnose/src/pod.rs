@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding, Verdict};
-use crate::inquiry::{Events, Found, Inquiry, condition, is_leaving, items, joined, quoted, text};
+use crate::inquiry::{Events, Found, Inquiry, condition, is_terminating, items, joined, quoted, text};
 use crate::kind::{Kind, Subject};
 use crate::{container, network, node, scheduling};
 
@@ -25,7 +25,7 @@ const BEFORE_CONTAINERS: [(&[&str], Cause, &str); 3] = [
 pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value) -> Finding {
     let (me, node_name) = (Subject::of(Kind::Pod, pod), text(pod, "/spec/nodeName"));
     let phase = text(pod, "/status/phase");
-    let state = match (is_leaving(pod), is_ready(pod), phase) {
+    let state = match (is_terminating(pod), is_ready(pod), phase) {
         (true, ..) => "is being deleted",
         (_, true, _) => "is ready",
         (_, _, "Succeeded") => "has succeeded",
@@ -37,18 +37,18 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value) -> Finding {
         &me,
         if node_name.is_empty() { format!("{state}, without a node") } else { format!("{state} on {node_name}") },
     );
-    if node_name.is_empty() && !is_leaving(pod) {
+    if node_name.is_empty() && !is_terminating(pod) {
         return scheduling::explain(inquiry, pod).await;
     }
     let is_over = matches!(phase, "Succeeded" | "Failed");
-    if (is_leaving(pod) || !(is_over || is_ready(pod)))
+    if (is_terminating(pod) || !(is_over || is_ready(pod)))
         && let Some(finding) = of_node(inquiry, &me, node_name).await
     {
         return finding;
     }
     let events = inquiry.events(pod).await;
-    if is_leaving(pod) {
-        return leaving(&me, pod, &events);
+    if is_terminating(pod) {
+        return terminating(&me, pod, &events);
     }
     if let Some(finding) = ended(&me, pod).or_else(|| before_containers(&me, pod, &events)) {
         return finding;
@@ -61,7 +61,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, pod: &Value) -> Finding {
         }
     }
     match worst {
-        Some(finding) => with_last_words(inquiry, &me, pod, finding).await,
+        Some(finding) => with_log_tail(inquiry, &me, pod, finding).await,
         None => settled(&me, pod),
     }
 }
@@ -80,7 +80,7 @@ pub fn worst(pods: &[Value]) -> Option<&Value> {
     let unready = pods.iter().filter(|pod| !is_ready(pod) && text(pod, "/status/phase") != "Succeeded");
     unready.max_by_key(|pod| {
         (
-            !is_leaving(pod),
+            !is_terminating(pod),
             text(pod, "/status/phase") != "Failed",
             has_failed(pod),
             text(pod, "/metadata/creationTimestamp"),
@@ -118,7 +118,7 @@ async fn of_node(inquiry: &mut Inquiry<'_>, me: &Subject, name: &str) -> Option<
     }
 }
 
-fn leaving(me: &Subject, pod: &Value, events: &Events) -> Finding {
+fn terminating(me: &Subject, pod: &Value, events: &Events) -> Finding {
     if let Some((_, message)) = events.last(&["FailedUnmount"]) {
         return Finding::broken(
             Cause::Volume,
@@ -180,9 +180,9 @@ fn before_containers(me: &Subject, pod: &Value, events: &Events) -> Option<Findi
 }
 
 /// Adds the last line of the container's log. A DNS or connection error there may turn the cause into a network one.
-async fn with_last_words(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value, finding: Finding) -> Finding {
-    let Some(place) = finding.log.clone().filter(|_| finding.verdict == Verdict::Broken) else { return finding };
-    let log = inquiry.log(me, &place).await;
+async fn with_log_tail(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value, finding: Finding) -> Finding {
+    let Some(location) = finding.log.clone().filter(|_| finding.verdict == Verdict::Broken) else { return finding };
+    let log = inquiry.log(me, &location).await;
     let cause = match finding.cause {
         Cause::OutOfMemory => None,
         _ => network::explain(inquiry, pod, &format!("{log}\n{}", finding.sentence)).await,
@@ -191,9 +191,9 @@ async fn with_last_words(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value, f
         inquiry.note(me, finding.sentence.clone());
     }
     if let Some(last) = log.lines().rfind(|line| !line.trim().is_empty()) {
-        inquiry.note(me, format!("last line of {}: {}", place.container, quoted(last)));
+        inquiry.note(me, format!("last line of {}: {}", location.container, quoted(last)));
     }
-    Finding { log: Some(place), ..cause.unwrap_or(finding) }
+    Finding { log: Some(location), ..cause.unwrap_or(finding) }
 }
 
 /// Returns the finding about a pod whose containers are all healthy.

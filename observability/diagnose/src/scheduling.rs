@@ -105,7 +105,7 @@ async fn of_claims(inquiry: &mut Inquiry<'_>, me: &Subject, pod: &Value) -> Opti
 fn words(cause: Cause, pod: &Value, message: &str, nodes: &[Value]) -> (String, String) {
     let plain = |sentence: &str, next: &str| (sentence.to_owned(), next.to_owned());
     match cause {
-        Cause::NoRoom => no_room(pod, message, nodes),
+        Cause::NoRoom => insufficient_resources(pod, message, nodes),
         Cause::Taint => taint(pod, nodes),
         Cause::NodeSelector => selector(pod, nodes),
         Cause::Cordoned => {
@@ -143,7 +143,7 @@ fn words(cause: Cause, pod: &Value, message: &str, nodes: &[Value]) -> (String, 
     }
 }
 
-fn no_room(pod: &Value, message: &str, nodes: &[Value]) -> (String, String) {
+fn insufficient_resources(pod: &Value, message: &str, nodes: &[Value]) -> (String, String) {
     let asked = amounts::asked(pod, Side::Requests);
     let Some((resource, amount)) = asked.iter().find(|(name, _)| message.contains(&format!("Insufficient {name}")))
     else {
@@ -160,7 +160,8 @@ fn no_room(pod: &Value, message: &str, nodes: &[Value]) -> (String, String) {
         ),
         None => (
             format!("It requests {amount} of {resource}, and other pods leave less on every node that fits."),
-            "Lower this request or those of others, or add a node. See the allocated resources: kubectl describe nodes".to_owned(),
+            "Lower this request or those of others, or add a node. See the allocated resources: kubectl describe nodes"
+                .to_owned(),
         ),
     }
 }

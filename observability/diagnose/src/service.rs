@@ -5,7 +5,7 @@ use pintle_api::selector::Labels;
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding};
-use crate::inquiry::{Inquiry, is_leaving, items, pairs, quoted, text};
+use crate::inquiry::{Inquiry, is_terminating, items, pairs, quoted, text};
 use crate::kind::{Kind, Subject, encoded};
 use crate::{network, pod};
 
@@ -21,7 +21,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, service: &Value) -> Finding {
     let Some(mut pods) = inquiry.pods(&me, &Labels::from_map(selector.as_object())).await else {
         return Finding::broken(Cause::Unknown, "Its pods cannot be read.", "Ask somebody who may list pods.");
     };
-    pods.retain(|pod| !is_leaving(pod));
+    pods.retain(|pod| !is_terminating(pod));
     let is_served = |pod: &&Value| pod::is_ready(pod) || service["spec"]["publishNotReadyAddresses"] == true;
     let ready: Vec<&Value> = pods.iter().filter(is_served).collect();
     inquiry.note(&me, format!("selects {}: {} pods, {} ready", pairs(selector), pods.len(), ready.len()));
@@ -36,7 +36,7 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, service: &Value) -> Finding {
         return finding;
     }
     let targets: Vec<i64> = ports.iter().filter_map(|port| target(port, first)).collect();
-    if let Some(finding) = network::shut_in(inquiry, first, &targets).await {
+    if let Some(finding) = network::ingress_blocked(inquiry, first, &targets).await {
         return finding;
     }
     if service["spec"]["type"] == "LoadBalancer" && items(service, "/status/loadBalancer/ingress").is_empty() {

@@ -12,9 +12,9 @@ struct Table(Vec<(&'static str, Value)>);
 
 impl Source for Table {
     fn get(&self, path: String) -> BoxFuture<'_, Result<Vec<u8>, Refusal>> {
-        let (place, is_list) = (path.split('?').next().unwrap_or_default(), path.contains("?limit="));
-        let refused = |code| Err(Refusal { code, message: format!("{code} at {place}") });
-        let answer = match self.0.iter().find(|(end, _)| place.ends_with(end)).map(|(_, answer)| answer) {
+        let (location, is_list) = (path.split('?').next().unwrap_or_default(), path.contains("?limit="));
+        let refused = |code| Err(Refusal { code, message: format!("{code} at {location}") });
+        let answer = match self.0.iter().find(|(end, _)| location.ends_with(end)).map(|(_, answer)| answer) {
             Some(Value::Number(code)) => refused(code.as_u64().and_then(|code| code.try_into().ok()).expect("a code")),
             Some(Value::String(log)) => Ok(log.clone().into_bytes()),
             Some(list @ Value::Array(_)) => Ok(json!({"items": list}).to_string().into_bytes()),

@@ -5,7 +5,7 @@ use pintle_api::selector::Labels;
 use serde_json::Value;
 
 use crate::finding::{Cause, Finding};
-use crate::inquiry::{Inquiry, condition, is_leaving, items, number, quoted, text};
+use crate::inquiry::{Inquiry, condition, is_terminating, items, number, quoted, text};
 use crate::kind::{Kind, Subject};
 use crate::pod;
 
@@ -63,26 +63,26 @@ pub async fn explain(inquiry: &mut Inquiry<'_>, kind: Kind, object: &Value) -> F
         if current < wanted && ready > 0 { format!(", {current} of the present template") } else { String::new() };
     inquiry
         .note(&me, format!("has {ready} of {wanted} pods {}{new}", if kind == Kind::Job { "done" } else { "ready" }));
-    if let Some(finding) = pod::held(&me, object).filter(|_| is_leaving(object)).or_else(|| of_job(&me, object)) {
+    if let Some(finding) = pod::held(&me, object).filter(|_| is_terminating(object)).or_else(|| of_job(&me, object)) {
         return finding;
     }
     let labels = Labels::from_selector(object.pointer("/spec/selector")).unwrap_or_else(|_| Labels::nothing());
-    let makers = match kind {
+    let owners = match kind {
         Kind::Deployment => owned(
             inquiry.list(&Kind::ReplicaSet.list(&me.namespace), &[("labelSelector", &labels.to_string())]).await,
             &[object],
         ),
         _ => vec![object.clone()],
     };
-    let mut pods = owned(inquiry.pods(&me, &labels).await, &makers.iter().collect::<Vec<_>>());
+    let mut pods = owned(inquiry.pods(&me, &labels).await, &owners.iter().collect::<Vec<_>>());
     // Evicted pods stay for inspection, even after they have been replaced.
     if counts.are_full() && kind != Kind::Job {
-        pods.retain(|pod| !is_leaving(pod) && text(pod, "/status/phase") != "Failed");
+        pods.retain(|pod| !is_terminating(pod) && text(pod, "/status/phase") != "Failed");
     }
     let is_failed = condition(object, "Failed", "True").is_some();
     let living = pods
         .iter()
-        .filter(|pod| !is_leaving(pod) && !matches!(text(pod, "/status/phase"), "Failed" | "Succeeded"))
+        .filter(|pod| !is_terminating(pod) && !matches!(text(pod, "/status/phase"), "Failed" | "Succeeded"))
         .count();
     let lacks_pods = if kind == Kind::Job {
         living == 0 && !is_failed

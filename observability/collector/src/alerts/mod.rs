@@ -4,8 +4,8 @@
 //! The leader writes conditions and Events on the Namespace `kube-system`, and notifies the webhook. Invariant:
 //! evaluation and notification need neither a leader nor the store, so a lost quorum is reported too.
 
-mod book;
 mod rules;
+mod state;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,14 @@ use pintle_client::{Key, Recorder};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::answer::RECORDS;
+use crate::routes::RECORDS;
 use crate::scrape::SERVER_JOB;
-use crate::shelves::Disk;
 use crate::state::Add;
-use crate::{Both, Cluster, Member, Records, Server, Target, limits};
-use book::{Alert, Book};
-pub use rules::{Certificate, Standing};
+use crate::storage::Disk;
+use crate::{Cluster, Context, Member, Records, Server, Target, limits};
+pub use rules::{Certificate, Health};
 use rules::{Facts, RULES};
+use state::{Alert, AlertState};
 
 const HOME: &str = "kube-system";
 /// The annotation with the time of the last snapshot of any server. Other backup tools may set it too.
@@ -78,21 +78,21 @@ impl Report {
 }
 
 impl Records {
-    pub(crate) async fn standing(&self, server: &dyn Server) -> Standing {
-        let is_leaderless = !clock::timeout(limits::LEADER_ANSWER, server.reaches_leader()).await.unwrap_or(false);
-        let shelves = &self.shelves;
-        let metrics = shelves.metrics.get().ok().flatten().map(|tsdb| (shelves.metrics.name, tsdb.usage().bytes));
-        let lines = shelves.archives().map(|shelf| Some((shelf.name, shelf.get().ok()??.usage().bytes)));
+    pub(crate) async fn standing(&self, server: &dyn Server) -> Health {
+        let is_leaderless = !clock::timeout(limits::LEADER_TIMEOUT, server.reaches_leader()).await.unwrap_or(false);
+        let storage = &self.storage;
+        let metrics = storage.metrics.get().ok().flatten().map(|tsdb| (storage.metrics.name, tsdb.usage().bytes));
+        let lines = storage.archives().map(|dir| Some((dir.name, dir.get().ok()??.usage().bytes)));
         let records = lines.into_iter().chain([metrics]).flatten().map(|(kind, bytes)| (kind.to_owned(), bytes));
-        Standing { is_leaderless, disk: shelves.disk(), records: records.collect(), ..server.standing() }
+        Health { is_leaderless, disk: storage.disk(), records: records.collect(), ..server.standing() }
     }
 }
 
-struct Watch {
+struct Evaluator {
     records: Arc<Records>,
     cluster: Cluster,
     recorder: Recorder,
-    book: Book,
+    state: AlertState,
     /// This and the next three fields track which Events have been recorded.
     has_started: bool,
     led_term: Option<u64>,
@@ -101,16 +101,16 @@ struct Watch {
     is_webhook_failing: bool,
 }
 
-pub(crate) async fn run((records, cluster): Both, group: Group) {
+pub(crate) async fn run((records, cluster): Context, group: Group) {
     let recorder = Recorder::start(cluster.clients.unfenced(), "pintle", cluster.server.name(), &group);
     let period = (records.options.alert_after / 3).clamp(Duration::from_secs(1), Duration::from_secs(10));
     let (mut gate, mut ticker) = (cluster.gate.clone(), clock::ticker(period));
     let mut namespaces = cluster.reflectors.of::<Namespace>().changes();
-    let mut watch = Watch {
+    let mut evaluator = Evaluator {
         records,
         cluster,
         recorder,
-        book: Book::default(),
+        state: AlertState::default(),
         has_started: false,
         led_term: None,
         silent: Vec::new(),
@@ -118,19 +118,19 @@ pub(crate) async fn run((records, cluster): Both, group: Group) {
         is_webhook_failing: false,
     };
     loop {
-        let is_led = gate.current().leading || !watch.has_started;
+        let is_led = gate.current().leading || !evaluator.has_started;
         tokio::select! {
             _ = ticker.tick() => (),
             // A new leader records its election, and the missing servers, at once.
             Some(_) = gate.leading(), if !is_led => (),
             // The start is recorded as soon as its namespace is known.
-            () = namespaces.changed(), if !watch.has_started => (),
+            () = namespaces.changed(), if !evaluator.has_started => (),
         }
-        watch.round().await;
+        evaluator.round().await;
     }
 }
 
-impl Watch {
+impl Evaluator {
     async fn round(&mut self) {
         let home = self.cluster.reflectors.of::<Namespace>().get(&Key::cluster(HOME));
         let facts = self.facts(home.as_deref()).await;
@@ -139,9 +139,9 @@ impl Watch {
                 conditions(home.as_deref()?).iter().find(|one| one.type_ == name && one.status == "True")?;
             Some(condition.last_transition_time.as_ref()?.0.as_second())
         };
-        let firing = self.book.firing(&facts, self.records.options.alert_after.as_secs() as i64, known);
-        let server = |(member, standing): &(Member, Option<Standing>)| {
-            let Standing { disk, records, .. } = standing.clone().unwrap_or_default();
+        let firing = self.state.firing(&facts, self.records.options.alert_after.as_secs() as i64, known);
+        let server = |(member, standing): &(Member, Option<Health>)| {
+            let Health { disk, records, .. } = standing.clone().unwrap_or_default();
             ServerReport { name: member.name.clone(), disk, records }
         };
         *self.records.alerts.lock() = Report {
@@ -150,13 +150,13 @@ impl Watch {
             last_backup: facts.last_backup.map(|seconds| seconds * 1000),
         };
         if let Some(home) = &home {
-            match clock::timeout(limits::STANDING_ANSWER, self.write(home, &facts, &firing)).await {
+            match clock::timeout(limits::HEALTH_TIMEOUT, self.write(home, &facts, &firing)).await {
                 Ok(Ok(())) => (),
                 Ok(Err(error)) => tracing::debug!(%error, "alerts are not written, will retry"),
                 Err(_) => tracing::debug!("alerts are not written in time, will retry"),
             }
         }
-        self.tell(&facts, &firing).await;
+        self.notify(&facts, &firing).await;
     }
 
     async fn facts(&self, home: Option<&Namespace>) -> Facts {
@@ -165,13 +165,12 @@ impl Watch {
                 return (member, Some(self.records.standing(&*self.cluster.server).await));
             }
             let (target, path) = (Target::Server(member.name.clone()), format!("{RECORDS}/standing"));
-            let standing = match self.cluster.ask(&target, &path, limits::STANDING_BYTES, limits::STANDING_ANSWER).await
-            {
-                Ok(answer) => serde_json::from_slice(&answer).ok(),
+            let standing = match self.cluster.ask(&target, &path, limits::HEALTH_BYTES, limits::HEALTH_TIMEOUT).await {
+                Ok(response) => serde_json::from_slice(&response).ok(),
                 // The server runs an earlier version, during an upgrade.
-                Err(status) if status.code == 404 => Some(Standing::default()),
+                Err(status) if status.code == 404 => Some(Health::default()),
                 // A starting server responds, but does not take part yet.
-                Err(status) if status.code == 429 => Some(Standing { is_leaderless: true, ..Standing::default() }),
+                Err(status) if status.code == 429 => Some(Health { is_leaderless: true, ..Health::default() }),
                 Err(_) => None,
             };
             (member, standing)
@@ -254,25 +253,25 @@ impl Watch {
     }
 
     /// Notifies the webhook if this server is the leader or, without a leader, the first reachable server by name.
-    async fn tell(&mut self, facts: &Facts, firing: &[Alert]) {
+    async fn notify(&mut self, facts: &Facts, firing: &[Alert]) {
         let (server, mut answering) =
             (&self.cluster.server, facts.servers.iter().filter(|(_, standing)| standing.is_some()));
         let is_leaderless =
             answering.clone().all(|(_, standing)| standing.as_ref().is_some_and(|one| one.is_leaderless));
         let is_first = answering.all(|(member, _)| member.name.as_str() >= server.name());
         if !(self.cluster.gate.current().leading || (is_leaderless && is_first)) {
-            return self.book.note(firing, None);
+            return self.state.note(firing, None);
         }
-        let Some(news) = self.book.news(firing, server.name(), facts.now) else { return };
-        let told = server.tell(news.to_string().into()).await;
-        match &told {
-            Ok(()) => self.book.note(firing, Some(facts.now)),
+        let Some(notification) = self.state.notification(firing, server.name(), facts.now) else { return };
+        let sent = server.tell(notification.to_string().into()).await;
+        match &sent {
+            Ok(()) => self.state.note(firing, Some(facts.now)),
             Err(error) if !self.is_webhook_failing => {
                 tracing::error!(error, "alerts do not reach the webhook, will retry")
             }
             Err(_) => (),
         }
-        self.is_webhook_failing = told.is_err();
+        self.is_webhook_failing = sent.is_err();
     }
 }
 

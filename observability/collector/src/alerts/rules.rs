@@ -8,13 +8,13 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::shelves::Disk;
+use crate::storage::Disk;
 use crate::{Member, limits};
 
 /// A server's report of its own health.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Standing {
+pub struct Health {
     /// Whether it cannot reach a leader.
     pub is_leaderless: bool,
     /// The store's alarms, by their etcd names.
@@ -39,7 +39,7 @@ pub(super) struct Facts {
     /// The current time. All times are Unix seconds.
     pub now: i64,
     /// Each server with its report; `None` if it does not respond.
-    pub servers: Vec<(Member, Option<Standing>)>,
+    pub servers: Vec<(Member, Option<Health>)>,
     pub key_conflicts: Vec<String>,
     pub unreadable_keys: Vec<String>,
     pub unready_nodes: Vec<String>,
@@ -114,11 +114,11 @@ impl Facts {
     fn missing(&self) -> impl Iterator<Item = &Member> {
         let has_leader = self.standings().any(|(_, standing)| !standing.is_leaderless);
         let is_missing =
-            move |standing: &Option<Standing>| standing.as_ref().is_none_or(|one| has_leader && one.is_leaderless);
+            move |standing: &Option<Health>| standing.as_ref().is_none_or(|one| has_leader && one.is_leaderless);
         self.servers.iter().filter(move |(_, standing)| is_missing(standing)).map(|(member, _)| member)
     }
 
-    fn standings(&self) -> impl Iterator<Item = (&str, &Standing)> {
+    fn standings(&self) -> impl Iterator<Item = (&str, &Health)> {
         self.servers.iter().filter_map(|(member, standing)| Some((member.name.as_str(), standing.as_ref()?)))
     }
 }
@@ -198,7 +198,7 @@ mod tests {
     /// A letter for each server: `u`p, `d`own, or without a `l`eader.
     fn servers(states: &str) -> Facts {
         let server = |(index, state)| {
-            let standing = Standing { is_leaderless: state == 'l', ..Standing::default() };
+            let standing = Health { is_leaderless: state == 'l', ..Health::default() };
             (Member { name: format!("s{index}"), is_voter: true }, Some(standing).filter(|_| state != 'd'))
         };
         Facts { servers: states.chars().enumerate().map(server).collect(), ..Facts::default() }
@@ -250,7 +250,7 @@ mod tests {
         for (index, (size, available)) in [(100, 9), (100, 11), (4000, 100)].into_iter().enumerate() {
             let disk = Some(Disk { size: size << 30, available: available << 30 });
             let certificates = vec![Certificate { ends: 86_400, of: "the cluster's authority".into() }];
-            facts.servers[index].1 = Some(Standing { disk, certificates, ..Standing::default() });
+            facts.servers[index].1 = Some(Health { disk, certificates, ..Health::default() });
         }
         assert_eq!(
             firing(&facts),

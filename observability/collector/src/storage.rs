@@ -22,18 +22,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Options, limits};
 
-pub(crate) struct Shelves {
+pub(crate) struct Storage {
     directory: PathBuf,
-    pub metrics: Shelf<Tsdb>,
-    pub logs: Shelf<Archive>,
-    pub audit: Shelf<Archive>,
-    pub events: Shelf<Archive>,
+    pub metrics: DataDir<Tsdb>,
+    pub logs: DataDir<Archive>,
+    pub audit: DataDir<Archive>,
+    pub events: DataDir<Archive>,
     /// Opened by the first audit event, because most servers have no audit policy.
     audit_spool: Mutex<Option<Arc<Spool>>>,
-    is_crowded: AtomicBool,
+    is_full: AtomicBool,
 }
 
-pub(crate) struct Shelf<T> {
+pub(crate) struct DataDir<T> {
     pub name: &'static str,
     directory: PathBuf,
     bytes: u64,
@@ -49,25 +49,25 @@ pub struct Disk {
     pub available: u64,
 }
 
-impl Shelves {
+impl Storage {
     pub fn new(directory: PathBuf, options: &Options) -> Self {
         let series = |path: &Path, bytes, age| Tsdb::open(path, tsdb::Options { bytes, age, series: limits::SERIES });
         let lines = |name, bytes| {
             let open = |path: &Path, bytes, age| Archive::open(path, archive::Options { bytes, age });
-            Shelf::new(&directory, name, bytes, options.age, open)
+            DataDir::new(&directory, name, bytes, options.age, open)
         };
         Self {
-            metrics: Shelf::new(&directory, "metrics", options.metrics_bytes, options.age, series),
+            metrics: DataDir::new(&directory, "metrics", options.metrics_bytes, options.age, series),
             logs: lines("logs", options.logs_bytes),
             audit: lines("audit", options.audit_bytes),
             events: lines("events", options.events_bytes),
             audit_spool: Mutex::default(),
-            is_crowded: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
             directory,
         }
     }
 
-    pub fn archives(&self) -> [&Shelf<Archive>; 3] {
+    pub fn archives(&self) -> [&DataDir<Archive>; 3] {
         [&self.logs, &self.audit, &self.events]
     }
 
@@ -79,18 +79,18 @@ impl Shelves {
     }
 
     /// Whether the disk has enough free space to write.
-    pub fn has_room(&self) -> bool {
-        let is_crowded = self.disk().is_some_and(|disk| disk.available < limits::RESERVE_BYTES);
-        match (self.is_crowded.swap(is_crowded, Ordering::Relaxed), is_crowded) {
+    pub fn has_free_space(&self) -> bool {
+        let is_full = self.disk().is_some_and(|disk| disk.available < limits::RESERVE_BYTES);
+        match (self.is_full.swap(is_full, Ordering::Relaxed), is_full) {
             (false, true) => tracing::error!("the disk is nearly full: metrics and logs are not collected"),
             (true, false) => tracing::info!("metrics and logs are collected again"),
             _ => (),
         }
-        !is_crowded
+        !is_full
     }
 
     pub fn spool_audit(&self, events: &[(i64, Bytes)]) -> io::Result<()> {
-        if !self.has_room() {
+        if !self.has_free_space() {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let spool = match &mut *self.audit_spool.lock() {
@@ -110,7 +110,7 @@ impl Shelves {
     }
 }
 
-impl<T: Send + Sync + 'static> Shelf<T> {
+impl<T: Send + Sync + 'static> DataDir<T> {
     fn new(
         directory: &Path,
         name: &'static str,
@@ -132,7 +132,7 @@ impl<T: Send + Sync + 'static> Shelf<T> {
                 Ok(opened) => return Some(Arc::clone(self.opened.get_or_init(|| Arc::new(opened)))),
                 Err(error) => {
                     tracing::error!(%error, directory = %self.directory.display(), "cannot open metrics or log storage, will retry");
-                    clock::sleep(limits::OPEN_AGAIN).await;
+                    clock::sleep(limits::OPEN_RETRY).await;
                 }
             }
         }
@@ -152,11 +152,11 @@ impl<T: Send + Sync + 'static> Shelf<T> {
 
 /// Syncs an archive and deletes expired lines periodically, until dropped.
 pub(crate) async fn maintain(name: &'static str, archive: Arc<Archive>) {
-    let (mut ticker, mut trouble) = (clock::ticker(limits::ARCHIVE_SYNC), Trouble::default());
+    let (mut ticker, mut failures) = (clock::ticker(limits::ARCHIVE_SYNC), FailureLog::default());
     loop {
         ticker.tick().await;
         let archive = Arc::clone(&archive);
-        trouble.tell(name, blocking(move || archive.maintain(now_nanos())).await);
+        failures.record(name, blocking(move || archive.maintain(now_nanos())).await);
     }
 }
 
@@ -177,12 +177,12 @@ pub(crate) fn now_nanos() -> i64 {
 
 /// Logs only the first of consecutive failures.
 #[derive(Default)]
-pub(crate) struct Trouble {
+pub(crate) struct FailureLog {
     is_failing: bool,
 }
 
-impl Trouble {
-    pub fn tell<T>(&mut self, what: &str, outcome: Result<T, impl std::fmt::Display>) -> Option<T> {
+impl FailureLog {
+    pub fn record<T>(&mut self, what: &str, outcome: Result<T, impl std::fmt::Display>) -> Option<T> {
         if let (Err(error), false) = (&outcome, self.is_failing) {
             tracing::warn!(what, %error, "collecting metrics or logs failed, will retry");
         }
@@ -213,15 +213,15 @@ mod tests {
                 fs::copy(file.path(), directory.join(file.file_name())).expect("copy");
             }
         }
-        let shelves = Shelves::new(copy.path().to_owned(), &Options::default());
-        let (tsdb, mut values) = (shelves.metrics.open().await.expect("metrics"), Vec::new());
+        let storage = Storage::new(copy.path().to_owned(), &Options::default());
+        let (tsdb, mut values) = (storage.metrics.open().await.expect("metrics"), Vec::new());
         let read = tsdb.select(&[Matcher::equals("pod", "p")], 0..=i64::MAX / 2, &mut |_, samples| {
             values.extend(samples.iter().map(|sample| sample.value));
             ControlFlow::Continue(())
         });
         assert!(read.is_ok() && values == [1.5, 2.5, 40.0], "{values:?}");
 
-        let archive = shelves.logs.open().await.expect("logs");
+        let archive = storage.logs.open().await.expect("logs");
         let needles = &[Needle { text: b"LINE OF".to_vec(), ignores_case: true }];
         let selection = Selection { streams: &|_| true, time: 0..i64::MAX, needles, is_given_up: &|| false };
         let found = archive.first(&selection, Direction::Forward, 9, &|_, _| true).expect("lines");

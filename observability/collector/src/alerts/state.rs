@@ -24,13 +24,13 @@ pub(super) struct Alert {
 }
 
 #[derive(Default)]
-pub(super) struct Book {
+pub(super) struct AlertState {
     holds_since: BTreeMap<&'static str, i64>,
     /// The firing alerts, each with the time at which this server sent it; `None` if another server was the sender.
-    told: BTreeMap<&'static str, (Alert, Option<i64>)>,
+    notified: BTreeMap<&'static str, (Alert, Option<i64>)>,
 }
 
-impl Book {
+impl AlertState {
     /// Returns the alerts whose rules have held for `after` seconds. `known` gives an alert's start time from the
     /// cluster's conditions, which outlive this process.
     pub fn firing(&mut self, facts: &Facts, after: i64, known: impl Fn(&str) -> Option<i64>) -> Vec<Alert> {
@@ -56,19 +56,19 @@ impl Book {
     }
 
     /// Returns the notification that is due, if any, in Alertmanager's webhook format plus a `text` for chat services.
-    pub fn news(&self, firing: &[Alert], server: &str, now: i64) -> Option<Value> {
-        let is_told = |alert: &Alert| {
-            let told = self.told.get(alert.name).filter(|(told, _)| told.message == alert.message);
-            told.and_then(|(_, at)| *at).is_some_and(|at| now - at < limits::ALERT_REPEAT.as_secs() as i64)
+    pub fn notification(&self, firing: &[Alert], server: &str, now: i64) -> Option<Value> {
+        let is_notified = |alert: &Alert| {
+            let notified = self.notified.get(alert.name).filter(|(notified, _)| notified.message == alert.message);
+            notified.and_then(|(_, at)| *at).is_some_and(|at| now - at < limits::ALERT_REPEAT.as_secs() as i64)
         };
         let ended = self
-            .told
+            .notified
             .values()
             .map(|(alert, _)| alert)
-            .filter(|told| firing.iter().all(|alert| alert.name != told.name));
+            .filter(|notified| firing.iter().all(|alert| alert.name != notified.name));
         let all: Vec<(&Alert, bool)> =
             firing.iter().map(|alert| (alert, true)).chain(ended.map(|alert| (alert, false))).collect();
-        if all.iter().all(|(alert, fires)| *fires && is_told(alert)) {
+        if all.iter().all(|(alert, fires)| *fires && is_notified(alert)) {
             return None;
         }
         let status = |fires| if fires { "firing" } else { "resolved" };
@@ -102,17 +102,17 @@ impl Book {
 
     /// Records that `firing` was sent at time `at`, or with `None` that another server sends it.
     pub fn note(&mut self, firing: &[Alert], at: Option<i64>) {
-        self.told = firing.iter().map(|alert| (alert.name, (alert.clone(), at))).collect();
+        self.notified = firing.iter().map(|alert| (alert.name, (alert.clone(), at))).collect();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Member, Standing};
+    use crate::{Health, Member};
 
     fn facts(now: i64, unready: &[&str]) -> Facts {
-        let servers = vec![(Member { name: "s1".into(), is_voter: true }, Some(Standing::default()))];
+        let servers = vec![(Member { name: "s1".into(), is_voter: true }, Some(Health::default()))];
         Facts {
             now,
             servers,
@@ -123,23 +123,25 @@ mod tests {
 
     #[test]
     fn an_alert_fires_when_its_rule_has_held_without_a_break_or_fired_before_a_restart() {
-        let mut book = Book::default();
+        let mut state = AlertState::default();
         let fired = [(0, &["w1"][..]), (20, &[]), (40, &["w1"]), (69, &["w1"]), (70, &["w1"]), (71, &[])]
-            .map(|(now, unready)| book.firing(&facts(now, unready), 30, |_| None).len());
+            .map(|(now, unready)| state.firing(&facts(now, unready), 30, |_| None).len());
         assert_eq!(fired, [0, 0, 0, 0, 1, 0]);
-        assert_eq!(Book::default().firing(&facts(100, &["w1"]), 30, |_| Some(40))[0].since, 40_000);
+        assert_eq!(AlertState::default().firing(&facts(100, &["w1"]), 30, |_| Some(40))[0].since, 40_000);
     }
 
     #[test]
     fn the_webhook_hears_of_begin_change_and_end_and_is_reminded() {
-        let mut book = Book::default();
+        let mut state = AlertState::default();
         let mut step = |now, unready: &[&str], is_taken: bool| {
-            let firing = book.firing(&facts(now, unready), 0, |_| None);
-            let news = book.news(&firing, "s1", now);
-            if news.is_some() && is_taken {
-                book.note(&firing, Some(now));
+            let firing = state.firing(&facts(now, unready), 0, |_| None);
+            let notification = state.notification(&firing, "s1", now);
+            if notification.is_some() && is_taken {
+                state.note(&firing, Some(now));
             }
-            news.map_or(String::new(), |news| news["alerts"][0]["status"].as_str().unwrap_or_default().to_owned())
+            notification.map_or(String::new(), |notification| {
+                notification["alerts"][0]["status"].as_str().unwrap_or_default().to_owned()
+            })
         };
         assert_eq!(
             [step(0, &[], true), step(1, &["w1"], false), step(2, &["w1"], true), step(3, &["w1"], true)],
@@ -157,10 +159,10 @@ mod tests {
 
     #[test]
     fn a_server_that_takes_over_tells_what_fires() {
-        let mut book = Book::default();
-        let firing = book.firing(&facts(0, &["<!channel>"]), 0, |_| None);
-        book.note(&firing, None);
-        let news = book.news(&firing, "s2", 1).expect("news");
-        assert!(news["text"].as_str().is_some_and(|text| text.contains("&lt;!channel&gt;")));
+        let mut state = AlertState::default();
+        let firing = state.firing(&facts(0, &["<!channel>"]), 0, |_| None);
+        state.note(&firing, None);
+        let notification = state.notification(&firing, "s2", 1).expect("news");
+        assert!(notification["text"].as_str().is_some_and(|text| text.contains("&lt;!channel&gt;")));
     }
 }

@@ -25,7 +25,7 @@ pub trait Visitor: Send + Sync + 'static {
 
 /// A namespaced permission. `BELOW` has its path within the namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Right {
+enum Permission {
     Pods,
     /// The logs of all pods. The path names an impossible pod, so that rules for specific pods do not apply.
     Logs,
@@ -39,7 +39,7 @@ const BELOW: [&str; 3] = ["pods", "pods/_/log", "events"];
 const AUDIT_EVENTS: &str = "/apis/audit.k8s.io/v1/events";
 
 /// The permissions of one user, cached for one query.
-pub(crate) struct Sight {
+pub(crate) struct Permissions {
     visitor: Arc<dyn Visitor>,
     has_nodes: bool,
     has_servers: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Sight {
     namespaces: [Mutex<HashMap<String, bool>>; 3],
 }
 
-impl Sight {
+impl Permissions {
     pub fn new(visitor: Arc<dyn Visitor>) -> Self {
         let [has_nodes, has_servers, has_audit] =
             ["/api/v1/nodes", "/metrics", AUDIT_EVENTS].map(|path| visitor.may_get(path));
@@ -57,8 +57,8 @@ impl Sight {
     pub fn stream(&self, labels: &pintle_logs::batch::Labels) -> bool {
         let label = |name| labels.get(name).map_or("", String::as_str);
         match label("job") {
-            PODS => self.has(Right::Logs, label("namespace")),
-            EVENTS => self.has(Right::Events, label("namespace")),
+            PODS => self.has(Permission::Logs, label("namespace")),
+            EVENTS => self.has(Permission::Events, label("namespace")),
             AUDIT => self.has_audit,
             _ => false,
         }
@@ -68,26 +68,26 @@ impl Sight {
         match (labels.get("job"), labels.get("namespace")) {
             (SERVER_JOB, _) => self.has_servers,
             (_, "") => self.has_nodes,
-            (_, namespace) => self.has(Right::Pods, namespace),
+            (_, namespace) => self.has(Permission::Pods, namespace),
         }
     }
 
-    fn has(&self, right: Right, namespace: &str) -> bool {
-        let mut known = self.namespaces[right as usize].lock();
+    fn has(&self, permission: Permission, namespace: &str) -> bool {
+        let mut known = self.namespaces[permission as usize].lock();
         if let Some(has) = known.get(namespace) {
             return *has;
         }
         // Nodes write this label, and it becomes part of a path.
         let has = names::dns_label(namespace).is_empty()
-            && self.visitor.may_get(&format!("/api/v1/namespaces/{namespace}/{}", BELOW[right as usize]));
+            && self.visitor.may_get(&format!("/api/v1/namespaces/{namespace}/{}", BELOW[permission as usize]));
         *known.entry(namespace.to_owned()).or_insert(has)
     }
 }
 
 /// A source of series, filtered by a user's permissions.
-pub(crate) struct Seen<'a>(pub &'a dyn Source, pub &'a Sight);
+pub(crate) struct Filtered<'a>(pub &'a dyn Source, pub &'a Permissions);
 
-impl Source for Seen<'_> {
+impl Source for Filtered<'_> {
     fn select(
         &self,
         matchers: &[Matcher],
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn a_tenant_sees_their_namespace_alone() {
-        let sight = Sight::new(Arc::new(Tenant));
+        let permissions = Permissions::new(Arc::new(Tenant));
         for (job, namespace, series, stream) in [
             ("pods", "own", true, true),
             ("pods", "other", false, false),
@@ -138,9 +138,9 @@ mod tests {
             ("apiserver", "own", false, false),
         ] {
             let labels = [("job", job), ("namespace", namespace)];
-            assert_eq!(sight.series(&labels.into_iter().collect()), series, "{labels:?}");
+            assert_eq!(permissions.series(&labels.into_iter().collect()), series, "{labels:?}");
             assert_eq!(
-                sight.stream(&labels.map(|(name, value)| (name.into(), value.into())).into()),
+                permissions.stream(&labels.map(|(name, value)| (name.into(), value.into())).into()),
                 stream,
                 "{labels:?}"
             );

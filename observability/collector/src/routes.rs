@@ -13,9 +13,9 @@ use pintle_logs::search::Several;
 use pintle_metrics::exposition::{CONTENT_TYPE, Kind, Writer};
 use tokio::sync::oneshot;
 
-use crate::rights::{Seen, Sight};
-use crate::shelves::{blocking, now_millis, now_nanos};
+use crate::permissions::{Filtered, Permissions};
 use crate::state::Objects;
+use crate::storage::{blocking, now_millis, now_nanos};
 use crate::{Cluster, Records, Visitor, limits};
 
 const PROMETHEUS: &str = "/pintle/v1/prometheus";
@@ -23,13 +23,13 @@ const LOKI: &str = "/pintle/v1/loki";
 const ALERTS: &str = "/pintle/v1/alerts";
 const STATE: &str = "/metrics/state";
 pub(crate) const RECORDS: &str = "/pintle/v1/records";
-/// The path prefixes that [`Records::answer`] serves.
+/// The path prefixes that [`Records::serve`] serves.
 pub const PATHS: [&str; 5] = [PROMETHEUS, LOKI, ALERTS, STATE, RECORDS];
 
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
 
-pub struct Answer {
+pub struct Response {
     pub code: u16,
     pub media_type: &'static str,
     pub body: Vec<u8>,
@@ -43,13 +43,13 @@ impl Records {
     /// # Errors
     /// 403 without permission, 404 for data that is not retained, 503 while it is being opened. Query errors are
     /// ordinary responses, in the format of Prometheus or Loki.
-    pub async fn answer(
+    pub async fn serve(
         &self,
         cluster: &Cluster,
         visitor: Arc<dyn Visitor>,
         path: &str,
         parameters: Parameters,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Response, Status> {
         let below = |root| path.strip_prefix(root)?.strip_prefix("/api/v1/").map(str::to_owned);
         if let Some(path) = below(PROMETHEUS) {
             return self.of_metrics(visitor, path, parameters).await;
@@ -57,7 +57,7 @@ impl Records {
         if let Some(path) = below(LOKI) {
             return self.of_logs(visitor, path, parameters).await;
         }
-        let (needed, right) = match path {
+        let (needed, permission) = match path {
             ALERTS => ("/api/v1/namespaces/kube-system", "get the namespace kube-system".to_owned()),
             STATE => (STATE, format!("get the non-resource URL {STATE}")),
             // These responses are not filtered, so they need a permission that only a wildcard role has.
@@ -65,7 +65,7 @@ impl Records {
         };
         if !visitor.may_get(needed) {
             return Err(Status {
-                message: format!("this needs the right to {right}"),
+                message: format!("this needs the right to {permission}"),
                 ..Status::forbidden("", "", "", "")
             });
         }
@@ -81,26 +81,31 @@ impl Records {
         visitor: Arc<dyn Visitor>,
         path: String,
         parameters: Parameters,
-    ) -> Result<Answer, Status> {
-        let tsdb = self.shelves.metrics.get()?.ok_or_else(|| not_kept("metrics"))?;
+    ) -> Result<Response, Status> {
+        let tsdb = self.storage.metrics.get()?.ok_or_else(|| not_retained("metrics"))?;
         self.query(move |is_given_up| {
             let request =
                 pintle_metrics::api::Request { path: &path, parameters: &parameters, now: now_millis(), is_given_up };
-            let answer = pintle_metrics::api::answer(&Seen(&*tsdb, &Sight::new(visitor)), &request);
-            Answer { code: answer.code, media_type: JSON, body: answer.json }
+            let response = pintle_metrics::api::answer(&Filtered(&*tsdb, &Permissions::new(visitor)), &request);
+            Response { code: response.code, media_type: JSON, body: response.json }
         })
         .await
     }
 
-    async fn of_logs(&self, visitor: Arc<dyn Visitor>, path: String, parameters: Parameters) -> Result<Answer, Status> {
-        let archives = self.shelves.archives().into_iter().filter_map(|shelf| shelf.get().transpose());
+    async fn of_logs(
+        &self,
+        visitor: Arc<dyn Visitor>,
+        path: String,
+        parameters: Parameters,
+    ) -> Result<Response, Status> {
+        let archives = self.storage.archives().into_iter().filter_map(|dir| dir.get().transpose());
         let archives = archives.collect::<Result<Vec<_>, _>>()?;
         if archives.is_empty() {
-            return Err(not_kept("logs"));
+            return Err(not_retained("logs"));
         }
         self.query(move |is_given_up| {
-            let sight = Sight::new(visitor);
-            let may_see = &|labels: &_| sight.stream(labels);
+            let permissions = Permissions::new(visitor);
+            let may_see = &|labels: &_| permissions.stream(labels);
             let request = pintle_logs::api::Request {
                 path: &path,
                 parameters: &parameters,
@@ -109,13 +114,13 @@ impl Records {
                 is_given_up,
             };
             let all = Several(archives.iter().map(|archive| &**archive as _).collect());
-            let answer = pintle_logs::api::answer(&all, &request);
-            Answer { code: answer.code, media_type: answer.media_type, body: answer.body }
+            let response = pintle_logs::api::answer(&all, &request);
+            Response { code: response.code, media_type: response.media_type, body: response.body }
         })
         .await
     }
 
-    async fn of_state(&self, objects: Objects) -> Result<Answer, Status> {
+    async fn of_state(&self, objects: Objects) -> Result<Response, Status> {
         if !objects.are_ready() {
             return Err(Status::too_many_requests("this server is still reading the cluster", 1));
         }
@@ -135,16 +140,18 @@ impl Records {
                 family.sample(name, labels, None, value);
             });
             let text: String = families.into_values().map(Writer::finish).collect();
-            Answer { code: 200, media_type: CONTENT_TYPE, body: text.into_bytes() }
+            Response { code: 200, media_type: CONTENT_TYPE, body: text.into_bytes() }
         })
         .await
     }
 
     /// Serves the internal routes that other servers call.
-    async fn of_server(&self, cluster: &Cluster, path: &str, parameters: Parameters) -> Result<Answer, Status> {
+    async fn of_server(&self, cluster: &Cluster, path: &str, parameters: Parameters) -> Result<Response, Status> {
         let parameter = |name: &str| parameters.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value);
-        let time = |name| parameter(name).parse::<i64>().map_err(|_| Status::bad_request(format!("{name} is not a timestamp")));
-        let tsdb = || self.shelves.metrics.get()?.ok_or_else(|| not_kept("metrics"));
+        let time = |name| {
+            parameter(name).parse::<i64>().map_err(|_| Status::bad_request(format!("{name} is not a timestamp")))
+        };
+        let tsdb = || self.storage.metrics.get()?.ok_or_else(|| not_retained("metrics"));
         let read = match path {
             "/standing" => return Ok(json(&self.standing(&*cluster.server).await)),
             "/store" => {
@@ -161,39 +168,39 @@ impl Records {
             }
             "/audit" => {
                 let (spool, cursor) = (
-                    self.shelves.audit_spool().ok_or_else(|| not_kept("audit events"))?,
+                    self.storage.audit_spool().ok_or_else(|| not_retained("audit events"))?,
                     parameter("cursor").to_owned(),
                 );
                 blocking(move || spool.read(&cursor)).await
             }
             _ => return Err(Status::no_such_path()),
         };
-        read.map(|body| Answer { code: 200, media_type: BYTES, body }).map_err(failed)
+        read.map(|body| Response { code: 200, media_type: BYTES, body }).map_err(failed)
     }
 
     /// Runs `work` in a query thread. It must poll its argument to learn whether it is cancelled.
     async fn query(
         &self,
-        work: impl FnOnce(&(dyn Fn() -> bool + Sync)) -> Answer + Send + 'static,
-    ) -> Result<Answer, Status> {
-        let place = Arc::clone(&self.queries).acquire_owned().await;
-        let ((reply, answer), deadline) = (oneshot::channel(), clock::now() + limits::QUERY_TIME);
+        work: impl FnOnce(&(dyn Fn() -> bool + Sync)) -> Response + Send + 'static,
+    ) -> Result<Response, Status> {
+        let permit = Arc::clone(&self.queries).acquire_owned().await;
+        let ((reply, receiver), deadline) = (oneshot::channel(), clock::now() + limits::QUERY_TIME);
         let run = move || {
-            let _place = place;
+            let _permit = permit;
             priority::set_niceness(limits::QUERY_NICENESS);
-            let answer = work(&|| reply.is_closed() || clock::now() > deadline);
-            let _ = reply.send(answer);
+            let response = work(&|| reply.is_closed() || clock::now() > deadline);
+            let _ = reply.send(response);
         };
         std::thread::Builder::new().name("query".to_owned()).spawn(run).map_err(failed)?;
-        answer.await.map_err(|_| Status::internal("the query has failed; the server's log says why"))
+        receiver.await.map_err(|_| Status::internal("the query has failed; the server's log says why"))
     }
 }
 
-fn json(value: &impl serde::Serialize) -> Answer {
-    Answer { code: 200, media_type: JSON, body: serde_json::to_vec(value).unwrap_or_default() }
+fn json(value: &impl serde::Serialize) -> Response {
+    Response { code: 200, media_type: JSON, body: serde_json::to_vec(value).unwrap_or_default() }
 }
 
-fn not_kept(what: &str) -> Status {
+fn not_retained(what: &str) -> Status {
     Status {
         message: format!("this server keeps no {what}; see `records` in its configuration"),
         ..Status::no_such_path()
