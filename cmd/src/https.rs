@@ -66,7 +66,7 @@ impl Https {
         };
         tokio::pin!(call);
         tokio::select! {
-            answer = &mut call => answer,
+            response = &mut call => response,
             ended = connection => {
                 ended.context("connection to the member")?;
                 call.await

@@ -9,8 +9,8 @@ use futures::future::join_all;
 use pintle_node::images::{Entry, ImageSpec, archive};
 use pintle_node::runtime::{CriRuntime, Runtime as _};
 
+use crate::cluster::node_socket;
 use crate::cluster::state::{Layout, Runtime};
-use crate::cluster::worker_socket;
 use crate::install::Installation;
 
 /// The image for examples and tests: Debian's static busybox with a link for each applet.
@@ -42,21 +42,21 @@ pub async fn run(command: ImagesCommand) -> Result<()> {
                 bail!("there is no file {}", file.display());
             }
             let file = std::path::absolute(file).context("make the path absolute")?;
-            let workers = workers(&name)?;
-            let imports = workers.iter().map(async |(worker, socket)| {
-                pintle_node::images::import(socket, &file).await.with_context(|| format!("import into {worker}"))?;
-                eprintln!("  ✓ {worker}");
+            let nodes = nodes(&name)?;
+            let imports = nodes.iter().map(async |(node, socket)| {
+                pintle_node::images::import(socket, &file).await.with_context(|| format!("import into {node}"))?;
+                eprintln!("  ✓ {node}");
                 Ok(())
             });
             join_all(imports).await.into_iter().collect::<Result<Vec<()>>>()?;
         }
         ImagesCommand::List { name } => {
             println!("{:<8} {:<40} SIZE", "WORKER", "IMAGE");
-            for (worker, socket) in workers(&name)? {
+            for (node, socket) in nodes(&name)? {
                 let runtime = CriRuntime::new(&socket);
-                for image in runtime.images().await.with_context(|| format!("list images of {worker}"))? {
+                for image in runtime.images().await.with_context(|| format!("list images of {node}"))? {
                     for tag in &image.repo_tags {
-                        println!("{worker:<8} {tag:<40} {:.1} MB", image.size as f64 / 1e6);
+                        println!("{node:<8} {tag:<40} {:.1} MB", image.size as f64 / 1e6);
                     }
                 }
             }
@@ -66,26 +66,26 @@ pub async fn run(command: ImagesCommand) -> Result<()> {
 }
 
 /// Returns the nodes that run real containers, with their containerd sockets.
-fn workers(name: &str) -> Result<Vec<(String, PathBuf)>> {
+fn nodes(name: &str) -> Result<Vec<(String, PathBuf)>> {
     if let Some(installed) = Installation::selected_by(name)? {
         return Ok(vec![installed.require_runtime()?]);
     }
     let layout = Layout::of(name)?;
     let state = layout.existing()?;
-    let workers: Vec<_> = state
+    let nodes: Vec<_> = state
         .agents
         .iter()
         .filter(|agent| agent.runtime == Runtime::Cri)
-        .map(|agent| (agent.name.clone(), worker_socket(&layout, &agent.name)))
+        .map(|agent| (agent.name.clone(), node_socket(&layout, &agent.name)))
         .collect();
-    if workers.is_empty() {
+    if nodes.is_empty() {
         bail!("cluster {name:?} has no nodes with real containers");
     }
-    Ok(workers)
+    Ok(nodes)
 }
 
 /// Whether the containerd at `socket` responds.
-pub async fn answers(socket: &Path) -> bool {
+pub async fn is_serving(socket: &Path) -> bool {
     CriRuntime::new(socket).version().await.is_ok()
 }
 

@@ -50,18 +50,18 @@ pub fn run(args: InitArgs) -> Result<()> {
     let directory = std::path::absolute(&args.directory).context("find the directory")?;
     let path = directory.join("server.yaml");
     let written = path.exists();
-    let config = if written { ServerConfig::read(&path)? } else { wanted(&args, &directory)? };
+    let config = if written { ServerConfig::read(&path)? } else { config_from_args(&args, &directory)? };
     let me = config.myself()?;
     let Written { new_authority, new_kubeconfig, .. } = write_files(&directory, &config)?;
-    tell(!new_authority, &config.pki_dir);
-    tell(written, &path);
+    print_file_status(!new_authority, &config.pki_dir);
+    print_file_status(written, &path);
     if written && differs(&args, &config)? {
         println!("         it differs from this command line; to regenerate it, move it away");
     } else if !written && args.servers.is_empty() {
         println!("         with the address {}; to choose another, remove it and pass --server NAME=ADDRESS", me.api);
     }
     let access = directory.join(ADMIN_KUBECONFIG);
-    tell(!new_kubeconfig, &access);
+    print_file_status(!new_kubeconfig, &access);
 
     println!("\nnext:");
     let others: Vec<&str> = config.members.iter().map(|other| &*other.name).filter(|other| *other != me.name).collect();
@@ -150,7 +150,7 @@ fn create_authority(pki_dir: &Path, cluster: &str) -> Result<()> {
 }
 
 /// Builds the configuration from the command line.
-fn wanted(args: &InitArgs, directory: &Path) -> Result<ServerConfig> {
+fn config_from_args(args: &InitArgs, directory: &Path) -> Result<ServerConfig> {
     let name = match &args.name {
         Some(name) => name.clone(),
         None => host_name()?,
@@ -265,7 +265,7 @@ pub(crate) fn host_name() -> Result<String> {
     Ok(name.trim().to_owned())
 }
 
-fn tell(known: bool, path: &Path) {
+fn print_file_status(known: bool, path: &Path) {
     println!("{:<8} {}", if known { "kept" } else { "made" }, path.display());
 }
 

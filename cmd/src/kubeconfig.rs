@@ -150,7 +150,7 @@ pub fn default_path() -> Result<PathBuf> {
 
 /// Adds the context to the file at `path` and makes it current. Returns the context that was current before.
 pub fn merge(path: &Path, access: &Access<'_>) -> Result<Option<String>> {
-    let file = Place::of(path, behind_sudo())?;
+    let file = KubeconfigFile::of(path, sudo_user())?;
     let mut document = file.read()?.unwrap_or_else(|| json!({"apiVersion": "v1", "kind": "Config", "preferences": {}}));
     upsert(&mut document, "clusters", access.cluster())?;
     upsert(&mut document, "users", access.user())?;
@@ -167,7 +167,7 @@ pub fn remove(path: &Path, context: &str, before: Option<&str>) -> Result<()> {
     if !path.exists() {
         return Ok(());
     }
-    let file = Place::of(path, behind_sudo())?;
+    let file = KubeconfigFile::of(path, sudo_user())?;
     let Some(mut document) = file.read()? else { return Ok(()) };
     for list in ["clusters", "users", "contexts"] {
         if let Some(entries) = document[list].as_array_mut() {
@@ -202,7 +202,7 @@ pub(crate) fn replace_credentials(
     let owner = is_foreign.then(|| (metadata.uid(), metadata.gid()));
     // The caller's own file may be a symbolic link, which is preserved.
     let real = if is_foreign { path.to_owned() } else { path.canonicalize()? };
-    let file = Place::of(&real, owner)?;
+    let file = KubeconfigFile::of(&real, owner)?;
     let Some(old) = file.read()? else { return Ok(()) };
     let mut document = old.clone();
     for entry in document.get_mut("clusters").and_then(Value::as_array_mut).into_iter().flatten() {
@@ -250,25 +250,25 @@ fn upsert(document: &mut Value, list: &str, entry: Value) -> Result<()> {
 
 /// Writes the file with mode 0600, and gives it to the user behind sudo.
 pub fn write(path: &Path, document: &Value) -> Result<()> {
-    Place::of(path, behind_sudo())?.write(document)
+    KubeconfigFile::of(path, sudo_user())?.write(document)
 }
 
 /// Returns the uid and gid of the user who invoked sudo.
-fn behind_sudo() -> Option<(u32, u32)> {
+fn sudo_user() -> Option<(u32, u32)> {
     let id = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
     Some((id("SUDO_UID")?, id("SUDO_GID")?))
 }
 
 /// The location of a kubeconfig. For another user's file the directory is held open, so that it cannot be swapped for a
 /// symbolic link.
-struct Place<'a> {
+struct KubeconfigFile<'a> {
     shown: &'a Path,
     real: PathBuf,
     owner: Option<(u32, u32)>,
     _directory: Option<File>,
 }
 
-impl<'a> Place<'a> {
+impl<'a> KubeconfigFile<'a> {
     fn of(path: &'a Path, owner: Option<(u32, u32)>) -> Result<Self> {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let is_new = !parent.exists();
@@ -333,7 +333,7 @@ mod tests {
         let path = directory.path().join("config");
         let leaf = Leaf { certificate: "C".into(), key: "K".into() };
         merge(&path, &access(&leaf, "mine")).expect("merge");
-        let read = || Place::of(&path, None).and_then(|place| place.read()).expect("read");
+        let read = || KubeconfigFile::of(&path, None).and_then(|place| place.read()).expect("read");
         let original = read();
         let before = merge(&path, &access(&leaf, "pintle-test")).expect("merge");
         assert_eq!(before.as_deref(), Some("mine"));
@@ -369,15 +369,15 @@ mod tests {
         let user = Some((nix::unistd::getuid().as_raw(), nix::unistd::getgid().as_raw()));
         let document = json!({"kind": "Config"});
         let path = kube.join("config");
-        Place::of(&path, user).expect("made").write(&document).expect("written");
-        assert_eq!(Place::of(&path, user).expect("there").read().expect("read"), Some(document.clone()));
+        KubeconfigFile::of(&path, user).expect("made").write(&document).expect("written");
+        assert_eq!(KubeconfigFile::of(&path, user).expect("there").read().expect("read"), Some(document.clone()));
 
         fs::remove_file(&path).expect("remove");
         std::os::unix::fs::symlink(&secret, &path).expect("link");
-        assert!(Place::of(&path, user).expect("there").read().is_err(), "it would end in the user's file");
+        assert!(KubeconfigFile::of(&path, user).expect("there").read().is_err(), "it would end in the user's file");
         fs::rename(&kube, home.path().join("real")).expect("rename");
         std::os::unix::fs::symlink(home.path().join("real"), &kube).expect("link");
-        assert!(Place::of(&path, user).is_err(), "the directory is a link");
+        assert!(KubeconfigFile::of(&path, user).is_err(), "the directory is a link");
         assert_eq!(fs::read_to_string(&secret).expect("read"), "clusters: []\n");
     }
 }

@@ -23,7 +23,7 @@ use crate::why::plain;
 /// The maximum number of lines in one response.
 const PAGE: usize = 5000;
 /// Longer than the server's own query timeout of 30 s.
-const ANSWER: Duration = Duration::from_secs(40);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 /// While following, lines that arrive this much later than they were written are still shown.
 const LATE_NANOS: i64 = 30_000_000_000;
 const FOLLOW: Duration = Duration::from_secs(1);
@@ -106,8 +106,8 @@ struct Reader {
 
 pub async fn run(args: LogsArgs) -> Result<()> {
     let usage = |text| exit::with(Exit::Usage, text);
-    let start = moment(&args.since, now()).map_err(usage)?;
-    let end = args.until.as_ref().map_or(Ok(now()), |until| moment(until, now())).map_err(usage)?;
+    let start = parse_time(&args.since, now()).map_err(usage)?;
+    let end = args.until.as_ref().map_or(Ok(now()), |until| parse_time(until, now())).map_err(usage)?;
     if start >= end {
         return Err(usage("--since is not before --until; without --since, lines begin a day ago".to_owned()));
     }
@@ -130,7 +130,7 @@ impl Reader {
             Ok(0) => start = end,
             Ok(tail) => {
                 let streams =
-                    crate::bench::progress::during("searching", self.ask(start, end, tail, "backward")).await?;
+                    crate::bench::progress::during("searching", self.query_range(start, end, tail, "backward")).await?;
                 let (count, oldest, _) = self.print(streams, true)?;
                 if count == tail {
                     start = oldest.saturating_add(1);
@@ -153,18 +153,18 @@ impl Reader {
     }
 
     /// Polls for new lines from `start` on. Lines up to `queried` have already been requested once.
-    async fn follow(&mut self, start: i64, mut asked: i64) -> Result<()> {
+    async fn follow(&mut self, start: i64, mut queried: i64) -> Result<()> {
         loop {
             clock::sleep(FOLLOW).await;
-            let from = start.max(std::mem::replace(&mut asked, now()) - LATE_NANOS);
+            let from = start.max(std::mem::replace(&mut queried, now()) - LATE_NANOS);
             self.printed.retain(|_, (at, _)| *at >= from);
-            self.forward(from, asked).await?;
+            self.forward(from, queried).await?;
         }
     }
 
     async fn forward(&mut self, mut start: i64, end: i64) -> Result<()> {
         while start < end {
-            let (count, _, newest) = self.print(self.ask(start, end, PAGE, "forward").await?, false)?;
+            let (count, _, newest) = self.print(self.query_range(start, end, PAGE, "forward").await?, false)?;
             if count < PAGE {
                 break;
             }
@@ -175,23 +175,26 @@ impl Reader {
         Ok(())
     }
 
-    async fn ask(&self, start: i64, end: i64, limit: usize, direction: &str) -> Result<Vec<Stream>> {
+    async fn query_range(&self, start: i64, end: i64, limit: usize, direction: &str) -> Result<Vec<Stream>> {
         let query = utf8_percent_encode(&self.query, NON_ALPHANUMERIC);
         let path = format!(
             "/pintle/v1/loki/api/v1/query_range?query={query}&start={start:011}&end={end:011}&limit={limit}&direction={direction}"
         );
-        let (code, body) =
-            self.access.get_within(path, ANSWER).await.map_err(|refusal| exit::with(Exit::Failure, refusal.message))?;
+        let (code, body) = self
+            .access
+            .get_within(path, REQUEST_TIMEOUT)
+            .await
+            .map_err(|refusal| exit::with(Exit::Failure, refusal.message))?;
         if !code.is_success() {
             let status = serde_json::from_slice::<serde_json::Value>(&body).unwrap_or_default();
             let message = status["message"].as_str().map_or_else(|| String::from_utf8_lossy(&body), Into::into);
             return Err(exit::with(if code == 400 { Exit::Usage } else { Exit::Failure }, plain(message.trim_end())));
         }
-        let mut answer: serde_json::Value = serde_json::from_slice(&body).context("decode the server's response")?;
-        if answer["data"]["resultType"] != "streams" {
+        let mut response: serde_json::Value = serde_json::from_slice(&body).context("decode the server's response")?;
+        if response["data"]["resultType"] != "streams" {
             return Err(exit::with(Exit::Usage, "the query gives numbers, not lines; Grafana shows those".to_owned()));
         }
-        serde_json::from_value(answer["data"]["result"].take()).context("decode the server's response")
+        serde_json::from_value(response["data"]["result"].take()).context("decode the server's response")
     }
 
     /// Prints the lines not yet printed. Returns the total number of lines, and their first and last timestamp.
@@ -244,12 +247,12 @@ fn fresh<'a>(
 ) -> (Vec<(i64, &'a Labels, &'a str)>, Vec<i64>) {
     let (mut lines, mut times) = (Vec::new(), Vec::new());
     for Stream { stream, values } in streams {
-        let (last, mut place) = (printed.entry(stream.clone()).or_insert((i64::MIN, 0)), (i64::MIN, 0));
+        let (last, mut position) = (printed.entry(stream.clone()).or_insert((i64::MIN, 0)), (i64::MIN, 0));
         for (at, line) in values.iter().filter_map(|(at, line)| Some((at.parse().ok()?, line))) {
             times.push(at);
-            place = (at, if place.0 == at { place.1 + 1 } else { 1 });
-            if place > *last {
-                *last = place;
+            position = (at, if position.0 == at { position.1 + 1 } else { 1 });
+            if position > *last {
+                *last = position;
                 lines.push((at, stream, line.as_str()));
             }
         }
@@ -300,7 +303,7 @@ fn query(args: &LogsArgs, usual_namespace: &str) -> Result<String, String> {
 }
 
 /// Parses a relative or absolute time into Unix nanoseconds.
-fn moment(text: &str, now: i64) -> Result<i64, String> {
+fn parse_time(text: &str, now: i64) -> Result<i64, String> {
     let ago = amounts::duration(text).map(|ago| i128::from(now) - ago.as_nanos() as i128);
     let local =
         || Some(text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok()?.timestamp());
@@ -359,8 +362,8 @@ mod tests {
 
     #[test]
     fn a_time_is_some_time_ago_or_a_date() {
-        assert_eq!(moment("2d", 3 * 86_400_000_000_000), Ok(86_400_000_000_000));
-        assert_eq!([moment("1970-01-01T01:00:01+01:00", 0), moment("99y", 0)], [Ok(1_000_000_000), Ok(0)]);
-        assert!(moment("2026-03-01 22:00", 0).is_ok() && moment("yesterday", 0).is_err());
+        assert_eq!(parse_time("2d", 3 * 86_400_000_000_000), Ok(86_400_000_000_000));
+        assert_eq!([parse_time("1970-01-01T01:00:01+01:00", 0), parse_time("99y", 0)], [Ok(1_000_000_000), Ok(0)]);
+        assert!(parse_time("2026-03-01 22:00", 0).is_ok() && parse_time("yesterday", 0).is_err());
     }
 }

@@ -248,7 +248,7 @@ fn refuse(error: &clap::Error, program: &str) -> ExitCode {
             ExitCode::from(failure.code)
         }
         None => {
-            signals::end_with_the_reader();
+            signals::restore_sigpipe();
             print!("{}", error.render());
             ExitCode::SUCCESS
         }
@@ -262,8 +262,8 @@ fn store(args: store::StoreArgs, log_level: Option<String>) -> ExitCode {
             exit_code(etcd("pintle store serve", &flags))
         }
         store::StoreCommand::Client(command) => client(args.globals, *command, log_level),
-        store::StoreCommand::Migrate(migrate) => told(store::migrate::run(args.globals, *migrate), log_level),
-        store::StoreCommand::Verify(verify) => told(store::verify::run(args.globals, verify), log_level),
+        store::StoreCommand::Migrate(migrate) => run_client(store::migrate::run(args.globals, *migrate), log_level),
+        store::StoreCommand::Verify(verify) => run_client(store::verify::run(args.globals, verify), log_level),
     }
 }
 
@@ -273,11 +273,11 @@ fn client(
     command: store::ctl::grammar::Command,
     log_level: Option<String>,
 ) -> ExitCode {
-    told(store::ctl::run(globals, command), log_level)
+    run_client(store::ctl::run(globals, command), log_level)
 }
 
 /// Runs a store client to completion and returns etcdctl's exit code.
-fn told(run: impl Future<Output = store::ctl::Done>, log_level: Option<String>) -> ExitCode {
+fn run_client(run: impl Future<Output = store::ctl::Done>, log_level: Option<String>) -> ExitCode {
     // SIGPIPE stays ignored: a member that closes its connection must not kill this process.
     if let Err(error) = prepare(log_level.as_deref().unwrap_or("warn"), telemetry::Format::Text, &[]) {
         eprintln!("Error: {error:#}");
@@ -312,7 +312,7 @@ fn run(cli: Cli) -> Result<()> {
         Command::Install(_) | Command::Uninstall(_) | Command::Join(_) | Command::Restore(_) | Command::Rotate(_)
     );
     if !daemon && !balancer && !bench && !relay && !installer {
-        signals::end_with_the_reader();
+        signals::restore_sigpipe();
     }
     // These commands expect servers to be down, and report that themselves.
     let probes_servers = installer || matches!(cli.command, Command::Status(_));
@@ -350,13 +350,13 @@ fn etcd(program: &str, flags: &[OsString]) -> Result<()> {
     let flags: Vec<String> = flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
     match store::read(program, &flags).map_err(|error| exit::with(exit::Exit::Usage, format!("{error:#}")))? {
         store::Etcd::Print(text) => {
-            signals::end_with_the_reader();
+            signals::restore_sigpipe();
             print!("{text}");
             Ok(())
         }
-        store::Etcd::Serve { config, log, moot } => {
+        store::Etcd::Serve { config, log, no_effect } => {
             prepare(&log.level, log.format, &log.outputs)?;
-            block_on(store::serve(*config, moot))
+            block_on(store::serve(*config, no_effect))
         }
     }
 }

@@ -49,7 +49,7 @@ const OWN_FILES: u64 = 2048;
 
 /// Raises the soft limit on open files to the hard limit. Service managers set a low one, with which idle client
 /// connections could keep the databases from opening their files.
-pub fn allow_files() -> Result<()> {
+pub fn raise_file_limit() -> Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("get the limit on open files")?;
     if soft < hard {
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("allow more open files")?;

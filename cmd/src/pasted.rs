@@ -10,7 +10,7 @@ use crate::exit::{self, Exit};
 /// A look-alike character, with its name and the advice on what to write instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LookAlike {
-    sign: char,
+    character: char,
     name: &'static str,
     instead: &'static str,
 }
@@ -19,8 +19,8 @@ const QUOTE: &str = "a typographic quote";
 const DASH: &str = "a long dash";
 
 impl LookAlike {
-    pub fn of(sign: char) -> Option<Self> {
-        let (name, instead) = match sign {
+    pub fn of(character: char) -> Option<Self> {
+        let (name, instead) = match character {
             '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "write a plain space, or none"),
             '\u{1680}' | '\u{2000}'..='\u{200a}' | '\u{205f}' | '\u{3000}' => {
                 ("a space of another width", "write a plain space, or none")
@@ -34,7 +34,7 @@ impl LookAlike {
             '：' => ("a wide colon", "write : and a space"),
             _ => return None,
         };
-        Some(Self { sign, name, instead })
+        Some(Self { character, name, instead })
     }
 
     /// Returns the first or last character of a value, if it is a look-alike other than a dash.
@@ -43,17 +43,17 @@ impl LookAlike {
         ends.into_iter().flatten().filter_map(Self::of).find(|found| found.name != DASH)
     }
 
-    pub fn sign(self) -> char {
-        self.sign
+    pub fn character(self) -> char {
+        self.character
     }
 }
 
 impl std::fmt::Display for LookAlike {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { sign, name, instead } = *self;
-        let code = u32::from(sign);
+        let Self { character, name, instead } = *self;
+        let code = u32::from(character);
         match name {
-            QUOTE | DASH => write!(f, "{name}, {sign} (U+{code:04X}); {instead}"),
+            QUOTE | DASH => write!(f, "{name}, {character} (U+{code:04X}); {instead}"),
             _ => write!(f, "{name} (U+{code:04X}); {instead}"),
         }
     }
@@ -70,16 +70,19 @@ pub fn check(args: &[OsString], prefix: &str, variables: impl IntoIterator<Item 
         let arg = arg.to_string_lossy();
         let (name, value) = arg.split_once('=').filter(|_| !arg.is_empty()).unwrap_or((&arg, &arg));
         if let Some(dash) = arg.chars().next().and_then(LookAlike::of).filter(|found| found.name == DASH) {
-            let meant = name.trim_start_matches(['-', dash.sign]);
-            return Err(refused(format!("argument {number} begins with a long dash, {}; write --{meant}", dash.sign)));
+            let meant = name.trim_start_matches(['-', dash.character]);
+            return Err(refused(format!(
+                "argument {number} begins with a long dash, {}; write --{meant}",
+                dash.character
+            )));
         }
         if let Some(found) = LookAlike::around(value) {
-            let place = match (arg.starts_with('-'), flag.as_str()) {
+            let position = match (arg.starts_with('-'), flag.as_str()) {
                 (true, _) => format!("the value of {name}"),
                 (false, "") => format!("argument {number}"),
                 (false, flag) => format!("the value of {flag}"),
             };
-            return Err(refused(format!("{place} begins or ends with {found}")));
+            return Err(refused(format!("{position} begins or ends with {found}")));
         }
         flag = if arg.starts_with('-') && !arg.contains('=') { arg.into_owned() } else { String::new() };
     }

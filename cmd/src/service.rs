@@ -17,12 +17,12 @@ pub async fn ready(handle: Handle) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
-    tell(&[NotifyState::Status("waits for a majority of the servers")]);
+    notify(&[NotifyState::Status("waits for a majority of the servers")]);
     loop {
         if let Ok(index) = handle.read_index().await
             && handle.status().applied >= index
         {
-            return tell(&[NotifyState::Ready, NotifyState::Status("serves")]);
+            return notify(&[NotifyState::Ready, NotifyState::Status("serves")]);
         }
         clock::sleep(PAUSE).await;
     }
@@ -30,10 +30,10 @@ pub async fn ready(handle: Handle) {
 
 /// Reports that the server is stopping, which takes up to ten seconds.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("ends open requests")]);
+    notify(&[NotifyState::Stopping, NotifyState::Status("ends open requests")]);
 }
 
-fn tell(state: &[NotifyState<'_>]) {
+fn notify(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
         tracing::warn!(%error, "cannot notify the service manager");
     }

@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// (`pintle status | head -1`).
 ///
 /// Not for servers and agents, which must survive a broken log pipe.
-pub fn end_with_the_reader() {
+pub fn restore_sigpipe() {
     // SAFETY: called before any thread is started; the default action needs no handler.
     #[allow(unsafe_code)]
     let restored = unsafe { nix::sys::signal::signal(Signal::SIGPIPE, SigHandler::SigDfl) };

@@ -82,7 +82,7 @@ pub async fn run(command: TokenCommand) -> Result<()> {
             println!("{}", token.as_str().context("the server's response is not a token")?);
         }
         TokenCommand::Create { cluster, ttl, single_use, .. } => {
-            let wanted = Wanted { lifetime: Duration::from_secs(ttl.unwrap_or(NODE_TTL)), single_use };
+            let wanted = TokenOptions { lifetime: Duration::from_secs(ttl.unwrap_or(NODE_TTL)), single_use };
             let target = Target::find(&cluster).await?;
             println!("{}", store(&target, &target.ca_hash().await?, wanted).await?);
         }
@@ -190,7 +190,7 @@ impl Target {
 }
 
 /// The options of a new token.
-pub struct Wanted {
+pub struct TokenOptions {
     pub lifetime: Duration,
     /// Limits the token to one node. Otherwise any number of new nodes can use it.
     pub single_use: bool,
@@ -214,11 +214,11 @@ pub(crate) fn new_secret(lifetime: Duration) -> Result<(String, Value)> {
 }
 
 /// Stores a new bootstrap token and returns the node join token that contains it.
-pub async fn create(https: &Https, server: SocketAddr, fingerprint: &str, wanted: Wanted) -> Result<String> {
+pub async fn create(https: &Https, server: SocketAddr, fingerprint: &str, wanted: TokenOptions) -> Result<String> {
     store(&Target::Own { https: https.clone(), server, ca_hash: fingerprint.to_owned() }, fingerprint, wanted).await
 }
 
-async fn store(target: &Target, ca_hash: &str, wanted: Wanted) -> Result<String> {
+async fn store(target: &Target, ca_hash: &str, wanted: TokenOptions) -> Result<String> {
     let (bootstrap, mut object) = new_secret(wanted.lifetime)?;
     if wanted.single_use {
         object["stringData"][SINGLE_USE] = json!("true");

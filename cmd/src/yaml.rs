@@ -23,10 +23,10 @@ pub fn settings<T: DeserializeOwned>(text: &str) -> Result<T> {
     if lines(text).next().is_none() {
         bail!("the file is empty, or all of it is a comment; write settings into it: `name: value` on each line");
     }
-    if let Some((word, found)) = exchanged(&document(text)?) {
-        let at = text.find(word).and_then(|start| Some(start + text[start..].find(found.sign())?));
+    if let Some((word, found)) = find_look_alike(&document(text)?) {
+        let at = text.find(word).and_then(|start| Some(start + text[start..].find(found.character())?));
         return Err(match at {
-            Some(at) => anyhow!("{}: {found}", place(text, at)),
+            Some(at) => anyhow!("{}: {found}", position(text, at)),
             None => anyhow!("a setting has {found}"),
         });
     }
@@ -44,19 +44,19 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     text.lines().zip(1..).filter(move |(line, _)| said(line)).map(|(line, number)| (number, line))
 }
 
-fn place(text: &str, at: usize) -> String {
+fn position(text: &str, at: usize) -> String {
     let before = &text[..at];
-    let column = before.chars().rev().take_while(|sign| *sign != '\n').count() + 1;
+    let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
     format!("line {}, column {column}", before.matches('\n').count() + 1)
 }
 
 /// Finds the first key or value with a look-alike character. Keys are checked throughout, values only at their ends.
-fn exchanged(value: &Value) -> Option<(&str, LookAlike)> {
+fn find_look_alike(value: &Value) -> Option<(&str, LookAlike)> {
     match value {
         Value::String(text) => LookAlike::around(text).map(|found| (text.as_str(), found)),
-        Value::Array(list) => list.iter().find_map(exchanged),
+        Value::Array(list) => list.iter().find_map(find_look_alike),
         Value::Object(map) => map.iter().find_map(|(key, value)| {
-            key.chars().find_map(LookAlike::of).map(|found| (key.as_str(), found)).or_else(|| exchanged(value))
+            key.chars().find_map(LookAlike::of).map(|found| (key.as_str(), found)).or_else(|| find_look_alike(value))
         }),
         Value::Null | Value::Bool(_) | Value::Number(_) => None,
     }
@@ -76,18 +76,20 @@ fn explained(text: &str, error: &Error) -> anyhow::Error {
     }
     for (number, line) in near() {
         let said = line.split(" #").next().unwrap_or(line);
-        if let Some((column, found)) = said.chars().zip(1..).find_map(|(sign, at)| Some((at, LookAlike::of(sign)?))) {
+        if let Some((column, found)) =
+            said.chars().zip(1..).find_map(|(character, at)| Some((at, LookAlike::of(character)?)))
+        {
             return anyhow!("line {number}, column {column}: {found}");
         }
         if line[..line.len() - line.trim_start().len()].contains('\t') {
             return anyhow!("line {number} begins with a tab; write spaces");
         }
     }
-    anyhow!("line {line}, column {column}: {}", told(error, text, line, column))
+    anyhow!("line {line}, column {column}: {}", describe(error, text, line, column))
 }
 
 /// Describes the error at a position, and what to write there.
-fn told(error: &Error, text: &str, line: usize, column: usize) -> String {
+fn describe(error: &Error, text: &str, line: usize, column: usize) -> String {
     let (setting, found) = at(text, line, column);
     let wanted = match error {
         Error::SerdeUnknownField { field, expected, .. } => return unknown(field, expected),
@@ -133,7 +135,10 @@ fn at(text: &str, line: usize, column: usize) -> (String, String) {
 
 fn unknown(field: &str, known: &[&str]) -> String {
     let plain = |name: &str| {
-        name.chars().filter(char::is_ascii_alphanumeric).map(|sign| sign.to_ascii_lowercase()).collect::<String>()
+        name.chars()
+            .filter(char::is_ascii_alphanumeric)
+            .map(|character| character.to_ascii_lowercase())
+            .collect::<String>()
     };
     match known.iter().find(|name| plain(name) == plain(field)) {
         Some(meant) => format!("there is no setting `{field}`; write `{meant}`"),
@@ -260,11 +265,11 @@ mod tests {
             ("name: [a]\n", "`name` is `[a]`; write a string"),
             ("- a\n", "here is `- a`; write `name: value`"),
         ];
-        let told = |text| format!("{:#}", settings::<Settings>(text).expect_err(text));
-        let other = cases.iter().filter(|(text, wanted)| !told(text).contains(wanted));
-        assert_eq!(other.map(|(text, _)| (*text, told(text))).collect::<Vec<_>>(), []);
+        let describe = |text| format!("{:#}", settings::<Settings>(text).expect_err(text));
+        let other = cases.iter().filter(|(text, wanted)| !describe(text).contains(wanted));
+        assert_eq!(other.map(|(text, _)| (*text, describe(text))).collect::<Vec<_>>(), []);
         for text in ["token: [secret]\n", "token:secret\n", "name: a\ntoken:secret\n", "token: @secret\n"] {
-            assert!(!told(text).contains("secret"), "{}", told(text));
+            assert!(!describe(text).contains("secret"), "{}", describe(text));
         }
     }
 

@@ -38,7 +38,7 @@ use crate::yaml;
 
 const CONNECT: Duration = Duration::from_secs(5);
 /// The timeout of one API request.
-const ANSWER: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(clap::Args)]
 pub struct AccessArgs {
@@ -132,15 +132,15 @@ impl Access {
 
     /// Sends `GET path` with a custom timeout, and returns the response whatever its status.
     pub async fn get_within(&self, path: String, time: Duration) -> Result<(StatusCode, Bytes), Refusal> {
-        self.answer(http::Request::get(path), Vec::new(), time).await
+        self.send_within(http::Request::get(path), Vec::new(), time).await
     }
 
     async fn exchange(&self, request: http::request::Builder, body: Vec<u8>) -> Result<Vec<u8>, Refusal> {
-        let (code, body) = self.answer(request, body, ANSWER).await?;
+        let (code, body) = self.send_within(request, body, REQUEST_TIMEOUT).await?;
         if code.is_success() { Ok(body.into()) } else { Err(Refusal::of(code.as_u16(), &body)) }
     }
 
-    async fn answer(
+    async fn send_within(
         &self,
         request: http::request::Builder,
         body: Vec<u8>,
@@ -150,8 +150,8 @@ impl Access {
             let response = self.client.send(request.body(body.into())?).await?;
             anyhow::Ok((response.status(), response.into_body().collect_bytes().await?))
         };
-        let answer = clock::timeout(time, asked).await.unwrap_or_else(|_| Err(anyhow!("no response within {time:?}")));
-        answer.map_err(|error| Refusal {
+        let result = clock::timeout(time, asked).await.unwrap_or_else(|_| Err(anyhow!("no response within {time:?}")));
+        result.map_err(|error| Refusal {
             code: 0,
             message: format!("{} does not answer: {}; see: pintle status", self.server, error.root_cause()),
         })

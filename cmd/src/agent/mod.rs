@@ -39,12 +39,12 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     let (options, group) = (options(&config)?, Group::new("agent"));
     let settings = settings(&config)?;
     if config.nodes > 1 {
-        crate::member::allow_files()?; // each node has a connection of its own
+        crate::member::raise_file_limit()?; // each node has a connection of its own
     }
     let shutdown = options.shutdown.clone();
     stop_timeout::warn_if_fixed(shutdown.periods.all);
     crate::signals::stop_after(&group, async move {
-        if !shutdown.periods.all.is_zero() && machine_stops().await {
+        if !shutdown.periods.all.is_zero() && is_shutting_down().await {
             stop_timeout::extend(shutdown.periods.all);
             shutdown.prepare().await;
         }
@@ -66,9 +66,9 @@ pub async fn run(args: AgentArgs) -> Result<()> {
 }
 
 /// Whether the agent is stopping because the machine is shutting down. Otherwise its pods keep running.
-async fn machine_stops() -> bool {
-    let asked = tokio::task::spawn_blocking(|| Command::new("systemctl").arg("is-system-running").output());
-    asked.await.is_ok_and(|asked| asked.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping"))
+async fn is_shutting_down() -> bool {
+    let result = tokio::task::spawn_blocking(|| Command::new("systemctl").arg("is-system-running").output());
+    result.await.is_ok_and(|result| result.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping"))
 }
 
 /// Names of the nodes of an agent: its own, or `<name>-1` and so on for several.

@@ -18,7 +18,7 @@ pub struct Args {
 }
 
 /// How often the Raft term is checked.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 
 pub async fn run(args: Args) -> Result<()> {
     let target = Target::of(&args.common.name)?;
@@ -30,7 +30,7 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     let (term, before, started) = (target.term().await?, usage::read(target), clock::now());
     let (mut last, mut peak) = (term, before.clone());
     while started.elapsed() < Duration::from_secs(args.seconds) {
-        clock::sleep(LOOK).await;
+        clock::sleep(POLL).await;
         last = target.term().await?;
         for usage in usage::read(target) {
             if let Some(highest) = peak.iter_mut().find(|other| other.name == usage.name) {

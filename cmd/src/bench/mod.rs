@@ -6,11 +6,11 @@
 
 mod api;
 mod directory;
-mod figures;
 mod idle;
 mod pods;
 pub mod progress;
 mod scale;
+mod stats;
 mod store;
 mod usage;
 
@@ -72,7 +72,7 @@ async fn or_interrupted(work: impl Future<Output = Result<()>>) -> Result<()> {
 /// The time that a benchmark's tasks get to stop.
 const STOP: Duration = Duration::from_secs(5);
 /// How long the servers may be unresponsive before a benchmark gives up.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running local cluster to measure.
 struct Target {
@@ -115,7 +115,7 @@ impl Target {
     /// Returns the highest Raft term of any server, which rises with every election. Waits for servers that are too
     /// busy to respond.
     async fn term(&self) -> Result<u64> {
-        let deadline = clock::now() + PATIENCE;
+        let deadline = clock::now() + TIMEOUT;
         loop {
             let status = self.status().await?;
             if let Some(term) = status.servers.iter().map(|server| server.term).max().filter(|term| *term > 0) {
@@ -123,7 +123,7 @@ impl Target {
             }
             if clock::now() > deadline {
                 let status = self.state.command("cluster status");
-                bail!("no server has reported its term for {} s; see: {status}", PATIENCE.as_secs());
+                bail!("no server has reported its term for {} s; see: {status}", TIMEOUT.as_secs());
             }
             clock::sleep(Duration::from_millis(200)).await;
         }

@@ -15,7 +15,7 @@ use super::{Common, Target, make_namespace, remove_namespace, write_json};
 
 const NAMESPACE: &str = "pintle-bench-pods";
 /// Any step that takes longer is a failure.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -33,9 +33,9 @@ pub async fn run(args: Args) -> Result<()> {
 
 async fn measure(target: &Target, args: &Args) -> Result<()> {
     let client = target.client()?;
-    make_namespace(&client, NAMESPACE, PATIENCE).await?;
+    make_namespace(&client, NAMESPACE, TIMEOUT).await?;
     let result = all(&client, args).await;
-    remove_namespace(&client, NAMESPACE, PATIENCE).await?;
+    remove_namespace(&client, NAMESPACE, TIMEOUT).await?;
     let (running, ready) = result?;
     println!("{}", sample::line("create to Running", &running));
     println!("{}", sample::line("create to Ready", &ready));
@@ -47,9 +47,9 @@ async fn all(client: &kube::Client, args: &Args) -> Result<(Vec<Duration>, Vec<D
     let pods: Api<Pod> = Api::namespaced(client.clone(), NAMESPACE);
     let (mut running, mut ready) = (Vec::new(), Vec::new());
     for number in 1..=args.count {
-        let (run, readied) = clock::timeout(PATIENCE, one(&pods, &format!("start-{number}")))
+        let (run, readied) = clock::timeout(TIMEOUT, one(&pods, &format!("start-{number}")))
             .await
-            .with_context(|| format!("pod {number} does not run after {} s", PATIENCE.as_secs()))??;
+            .with_context(|| format!("pod {number} does not run after {} s", TIMEOUT.as_secs()))??;
         running.push(run);
         ready.push(readied);
     }

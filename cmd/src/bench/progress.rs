@@ -11,19 +11,19 @@ pub struct Progress {
     what: String,
     total: u64,
     started: Instant,
-    told: Instant,
+    reported: Instant,
 }
 
 impl Progress {
     pub fn new(what: &str, total: u64) -> Self {
         let now = clock::now();
-        Self { what: what.to_owned(), total, started: now, told: now }
+        Self { what: what.to_owned(), total, started: now, reported: now }
     }
 
-    pub fn tell(&mut self, done: u64) {
-        if self.told.elapsed() >= PAUSE {
-            self.told = clock::now();
-            eprintln!("    {}: {}", self.what, far(done, self.total, self.started.elapsed()));
+    pub fn report(&mut self, done: u64) {
+        if self.reported.elapsed() >= PAUSE {
+            self.reported = clock::now();
+            eprintln!("    {}: {}", self.what, format_progress(done, self.total, self.started.elapsed()));
         }
     }
 
@@ -35,7 +35,7 @@ impl Progress {
     }
 }
 
-fn far(done: u64, total: u64, took: Duration) -> String {
+fn format_progress(done: u64, total: u64, took: Duration) -> String {
     if done == 0 {
         return format!("0 of {total}");
     }
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn what_is_left_follows_from_what_is_done() {
-        assert_eq!(far(25, 100, Duration::from_secs(10)), "25 of 100, 30 s left");
-        assert_eq!(far(0, 100, Duration::from_secs(10)), "0 of 100");
+        assert_eq!(format_progress(25, 100, Duration::from_secs(10)), "25 of 100, 30 s left");
+        assert_eq!(format_progress(0, 100, Duration::from_secs(10)), "0 of 100");
     }
 }

@@ -64,14 +64,14 @@ async fn measure(target: &Target, args: &Args) -> Result<()> {
     let running = Running::start(client.clone(), selection, &target.group);
     running.ready().await;
     let (busy, load) = (Latencies::default(), target.group.child("load"));
-    ask(target, args.pods, &busy, &load)?;
+    start_probes(target, args.pods, &busy, &load)?;
     let (created, all) = start_pods(&client, &running, args).await?;
     let full = usage::read(target);
     load.stop(super::STOP).await.context("end the load")?;
 
     eprintln!("\n{} pods run; measuring API latency for {} s ...", args.pods, args.seconds);
     let (quiet, load, settled) = (Latencies::default(), target.group.child("load"), clock::now());
-    ask(target, args.pods, &quiet, &load)?;
+    start_probes(target, args.pods, &quiet, &load)?;
     clock::sleep(Duration::from_secs(args.seconds)).await;
     load.stop(super::STOP).await.context("end the load")?;
     let (after, quiet_time) = (usage::read(target), settled.elapsed());
@@ -111,7 +111,7 @@ type Running = SharedReflector<PartialObjectMeta<Pod>>;
 
 /// Creates Deployments until `args.pods` pods run. Returns the times until the last was created and until all pods ran.
 async fn start_pods(client: &kube::Client, running: &Running, args: &Args) -> Result<(Duration, Duration)> {
-    let (started, mut told) = (clock::now(), clock::now());
+    let (started, mut reported) = (clock::now(), clock::now());
     let (mut made, mut created) = (0, Duration::ZERO);
     loop {
         let runs = u32::try_from(running.len()).unwrap_or(u32::MAX);
@@ -121,9 +121,9 @@ async fn start_pods(client: &kube::Client, running: &Running, args: &Args) -> Re
         if started.elapsed().as_secs() > args.limit {
             bail!("{runs} of {} pods run after {} s", args.pods, args.limit);
         }
-        if told.elapsed() >= Duration::from_secs(2) {
+        if reported.elapsed() >= Duration::from_secs(2) {
             eprintln!("  {runs:>6} of {} pods run   {:>5.0} s", args.pods, started.elapsed().as_secs_f64());
-            told = clock::now();
+            reported = clock::now();
         }
         if made == args.pods || args.starting.is_some_and(|most| made.saturating_sub(runs) >= most) {
             clock::sleep(Duration::from_millis(20)).await;
@@ -158,7 +158,7 @@ async fn make_deployment(client: &kube::Client, name: &str, replicas: u32) -> Re
 }
 
 /// The requests whose latency is measured, with their rates per second.
-const QUESTIONS: [(&str, u64); 4] =
+const PROBES: [(&str, u64); 4] =
     [("create a ConfigMap", 10), ("get a Deployment", 10), ("list 500 pods", 2), ("list all pods", 1)];
 
 /// The pod count up to which the last request has its full rate. Above that it is sent less often, to keep its bytes
@@ -168,21 +168,21 @@ const LISTED: u32 = 5000;
 /// The latencies of each request, in the order of [`PROBES`], and the number of errors.
 #[derive(Clone, Default)]
 struct Latencies {
-    samples: Arc<Mutex<[Vec<Duration>; QUESTIONS.len()]>>,
+    samples: Arc<Mutex<[Vec<Duration>; PROBES.len()]>>,
     failed: Arc<AtomicUsize>,
 }
 
 impl Latencies {
     fn print(&self, when: &str) {
         println!("API latency {when} ({} errors)", self.failed.load(Ordering::Relaxed));
-        for ((name, _), sample) in QUESTIONS.iter().zip(self.samples.lock().iter()) {
+        for ((name, _), sample) in PROBES.iter().zip(self.samples.lock().iter()) {
             println!("{}", sample::line(&format!("  {name}"), sample));
         }
     }
 
     fn figures(&self) -> Value {
         let mut figures = json!({"errors": self.failed.load(Ordering::Relaxed)});
-        for ((name, _), sample) in QUESTIONS.iter().zip(self.samples.lock().iter()) {
+        for ((name, _), sample) in PROBES.iter().zip(self.samples.lock().iter()) {
             let ms = |percent| sample::percentile(sample, percent).as_secs_f64() * 1000.0;
             figures[*name] = json!({"p50_ms": ms(50), "p99_ms": ms(99), "max_ms": ms(100), "n": sample.len()});
         }
@@ -191,17 +191,17 @@ impl Latencies {
 }
 
 /// Starts one task per request, each with its own connection. A late response delays the next request.
-fn ask(target: &Target, pods: u32, latencies: &Latencies, group: &Group) -> Result<()> {
-    for (index, (_, rate)) in QUESTIONS.iter().enumerate() {
+fn start_probes(target: &Target, pods: u32, latencies: &Latencies, group: &Group) -> Result<()> {
+    for (index, (_, rate)) in PROBES.iter().enumerate() {
         let (client, latencies) = (target.client()?, latencies.clone());
-        let seconds = if index == QUESTIONS.len() - 1 { (pods / LISTED).max(1) } else { 1 };
+        let seconds = if index == PROBES.len() - 1 { (pods / LISTED).max(1) } else { 1 };
         let mut ticker = clock::ticker(Duration::from_secs(seconds.into()) / u32::try_from(*rate).unwrap_or(1));
         let mut number = 0u64;
         group.spawn_until_stopped("asker", async move {
             loop {
                 ticker.tick().await;
                 number += 1;
-                let Ok(request) = question(index, number) else { continue };
+                let Ok(request) = probe_request(index, number) else { continue };
                 let started = clock::now();
                 match read(&client, request).await {
                     Ok(()) => latencies.samples.lock()[index].push(started.elapsed()),
@@ -222,7 +222,7 @@ async fn read(client: &kube::Client, request: Request<Vec<u8>>) -> Result<()> {
     Ok(())
 }
 
-fn question(index: usize, number: u64) -> Result<Request<Vec<u8>>> {
+fn probe_request(index: usize, number: u64) -> Result<Request<Vec<u8>>> {
     let namespace = format!("/api/v1/namespaces/{NAMESPACE}");
     let get = |path: String| Request::get(path).header("accept", "application/json").body(Vec::new());
     let request = match index {

@@ -47,24 +47,24 @@ struct Backend {
     health: watch::Sender<Health>,
     began: clock::Instant,
     /// When it last sent anything, in milliseconds since `began`.
-    heard: AtomicU64,
+    last_active: AtomicU64,
 }
 
 /// The probe results of one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Health {
     /// Whether the last probe succeeded in time.
-    answers: bool,
+    is_healthy: bool,
     /// Failed probes since the last success; counted only after the first success.
     strikes: u32,
 }
 
 impl Health {
-    const UNKNOWN: Self = Self { answers: false, strikes: 0 };
+    const UNKNOWN: Self = Self { is_healthy: false, strikes: 0 };
 
-    fn after(self, answered: bool) -> Self {
-        let seen = self.answers || self.strikes > 0;
-        Self { answers: answered, strikes: if answered || !seen { 0 } else { self.strikes.saturating_add(1) } }
+    fn after(self, succeeded: bool) -> Self {
+        let seen = self.is_healthy || self.strikes > 0;
+        Self { is_healthy: succeeded, strikes: if succeeded || !seen { 0 } else { self.strikes.saturating_add(1) } }
     }
 
     fn is_lost(self) -> bool {
@@ -75,29 +75,29 @@ impl Health {
 impl Backend {
     fn new(address: SocketAddr, process: Process) -> Self {
         let (health, began) = (watch::Sender::new(Health::UNKNOWN), clock::now());
-        Self { address, process, health, began, heard: AtomicU64::new(0) }
+        Self { address, process, health, began, last_active: AtomicU64::new(0) }
     }
 
-    fn answers(&self) -> bool {
-        self.health.borrow().answers
+    fn is_healthy(&self) -> bool {
+        self.health.borrow().is_healthy
     }
 
     fn age(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn hear(&self) {
-        self.heard.store(self.age(), Ordering::Relaxed);
+    fn record_activity(&self) {
+        self.last_active.store(self.age(), Ordering::Relaxed);
     }
 
     fn hangs(&self) -> bool {
-        let silence = Duration::from_millis(self.age().saturating_sub(self.heard.load(Ordering::Relaxed)));
+        let silence = Duration::from_millis(self.age().saturating_sub(self.last_active.load(Ordering::Relaxed)));
         silence >= SILENCE_RUNNING || (silence >= SILENCE_STOPPED && self.process.is_stopped())
     }
 
-    fn record_probe(&self, answered: bool) {
+    fn record_probe(&self, succeeded: bool) {
         self.health.send_if_modified(|health| {
-            let next = health.after(answered);
+            let next = health.after(succeeded);
             std::mem::replace(health, next) != next
         });
     }
@@ -111,23 +111,23 @@ fn is_local(address: SocketAddr) -> bool {
 }
 
 /// A backend connection that records when it last received data.
-struct Heard<'a> {
+struct TrackedStream<'a> {
     stream: TcpStream,
     backend: &'a Backend,
 }
 
-impl AsyncRead for Heard<'_> {
+impl AsyncRead for TrackedStream<'_> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Poller<'_>, buffer: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if buffer.filled().len() > before {
-            self.backend.hear();
+            self.backend.record_activity();
         }
         polled
     }
 }
 
-impl AsyncWrite for Heard<'_> {
+impl AsyncWrite for TrackedStream<'_> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Poller<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -240,7 +240,7 @@ async fn await_probe(backend: &Backend, request: impl Future<Output = bool>) {
     while started.elapsed() < SILENCE_RUNNING {
         if let Ok(ready) = clock::timeout(PROBE_TIMEOUT, &mut request).await {
             if ready {
-                backend.hear();
+                backend.record_activity();
             }
             return backend.record_probe(ready && in_time);
         }
@@ -253,15 +253,15 @@ async fn await_probe(backend: &Backend, request: impl Future<Output = bool>) {
 /// ends or the server is lost.
 async fn forward(mut client: TcpStream, backends: &[Arc<Backend>], turn: usize) {
     let rotated = (0..backends.len()).map(|offset| &backends[(turn + offset) % backends.len()]);
-    let (healthy, ailing): (Vec<_>, Vec<_>) = rotated.partition(|backend| backend.answers());
-    for backend in healthy.into_iter().chain(ailing).filter(|backend| is_local(backend.address)) {
+    let (healthy, unhealthy): (Vec<_>, Vec<_>) = rotated.partition(|backend| backend.is_healthy());
+    for backend in healthy.into_iter().chain(unhealthy).filter(|backend| is_local(backend.address)) {
         let Ok(Ok(stream)) = clock::timeout(CONNECT_TIMEOUT, TcpStream::connect(backend.address)).await else {
             continue;
         };
         if client.set_nodelay(true).and_then(|()| stream.set_nodelay(true)).is_err() {
             return;
         }
-        let mut server = Heard { stream, backend };
+        let mut server = TrackedStream { stream, backend };
         tokio::select! {
             ended = tokio::io::copy_bidirectional(&mut client, &mut server) => {
                 if let Err(error) = ended {
@@ -282,7 +282,7 @@ async fn lost(backend: &Backend, all: &[Arc<Backend>]) {
         if health.wait_for(|health| health.is_lost()).await.is_err() {
             return std::future::pending().await;
         }
-        if all.iter().any(|other| other.answers()) && backend.hangs() {
+        if all.iter().any(|other| other.is_healthy()) && backend.hangs() {
             return;
         }
         if health.changed().await.is_err() {
@@ -337,9 +337,9 @@ mod tests {
         }
     }
 
-    fn probed(backend: &Backend, answers: &[bool]) {
-        for answered in answers {
-            backend.health.send_modify(|health| *health = health.after(*answered));
+    fn probed(backend: &Backend, is_healthy: &[bool]) {
+        for succeeded in is_healthy {
+            backend.health.send_modify(|health| *health = health.after(*succeeded));
         }
     }
 
@@ -366,7 +366,7 @@ mod tests {
             }
         };
         assert_eq!(lost_after(Duration::from_secs(10), true).await, None, "slow responses");
-        all[0].hear();
+        all[0].record_activity();
         let after = lost_after(Duration::from_secs(1000), true).await.expect("no response at all");
         assert!((SILENCE_RUNNING..SILENCE_RUNNING + PROBE_TIMEOUT * 2).contains(&after), "{after:?}");
     }
@@ -392,7 +392,7 @@ mod tests {
         probed(&all[0], &[false]);
         assert!(gone().await.is_err(), "nobody else answers");
         probed(&all[1], &[true]);
-        all[0].hear();
+        all[0].record_activity();
         assert!(gone().await.is_err(), "it is slow, not silent");
         clock::sleep(SILENCE_STOPPED).await;
         assert!(gone().await.is_ok(), "now another answers, and it says nothing");

@@ -11,14 +11,14 @@ use pintle_base::clock;
 use serde::Serialize;
 
 use super::network;
+use super::nodes;
 use super::process::Process;
 use super::state::{ClusterState, Layout, ServerState, clusters};
 use super::up::{self, BALANCER, ready_nodes};
-use super::workers;
 use crate::exit::{self, Exit};
 use crate::https::Https;
 use crate::pki::{Authority, Subject};
-use crate::token::{self, Wanted};
+use crate::token::{self, TokenOptions};
 
 /// How long a member may take to report its status before it counts as down.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
@@ -146,11 +146,11 @@ pub async fn read(layout: &Layout, state: &ClusterState) -> Result<Status> {
 
 async fn server_status(layout: &Layout, server: &ServerState, https: &Https) -> ServerStatus {
     let process = Process::of(layout, &server.name);
-    let answer = match clock::timeout(STATUS_TIMEOUT, https.member_status(server.client)).await {
+    let response = match clock::timeout(STATUS_TIMEOUT, https.member_status(server.client)).await {
         Ok(Ok(status)) if process.pid().is_some() => Some(status),
         _ => None,
     };
-    let role = match &answer {
+    let role = match &response {
         None => "down",
         Some(status) if status.is_learner => "learner",
         Some(status) if status.leader == server.id => "leader",
@@ -161,8 +161,8 @@ async fn server_status(layout: &Layout, server: &ServerState, https: &Https) -> 
         name: server.name.clone(),
         pid: process.pid(),
         role,
-        term: answer.as_ref().map_or(0, |status| status.raft_term),
-        revision: answer.as_ref().and_then(|status| status.header.as_ref()).map_or(0, |header| header.revision),
+        term: response.as_ref().map_or(0, |status| status.raft_term),
+        revision: response.as_ref().and_then(|status| status.header.as_ref()).map_or(0, |header| header.revision),
         memory_bytes: process.memory(),
         api: server.api,
         client: server.client,
@@ -308,14 +308,14 @@ pub(super) async fn start_member(layout: &Layout, state: &ClusterState, member: 
     if let Some(agent) = state.agents.iter().find(|agent| agent.name == member) {
         let authority = Authority::load(&layout.pki())?;
         // A node that has its certificate needs no token, so it can start while no server responds.
-        let join = match workers::has_joined(layout, agent) {
+        let join = match nodes::has_joined(layout, agent) {
             true => String::new(),
             false => {
-                let wanted = Wanted { lifetime: Duration::from_secs(3600), single_use: false };
+                let wanted = TokenOptions { lifetime: Duration::from_secs(3600), single_use: false };
                 token::create(&admin(layout)?, state.balancer, &authority.fingerprint()?, wanted).await?
             }
         };
-        return workers::start(layout, state, agent, &join, &binary, &authority).await;
+        return nodes::start(layout, state, agent, &join, &binary, &authority).await;
     }
     if member == BALANCER {
         return up::start_balancer(layout, state, &binary);

@@ -9,11 +9,11 @@ use futures::future::join_all;
 
 use super::firewall;
 use super::network;
+use super::nodes;
 use super::process::Process;
 use super::progress::{Output, Progress};
 use super::state::Layout;
 use super::up::BALANCER;
-use super::workers;
 use crate::kubeconfig;
 
 /// The time for a server to transfer leadership and for an agent to shut down, before they are killed.
@@ -40,7 +40,7 @@ pub async fn run(args: DownArgs) -> Result<()> {
         return Ok(());
     };
     let step = progress.begin("workers");
-    let stops = state.agents.iter().map(|agent| workers::stop(&layout, agent, GRACE));
+    let stops = state.agents.iter().map(|agent| nodes::stop(&layout, agent, GRACE));
     join_all(stops).await.into_iter().collect::<Result<Vec<()>>>()?;
     progress.done(step, &format!("{} ended, their containers and mounts removed", state.agents.len()));
 
@@ -75,11 +75,10 @@ pub async fn run(args: DownArgs) -> Result<()> {
         progress.note(&format!("Data kept in {}; resume with: {}", layout.root.display(), state.command("cluster up")));
     } else {
         for agent in &state.agents {
-            pintle_node::forget_secrets(&layout.member(&agent.name).join("data"))
-                .context("remove a node's secrets")?;
+            pintle_node::forget_secrets(&layout.member(&agent.name).join("data")).context("remove a node's secrets")?;
         }
         // An agent that was run there by hand leaves its data directory mounted if it is killed.
-        workers::unmount_below(&layout.root)?;
+        nodes::unmount_below(&layout.root)?;
         fs::remove_dir_all(&layout.root).with_context(|| format!("remove {}", layout.root.display()))?;
         network::release(&layout, &state)?;
     }

@@ -7,6 +7,7 @@ mod down;
 mod env;
 mod firewall;
 mod network;
+mod nodes;
 mod preflight;
 pub mod process;
 pub(crate) mod progress;
@@ -15,7 +16,6 @@ mod servers;
 pub mod settings;
 pub mod state;
 mod up;
-mod workers;
 
 use std::sync::Arc;
 
@@ -31,8 +31,8 @@ use state::Layout;
 use up::UpArgs;
 
 pub use network::run as run_program;
+pub use nodes::containerd_socket as node_socket;
 pub(crate) use preflight::find as find_program;
-pub use workers::containerd_socket as worker_socket;
 
 #[derive(clap::Subcommand)]
 pub enum ClusterCommand {

@@ -111,8 +111,8 @@ pub fn namespace(network: &NetworkState, index: usize) -> String {
 /// Creates the missing parts of the bridge, namespaces and links, and repairs half-made ones.
 pub fn create(state: &ClusterState) -> Result<()> {
     let Some(network) = &state.network else { return Ok(()) };
-    let seen = Seen { bridge: Path::new(INTERFACES).join(&network.bridge).exists() };
-    for step in fallback_routes(network, "replace").into_iter().chain(bridge_steps(network, &seen)) {
+    let current = HostState { bridge: Path::new(INTERFACES).join(&network.bridge).exists() };
+    for step in fallback_routes(network, "replace").into_iter().chain(bridge_steps(network, &current)) {
         step.run()?;
     }
     for (index, agent) in state.agents.iter().enumerate() {
@@ -122,10 +122,10 @@ pub fn create(state: &ClusterState) -> Result<()> {
             host: format!("{}v{}", network.bridge, index + 1),
             address: format!("{}/24", agent.address),
         };
-        for step in namespace_steps(&link, look_at_namespace(namespace)?) {
+        for step in namespace_steps(&link, inspect_namespace(namespace)?) {
             step.run()?;
         }
-        for step in link_steps(network, &link, look_at_link(&link)).into_iter().chain(ipv6_steps(
+        for step in link_steps(network, &link, inspect_link(&link)).into_iter().chain(ipv6_steps(
             network,
             namespace,
             agent.address,
@@ -137,7 +137,7 @@ pub fn create(state: &ClusterState) -> Result<()> {
 }
 
 /// The current state of the host's side.
-struct Seen {
+struct HostState {
     bridge: bool,
 }
 
@@ -193,9 +193,9 @@ impl Step {
 }
 
 /// Plans the bridge. `replace` and `set` are idempotent, so only `add` depends on the current state.
-fn bridge_steps(network: &NetworkState, seen: &Seen) -> Vec<Step> {
+fn bridge_steps(network: &NetworkState, current: &HostState) -> Vec<Step> {
     let bridge = network.bridge.as_str();
-    let add = (!seen.bridge).then(|| Step::ip(&["link", "add", bridge, "type", "bridge"]));
+    let add = (!current.bridge).then(|| Step::ip(&["link", "add", bridge, "type", "bridge"]));
     add.into_iter()
         .chain([
             Step::ip(&["addr", "replace", &format!("{}/24", network.gateway()), "dev", bridge]),
@@ -212,21 +212,21 @@ fn fallback_routes(network: &NetworkState, verb: &str) -> Vec<Step> {
     ranges.map(|range| Step::ip(&["route", verb, "unreachable", &range, "metric", FALLBACK_METRIC])).collect()
 }
 
-fn namespace_steps(link: &Link<'_>, seen: Namespace) -> Vec<Step> {
-    let remove = (seen == Namespace::Broken).then(|| Step::ip(&["netns", "del", link.namespace]));
-    let add = (seen != Namespace::There).then(|| Step::ip(&["netns", "add", link.namespace]));
+fn namespace_steps(link: &Link<'_>, current: Namespace) -> Vec<Step> {
+    let remove = (current == Namespace::Broken).then(|| Step::ip(&["netns", "del", link.namespace]));
+    let add = (current != Namespace::There).then(|| Step::ip(&["netns", "add", link.namespace]));
     remove.into_iter().chain(add).chain([Step::ip(&["-n", link.namespace, "link", "set", "lo", "up"])]).collect()
 }
 
-fn link_steps(network: &NetworkState, link: &Link<'_>, seen: Ends) -> Vec<Step> {
+fn link_steps(network: &NetworkState, link: &Link<'_>, current: Ends) -> Vec<Step> {
     let (namespace, host, bridge) = (link.namespace, link.host.as_str(), network.bridge.as_str());
     let gateway = network.gateway().to_string();
-    let joined = seen.host.is_some() && seen.inside == Some(seen.host);
+    let joined = current.host.is_some() && current.inside == Some(current.host);
     let mut steps = Vec::new();
     if !joined {
         // These ends belong to another pair. They may vanish at any moment, with their peer or its namespace.
-        steps.extend(seen.host.map(|_| Step::ip(&["link", "del", host]).optional()));
-        steps.extend(seen.inside.map(|_| Step::ip(&["-n", namespace, "link", "del", "eth0"]).optional()));
+        steps.extend(current.host.map(|_| Step::ip(&["link", "del", host]).optional()));
+        steps.extend(current.inside.map(|_| Step::ip(&["-n", namespace, "link", "del", "eth0"]).optional()));
         steps.push(Step::ip(&["link", "add", host, "type", "veth", "peer", "name", "eth0", "netns", namespace]));
     }
     steps.extend([
@@ -253,7 +253,7 @@ fn ipv6_steps(network: &NetworkState, namespace: &str, first: IpAddr) -> Vec<Ste
     ]
 }
 
-fn look_at_namespace(name: &str) -> Result<Namespace> {
+fn inspect_namespace(name: &str) -> Result<Namespace> {
     match statfs(&Path::new(NAMESPACES).join(name)) {
         Ok(found) if found.filesystem_type() == NSFS => Ok(Namespace::There),
         Ok(_) => Ok(Namespace::Broken),
@@ -262,7 +262,7 @@ fn look_at_namespace(name: &str) -> Result<Namespace> {
     }
 }
 
-fn look_at_link(link: &Link<'_>) -> Ends {
+fn inspect_link(link: &Link<'_>) -> Ends {
     let index = PathBuf::from(INTERFACES).join(&link.host).join("ifindex");
     let host = fs::read_to_string(index).ok().and_then(|text| text.trim().parse().ok());
     // Fails if there is no such interface.
@@ -337,7 +337,7 @@ mod tests {
 
     #[test]
     fn the_bridge_gets_its_address_also_when_it_was_there_already() {
-        let steps = |bridge| bridge_steps(&network(), &Seen { bridge });
+        let steps = |bridge| bridge_steps(&network(), &HostState { bridge });
         assert_eq!(made(&steps(false)), "link add pintle7 type bridge");
         assert_eq!(made(&steps(true)), "");
         assert!(steps(true).contains(&Step::ip(&["addr", "replace", "10.199.7.1/24", "dev", "pintle7"])));
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn a_half_made_namespace_is_made_again() {
-        let steps = |seen| made(&namespace_steps(&link(), seen));
+        let steps = |current| made(&namespace_steps(&link(), current));
         assert_eq!(steps(Namespace::Missing), "netns add pintle7-w1");
         assert_eq!(steps(Namespace::Broken), "netns del pintle7-w1; netns add pintle7-w1");
         assert_eq!(steps(Namespace::There), "");

@@ -160,7 +160,7 @@ async fn wait_for_vote(
     let process = Process::of(layout, &server.name);
     loop {
         if process.pid().is_none() {
-            bail!("{} has exited; the end of {}:\n{}", server.name, process.log().display(), process.last_words());
+            bail!("{} has exited; the end of {}:\n{}", server.name, process.log().display(), process.log_tail());
         }
         if let Ok(status) = call::<ClusterStatus>(https, state, "GET", "", None).await
             && status.members.iter().any(|status| status.member.id == server.id && status.voter)

@@ -15,12 +15,12 @@ use pintle_base::{clock, ports};
 
 use super::firewall;
 use super::network;
+use super::nodes;
 use super::preflight;
 use super::process::{Process, Program};
 use super::progress::{Output, Progress};
 use super::settings;
 use super::state::{AgentState, ClusterState, Layout, Runtime, ServerState};
-use super::workers;
 use crate::agent::AgentConfig;
 use crate::exit::{self, Exit};
 use crate::https::Https;
@@ -239,7 +239,7 @@ impl Up {
         }
         self.servers(&state, &https).await?;
         self.api(&state, &https).await?;
-        self.workers(&state, &authority, &https).await?;
+        self.nodes(&state, &authority, &https).await?;
         self.access(&mut state, &authority, &admin, args)?;
         self.summary(&state);
         Ok(())
@@ -267,8 +267,8 @@ impl Up {
             let mut followers = Vec::new();
             for server in &state.servers {
                 self.alive(&server.name)?;
-                let answer = clock::timeout(Duration::from_secs(1), https.member_status(server.client)).await;
-                let Ok(Ok(status)) = answer else { continue };
+                let response = clock::timeout(Duration::from_secs(1), https.member_status(server.client)).await;
+                let Ok(Ok(status)) = response else { continue };
                 match status.header.map(|header| header.member_id) {
                     Some(id) if id == status.leader => leader = Some((server.name.clone(), status.raft_term)),
                     Some(_) if status.leader != 0 => followers.push(server.name.clone()),
@@ -296,8 +296,8 @@ impl Up {
             self.alive(BALANCER)?;
             let mut ready = true;
             for address in state.api_servers().map(|server| server.api).chain([state.balancer]) {
-                let answer = clock::timeout(Duration::from_secs(1), https.get(address, "/readyz")).await;
-                ready &= matches!(answer, Ok(Ok((200, _))));
+                let response = clock::timeout(Duration::from_secs(1), https.get(address, "/readyz")).await;
+                ready &= matches!(response, Ok(Ok((200, _))));
             }
             if ready {
                 break;
@@ -310,20 +310,20 @@ impl Up {
         Ok(())
     }
 
-    async fn workers(&self, state: &ClusterState, authority: &Authority, https: &Https) -> Result<()> {
+    async fn nodes(&self, state: &ClusterState, authority: &Authority, https: &Https) -> Result<()> {
         if state.agents.is_empty() {
             return Ok(());
         }
         let step = self.progress.begin("nodes");
-        let join = match state.agents.iter().all(|agent| workers::has_joined(&self.layout, agent)) {
+        let join = match state.agents.iter().all(|agent| nodes::has_joined(&self.layout, agent)) {
             true => String::new(),
             false => {
-                let wanted = token::Wanted { lifetime: Duration::from_secs(3600), single_use: false };
+                let wanted = token::TokenOptions { lifetime: Duration::from_secs(3600), single_use: false };
                 token::create(https, state.balancer, &authority.fingerprint()?, wanted).await?
             }
         };
         for agent in &state.agents {
-            workers::start(&self.layout, state, agent, &join, &self.binary, authority).await?;
+            nodes::start(&self.layout, state, agent, &join, &self.binary, authority).await?;
         }
         loop {
             for agent in &state.agents {
@@ -388,7 +388,7 @@ impl Up {
     fn alive(&self, name: &str) -> Result<()> {
         let process = Process::of(&self.layout, name);
         if process.pid().is_none() {
-            bail!("{name} exited; the last lines of {}:\n{}", process.log().display(), process.last_words());
+            bail!("{name} exited; the last lines of {}:\n{}", process.log().display(), process.log_tail());
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 pub struct Logins {
     end: SystemTime,
     /// Shows a new code to the user.
-    tell: Box<dyn Fn(&str) + Send + Sync>,
+    notify: Box<dyn Fn(&str) + Send + Sync>,
     code: Mutex<String>,
     secrets: Mutex<HashSet<[u8; 32]>>,
 }
@@ -33,14 +33,14 @@ fn random() -> Result<String> {
 }
 
 impl Logins {
-    pub fn new(end: SystemTime, tell: impl Fn(&str) + Send + Sync + 'static) -> Result<Self> {
-        Ok(Self { end, tell: Box::new(tell), code: Mutex::new(random()?), secrets: Mutex::default() })
+    pub fn new(end: SystemTime, notify: impl Fn(&str) + Send + Sync + 'static) -> Result<Self> {
+        Ok(Self { end, notify: Box::new(notify), code: Mutex::new(random()?), secrets: Mutex::default() })
     }
 
     /// Shows the current code to the user, and returns it.
     pub fn announce(&self) -> String {
         let code = self.code.lock().clone();
-        (self.tell)(&code);
+        (self.notify)(&code);
         code
     }
 

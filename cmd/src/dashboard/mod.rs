@@ -62,9 +62,10 @@ pub async fn run(args: DashboardArgs) -> Result<()> {
             Exit::Failure,
             format!("{} refuses the kubeconfig's user; get a new one: pintle kubeconfig --merge", access.server),
         )),
-        403 | 404 => {
-            Err(exit::with(Exit::NotFound, format!("{} has no dashboard: it is not pintle, or an older version", access.server)))
-        }
+        403 | 404 => Err(exit::with(
+            Exit::NotFound,
+            format!("{} has no dashboard: it is not pintle, or an older version", access.server),
+        )),
         _ => Err(exit::with(Exit::Failure, refusal.message)),
     })?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
@@ -83,19 +84,19 @@ pub async fn run(args: DashboardArgs) -> Result<()> {
         open(&format!("http://{address}{PAGE}/#login={code}"));
     }
     let relay = Arc::new(Relay { client: access.client, logins, group: group.clone() });
-    let (stop, places) = (group.token(), Arc::new(Semaphore::new(CONNECTIONS)));
+    let (stop, permits) = (group.token(), Arc::new(Semaphore::new(CONNECTIONS)));
     while clock::wall() < end {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = clock::sleep(Duration::from_millis(500)) => continue,
             () = stop.cancelled() => return Ok(()),
         };
-        let (Ok((stream, _)), Ok(place)) = (accepted, Arc::clone(&places).try_acquire_owned()) else { continue };
+        let (Ok((stream, _)), Ok(permit)) = (accepted, Arc::clone(&permits).try_acquire_owned()) else { continue };
         let relay = Arc::clone(&relay);
         group.spawn_until_stopped("browser", async move {
             let _ = stream.set_nodelay(true); // only reduces typing latency
             let service =
-                service_fn(|request| async { Ok::<_, std::convert::Infallible>(relay.answer(request).await) });
+                service_fn(|request| async { Ok::<_, std::convert::Infallible>(relay.handle(request).await) });
             let served = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(stream), service)
@@ -104,7 +105,7 @@ pub async fn run(args: DashboardArgs) -> Result<()> {
             if let Err(error) = served {
                 tracing::debug!(%error, "a browser's connection broke");
             }
-            drop(place);
+            drop(permit);
         });
     }
     eprintln!("The login has ended. For a new one: pintle dashboard");

@@ -41,11 +41,11 @@ pub struct Relay {
 }
 
 impl Relay {
-    pub async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
-        self.judge(request).await.unwrap_or_else(|status| negotiate::status_response(&status))
+    pub async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
+        self.route(request).await.unwrap_or_else(|status| negotiate::status_response(&status))
     }
 
-    async fn judge(&self, request: Request<Incoming>) -> Result<Response<Body>, Status> {
+    async fn route(&self, request: Request<Incoming>) -> Result<Response<Body>, Status> {
         if !is_local(request.headers()) {
             return Err(Status {
                 message: "only same-origin requests to the loopback address are allowed".to_owned(),
@@ -67,13 +67,13 @@ impl Relay {
                 .header(header::LOCATION, format!("{PAGE}/"))
                 .body(Body::empty())
                 .unwrap_or_default()),
-            (&Method::GET, path) if is_file(path) => self.pass_on(request).await,
-            _ if self.logins.admits(&secret) => self.pass_on(request).await,
+            (&Method::GET, path) if is_file(path) => self.forward(request).await,
+            _ if self.logins.admits(&secret) => self.forward(request).await,
             _ => Err(Status::unauthorized()),
         }
     }
 
-    async fn pass_on(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Status> {
+    async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Status> {
         let browser = hyper::upgrade::on(&mut request);
         let (parts, body) = request.into_parts();
         let body = Limited::new(body, BODY_BYTES)

@@ -419,7 +419,7 @@ async fn join_token(config: &ServerConfig, api: SocketAddr) -> Result<Option<Str
         let is_valid = token.contains(&authority.fingerprint()?) && token::is_valid(&https, api, &token).await?;
         return Ok(is_valid.then_some(token));
     }
-    let wanted = token::Wanted { lifetime: JOIN_TOKEN_TTL, single_use: false };
+    let wanted = token::TokenOptions { lifetime: JOIN_TOKEN_TTL, single_use: false };
     let token = token::create(&https, api, &authority.fingerprint()?, wanted).await?;
     pki::write_private(&path, &format!("{token}\n"))?;
     Ok(Some(token))

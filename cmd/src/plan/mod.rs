@@ -77,8 +77,8 @@ pub async fn run(args: PlanArgs) -> Result<()> {
     };
     let (mut outcomes, mut progress) = (Vec::new(), Progress::new("objects", manifests.len() as u64));
     for manifest in &manifests {
-        outcomes.push(planner.judge(manifest).await?);
-        progress.tell(outcomes.len() as u64);
+        outcomes.push(planner.evaluate(manifest).await?);
+        progress.report(outcomes.len() as u64);
     }
     match args.output {
         Format::Table => outcomes.iter().flat_map(lines).for_each(|line| println!("{}", plain(&line))),
@@ -106,7 +106,7 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    async fn judge(&mut self, manifest: &Manifest) -> Result<Outcome> {
+    async fn evaluate(&mut self, manifest: &Manifest) -> Result<Outcome> {
         let object = format!("{}/{}", manifest.kind.to_lowercase(), manifest.name);
         let mut outcome =
             Outcome { object, namespace: String::new(), action: Action::Refuse, reason: None, pods: None };
@@ -219,14 +219,14 @@ fn segment(name: &str) -> String {
 /// Returns the object without the fields that change with every write.
 fn bare(object: &Value) -> Value {
     let mut bare = object.clone();
-    let books = [
+    let volatile = [
         "/status",
         "/metadata/managedFields",
         "/metadata/resourceVersion",
         "/metadata/generation",
         "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration",
     ];
-    for pointer in books {
+    for pointer in volatile {
         bare.pointer_mut(pointer).map(Value::take);
     }
     bare

@@ -26,7 +26,7 @@ const WITH_DNS: u8 = 28;
 /// Refuses settings that cannot run, or that a new cluster must not begin with.
 pub fn config(config: &ServerConfig) -> Result<()> {
     let refused = |error: anyhow::Error| exit::with(Exit::Usage, format!("configuration: {error:#}"));
-    possible(config).map_err(refused)?;
+    check_runnable(config).map_err(refused)?;
     let Some(harm) = harm(config).map_err(refused)? else { return Ok(()) };
     if raft::claimed(&config.data_dir.join("raft")).map_err(member::refused)?.is_none() {
         return Err(refused(anyhow::Error::msg(harm)));
@@ -37,7 +37,7 @@ pub fn config(config: &ServerConfig) -> Result<()> {
 
 /// Refuses what [`config`] refuses for a new cluster.
 pub(super) fn strictly(config: &ServerConfig) -> Result<()> {
-    possible(config)?;
+    check_runnable(config)?;
     harm(config)?.map_or(Ok(()), |harm| Err(anyhow::Error::msg(harm)))
 }
 
@@ -67,7 +67,7 @@ fn addresses(members: &[MemberConfig]) -> Result<()> {
     Ok(())
 }
 
-fn possible(config: &ServerConfig) -> Result<()> {
+fn check_runnable(config: &ServerConfig) -> Result<()> {
     config.scheduler()?;
     addresses(&config.members)?;
     if config.api_addresses().is_empty() {

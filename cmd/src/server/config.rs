@@ -57,7 +57,7 @@ pub struct ServerConfig {
     pub acme: Option<Acme>,
     /// The retention of metrics and logs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub records: Option<records::Kept>,
+    pub records: Option<records::Retention>,
     /// Alert thresholds and the notification webhook.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alerts: Option<records::Alerts>,
@@ -82,7 +82,7 @@ pub struct ServerConfig {
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     /// Encryption, audit and authentication settings, named like kube-apiserver's flags.
-    #[serde(skip_serializing_if = "Security::is_silent")]
+    #[serde(skip_serializing_if = "Security::is_empty")]
     pub security: Security,
 }
 

@@ -27,7 +27,7 @@ pub(super) fn start(parts: &Parts, group: &Group) {
 pub(super) fn start_voting(parts: &Parts, group: &Group) {
     let (handle, config) = (parts.raft.clone(), Arc::clone(&parts.config));
     group.spawn_until_stopped("promotion", async move {
-        warn_of_strangers(&config, &handle.status());
+        warn_of_non_members(&config, &handle.status());
         loop {
             let status = handle.status();
             if status.voters().any(|voter| voter.id == status.id) {
@@ -46,7 +46,7 @@ pub(super) fn start_voting(parts: &Parts, group: &Group) {
 
 /// Warns about listed servers that are not members. A joined server is exempt: its `members` list only serves
 /// discovery, and is expected to go stale.
-fn warn_of_strangers(config: &ServerConfig, status: &raft::Status) {
+fn warn_of_non_members(config: &ServerConfig, status: &raft::Status) {
     for member in config.members.iter().filter(|member| !config.join && status.peer(member.id).is_none()) {
         tracing::warn!(
             name = member.name,

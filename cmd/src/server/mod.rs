@@ -7,11 +7,11 @@ mod api_address;
 mod check;
 mod config;
 mod consensus;
+mod dashboard;
 pub(crate) mod identity;
 mod keys;
 mod manifests;
 mod membership;
-mod page;
 mod records;
 mod security;
 mod shared;
@@ -119,25 +119,26 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     api_address.map_or(Ok(()), api_address::check_machine)?;
     let _in_use = member::claim(&config.data_dir)?;
     data_dir::refuse_incomplete_restore(&config.data_dir)?;
-    member::allow_files()?;
+    member::raise_file_limit()?;
     let identity = identify(&config, &me)?;
     let api_listener = (!me.witness).then(|| member::listen(config.listen_api)).transpose()?;
     let client_listener = member::listen(config.listen_client)?;
 
     let server = Group::new("server");
     crate::signals::stop_on_signal(&server)?;
-    let kept = config.records()?;
-    let records = Records::new(config.data_dir.join("records"), kept.clone());
-    let keeper = Arc::clone(&records);
-    let keep_audit: Keep = Arc::new(move |events| keeper.keep_audit(events));
-    let guards = config.security.start(&issuer(&config), (kept.audit_bytes > 0).then_some(keep_audit), &server).await?;
+    let retention = config.records()?;
+    let records = Records::new(config.data_dir.join("records"), retention.clone());
+    let audit_sink = Arc::clone(&records);
+    let keep_audit: Keep = Arc::new(move |events| audit_sink.keep_audit(events));
+    let guards =
+        config.security.start(&issuer(&config), (retention.audit_bytes > 0).then_some(keep_audit), &server).await?;
     let encryption = guards.encryption.clone();
     encryption.set_rotated_keys(&identity.authority().keyring.encryption).context(pki::KEYRING)?;
     let consensus = Group::new("consensus");
     let Some((store, raft)) = consensus::start(&config, &identity, &server, &consensus).await? else { return Ok(()) };
     let clients = identity.authority().api_clients()?;
     let shared = Shared::start(store.clone(), raft.clone(), clients.clone(), &server).await?;
-    let front = start_etcd_front(&store, &identity, clients.clone(), client_listener, &server)?;
+    let front = start_etcd_listener(&store, &identity, clients.clone(), client_listener, &server)?;
     let backups = Backups::new(Arc::clone(&config), store.clone(), server.clone())?;
     let parts = Parts { config, me, identity, store, raft, shared, backups, encryption, clients };
 
@@ -200,7 +201,7 @@ struct Parts {
 /// Starts everything that runs on top of the API server.
 fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group: &Group) -> Result<KeyUpdates> {
     let Parts { config, identity, store, raft, .. } = parts;
-    let (reflectors, gate, key_updates) = start_actors(config, identity, api, store, group)?;
+    let (reflectors, gate, key_updates) = start_controllers(config, identity, api, store, group)?;
     let myself = records::Server {
         parts: parts.clone(),
         collector: api.collector(),
@@ -212,7 +213,7 @@ fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group:
     records.start(&cluster, group);
     records::mount(api, records, &cluster);
     admin::mount(api, parts, group);
-    page::mount(api, store, raft, identity, &cluster.reflectors, group);
+    dashboard::mount(api, store, raft, identity, &cluster.reflectors, group);
     if let Some(directory) = config.manifests_dir.clone() {
         let client = Clients::in_process(api.local(component("system:pintle:manifests"))).unfenced();
         let recorder = Recorder::start(client.clone(), "pintle-manifests", &config.name, group);
@@ -257,7 +258,7 @@ fn may_use_the_store(clients: &ClientCertificates, certificates: &[CertificateDe
     }
 }
 
-fn start_etcd_front(
+fn start_etcd_listener(
     store: &Store,
     identity: &Identity,
     clients: ClientCertificates,
@@ -308,9 +309,10 @@ fn start_api(parts: &Parts, guards: Guards, listener: TcpListener, group: &Group
     };
     let api = ApiServer::new(settings, store.clone()).context("set up the API server")?;
     api.start(group);
-    let judged = clients.clone();
-    let shown = identity.current(move |authority, leaf| authority.api_config(&judged, leaf, &["h2", "http/1.1"]))?;
-    let tls = Tls { server: shown, clients: Some(clients.clone()) };
+    let verifier = clients.clone();
+    let server_config =
+        identity.current(move |authority, leaf| authority.api_config(&verifier, leaf, &["h2", "http/1.1"]))?;
+    let tls = Tls { server: server_config, clients: Some(clients.clone()) };
     let (serving, stopper) = (api.clone(), group.clone());
     group.spawn("api", async move {
         if let Err(error) = serving.serve(listener, tls).await {
@@ -323,7 +325,7 @@ fn start_api(parts: &Parts, guards: Guards, listener: TcpListener, group: &Group
 
 /// Starts the controllers and the scheduler. Their caches stay warm on every server, but they act only on the Raft
 /// leader. Returns their reflectors, the leader gate and the handle for key updates.
-fn start_actors(
+fn start_controllers(
     config: &ServerConfig,
     identity: &Identity,
     api: &ApiServer,

@@ -19,11 +19,11 @@ use pintle_apiserver::webhook::Receiver;
 use pintle_apiserver::{ApiServer, UserInfo, negotiate};
 use pintle_base::clock;
 use pintle_proto::etcdserverpb::AlarmType;
-use pintle_records::{Certificate, Cluster, LEAST_BYTES, Member, Options, PATHS, Records, Standing, Target};
+use pintle_records::{Certificate, Cluster, Health, LEAST_BYTES, Member, Options, PATHS, Records, Target};
 use serde::{Deserialize, Serialize};
 
 use super::Parts;
-use super::page::Visitor;
+use super::dashboard::Visitor;
 use crate::amounts::{self, Amount};
 use crate::pki;
 
@@ -31,14 +31,14 @@ use crate::pki;
 /// have renewed.
 const AUTHORITY_NOTICE: i64 = 180 * 86_400;
 const LEAF_NOTICE: i64 = 30 * 86_400;
-const WEBHOOK_ANSWER: Duration = Duration::from_secs(5);
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size limit of a form-encoded query. Grafana puts the names of many pods into one.
 const FORM_BYTES: usize = 1 << 20;
 
 /// The `records` section: retention of metrics and logs. Unset keys have the defaults of [`Options`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Kept {
+pub struct Retention {
     metrics_size: Option<Amount>,
     logs_size: Option<Amount>,
     audit_size: Option<Amount>,
@@ -64,22 +64,23 @@ impl std::fmt::Debug for Alerts {
     }
 }
 
-pub fn options(kept: Option<&Kept>, alerts: Option<&Alerts>) -> Result<Options> {
-    let (kept, alerts, usual) =
-        (kept.cloned().unwrap_or_default(), alerts.cloned().unwrap_or_default(), Options::default());
-    let size = |key, given: &Option<Amount>, usual| {
-        given.as_ref().map_or(Ok(usual), |given| amounts::size(key, given, LEAST_BYTES))
+pub fn options(retention: Option<&Retention>, alerts: Option<&Alerts>) -> Result<Options> {
+    let (retention, alerts, defaults) =
+        (retention.cloned().unwrap_or_default(), alerts.cloned().unwrap_or_default(), Options::default());
+    let size = |key, given: &Option<Amount>, defaults| {
+        given.as_ref().map_or(Ok(defaults), |given| amounts::size(key, given, LEAST_BYTES))
     };
-    let time = |key, given: &Option<Amount>, usual| given.as_ref().map_or(Ok(usual), |given| amounts::time(key, given));
+    let time =
+        |key, given: &Option<Amount>, defaults| given.as_ref().map_or(Ok(defaults), |given| amounts::time(key, given));
     let options = Options {
-        metrics_bytes: size("records: metrics-size", &kept.metrics_size, usual.metrics_bytes)?,
-        logs_bytes: size("records: logs-size", &kept.logs_size, usual.logs_bytes)?,
-        audit_bytes: size("records: audit-size", &kept.audit_size, usual.audit_bytes)?,
-        events_bytes: size("records: events-size", &kept.events_size, usual.events_bytes)?,
-        age: time("records: age", &kept.age, usual.age)?,
-        interval: time("records: interval", &kept.interval, usual.interval)?,
-        alert_after: time("alerts: after", &alerts.after, usual.alert_after)?,
-        backup_age: time("alerts: backup-age", &alerts.backup_age, usual.backup_age)?,
+        metrics_bytes: size("records: metrics-size", &retention.metrics_size, defaults.metrics_bytes)?,
+        logs_bytes: size("records: logs-size", &retention.logs_size, defaults.logs_bytes)?,
+        audit_bytes: size("records: audit-size", &retention.audit_size, defaults.audit_bytes)?,
+        events_bytes: size("records: events-size", &retention.events_size, defaults.events_bytes)?,
+        age: time("records: age", &retention.age, defaults.age)?,
+        interval: time("records: interval", &retention.interval, defaults.interval)?,
+        alert_after: time("alerts: after", &alerts.after, defaults.alert_after)?,
+        backup_age: time("alerts: backup-age", &alerts.backup_age, defaults.backup_age)?,
     };
     ensure!(options.age.as_secs() >= 3600, "records: age is less than an hour; a size of 0 retains nothing");
     ensure!((1..=60).contains(&options.interval.as_secs()), "records: interval must be from 1s to 60s");
@@ -111,7 +112,7 @@ pub(super) struct Server {
 impl Server {
     /// Probes a witness, which serves no HTTP paths. "Not found" signals to the alerts that it is up and follows a
     /// leader.
-    async fn ask_witness(&self, name: &str) -> Result<Bytes, Status> {
+    async fn probe_witness(&self, name: &str) -> Result<Bytes, Status> {
         let peer = self.parts.raft.members().into_iter().find(|member| member.peer.name == name);
         let address = peer.map(|member| member.peer.client_addr).unwrap_or_default();
         match self.parts.identity.member_status(&address).await {
@@ -152,12 +153,12 @@ impl pintle_records::Server for Server {
     fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>> {
         match target {
             Target::Node(name) => Box::pin(self.collector.of_node(name, path, most)),
-            Target::Server(name) if self.witnesses().contains(name) => Box::pin(self.ask_witness(name)),
+            Target::Server(name) if self.witnesses().contains(name) => Box::pin(self.probe_witness(name)),
             Target::Server(name) => Box::pin(self.collector.of_server(name, path, most)),
         }
     }
 
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> Health {
         let (status, now) = (self.parts.raft.status(), clock::unix_seconds());
         let alarms = self.parts.store.alarms().into_iter().map(|alarm| {
             let server = status.peer(alarm.member).map_or("a former server", |peer| &peer.name);
@@ -170,10 +171,10 @@ impl pintle_records::Server for Server {
         .map(|(pem, notice, of)| pki::end(pem).filter(|ends| ends - now < notice).map(|ends| Certificate { ends, of }));
         let users = self.api.expiring_certificates().into_iter();
         let users = users.map(|(user, ends)| Certificate { ends, of: format!("the user {user:?}") });
-        Standing {
+        Health {
             alarms: alarms.collect(),
             certificates: own.into_iter().flatten().chain(users).collect(),
-            ..Standing::default()
+            ..Health::default()
         }
     }
 
@@ -192,7 +193,7 @@ impl pintle_records::Server for Server {
 
     fn tell(&self, document: Bytes) -> BoxFuture<'_, Result<(), String>> {
         match &self.webhook {
-            Some(webhook) => Box::pin(webhook.tell(document, WEBHOOK_ANSWER)),
+            Some(webhook) => Box::pin(webhook.tell(document, WEBHOOK_TIMEOUT)),
             None => Box::pin(std::future::ready(Ok(()))),
         }
     }
@@ -206,15 +207,15 @@ pub fn mount(api: &ApiServer, records: &Arc<Records>, cluster: &Cluster) {
         let serve = move |request: Request| -> BoxFuture<'static, Response> {
             let (server, records, cluster) = (server.clone(), Arc::clone(&records), cluster.clone());
             Box::pin(async move {
-                let answered = answer(server, &records, &cluster, request).await;
-                answered.unwrap_or_else(|status| negotiate::status_response(&status))
+                let result = handle(server, &records, &cluster, request).await;
+                result.unwrap_or_else(|status| negotiate::status_response(&status))
             })
         };
         api.mount(Mount { path, access: Access::Authenticated, serve: Arc::new(serve) });
     }
 }
 
-async fn answer(api: ApiServer, records: &Records, cluster: &Cluster, request: Request) -> Result<Response, Status> {
+async fn handle(api: ApiServer, records: &Records, cluster: &Cluster, request: Request) -> Result<Response, Status> {
     let (head, body): (_, Body) = request.into_parts();
     let mut parameters = match head.method {
         Method::GET => Vec::new(),
@@ -227,9 +228,9 @@ async fn answer(api: ApiServer, records: &Records, cluster: &Cluster, request: R
     };
     parameters.extend(Query::parse(head.uri.query()).into_pairs());
     let visitor = Visitor { api, user: head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous) };
-    let answer = records.answer(cluster, Arc::new(visitor), head.uri.path(), parameters).await?;
-    let code = StatusCode::from_u16(answer.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = negotiate::bytes_response(code, answer.media_type, answer.body);
+    let served = records.serve(cluster, Arc::new(visitor), head.uri.path(), parameters).await?;
+    let code = StatusCode::from_u16(served.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = negotiate::bytes_response(code, served.media_type, served.body);
     // Errors quote their query, and a browser must not sniff that as HTML.
     response.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
     Ok(response)
@@ -245,21 +246,21 @@ impl pintle_records::Visitor for Visitor {
 mod tests {
     use super::*;
 
-    fn read(kept: &str) -> Result<Options> {
-        options(Some(&serde_saphyr::from_str(kept)?), None)
+    fn read(retention: &str) -> Result<Options> {
+        options(Some(&serde_saphyr::from_str(retention)?), None)
     }
 
     #[test]
     fn settings_have_units_and_bounds() {
         let found = read("{logs-size: 10Gi, audit-size: 0, age: 4w}").expect("settings");
         assert_eq!((found.logs_bytes, found.audit_bytes, found.age.as_secs()), (10 << 30, 0, 28 * 86_400));
-        for (kept, want) in [
+        for (retention, want) in [
             ("logs-size: 2GB", "records: logs-size is \"2GB\"; write a size of 8Mi or more, such as 2Gi, or 0"),
             ("logs-size: 100", "records: logs-size is \"100\"; write a size of 8Mi or more, such as 2Gi, or 0"),
             ("age: 14", "records: age is \"14\"; write a time such as 30s, 12h or 14d"),
             ("interval: 5m", "records: interval must be from 1s to 60s"),
         ] {
-            assert_eq!(read(kept).expect_err(kept).to_string(), want);
+            assert_eq!(read(retention).expect_err(retention).to_string(), want);
         }
     }
 

@@ -193,7 +193,7 @@ impl Security {
     }
 
     /// True if nothing is set.
-    pub fn is_silent(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         serde_json::to_value(self).is_ok_and(|settings| settings.as_object().is_some_and(serde_json::Map::is_empty))
     }
 

@@ -12,7 +12,7 @@ use pintle_store::etcd::Http2;
 use pintle_store::{AuditOptions, AutoCompaction};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use super::flags::{Given, duration};
+use super::flags::{FlagValues, duration};
 use super::tls::Files;
 
 /// `http://host:port` or `https://host:port`.
@@ -63,14 +63,14 @@ impl std::fmt::Display for Url {
 
 /// A member of the initial cluster (`--initial-cluster`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founder {
+pub struct InitialMember {
     pub id: u64,
     pub name: String,
     /// Its peer URLs; at least one.
     pub peers: Vec<Url>,
 }
 
-impl Founder {
+impl InitialMember {
     /// Returns its peer addresses, as the membership records them.
     pub fn address(&self) -> String {
         addresses(&self.peers)
@@ -100,7 +100,7 @@ pub struct Config {
     pub force_new_cluster: bool,
     pub listen_clients: Vec<Url>,
     pub advertise_clients: Vec<Url>,
-    pub founders: Vec<Founder>,
+    pub initial_members: Vec<InitialMember>,
     pub cluster_id: u64,
     pub heartbeat: Duration,
     pub election: Duration,
@@ -129,7 +129,7 @@ pub struct Config {
 }
 
 impl Config {
-    pub fn from_flags(given: &Given) -> Result<Self> {
+    pub fn from_flags(given: &FlagValues) -> Result<Self> {
         given.check_supported()?;
         let name = given.text("name").to_owned();
         let listen_peers = Url::list(given.text("listen-peer-urls"))?;
@@ -148,8 +148,8 @@ impl Config {
             "existing" => true,
             other => bail!("--initial-cluster-state={other} is not known; `new` and `existing` are"),
         };
-        let founders = founders(given, &name)?;
-        let own = founders.iter().find(|founder| founder.name == name).map(|founder| founder.peers.clone());
+        let initial_members = initial_members(given, &name)?;
+        let own = initial_members.iter().find(|initial| initial.name == name).map(|initial| initial.peers.clone());
         let advertise_peers = match own.filter(|_| !given.is_given("initial-advertise-peer-urls")) {
             Some(own) => own,
             None => Url::list(given.text("initial-advertise-peer-urls"))?,
@@ -171,8 +171,8 @@ impl Config {
             force_new_cluster: given.switch("force-new-cluster")?,
             listen_clients,
             advertise_clients: Url::list(given.text("advertise-client-urls"))?,
-            cluster_id: cluster_id(&founders),
-            founders,
+            cluster_id: cluster_id(&initial_members),
+            initial_members,
             name,
             heartbeat: Duration::from_millis(heartbeat),
             election: Duration::from_millis(election),
@@ -207,8 +207,8 @@ impl Config {
     }
 
     /// Refuses to bootstrap if `--initial-cluster` and `--initial-advertise-peer-urls` disagree about this member.
-    pub fn check_founding(&self) -> Result<()> {
-        let Founder { name, peers, .. } = self.myself()?;
+    pub fn check_bootstrap(&self) -> Result<()> {
+        let InitialMember { name, peers, .. } = self.myself()?;
         if let Some(missing) = peers.iter().find(|url| !self.advertise_peers.contains(url)) {
             let advertised = shown(&self.advertise_peers);
             bail!("--initial-cluster has {name}={missing} but missing from --initial-advertise-peer-urls={advertised}");
@@ -219,15 +219,15 @@ impl Config {
         }
     }
 
-    pub fn myself(&self) -> Result<&Founder> {
-        self.founders
+    pub fn myself(&self) -> Result<&InitialMember> {
+        self.initial_members
             .iter()
-            .find(|founder| founder.name == self.name)
+            .find(|initial| initial.name == self.name)
             .with_context(|| format!("couldn't find local name {:?} in the initial cluster configuration", self.name))
     }
 }
 
-fn founders(given: &Given, name: &str) -> Result<Vec<Founder>> {
+fn initial_members(given: &FlagValues, name: &str) -> Result<Vec<InitialMember>> {
     let advertised = given.text("initial-advertise-peer-urls");
     let default: String = advertised.split(',').map(|url| format!("{name}={url},")).collect();
     let text = given.some("initial-cluster").unwrap_or(&default);
@@ -242,11 +242,11 @@ fn founders(given: &Given, name: &str) -> Result<Vec<Founder>> {
         }
         urls.entry(name).or_default().insert(url.trim_end_matches('/').to_owned(), peer);
     }
-    let founder = |(name, urls): (&str, BTreeMap<String, Url>)| {
+    let initial = |(name, urls): (&str, BTreeMap<String, Url>)| {
         let id = member_id(&urls.keys().map(String::as_str).collect::<String>(), token);
-        Founder { id, name: name.to_owned(), peers: urls.into_values().collect() }
+        InitialMember { id, name: name.to_owned(), peers: urls.into_values().collect() }
     };
-    Ok(urls.into_iter().map(founder).collect())
+    Ok(urls.into_iter().map(initial).collect())
 }
 
 /// Derives an initial member's id as etcd does: from the SHA-1 of its sorted URLs and the token. All members compute
@@ -255,8 +255,8 @@ fn member_id(urls: &str, token: &str) -> u64 {
     beginning_of_sha1(format!("{urls}{token}").as_bytes())
 }
 
-fn cluster_id(founders: &[Founder]) -> u64 {
-    let mut ids: Vec<u64> = founders.iter().map(|founder| founder.id).collect();
+fn cluster_id(initial_members: &[InitialMember]) -> u64 {
+    let mut ids: Vec<u64> = initial_members.iter().map(|initial| initial.id).collect();
     ids.sort_unstable();
     beginning_of_sha1(&ids.iter().flat_map(|id| id.to_be_bytes()).collect::<Vec<u8>>())
 }
@@ -268,7 +268,7 @@ fn beginning_of_sha1(bytes: &[u8]) -> u64 {
 
 /// Parses the quota. 0 or less means no limit: etcd's default of 2 GiB reflects the limits of its file, not of this
 /// store.
-fn quota(given: &Given) -> Result<Option<u64>> {
+fn quota(given: &FlagValues) -> Result<Option<u64>> {
     let text = given.text("quota-backend-bytes");
     let bytes: i64 = text.parse().with_context(|| format!("--quota-backend-bytes: {text:?} is not a whole number"))?;
     Ok(u64::try_from(bytes).ok().filter(|bytes| *bytes > 0))
@@ -279,15 +279,15 @@ pub(super) fn words(text: &str) -> Vec<String> {
     text.split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
-fn http2(given: &Given) -> Result<Http2> {
+fn http2(given: &FlagValues) -> Result<Http2> {
     let name = "max-concurrent-streams";
     let streams = u32::try_from(given.number(name)?).with_context(|| format!("--{name}: at most {}", u32::MAX))?;
-    let (after, answer) = (given.time("grpc-keepalive-interval")?, given.time("grpc-keepalive-timeout")?);
-    Ok(Http2::new(streams, after, answer))
+    let (after, timeout) = (given.time("grpc-keepalive-interval")?, given.time("grpc-keepalive-timeout")?);
+    Ok(Http2::new(streams, after, timeout))
 }
 
 /// Parses `--max-request-bytes`. A request becomes one Raft log entry, whose size is limited too.
-fn request_bytes(given: &Given) -> Result<usize> {
+fn request_bytes(given: &FlagValues) -> Result<usize> {
     let bytes = usize::try_from(given.number("max-request-bytes")?)?;
     if bytes > pintle_raft::limits::COMMAND_BYTES {
         bail!(
@@ -298,7 +298,7 @@ fn request_bytes(given: &Given) -> Result<usize> {
     Ok(bytes)
 }
 
-fn progress_interval(given: &Given) -> Result<Duration> {
+fn progress_interval(given: &FlagValues) -> Result<Duration> {
     let name = "watch-progress-notify-interval";
     match given.time(name)? {
         interval if interval >= Duration::from_millis(100) => Ok(interval),
@@ -306,28 +306,28 @@ fn progress_interval(given: &Given) -> Result<Duration> {
     }
 }
 
-fn auto_compaction(given: &Given) -> Result<Option<AutoCompaction>> {
+fn auto_compaction(given: &FlagValues) -> Result<Option<AutoCompaction>> {
     let retention = given.text("auto-compaction-retention");
     if given.text("auto-compaction-mode") == "revision" {
-        let kept: i64 = retention
+        let retained: i64 = retention
             .parse()
             .with_context(|| format!("--auto-compaction-retention: {retention:?} is not a number of revisions"))?;
-        return Ok((kept > 0).then_some(AutoCompaction::Revisions(kept)));
+        return Ok((retained > 0).then_some(AutoCompaction::Revisions(retained)));
     }
     let hours = retention.parse::<u64>().ok().map(|hours| Duration::from_secs(hours.saturating_mul(3600)));
-    let kept = hours.or_else(|| duration(retention));
-    let kept = kept.with_context(|| format!("--auto-compaction-retention: {retention:?} is no time"))?;
-    if kept.is_zero() {
+    let retained = hours.or_else(|| duration(retention));
+    let retained = retained.with_context(|| format!("--auto-compaction-retention: {retention:?} is no time"))?;
+    if retained.is_zero() {
         return Ok(None);
     }
     match given.text("auto-compaction-mode") {
-        "periodic" => Ok(Some(AutoCompaction::Periodic(kept))),
+        "periodic" => Ok(Some(AutoCompaction::Periodic(retained))),
         other => bail!("--auto-compaction-mode={other} is not known; `periodic` and `revision` are"),
     }
 }
 
 /// Parses `--auth-token`: `simple`, or `jwt` and its settings, separated by commas.
-fn tokens(given: &Given) -> Result<TokenOptions> {
+fn tokens(given: &FlagValues) -> Result<TokenOptions> {
     let mut parts = given.text("auth-token").split(',').map(str::trim);
     match parts.next().unwrap_or_default() {
         "simple" | "" => Ok(TokenOptions::Simple { unused: Duration::from_secs(given.number("auth-token-ttl")?) }),
@@ -353,7 +353,7 @@ fn tokens(given: &Given) -> Result<TokenOptions> {
     }
 }
 
-fn audit(given: &Given) -> Result<Option<AuditOptions>> {
+fn audit(given: &FlagValues) -> Result<Option<AuditOptions>> {
     let (max_bytes, max_files) = (given.number("audit-log-max-bytes")?, given.number("audit-log-max-files")?);
     if max_bytes == 0 || max_files == 0 {
         bail!("--audit-log-max-bytes and --audit-log-max-files: at least 1 is needed");
@@ -362,7 +362,7 @@ fn audit(given: &Given) -> Result<Option<AuditOptions>> {
     Ok(given.some("audit-log").map(|file| AuditOptions { file: file.into(), max_bytes, max_files }))
 }
 
-fn bcrypt_cost(given: &Given) -> Result<u32> {
+fn bcrypt_cost(given: &FlagValues) -> Result<u32> {
     let cost = given.number("bcrypt-cost")?;
     match u32::try_from(cost) {
         Ok(cost @ 4..=31) => Ok(cost),
@@ -377,16 +377,16 @@ mod tests {
 
     fn config(args: &[&str]) -> Result<Config> {
         let args: Vec<String> = args.iter().map(|&arg| arg.to_owned()).collect();
-        Config::from_flags(&Given::read(&args, [])?)
+        Config::from_flags(&FlagValues::read(&args, [])?)
     }
 
     #[test]
     fn one_member_needs_no_flags() {
         let config = config(&[]).unwrap();
         assert_eq!((config.name.as_str(), config.data_dir), ("default", "default.etcd".into()));
-        assert_eq!(config.founders[0].peers, [Url { tls: false, authority: "localhost:2380".into() }]);
+        assert_eq!(config.initial_members[0].peers, [Url { tls: false, authority: "localhost:2380".into() }]);
         // etcd 3.5 prints this id for the same flags.
-        assert_eq!(format!("{:x}", config.founders[0].id), "8e9e05c52164694d");
+        assert_eq!(format!("{:x}", config.initial_members[0].id), "8e9e05c52164694d");
         assert_eq!(format!("{:x}", config.cluster_id), "cdf818194e3a8c32");
         assert_eq!((config.auto_compaction, config.quota_bytes), (None, None));
     }
@@ -401,7 +401,7 @@ mod tests {
         let b = cluster("c=https://h3:2380,b=https://h2:2380,a=https://h1:2380", "b");
         assert_eq!(a.cluster_id, b.cluster_id);
         assert_ne!(a.myself().unwrap().id, b.myself().unwrap().id);
-        assert_eq!(a.founders[1].id, b.myself().unwrap().id);
+        assert_eq!(a.initial_members[1].id, b.myself().unwrap().id);
     }
 
     #[test]
@@ -409,13 +409,13 @@ mod tests {
         let list = "a=http://h1:2380,b=http://h2:2380,a=http://g1:2380";
         let both = "--initial-advertise-peer-urls=http://h1:2380,http://g1:2380";
         let found = config(&["--name=a", &format!("--initial-cluster={list}"), both]).unwrap();
-        assert_eq!((found.founders[0].address().as_str(), found.founders.len()), ("g1:2380,h1:2380", 2));
-        found.check_founding().unwrap();
+        assert_eq!((found.initial_members[0].address().as_str(), found.initial_members.len()), ("g1:2380,h1:2380", 2));
+        found.check_bootstrap().unwrap();
         // etcd 3.5 derives this id from the same flags.
-        assert_eq!(format!("{:x}", found.founders[0].id), "533c122fa2c3740e");
+        assert_eq!(format!("{:x}", found.initial_members[0].id), "533c122fa2c3740e");
         let one = "--initial-advertise-peer-urls=http://h1:2380";
         let one = config(&["--name=a", &format!("--initial-cluster={list}"), one]).unwrap();
-        let error = one.check_founding().unwrap_err().to_string();
+        let error = one.check_bootstrap().unwrap_err().to_string();
         assert!(error.contains("a=http://g1:2380 but missing from --initial-advertise-peer-urls"), "{error}");
     }
 
@@ -534,9 +534,9 @@ mod tests {
             assert!(error.contains(text), "{error}");
         }
         assert!(config(&["--name=x", "--initial-cluster=a=http://h:1"]).unwrap().myself().is_err());
-        let kept = |text| config(&[&format!("--auto-compaction-retention={text}")]).unwrap().auto_compaction;
+        let retained = |text| config(&[&format!("--auto-compaction-retention={text}")]).unwrap().auto_compaction;
         let periodic = |seconds| Some(AutoCompaction::Periodic(Duration::from_secs(seconds)));
-        assert_eq!((kept("2"), kept("90s")), (periodic(7200), periodic(90)));
+        assert_eq!((retained("2"), retained("90s")), (periodic(7200), periodic(90)));
         let by_revision = config(&["--auto-compaction-retention=1000", "--auto-compaction-mode=revision"]).unwrap();
         assert_eq!(by_revision.auto_compaction, Some(AutoCompaction::Revisions(1000)));
     }

@@ -29,7 +29,7 @@ pub enum Kind {
 pub enum Effect {
     Used,
     /// Accepted and ignored, with a warning that gives this reason.
-    Moot(&'static str),
+    Ignored(&'static str),
     /// Rejected, because users who set it rely on it, and ignoring it would mislead them.
     Refused,
 }
@@ -46,8 +46,8 @@ const fn used(name: &'static str, kind: Kind, default: &'static str, help: &'sta
     Flag { name, kind, default, effect: Effect::Used, help }
 }
 
-const fn moot(name: &'static str, kind: Kind, why: &'static str) -> Flag {
-    Flag { name, kind, default: "", effect: Effect::Moot(why), help: "" }
+const fn no_effect(name: &'static str, kind: Kind, why: &'static str) -> Flag {
+    Flag { name, kind, default: "", effect: Effect::Ignored(why), help: "" }
 }
 
 const fn refused(name: &'static str, kind: Kind) -> Flag {
@@ -58,7 +58,7 @@ const STORAGE: &str = "the store has no bbolt file and no separate write-ahead l
 const DISCOVERY: &str = "members are named by --initial-cluster, there is no discovery";
 const NOT_YET: &str = "not supported";
 const COMPARED: &str = "members always compare their applied state; --corrupt-check-time sets the interval";
-const KEPT: &str = "a lease's remaining TTL always survives a leader change";
+const LEASE_TTL_SURVIVES: &str = "a lease's remaining TTL always survives a leader change";
 const VERSION_2: &str = "version 2 of the protocol is not served";
 const ROTATED: &str = "lines are appended: logrotate can copy and truncate the file at any time";
 const PEERS: &str = "a peer that does not answer pings for two seconds is considered down";
@@ -76,7 +76,12 @@ const MEMBER: &[Flag] = &[
     used("name", Kind::Text, "default", "name of this member"),
     used("data-dir", Kind::Text, "", "data directory; default: NAME.etcd"),
     used("listen-peer-urls", Kind::Text, "http://localhost:2380", "URLs to listen on for peers, separated by commas"),
-    used("listen-client-urls", Kind::Text, "http://localhost:2379", "URLs to listen on for clients, separated by commas"),
+    used(
+        "listen-client-urls",
+        Kind::Text,
+        "http://localhost:2379",
+        "URLs to listen on for clients, separated by commas",
+    ),
     used("heartbeat-interval", Kind::Number, "100", "milliseconds between heartbeats"),
     used("election-timeout", Kind::Number, "1000", "milliseconds without a heartbeat before an election"),
     used("max-txn-ops", Kind::Number, "128", "maximum operations in one branch of a transaction"),
@@ -87,21 +92,16 @@ const MEMBER: &[Flag] = &[
         "100000",
         "applied entries that trigger a snapshot; 64 MiB of entries also do",
     ),
-    used(
-        "snapshot-catchup-entries",
-        Kind::Number,
-        "4096",
-        "log entries retained after a snapshot, up to 64 MiB",
-    ),
+    used("snapshot-catchup-entries", Kind::Number, "4096", "log entries retained after a snapshot, up to 64 MiB"),
     used("quota-backend-bytes", Kind::Text, "0", "data size above which writes are rejected; 0 is no limit"),
-    moot("wal-dir", Kind::Text, STORAGE),
-    moot("max-wals", Kind::Number, STORAGE),
-    moot("max-snapshots", Kind::Number, STORAGE),
-    moot("memory-mlock", Kind::Switch, STORAGE),
-    moot("backend-bbolt-freelist-type", Kind::Text, STORAGE),
-    moot("backend-batch-interval", Kind::Time, STORAGE),
-    moot("backend-batch-limit", Kind::Number, STORAGE),
-    moot("initial-election-tick-advance", Kind::Switch, "starting members contact each other before they wait"),
+    no_effect("wal-dir", Kind::Text, STORAGE),
+    no_effect("max-wals", Kind::Number, STORAGE),
+    no_effect("max-snapshots", Kind::Number, STORAGE),
+    no_effect("memory-mlock", Kind::Switch, STORAGE),
+    no_effect("backend-bbolt-freelist-type", Kind::Text, STORAGE),
+    no_effect("backend-batch-interval", Kind::Time, STORAGE),
+    no_effect("backend-batch-limit", Kind::Number, STORAGE),
+    no_effect("initial-election-tick-advance", Kind::Switch, "starting members contact each other before they wait"),
     used(
         "max-concurrent-streams",
         Kind::Number,
@@ -110,31 +110,40 @@ const MEMBER: &[Flag] = &[
     ),
     used("grpc-keepalive-interval", Kind::Time, "30s", "idle time after which a client is pinged; at most 5m"),
     used("grpc-keepalive-timeout", Kind::Time, "20s", "time to wait for a ping's response before disconnecting"),
-    moot("grpc-keepalive-min-time", Kind::Time, "clients are never disconnected for frequent pings"),
-    moot("socket-reuse-port", Kind::Switch, "two processes on one port would each get half of the clients"),
-    moot("socket-reuse-address", Kind::Switch, "it is always enabled"),
+    no_effect("grpc-keepalive-min-time", Kind::Time, "clients are never disconnected for frequent pings"),
+    no_effect("socket-reuse-port", Kind::Switch, "two processes on one port would each get half of the clients"),
+    no_effect("socket-reuse-address", Kind::Switch, "it is always enabled"),
     used("enable-grpc-gateway", Kind::Switch, "true", "also serve the API as JSON over HTTP"),
-    moot("raft-read-timeout", Kind::Time, PEERS),
-    moot("raft-write-timeout", Kind::Time, PEERS),
-    moot("feature-gates", Kind::Text, "there are no feature gates; all features are enabled"),
-    moot("enable-lease-checkpoint", Kind::Switch, KEPT),
-    moot("enable-lease-checkpoint-persist", Kind::Switch, KEPT),
-    moot("txn-mode-write-with-shared-buffer", Kind::Switch, STORAGE),
-    moot("stop-grpc-service-on-defrag", Kind::Switch, "there is nothing to defragment"),
-    moot("wait-cluster-ready-timeout", Kind::Time, "clients are accepted at once, and their requests wait for a leader"),
+    no_effect("raft-read-timeout", Kind::Time, PEERS),
+    no_effect("raft-write-timeout", Kind::Time, PEERS),
+    no_effect("feature-gates", Kind::Text, "there are no feature gates; all features are enabled"),
+    no_effect("enable-lease-checkpoint", Kind::Switch, LEASE_TTL_SURVIVES),
+    no_effect("enable-lease-checkpoint-persist", Kind::Switch, LEASE_TTL_SURVIVES),
+    no_effect("txn-mode-write-with-shared-buffer", Kind::Switch, STORAGE),
+    no_effect("stop-grpc-service-on-defrag", Kind::Switch, "there is nothing to defragment"),
+    no_effect(
+        "wait-cluster-ready-timeout",
+        Kind::Time,
+        "clients are accepted at once, and their requests wait for a leader",
+    ),
     refused("enable-v2", Kind::Switch),
     refused("enable-v2v3", Kind::Text),
-    moot("v2-deprecation", Kind::Text, VERSION_2),
-    moot("proxy", Kind::Text, VERSION_2),
-    moot("proxy-failure-wait", Kind::Number, VERSION_2),
-    moot("proxy-refresh-interval", Kind::Number, VERSION_2),
-    moot("proxy-dial-timeout", Kind::Number, VERSION_2),
-    moot("proxy-write-timeout", Kind::Number, VERSION_2),
-    moot("proxy-read-timeout", Kind::Number, VERSION_2),
+    no_effect("v2-deprecation", Kind::Text, VERSION_2),
+    no_effect("proxy", Kind::Text, VERSION_2),
+    no_effect("proxy-failure-wait", Kind::Number, VERSION_2),
+    no_effect("proxy-refresh-interval", Kind::Number, VERSION_2),
+    no_effect("proxy-dial-timeout", Kind::Number, VERSION_2),
+    no_effect("proxy-write-timeout", Kind::Number, VERSION_2),
+    no_effect("proxy-read-timeout", Kind::Number, VERSION_2),
 ];
 
 const CLUSTER: &[Flag] = &[
-    used("initial-advertise-peer-urls", Kind::Text, "http://localhost:2380", "peer URLs to advertise to the other members"),
+    used(
+        "initial-advertise-peer-urls",
+        Kind::Text,
+        "http://localhost:2380",
+        "peer URLs to advertise to the other members",
+    ),
     used("advertise-client-urls", Kind::Text, "http://localhost:2379", "URLs to advertise to clients"),
     used("initial-cluster", Kind::Text, "", "all initial members, NAME=PEER-URL, separated by commas"),
     used("initial-cluster-state", Kind::Text, "new", "`new` bootstraps a cluster, `existing` joins one"),
@@ -146,15 +155,15 @@ const CLUSTER: &[Flag] = &[
         "0",
         "history to retain: hours, a duration such as 10m, or revisions; 0 retains all",
     ),
-    moot("strict-reconfig-check", Kind::Switch, "a change that would cost the quorum is always refused"),
-    moot("pre-vote", Kind::Switch, "pre-vote is always enabled"),
+    no_effect("strict-reconfig-check", Kind::Switch, "a change that would cost the quorum is always refused"),
+    no_effect("pre-vote", Kind::Switch, "pre-vote is always enabled"),
     refused("discovery", Kind::Text),
     refused("discovery-token", Kind::Text),
     refused("discovery-endpoints", Kind::Text),
-    moot("discovery-fallback", Kind::Text, DISCOVERY),
-    moot("discovery-proxy", Kind::Text, DISCOVERY),
+    no_effect("discovery-fallback", Kind::Text, DISCOVERY),
+    no_effect("discovery-proxy", Kind::Text, DISCOVERY),
     refused("discovery-srv", Kind::Text),
-    moot("discovery-srv-name", Kind::Text, DISCOVERY),
+    no_effect("discovery-srv-name", Kind::Text, DISCOVERY),
 ];
 
 const SECURITY: &[Flag] = &[
@@ -173,21 +182,16 @@ const SECURITY: &[Flag] = &[
     used("peer-trusted-ca-file", Kind::Text, "", "CA certificates that verify peer certificates (PEM)"),
     used("client-crl-file", Kind::Text, "", "revocation list for client certificates (PEM or DER)"),
     used("client-cert-allowed-hostname", Kind::Text, "", "allowed host names of client certificates"),
-    moot("client-cert-file", Kind::Text, "a member never connects to its own client port"),
-    moot("client-key-file", Kind::Text, "a member never connects to its own client port"),
+    no_effect("client-cert-file", Kind::Text, "a member never connects to its own client port"),
+    no_effect("client-key-file", Kind::Text, "a member never connects to its own client port"),
     used("auto-tls", Kind::Switch, "false", "serve clients with a self-signed certificate"),
     used("peer-auto-tls", Kind::Switch, "false", "use self-signed peer certificates, which peers do not verify"),
-    used(
-        "peer-client-cert-file",
-        Kind::Text,
-        "",
-        "separate client certificate for connecting to peers (PEM)",
-    ),
+    used("peer-client-cert-file", Kind::Text, "", "separate client certificate for connecting to peers (PEM)"),
     used("peer-client-key-file", Kind::Text, "", "its private key (PEM)"),
     used("peer-crl-file", Kind::Text, "", "revocation list for peer certificates (PEM or DER)"),
     used("peer-cert-allowed-cn", Kind::Text, "", "allowed common names of peer certificates"),
     used("peer-cert-allowed-hostname", Kind::Text, "", "allowed host names of peer certificates"),
-    moot("peer-skip-client-san-verification", Kind::Switch, NOT_YET),
+    no_effect("peer-skip-client-san-verification", Kind::Switch, NOT_YET),
     used("self-signed-cert-validity", Kind::Number, "1", "validity of self-signed certificates, in years"),
     used("cipher-suites", Kind::Text, "", "allowed TLS 1.2 cipher suites, by Go's names, separated by commas"),
     used("tls-min-version", Kind::Text, "TLS1.2", "minimum TLS version: TLS1.2 or TLS1.3"),
@@ -216,52 +220,47 @@ const OTHER: &[Flag] = &[
         "URLs to listen on for HTTP clients; the client URLs then serve only gRPC",
     ),
     used("listen-metrics-urls", Kind::Text, "", "additional URLs that serve metrics and health"),
-    moot("metrics", Kind::Text, "all metrics are always exported"),
-    moot("enable-pprof", Kind::Switch, NOT_YET),
-    moot("logger", Kind::Text, "there is only one logger"),
-    used(
-        "log-outputs",
-        Kind::Text,
-        "default",
-        "log targets, separated by commas: stderr (default), stdout, or files",
-    ),
+    no_effect("metrics", Kind::Text, "all metrics are always exported"),
+    no_effect("enable-pprof", Kind::Switch, NOT_YET),
+    no_effect("logger", Kind::Text, "there is only one logger"),
+    used("log-outputs", Kind::Text, "default", "log targets, separated by commas: stderr (default), stdout, or files"),
     used("log-format", Kind::Text, "json", "json, or console for human-readable text"),
-    moot("enable-log-rotation", Kind::Switch, ROTATED),
-    moot("log-rotation-config-json", Kind::Text, ROTATED),
+    no_effect("enable-log-rotation", Kind::Switch, ROTATED),
+    no_effect("log-rotation-config-json", Kind::Text, ROTATED),
     used("warning-unary-request-duration", Kind::Time, "300ms", "log requests that take longer than this"),
     used("warning-apply-duration", Kind::Time, "100ms", "log changes that take longer than this to apply"),
-    moot("enable-distributed-tracing", Kind::Switch, NOT_YET),
-    moot("distributed-tracing-address", Kind::Text, NOT_YET),
-    moot("distributed-tracing-service-name", Kind::Text, NOT_YET),
-    moot("distributed-tracing-instance-id", Kind::Text, NOT_YET),
-    moot("distributed-tracing-sampling-rate", Kind::Number, NOT_YET),
+    no_effect("enable-distributed-tracing", Kind::Switch, NOT_YET),
+    no_effect("distributed-tracing-address", Kind::Text, NOT_YET),
+    no_effect("distributed-tracing-service-name", Kind::Text, NOT_YET),
+    no_effect("distributed-tracing-instance-id", Kind::Text, NOT_YET),
+    no_effect("distributed-tracing-sampling-rate", Kind::Number, NOT_YET),
     used(
         "corrupt-check-time",
         Kind::Time,
         "1m",
         "how often members compare their applied state; a mismatch raises an alarm; 0 is never",
     ),
-    moot("initial-corrupt-check", Kind::Switch, COMPARED),
-    moot("compact-hash-check-enabled", Kind::Switch, COMPARED),
-    moot("compact-hash-check-time", Kind::Time, COMPARED),
-    moot("compaction-batch-limit", Kind::Number, STORAGE),
-    moot("compaction-sleep-interval", Kind::Time, STORAGE),
+    no_effect("initial-corrupt-check", Kind::Switch, COMPARED),
+    no_effect("compact-hash-check-enabled", Kind::Switch, COMPARED),
+    no_effect("compact-hash-check-time", Kind::Time, COMPARED),
+    no_effect("compaction-batch-limit", Kind::Number, STORAGE),
+    no_effect("compaction-sleep-interval", Kind::Time, STORAGE),
     used("watch-progress-notify-interval", Kind::Time, "10m", "interval of an idle watch's progress notifications"),
-    moot("bootstrap-defrag-threshold-megabytes", Kind::Number, STORAGE),
+    no_effect("bootstrap-defrag-threshold-megabytes", Kind::Number, STORAGE),
     used(
         "max-learners",
         Kind::Number,
         "1",
         "maximum number of learners, not counting new members that vote once they have caught up",
     ),
-    moot("downgrade-check-time", Kind::Time, NOT_YET),
+    no_effect("downgrade-check-time", Kind::Time, NOT_YET),
     used(
         "force-new-cluster",
         Kind::Switch,
         "false",
         "after a permanent loss of quorum, continue as the only member with this member's data; never start the others again",
     ),
-    moot("unsafe-no-fsync", Kind::Switch, "acknowledged writes are always synced"),
+    no_effect("unsafe-no-fsync", Kind::Switch, "acknowledged writes are always synced"),
 ];
 
 /// Flags that etcd does not have.
@@ -320,7 +319,7 @@ fn find(name: &str) -> Option<&'static Flag> {
 
 /// The values that were set, by flag.
 #[derive(Debug, Default)]
-pub struct Given {
+pub struct FlagValues {
     flags: BTreeMap<&'static str, String>,
     /// Variables and keys of the file that name no flag.
     unknown: Vec<String>,
@@ -330,7 +329,7 @@ pub struct Given {
 
 const UNKNOWN: &str = "it is not known here; is it misspelt?";
 
-impl Given {
+impl FlagValues {
     /// Reads `args` (without the binary's name), the environment variables and the configuration file that they name.
     pub fn read(args: &[String], variables: impl IntoIterator<Item = (String, String)>) -> Result<Self> {
         let mut given = Self::from_args(args)?;
@@ -468,9 +467,9 @@ impl Given {
 
     /// Returns the settings that are ignored, each with the reason. As in etcd, this includes unknown keys and
     /// variables.
-    pub fn moot(&self) -> impl Iterator<Item = (String, &'static str)> {
+    pub fn no_effect(&self) -> impl Iterator<Item = (String, &'static str)> {
         let flags = self.flags.keys().filter_map(|name| match find(name)?.effect {
-            Effect::Moot(why) => Some(((*name).to_owned(), why)),
+            Effect::Ignored(why) => Some(((*name).to_owned(), why)),
             Effect::Used | Effect::Refused => None,
         });
         let ignored = self.ignored.iter().map(|name| (name.clone(), NOT_YET));
@@ -556,7 +555,7 @@ pub fn help(program: &str) -> String {
     let _ = writeln!(
         text,
         "\nAccepted with a warning, without effect: {}",
-        names(|effect| matches!(effect, Effect::Moot(_)))
+        names(|effect| matches!(effect, Effect::Ignored(_)))
     );
     let _ = writeln!(text, "\nNot supported: {}", names(|effect| effect == Effect::Refused));
     text
@@ -572,33 +571,38 @@ mod tests {
         list.iter().map(|&arg| arg.to_owned()).collect()
     }
 
-    fn from_file(text: &str) -> Result<Given> {
-        Given::from_file(yaml::settings(text)?)
+    fn from_file(text: &str) -> Result<FlagValues> {
+        FlagValues::from_file(yaml::settings(text)?)
     }
 
     #[test]
     fn flags_are_taken_in_all_of_gos_forms_and_refused_like_it() {
-        let given = Given::from_args(&args(&["-name", "a", "--client-cert-auth", "--heartbeat-interval=50"])).unwrap();
+        let given =
+            FlagValues::from_args(&args(&["-name", "a", "--client-cert-auth", "--heartbeat-interval=50"])).unwrap();
         assert_eq!((given.text("name"), given.switch("client-cert-auth").unwrap()), ("a", true));
         assert_eq!(
             (given.number("heartbeat-interval").unwrap(), given.number("election-timeout").unwrap()),
             (50, 1000)
         );
-        assert!(!Given::from_args(&args(&["--client-cert-auth=false"])).unwrap().switch("client-cert-auth").unwrap());
+        assert!(
+            !FlagValues::from_args(&args(&["--client-cert-auth=false"])).unwrap().switch("client-cert-auth").unwrap()
+        );
         for (list, text) in [
             (&["--nope"][..], "flag provided but not defined: -nope"),
             (&["--name"], "flag needs an argument: -name"),
             (&["serve"], "'serve' is not a valid flag"),
         ] {
-            assert_eq!(Given::from_args(&args(list)).unwrap_err().to_string(), text);
+            assert_eq!(FlagValues::from_args(&args(list)).unwrap_err().to_string(), text);
         }
     }
 
     #[test]
     fn sources_merge_per_key_and_the_nearest_wins() {
-        let mut given = Given::from_args(&args(&["--name=line"])).unwrap();
+        let mut given = FlagValues::from_args(&args(&["--name=line"])).unwrap();
         let variables = [("ETCD_NAME", "variable"), ("ETCD_DATA_DIR", "/v"), ("ETCD_NOPE", "1"), ("PATH", "/bin")];
-        given.add(Given::from_variables(variables.map(|(name, value)| (name.to_owned(), value.to_owned()))).unwrap());
+        given.add(
+            FlagValues::from_variables(variables.map(|(name, value)| (name.to_owned(), value.to_owned()))).unwrap(),
+        );
         let file = "name: file\ndata-dir: /f\nelection-timeout: 700\ncorrupt-check-time: 5000000000\nwal-dir: /w\nnope: {a: 1}\n\
                     peer-transport-security:\n  cert-file: /c\n  client-cert-auth: true\n";
         given.add(from_file(file).unwrap());
@@ -606,9 +610,9 @@ mod tests {
         assert_eq!(given.number("election-timeout").unwrap(), 700);
         assert_eq!((given.text("peer-cert-file"), given.switch("peer-client-cert-auth").unwrap()), ("/c", true));
         assert_eq!(duration(given.text("corrupt-check-time")), Some(Duration::from_secs(5)));
-        assert_eq!(given.moot().map(|(name, _)| name).collect::<Vec<_>>(), ["wal-dir", "ETCD_NOPE", "nope"]);
+        assert_eq!(given.no_effect().map(|(name, _)| name).collect::<Vec<_>>(), ["wal-dir", "ETCD_NOPE", "nope"]);
         assert!(given.check_supported().is_ok());
-        let allowed = Given::from_args(&args(&["--discovery-srv=x", "--discovery="])).unwrap();
+        let allowed = FlagValues::from_args(&args(&["--discovery-srv=x", "--discovery="])).unwrap();
         assert_eq!(allowed.check_supported().unwrap_err().to_string(), "flag -discovery-srv is not supported");
         assert!(from_file("name: {}").is_err() && from_file("[1]").is_err() && from_file("name=a").is_err());
     }
@@ -624,7 +628,7 @@ mod tests {
             let file =
                 |top: &str, list: &str| from_file(&format!("{top}\n{block}-transport-security:\n  {key}: {list}\n"));
             let given = file("", "[a, b]").unwrap();
-            assert_eq!((given.text(flag), given.moot().count()), ("a,b", 0));
+            assert_eq!((given.text(flag), given.no_effect().count()), ("a,b", 0));
             assert_eq!(file("", "a").unwrap().text(flag), "a");
             let top = format!("{flag}: a");
             for harmless in ["", "[]", "''", "[a]"] {
@@ -649,7 +653,7 @@ mod tests {
             assert!(from_file(&format!("{block}:\n")).is_ok(), "a block whose keys are all commented out");
         }
         let given = from_file("client-transport-security:\n  skip-client-san-verification: true\n").unwrap();
-        assert_eq!(given.moot().count(), 1, "it is logged as having no effect");
+        assert_eq!(given.no_effect().count(), 1, "it is logged as having no effect");
         // Not a key of etcd, but it has always taken effect here.
         assert_eq!(from_file("peer-transport-security:\n  crl-file: /l\n").unwrap().text("peer-crl-file"), "/l");
     }
@@ -670,7 +674,7 @@ mod tests {
         for bytes in [text.as_bytes().to_vec(), marked.into_bytes(), utf16] {
             let file = tempfile::NamedTempFile::new().unwrap();
             std::fs::write(file.path(), bytes).unwrap();
-            let given = Given::read(&args(&["--config-file", &file.path().display().to_string()]), []).unwrap();
+            let given = FlagValues::read(&args(&["--config-file", &file.path().display().to_string()]), []).unwrap();
             assert_eq!((given.text("name"), given.number("election-timeout").unwrap()), ("Zoë", 700));
         }
     }
@@ -694,7 +698,7 @@ mod tests {
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), count);
-        let none = Given::default();
+        let none = FlagValues::default();
         for flag in all().filter(|flag| flag.effect == Effect::Used) {
             match flag.kind {
                 Kind::Text => (),

@@ -9,18 +9,18 @@ use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_raft as raft;
 
-use super::config::{Config, Founder, shown};
+use super::config::{Config, InitialMember, shown};
 use crate::member;
 
 /// How long a member with data asks the others for their current addresses, before it falls back to its log and its
 /// flags. After a power loss all of them ask at once, and none responds.
-const MOVED: Duration = Duration::from_millis(300);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a new member waits for the others to learn that it was added.
-const PATIENCE: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The interval between queries during that wait.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY: Duration = Duration::from_millis(200);
 
 /// The identity and peers with which a member starts.
 pub struct MemberPlan {
@@ -32,15 +32,15 @@ pub struct MemberPlan {
     pub join: bool,
 }
 
-pub async fn place(config: &Config, peering: &raft::Peering, raft_dir: &Path) -> Result<MemberPlan> {
+pub async fn plan(config: &Config, peering: &raft::Peering, raft_dir: &Path) -> Result<MemberPlan> {
     let claimed = raft::claimed(raft_dir).map_err(member::refused)?;
     if !config.join {
         let me = config.myself()?;
         if claimed.is_none() {
-            config.check_founding()?;
+            config.check_bootstrap()?;
         }
         let (cluster_id, id) = claimed.unwrap_or((config.cluster_id, me.id));
-        if let Some(other) = config.founders.iter().find(|other| other.id == id && other.name != config.name) {
+        if let Some(other) = config.initial_members.iter().find(|other| other.id == id && other.name != config.name) {
             bail!(
                 "{} is the data directory of member {}, this is {}",
                 config.data_dir.display(),
@@ -48,14 +48,14 @@ pub async fn place(config: &Config, peering: &raft::Peering, raft_dir: &Path) ->
                 config.name
             );
         }
-        return Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, founders(config)), join: false });
+        return Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, initial_members(config)), join: false });
     }
     let Some((cluster_id, id)) = claimed else { return enter(config, peering).await };
     // The others' addresses may have changed while this member was down. If none responds, assume that they have not.
-    let asked = clock::timeout(MOVED, ask(config, peering)).await;
-    let others = match asked {
+    let discovered = clock::timeout(DISCOVERY_TIMEOUT, discover(config, peering)).await;
+    let others = match discovered {
         Ok(found) if found.cluster_id == cluster_id => found.members,
-        _ => founders(config),
+        _ => initial_members(config),
     };
     Ok(MemberPlan { cluster_id, id, peers: with_me(config, id, others), join: true })
 }
@@ -63,13 +63,13 @@ pub async fn place(config: &Config, peering: &raft::Peering, raft_dir: &Path) ->
 /// Finds the id under which this member was added.
 async fn enter(config: &Config, peering: &raft::Peering) -> Result<MemberPlan> {
     let own = config.address();
-    let mut found = ask(config, peering).await;
+    let mut found = discover(config, peering).await;
     // The member that responded may not know of the addition yet.
-    let deadline = clock::now() + PATIENCE;
+    let deadline = clock::now() + JOIN_TIMEOUT;
     let is_own = |member: &&raft::Peer| raft::share_address(&member.peer_addr, &own);
     while !found.members.iter().any(|member| is_own(&member)) && clock::now() < deadline {
-        clock::sleep(AGAIN).await;
-        found = ask(config, peering).await;
+        clock::sleep(RETRY).await;
+        found = discover(config, peering).await;
     }
     let Some(me) = found.members.iter().find(is_own) else {
         let known: Vec<&str> = found.members.iter().map(|member| member.peer_addr.as_str()).collect();
@@ -86,14 +86,14 @@ async fn enter(config: &Config, peering: &raft::Peering) -> Result<MemberPlan> {
 }
 
 /// Queries all other members until one knows the cluster, and returns the newest membership.
-async fn ask(config: &Config, peering: &raft::Peering) -> raft::Description {
-    let others: Vec<&Founder> = config.founders.iter().filter(|one| one.name != config.name).collect();
+async fn discover(config: &Config, peering: &raft::Peering) -> raft::Description {
+    let others: Vec<&InitialMember> = config.initial_members.iter().filter(|one| one.name != config.name).collect();
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
-        let answers = others.iter().map(|other| async move { raft::describe(peering, &other.address()).await });
+        let responses = others.iter().map(|other| async move { raft::describe(peering, &other.address()).await });
         let mut newest: Option<raft::Description> = None;
-        for (other, answer) in others.iter().zip(futures::future::join_all(answers).await) {
-            match answer {
+        for (other, response) in others.iter().zip(futures::future::join_all(responses).await) {
+            match response {
                 Ok(found) if found.members.is_empty() => {
                     tracing::info!(name = other.name, "this member is in no cluster yet");
                 }
@@ -109,17 +109,17 @@ async fn ask(config: &Config, peering: &raft::Peering) -> raft::Description {
     }
 }
 
-pub fn founders(config: &Config) -> Vec<raft::Peer> {
-    let peer = |founder: &Founder| raft::Peer {
-        id: founder.id,
-        name: founder.name.clone(),
-        peer_addr: founder.address(),
+pub fn initial_members(config: &Config) -> Vec<raft::Peer> {
+    let peer = |initial: &InitialMember| raft::Peer {
+        id: initial.id,
+        name: initial.name.clone(),
+        peer_addr: initial.address(),
         // Only the member itself knows this, and publishes it later: all initial members must bootstrap with the same
         // list.
         client_addr: String::new(),
         api_addr: String::new(),
     };
-    config.founders.iter().map(peer).collect()
+    config.initial_members.iter().map(peer).collect()
 }
 
 /// Returns `others` plus this member, under its id and name.
@@ -133,7 +133,7 @@ fn with_me(config: &Config, id: u64, others: Vec<raft::Peer>) -> Vec<raft::Peer>
 
 /// Rejects flags with which this member can neither bootstrap nor join a cluster.
 pub fn check(config: &Config) -> Result<()> {
-    let others = config.founders.iter().filter(|one| one.name != config.name).count();
+    let others = config.initial_members.iter().filter(|one| one.name != config.name).count();
     if config.join && others == 0 {
         bail!("--initial-cluster: a member that joins needs the name and URL of at least one other");
     }

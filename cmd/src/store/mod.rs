@@ -50,7 +50,7 @@ pub enum Etcd {
     Serve {
         config: Box<config::Config>,
         log: Log,
-        moot: Vec<(String, &'static str)>,
+        no_effect: Vec<(String, &'static str)>,
     },
 }
 
@@ -62,7 +62,7 @@ pub struct Log {
 }
 
 impl Log {
-    fn from_flags(given: &flags::Given) -> Result<Self> {
+    fn from_flags(given: &flags::FlagValues) -> Result<Self> {
         let format = match given.text("log-format") {
             "json" => telemetry::Format::Json,
             "console" => telemetry::Format::Text,
@@ -81,7 +81,7 @@ impl Log {
 
 /// Reads the flags, the environment and the configuration file. `program` is the name that the user invoked.
 pub fn read(program: &str, args: &[String]) -> Result<Etcd> {
-    let given = flags::Given::read(
+    let given = flags::FlagValues::read(
         args,
         std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))),
     )?;
@@ -93,11 +93,11 @@ pub fn read(program: &str, args: &[String]) -> Result<Etcd> {
         return Ok(Etcd::Print(format!("{VERSION_LINE}{etcd}\npintle Version: {pintle}\n")));
     }
     let config = Box::new(config::Config::from_flags(&given)?);
-    Ok(Etcd::Serve { config, log: Log::from_flags(&given)?, moot: given.moot().collect() })
+    Ok(Etcd::Serve { config, log: Log::from_flags(&given)?, no_effect: given.no_effect().collect() })
 }
 
-pub async fn serve(config: config::Config, moot: Vec<(String, &'static str)>) -> Result<()> {
-    for (flag, why) in moot {
+pub async fn serve(config: config::Config, no_effect: Vec<(String, &'static str)>) -> Result<()> {
+    for (flag, why) in no_effect {
         tracing::warn!(flag, why, "this setting changes nothing");
     }
     serve::run(config).await

@@ -12,7 +12,7 @@ use pintle_raft::offline::Founding;
 use pintle_store::snapshot::{RestoreOptions, Restored, restore};
 
 use super::config::Config;
-use super::flags::Given;
+use super::flags::FlagValues;
 use super::join;
 
 /// The interval of progress updates on a terminal.
@@ -69,13 +69,13 @@ pub fn run(file: &Path, args: &RestoreArgs) -> Result<String> {
         bail!("--mark-compacted required if --bump-revision, and the other way round");
     }
     let config = config(args)?;
-    config.check_founding()?;
+    config.check_bootstrap()?;
     let me = config.myself()?;
     let founding = Founding {
         cluster_id: config.cluster_id,
         group_id: 0,
         node_id: me.id,
-        peers: join::founders(&config),
+        peers: join::initial_members(&config),
         at: BEGINNING,
     };
     let options = RestoreOptions {
@@ -85,14 +85,14 @@ pub fn run(file: &Path, args: &RestoreArgs) -> Result<String> {
         ..RestoreOptions::default()
     };
     let terminal = std::io::stderr().is_terminal();
-    let mut told = Instant::now();
-    let mut tell = |changes: u64| {
-        if terminal && told.elapsed() >= PROGRESS {
-            told = Instant::now();
+    let mut reported = Instant::now();
+    let mut report = |changes: u64| {
+        if terminal && reported.elapsed() >= PROGRESS {
+            reported = Instant::now();
             let _ = write!(std::io::stderr(), "\rrestoring: {changes} changes");
         }
     };
-    let restored = restore(file, &config.data_dir, &founding, &options, &mut tell)?;
+    let restored = restore(file, &config.data_dir, &founding, &options, &mut report)?;
     if terminal {
         let _ = write!(std::io::stderr(), "\r\x1b[K");
     }
@@ -109,7 +109,7 @@ fn config(args: &RestoreArgs) -> Result<Config> {
     if let Some(dir) = &args.data_dir {
         flags.push(format!("--data-dir={dir}"));
     }
-    Config::from_flags(&Given::read(&flags, std::iter::empty())?)
+    Config::from_flags(&FlagValues::read(&flags, std::iter::empty())?)
 }
 
 fn summary(config: &Config, restored: &Restored) -> String {

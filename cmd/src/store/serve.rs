@@ -33,9 +33,9 @@ fn elections(election: Duration) -> (Duration, Duration) {
 
 pub async fn run(config: Config) -> Result<()> {
     join::check(&config)?;
-    refuse_an_etcds(&config.data_dir)?;
+    refuse_etcd_data_dir(&config.data_dir)?;
     let _in_use = member::claim(&config.data_dir)?;
-    member::allow_files()?;
+    member::raise_file_limit()?;
     warn_of_plain_text(&config);
     let clients = tls::clients(&config)?;
     let peering = tls::peering(&config)?;
@@ -48,13 +48,13 @@ pub async fn run(config: Config) -> Result<()> {
     let consensus = Group::new("consensus");
     let raft_dir = config.data_dir.join(RAFT_DIR);
     if config.force_new_cluster {
-        go_on_alone(&raft_dir)?;
+        force_new_cluster(&raft_dir)?;
     }
-    let place = tokio::select! {
-        place = join::place(&config, &peering, &raft_dir) => place?,
+    let plan = tokio::select! {
+        plan = join::plan(&config, &peering, &raft_dir) => plan?,
         () = server.stopping() => return Ok(()),
     };
-    let (store, handle) = start(&config, place, peering, &consensus).await?;
+    let (store, handle) = start(&config, plan, peering, &consensus).await?;
     let front = |(listener, tls, kind): (TcpListener, Option<etcd::Tls>, Port)| {
         let router = match kind {
             Port::All => etcd::router(&store),
@@ -71,7 +71,7 @@ pub async fn run(config: Config) -> Result<()> {
 }
 
 /// Refuses etcd's own data directory. A new cluster beside that data would look to clients as if everything were lost.
-fn refuse_an_etcds(data_dir: &std::path::Path) -> Result<()> {
+fn refuse_etcd_data_dir(data_dir: &std::path::Path) -> Result<()> {
     let database = data_dir.join("member/snap/db");
     if !database.exists() || data_dir.join(RAFT_DIR).exists() {
         return Ok(());
@@ -87,7 +87,7 @@ fn refuse_an_etcds(data_dir: &std::path::Path) -> Result<()> {
 
 /// Makes this the only member, if it is not already. If the flag is left in a unit file, each start would remove the
 /// members added since, so this logs a reminder.
-fn go_on_alone(raft_dir: &std::path::Path) -> Result<()> {
+fn force_new_cluster(raft_dir: &std::path::Path) -> Result<()> {
     let gone = raft::offline::force_alone(raft_dir).context("--force-new-cluster")?;
     for id in &gone {
         tracing::warn!(
@@ -119,11 +119,11 @@ fn ports(config: &Config) -> Vec<(&Url, Port)> {
 
 async fn start(
     config: &Config,
-    place: join::MemberPlan,
+    plan: join::MemberPlan,
     peering: raft::Peering,
     group: &Group,
 ) -> Result<(Store, raft::Handle)> {
-    let join::MemberPlan { cluster_id, id, peers, join } = place;
+    let join::MemberPlan { cluster_id, id, peers, join } = plan;
     let options = StoreOptions {
         cluster_id,
         member_id: id,

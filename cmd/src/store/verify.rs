@@ -17,7 +17,7 @@ use super::ctl::{self, Done, Failure, go};
 use crate::member::LOCK;
 
 /// The interval of progress reports. Shorter runs print none.
-const TELL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub const HELP: &str = "\
 Reads everything in the directory of a member that does not run, and changes nothing: the checksum of every log entry and
@@ -50,7 +50,7 @@ pub async fn run(globals: Globals, args: VerifyArgs) -> Done {
     };
     let dir = args.data_dir;
     // This can take minutes of blocking I/O.
-    let looking = tokio::task::spawn_blocking(move || look(&dir).map(|found| (dir, found)));
+    let looking = tokio::task::spawn_blocking(move || verify_directory(&dir).map(|found| (dir, found)));
     let (dir, found) = looking.await.map_err(|error| Failure::error(error.to_string()))??;
     print::out(show(&dir, &found))?;
     match found.findings.iter().filter(|finding| !finding.harmless).count() {
@@ -59,21 +59,21 @@ pub async fn run(globals: Globals, args: VerifyArgs) -> Done {
     }
 }
 
-fn look(dir: &Path) -> Result<Verified, Failure> {
+fn verify_directory(dir: &Path) -> Result<Verified, Failure> {
     let _alone = claim(dir)?;
     let began = Instant::now();
-    let mut told = 0;
-    let mut tell = |what: &'static str, count: u64| {
-        let seconds = began.elapsed().as_secs() / TELL.as_secs();
-        if seconds > told {
-            told = seconds;
+    let mut reported = 0;
+    let mut report = |what: &'static str, count: u64| {
+        let seconds = began.elapsed().as_secs() / REPORT_INTERVAL.as_secs();
+        if seconds > reported {
+            reported = seconds;
             eprintln!(
                 "verifying, {seconds} s: {}",
                 if count == 0 { what.to_owned() } else { format!("{count} {what}") }
             );
         }
     };
-    verify(dir, &mut tell).map_err(|error| Failure::error(format!("{:#}", anyhow::Error::from(error))))
+    verify(dir, &mut report).map_err(|error| Failure::error(format!("{:#}", anyhow::Error::from(error))))
 }
 
 /// Locks the directory until the result is dropped. A directory that no member ever ran on has no lock file, and none

@@ -60,7 +60,7 @@ pub async fn run(args: WhyArgs) -> Result<()> {
         return nodes::run(&access, access.json(subject.path()).await?, args.output).await;
     }
     match args.output {
-        Format::Table => print!("{}", page(&explanation)),
+        Format::Table => print!("{}", render(&explanation)),
         Format::Json => println!("{}", serde_json::to_string_pretty(&explanation)?),
     }
     if explanation.finding.verdict != Verdict::Fine {
@@ -70,7 +70,7 @@ pub async fn run(args: WhyArgs) -> Result<()> {
     Ok(())
 }
 
-fn page(explanation: &Explanation) -> String {
+fn render(explanation: &Explanation) -> String {
     let (mut text, mut about, mut depth) = (String::new(), None, 0);
     for step in &explanation.steps {
         // Writing to a String cannot fail.

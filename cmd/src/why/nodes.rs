@@ -24,13 +24,13 @@ struct Report {
     node: Option<String>,
     decision: Option<String>,
     /// All nodes, highest score first.
-    nodes: Vec<Judged>,
+    nodes: Vec<NodeResult>,
     /// A rejection of the pod before any node was evaluated.
     refused: Option<Refusal>,
 }
 
 #[derive(Serialize)]
-struct Judged {
+struct NodeResult {
     name: String,
     total: Option<i64>,
     points: BTreeMap<&'static str, i64>,
@@ -51,26 +51,26 @@ pub async fn run(access: &Access, pod: serde_json::Value, output: Format) -> Res
         plugin,
         reason: rejection.reasons.join(", "),
     };
-    let judged = |verdict: Verdict| Judged {
+    let node_result = |verdict: Verdict| NodeResult {
         name: verdict.node.name.clone(),
         total: verdict.total(),
         points: verdict.outcome.iter().flatten().copied().collect(),
         refused: verdict.outcome.err().map(refusal),
     };
     let (mut nodes, refused) = match crate::plan::trial(access).await?.judge(pod) {
-        Ok(verdicts) => (verdicts.into_iter().map(judged).collect(), None),
+        Ok(verdicts) => (verdicts.into_iter().map(node_result).collect(), None),
         Err(outright) => (Vec::new(), Some(refusal(outright))),
     };
-    nodes.sort_by_key(|node: &Judged| (Reverse(node.total), node.name.clone()));
+    nodes.sort_by_key(|node: &NodeResult| (Reverse(node.total), node.name.clone()));
     let report = Report { node, decision, nodes, refused };
     match output {
-        Format::Table => print!("{}", page(&report)),
+        Format::Table => print!("{}", render(&report)),
         Format::Json => println!("{}", serde_json::to_string_pretty(&report)?),
     }
     Ok(())
 }
 
-fn page(report: &Report) -> String {
+fn render(report: &Report) -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.
     let mut line = |line: String| _ = writeln!(text, "{}", plain(line.trim_end()));
@@ -80,11 +80,11 @@ fn page(report: &Report) -> String {
     if let Some(Refusal { plugin, reason }) = &report.refused {
         line(format!("No node is looked at: {reason} ({plugin})"));
     }
-    let fitting: Vec<&Judged> = report.nodes.iter().filter(|node| node.total.is_some()).collect();
+    let fitting: Vec<&NodeResult> = report.nodes.iter().filter(|node| node.total.is_some()).collect();
     if let Some(best) = fitting.first() {
         line(format!("Now {} of {} nodes fit:", fitting.len(), report.nodes.len()));
-        let is_shown = |(at, node): &(usize, &&Judged)| *at < SHOWN || report.node.as_ref() == Some(&node.name);
-        let shown: Vec<&Judged> = fitting.iter().enumerate().filter(is_shown).map(|(_, node)| *node).collect();
+        let is_shown = |(at, node): &(usize, &&NodeResult)| *at < SHOWN || report.node.as_ref() == Some(&node.name);
+        let shown: Vec<&NodeResult> = fitting.iter().enumerate().filter(is_shown).map(|(_, node)| *node).collect();
         let width = shown.iter().map(|node| node.name.len()).max().unwrap_or(0).max("NODE".len());
         // Hide plugins that give all nodes the same score.
         let deciding = best

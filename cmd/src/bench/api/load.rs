@@ -21,12 +21,12 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
-use super::objects::{self, Kind, Place};
-use crate::bench::figures::Sample;
+use super::objects::{self, Kind, ObjectKey};
 use crate::bench::progress::Progress;
+use crate::bench::stats::Sample;
 
 /// The timeout of one request.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of clients that populate a system.
 const FILLERS: usize = 32;
 /// The HTTP/2 flow-control window, large enough that lists of hundreds of objects never wait for a window update.
@@ -61,13 +61,13 @@ pub struct Client {
 }
 
 /// A request, without the headers that all requests share.
-pub struct Question {
+pub struct ApiRequest {
     pub method: &'static str,
     pub path: String,
     pub body: Option<(&'static str, Value)>,
 }
 
-impl Question {
+impl ApiRequest {
     pub fn get(path: impl Into<String>) -> Self {
         Self { method: "GET", path: path.into(), body: None }
     }
@@ -95,8 +95,8 @@ impl Client {
     }
 
     /// Sends a request and returns the status and body.
-    pub async fn ask(&mut self, question: Question) -> Result<(u16, Bytes)> {
-        let Question { method, path, body } = question;
+    pub async fn send(&mut self, api_request: ApiRequest) -> Result<(u16, Bytes)> {
+        let ApiRequest { method, path, body } = api_request;
         let mut request = Request::builder()
             .method(method)
             .uri(format!("https://{}{path}", self.host))
@@ -108,18 +108,18 @@ impl Client {
             serde_json::to_writer(&mut bytes, value)?;
         }
         let request = request.body(Full::new(Bytes::from(bytes))).context("build a request")?;
-        let answer = async {
+        let exchange = async {
             let response = self.sender.send_request(request).await?;
             let status = response.status().as_u16();
             anyhow::Ok((status, response.into_body().collect().await?.to_bytes()))
         };
-        clock::timeout(PATIENCE, answer).await.with_context(|| format!("{method} {path}: no response"))?
+        clock::timeout(TIMEOUT, exchange).await.with_context(|| format!("{method} {path}: no response"))?
     }
 
     /// Sends a request and returns the body; any status other than success is an error.
-    pub async fn done(&mut self, question: Question) -> Result<Bytes> {
-        let what = format!("{} {}", question.method, question.path);
-        let (status, body) = self.ask(question).await?;
+    pub async fn done(&mut self, api_request: ApiRequest) -> Result<Bytes> {
+        let what = format!("{} {}", api_request.method, api_request.path);
+        let (status, body) = self.send(api_request).await?;
         if !(200..300).contains(&status) {
             bail!("{what}: {status} {}", String::from_utf8_lossy(&body[..body.len().min(500)]));
         }
@@ -128,13 +128,13 @@ impl Client {
 }
 
 /// The samples of one measurement.
-pub struct Seen {
+pub struct Measurement {
     pub samples: Vec<Sample>,
     pub elapsed: Duration,
 }
 
 /// Generates the requests of one client.
-struct Asker {
+struct Generator {
     work: Work,
     kind: Kind,
     /// Distinguishes the object names of different measurements.
@@ -145,24 +145,24 @@ struct Asker {
     objects: usize,
 }
 
-impl Asker {
+impl Generator {
     /// Returns the request for `step`. Clients spread over all objects, and each changes only its own, so there are no
     /// conflicts.
-    fn question(&self, step: u64) -> Question {
+    fn api_request(&self, step: u64) -> ApiRequest {
         let own = (self.objects / self.clients).max(1);
         #[allow(clippy::cast_possible_truncation)] // a remainder of a small number
         let number = (step.wrapping_mul(7919) % own as u64) as usize * self.clients + self.at;
         let number = number % self.objects;
         let (namespace, name) = (objects::namespace(number), objects::name(number));
-        let (path, place) = (self.kind.path(&namespace), Place { namespace: &namespace, name: &name });
+        let (path, key) = (self.kind.path(&namespace), ObjectKey { namespace: &namespace, name: &name });
         match self.work {
             Work::Create => {
                 let name = format!("new-{}-{}-{step}", self.run, self.at);
-                Question::create(path, self.kind.object(Place { namespace: &namespace, name: &name }, 0))
+                ApiRequest::create(path, self.kind.object(ObjectKey { namespace: &namespace, name: &name }, 0))
             }
-            Work::Get => Question::get(format!("{path}/{name}")),
-            Work::List => Question::get(path),
-            Work::Patch => Question {
+            Work::Get => ApiRequest::get(format!("{path}/{name}")),
+            Work::List => ApiRequest::get(path),
+            Work::Patch => ApiRequest {
                 method: "PATCH",
                 path: format!("{path}/{name}"),
                 body: Some((
@@ -170,10 +170,10 @@ impl Asker {
                     json!({"metadata": {"labels": {"step": format!("{}-{step}", self.run)}}}),
                 )),
             },
-            Work::Apply => Question {
+            Work::Apply => ApiRequest {
                 method: "PATCH",
                 path: format!("{path}/{name}?fieldManager=bench-apply&force=true"),
-                body: Some(("application/apply-patch+yaml", self.kind.object(place, step + 1))),
+                body: Some(("application/apply-patch+yaml", self.kind.object(key, step + 1))),
             },
         }
     }
@@ -188,7 +188,7 @@ pub async fn run(
     time: Duration,
     objects: usize,
     run: usize,
-) -> Result<Seen> {
+) -> Result<Measurement> {
     let mut connected = Vec::with_capacity(clients);
     for _ in 0..clients {
         connected.push(Client::connect(address).await?);
@@ -196,13 +196,13 @@ pub async fn run(
     let started = clock::now();
     let mut tasks = JoinSet::new();
     for (at, mut client) in connected.into_iter().enumerate() {
-        let asker = Asker { work, kind, run, at, clients, objects };
+        let generator = Generator { work, kind, run, at, clients, objects };
         tasks.spawn(async move {
             let mut samples = Vec::new();
             for step in 0.. {
-                let question = asker.question(step);
+                let api_request = generator.api_request(step);
                 let began = clock::now();
-                client.done(question).await?;
+                client.done(api_request).await?;
                 samples.push(Sample::new(began - started, began.elapsed()));
                 if started.elapsed() >= time {
                     break;
@@ -215,7 +215,7 @@ pub async fn run(
     while let Some(ended) = tasks.join_next().await {
         samples.extend(ended.context("a client panicked")??);
     }
-    Ok(Seen { samples, elapsed: started.elapsed() })
+    Ok(Measurement { samples, elapsed: started.elapsed() })
 }
 
 /// Creates the objects `from..to` while reporting progress, and returns the time it took.
@@ -232,8 +232,8 @@ pub async fn fill(kind: Kind, address: &Address, from: usize, to: usize) -> Resu
                     return anyhow::Ok(());
                 }
                 let (namespace, name) = (objects::namespace(number), objects::name(number));
-                let object = kind.object(Place { namespace: &namespace, name: &name }, 0);
-                client.done(Question::create(kind.path(&namespace), object)).await?;
+                let object = kind.object(ObjectKey { namespace: &namespace, name: &name }, 0);
+                client.done(ApiRequest::create(kind.path(&namespace), object)).await?;
             }
         });
     }
@@ -241,7 +241,7 @@ pub async fn fill(kind: Kind, address: &Address, from: usize, to: usize) -> Resu
     let mut progress = Progress::new(&format!("create {total} {}", kind.label()), total);
     loop {
         match clock::timeout(Duration::from_millis(200), tasks.join_next()).await {
-            Err(_) => progress.tell((next.load(Ordering::Relaxed).min(to) - from) as u64),
+            Err(_) => progress.report((next.load(Ordering::Relaxed).min(to) - from) as u64),
             Ok(Some(ended)) => ended.context("a client panicked")??,
             Ok(None) => break,
         }
@@ -257,8 +257,8 @@ mod tests {
     #[test]
     fn clients_change_objects_of_their_own() {
         let of = |at: usize| {
-            let asker = Asker { work: Work::Patch, kind: Kind::Pods, run: 0, at, clients: 3, objects: 10 };
-            (0..50).map(|step| asker.question(step).path).collect::<std::collections::BTreeSet<_>>()
+            let generator = Generator { work: Work::Patch, kind: Kind::Pods, run: 0, at, clients: 3, objects: 10 };
+            (0..50).map(|step| generator.api_request(step).path).collect::<std::collections::BTreeSet<_>>()
         };
         let sets = [of(0), of(1), of(2)];
         assert!(sets.iter().all(|set| set.len() == 3), "{sets:?}");

@@ -18,21 +18,21 @@ use pintle_base::clock;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use self::load::{Client, Question, Work};
+use self::load::{ApiRequest, Client, Work};
 use self::objects::{Kind, PER_NAMESPACE};
 use self::report::{Line, Report};
-use self::systems::{Master, System};
+use self::systems::{ControlPlane, System};
 use super::directory::Directory;
-use super::figures::{Figures, median};
 use super::progress::during;
+use super::stats::{Stats, median};
 use super::{or_interrupted, usage, write_json};
 
 /// The pause between measurements, so that one does not affect the next.
-const BREATH: Duration = Duration::from_millis(300);
+const COOL_DOWN: Duration = Duration::from_millis(300);
 /// The idle time after which a server counts as settled.
 const SETTLED: Duration = Duration::from_secs(20);
 /// The number of clients that create CRDs concurrently.
-const DEFINERS: usize = 8;
+const CRD_CLIENTS: usize = 8;
 
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -146,10 +146,10 @@ async fn compare(args: Args) -> Result<()> {
         for (system, lines) in systems.iter().zip(&mut both) {
             eprintln!("{name}: {}", system.name());
             let measured = async {
-                let mut master = system.start(&root.0).await?;
+                let mut plane = system.start(&root.0).await?;
                 match row {
-                    Row::Definitions => definitions(&mut master, args.definitions).await,
-                    _ => cache(&mut master, args.cached).await,
+                    Row::Definitions => definitions(&mut plane, args.definitions).await,
+                    _ => cache(&mut plane, args.cached).await,
                 }
             };
             *lines = measured.await.with_context(|| format!("{name} with {}", system.name()))?;
@@ -171,46 +171,46 @@ fn write(args: &Args, report: &Report) -> Result<()> {
 }
 
 /// Creates the namespaces of `objects` objects, and waits until pods can be created in each.
-async fn namespaces(master: &mut Master, objects: usize) -> Result<()> {
-    let mut client = Client::connect(&master.address).await?;
+async fn namespaces(plane: &mut ControlPlane, objects: usize) -> Result<()> {
+    let mut client = Client::connect(&plane.address).await?;
     let names: Vec<String> = (0..objects).step_by(PER_NAMESPACE).map(objects::namespace).collect();
     for name in &names {
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-        client.done(Question::create("/api/v1/namespaces", namespace)).await?;
+        client.done(ApiRequest::create("/api/v1/namespaces", namespace)).await?;
     }
     for name in &names {
-        master.wait(&format!("/api/v1/namespaces/{name}/serviceaccounts/default")).await?;
+        plane.wait(&format!("/api/v1/namespaces/{name}/serviceaccounts/default")).await?;
     }
     Ok(())
 }
 
-async fn define(client: &mut Client, plural: &str, kind: &str) -> Result<()> {
+async fn create_crd(client: &mut Client, plural: &str, kind: &str) -> Result<()> {
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    client.done(Question::create(path, objects::definition(plural, kind))).await.map(drop)
+    client.done(ApiRequest::create(path, objects::crd(plural, kind))).await.map(drop)
 }
 
 async fn requests(systems: &[System; 2], root: &Path, args: &Args) -> Result<[Vec<Line>; 2]> {
-    let mut masters = Vec::new();
+    let mut planes = Vec::new();
     for system in systems {
         eprintln!("requests: {}", system.name());
-        let master = filled(system, root, args).await;
-        masters.push(master.with_context(|| format!("prepare {} for requests", system.name()))?);
+        let plane = filled(system, root, args).await;
+        planes.push(plane.with_context(|| format!("prepare {} for requests", system.name()))?);
     }
     let mut lines = [Vec::new(), Vec::new()];
     for (row, work) in Row::OF_REQUESTS.into_iter().filter(|(row, _)| args.has(*row)) {
         for kind in args.kinds() {
             let label = format!("{} {}", row.name(), kind.label());
             for &clients in &args.clients {
-                for ((system, master), lines) in systems.iter().zip(&masters).zip(&mut lines) {
+                for ((system, plane), lines) in systems.iter().zip(&planes).zip(&mut lines) {
                     let name = system.name();
-                    let figures = measure(master, args, (work, kind), clients, lines.len()).await;
+                    let figures = measure(plane, args, (work, kind), clients, lines.len()).await;
                     let figures = figures.with_context(|| format!("{label} by {clients} clients with {name}"))?;
-                    let Figures { per_second, p99_ms, .. } = figures;
+                    let Stats { per_second, p99_ms, .. } = figures;
                     eprintln!(
                         "    {label:<16} {clients:>4} clients {name:<8} {per_second:>9.0}/s  p99 {p99_ms:>8.2} ms"
                     );
                     lines.push(Line::Requests { label: label.clone(), clients, figures });
-                    clock::sleep(BREATH).await;
+                    clock::sleep(COOL_DOWN).await;
                 }
             }
         }
@@ -219,52 +219,52 @@ async fn requests(systems: &[System; 2], root: &Path, args: &Args) -> Result<[Ve
 }
 
 /// Starts a system and creates the objects that requests operate on.
-async fn filled(system: &System, root: &Path, args: &Args) -> Result<Master> {
-    let mut master = system.start(root).await?;
-    namespaces(&mut master, args.objects).await?;
+async fn filled(system: &System, root: &Path, args: &Args) -> Result<ControlPlane> {
+    let mut plane = system.start(root).await?;
+    namespaces(&mut plane, args.objects).await?;
     let kinds = args.kinds();
     if kinds.contains(&Kind::Widgets) {
-        define(&mut Client::connect(&master.address).await?, "widgets", "Widget").await?;
-        master.wait(&Kind::Widgets.path("default")).await?;
+        create_crd(&mut Client::connect(&plane.address).await?, "widgets", "Widget").await?;
+        plane.wait(&Kind::Widgets.path("default")).await?;
     }
     for kind in kinds {
-        load::fill(kind, &master.address, 0, args.objects).await?;
+        load::fill(kind, &plane.address, 0, args.objects).await?;
     }
-    Ok(master)
+    Ok(plane)
 }
 
 async fn measure(
-    master: &Master,
+    plane: &ControlPlane,
     args: &Args,
     (work, kind): (Work, Kind),
     clients: usize,
     run: usize,
-) -> Result<Figures> {
+) -> Result<Stats> {
     let (me, time) = (i32::try_from(std::process::id())?, Duration::from_secs(args.seconds));
-    let (before, own) = (master.usage(), usage::seconds(me));
-    let seen = load::run(work, kind, &master.address, clients, time, args.objects, run).await?;
-    let (after, own_after) = (master.usage(), usage::seconds(me));
-    let count = seen.samples.len().max(1) as f64;
-    Ok(Figures {
+    let (before, own) = (plane.usage(), usage::seconds(me));
+    let measurement = load::run(work, kind, &plane.address, clients, time, args.objects, run).await?;
+    let (after, own_after) = (plane.usage(), usage::seconds(me));
+    let count = measurement.samples.len().max(1) as f64;
+    Ok(Stats {
         cpu_us: (after.cpu_seconds - before.cpu_seconds).max(0.0) * 1e6 / count,
         client_cpu_us: (own_after - own).max(0.0) * 1e6 / count,
         memory_mb: after.memory_mb,
-        ..Figures::of(&seen.samples, seen.elapsed)
+        ..Stats::of(&measurement.samples, measurement.elapsed)
     })
 }
 
 /// Creates CRDs and waits until each is served.
-async fn definitions(master: &mut Master, count: usize) -> Result<Vec<Line>> {
+async fn definitions(plane: &mut ControlPlane, count: usize) -> Result<Vec<Line>> {
     during("let it settle", clock::sleep(SETTLED)).await;
-    let idle = master.usage().memory_mb;
+    let idle = plane.usage().memory_mb;
     let began = clock::now();
     let mut tasks = JoinSet::new();
-    for first in 0..DEFINERS {
-        let address = master.address.clone();
+    for first in 0..CRD_CLIENTS {
+        let address = plane.address.clone();
         tasks.spawn(async move {
             let mut client = Client::connect(&address).await?;
-            for at in (first..count).step_by(DEFINERS) {
-                define(&mut client, &format!("thing{at}s"), &format!("Thing{at}")).await?;
+            for at in (first..count).step_by(CRD_CLIENTS) {
+                create_crd(&mut client, &format!("thing{at}s"), &format!("Thing{at}")).await?;
             }
             anyhow::Ok(())
         });
@@ -274,7 +274,7 @@ async fn definitions(master: &mut Master, count: usize) -> Result<Vec<Line>> {
     }
     let created = began.elapsed();
     for at in 0..count {
-        master.wait(&format!("/apis/bench.pintle.dev/v1/thing{at}s")).await?;
+        plane.wait(&format!("/apis/bench.pintle.dev/v1/thing{at}s")).await?;
     }
     let served = began.elapsed();
     during("let it settle", clock::sleep(SETTLED)).await;
@@ -283,33 +283,33 @@ async fn definitions(master: &mut Master, count: usize) -> Result<Vec<Line>> {
         Line::single("idle: memory, MB".to_owned(), idle),
         Line::single(what("created, s"), created.as_secs_f64()),
         Line::single(what("all served, s"), served.as_secs_f64()),
-        Line::single(what("memory, MB"), master.usage().memory_mb),
+        Line::single(what("memory, MB"), plane.usage().memory_mb),
     ])
 }
 
 /// Measures an API server with many pods in its watch cache.
-async fn cache(master: &mut Master, count: usize) -> Result<Vec<Line>> {
-    namespaces(master, count).await?;
-    let filled = load::fill(Kind::Pods, &master.address, 0, count).await?;
+async fn cache(plane: &mut ControlPlane, count: usize) -> Result<Vec<Line>> {
+    namespaces(plane, count).await?;
+    let filled = load::fill(Kind::Pods, &plane.address, 0, count).await?;
     during("let it settle", clock::sleep(SETTLED)).await;
     let what = |text: &str| format!("{count} pods: {text}");
     let mut lines = vec![
         Line::single(what("created by 32 clients, s"), filled.as_secs_f64()),
-        Line::single(what("memory, MB"), master.usage().memory_mb),
+        Line::single(what("memory, MB"), plane.usage().memory_mb),
     ];
     let all = "/api/v1/pods?resourceVersion=0";
     let mut took = Vec::new();
     for _ in 0..3 {
-        let (began, mut client) = (clock::now(), Client::connect(&master.address).await?);
-        client.done(Question::get(all)).await?;
+        let (began, mut client) = (clock::now(), Client::connect(&plane.address).await?);
+        client.done(ApiRequest::get(all)).await?;
         took.push(began.elapsed().as_secs_f64());
     }
     lines.push(Line::single(what("list of all, s"), median(took.into_iter()).unwrap_or_default()));
-    lines.push(Line::single(what("memory after lists, MB"), master.usage().memory_mb));
+    lines.push(Line::single(what("memory after lists, MB"), plane.usage().memory_mb));
     let last = format!("{}/{}", Kind::Pods.path(&objects::namespace(count - 1)), objects::name(count - 1));
-    let restarted = master.restart(&format!("{last}?resourceVersion=0")).await?;
+    let restarted = plane.restart(&format!("{last}?resourceVersion=0")).await?;
     lines.push(Line::single(what("restart to the first read of the cache, s"), restarted.as_secs_f64()));
     during("let it settle", clock::sleep(SETTLED)).await;
-    lines.push(Line::single(what("memory after the restart, MB"), master.usage().memory_mb));
+    lines.push(Line::single(what("memory after the restart, MB"), plane.usage().memory_mb));
     Ok(lines)
 }

@@ -17,7 +17,7 @@ pub enum Kind {
 
 /// The namespace and name of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place<'a> {
+pub struct ObjectKey<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
 }
@@ -48,10 +48,10 @@ impl Kind {
     }
 
     /// An object as its owner writes it; `step` makes one version of it different from another.
-    pub fn object(self, place: Place<'_>, step: u64) -> Value {
+    pub fn object(self, key: ObjectKey<'_>, step: u64) -> Value {
         let metadata = json!({
-            "name": place.name, "namespace": place.namespace,
-            "labels": {"app.kubernetes.io/name": "shop", "app.kubernetes.io/instance": place.name,
+            "name": key.name, "namespace": key.namespace,
+            "labels": {"app.kubernetes.io/name": "shop", "app.kubernetes.io/instance": key.name,
                 "app.kubernetes.io/version": "1.4.2", "app.kubernetes.io/managed-by": "bench", "step": step.to_string()},
             "annotations": {"prometheus.io/scrape": "true", "prometheus.io/port": "8080",
                 "checksum/config": "6c2f5a0f3b6d4d1f9e0a4f2bb6d2e7f1c1a8b79a2f6d5c3e4b1a09f8e7d6c5b4"}});
@@ -72,14 +72,14 @@ impl Kind {
             Self::Widgets => {
                 json!({"apiVersion": "bench.pintle.dev/v1", "kind": "Widget", "metadata": metadata, "spec": {
                 "replicas": 3, "image": "registry.example/shop:1.4.2", "settings": variables,
-                "selector": {"matchLabels": {"app": place.name}}}})
+                "selector": {"matchLabels": {"app": key.name}}}})
             }
         }
     }
 }
 
 /// Returns a CRD. The CRDs of one benchmark differ only in their names.
-pub fn definition(plural: &str, kind: &str) -> Value {
+pub fn crd(plural: &str, kind: &str) -> Value {
     let text = json!({"type": "string"});
     let schema = json!({"type": "object", "required": ["spec"], "properties": {
         "spec": {"type": "object", "required": ["image"], "properties": {

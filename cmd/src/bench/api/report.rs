@@ -4,14 +4,14 @@ use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 
-use crate::bench::figures::{COLUMNS, Column, Figures, ratio};
+use crate::bench::stats::{COLUMNS, Column, Stats, ratio};
 
 /// One result of one system. Both systems use the same labels.
 pub enum Line {
     Requests {
         label: String,
         clients: usize,
-        figures: Figures,
+        figures: Stats,
     },
     /// A single value, with its unit in the label.
     Single {
@@ -37,7 +37,7 @@ fn columns() -> impl Iterator<Item = &'static Column> {
 #[derive(Default)]
 pub struct Report {
     title: String,
-    requests: Vec<(String, usize, [Figures; 2])>,
+    requests: Vec<(String, usize, [Stats; 2])>,
     singles: Vec<(String, [f64; 2])>,
 }
 
@@ -111,7 +111,7 @@ impl Report {
     }
 
     pub fn json(&self) -> Value {
-        let figures = |figures: &Figures| -> Value {
+        let figures = |figures: &Stats| -> Value {
             columns().map(|(_, name, _, value)| ((*name).to_owned(), json!(value(figures)))).collect()
         };
         let requests: Vec<Value> = self
@@ -140,7 +140,7 @@ mod tests {
         let requests = |per_second| Line::Requests {
             label: "get pods".into(),
             clients: 32,
-            figures: Figures { per_second, p99_ms: 1.5, ..Figures::default() },
+            figures: Stats { per_second, p99_ms: 1.5, ..Stats::default() },
         };
         let single = |value| Line::single("memory, MB".into(), value);
         let mut report = Report::new("Kubernetes v1.36.3");

@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use pintle_base::{clock, ports};
 use rcgen::KeyPair;
 
-use super::load::{Address, Client, Question};
+use super::load::{Address, ApiRequest, Client};
 use crate::bench::directory::Directory;
 use crate::bench::usage;
 use crate::cluster::settings;
@@ -58,7 +58,7 @@ impl System {
     }
 
     /// Starts it with its data below `root`, and waits until it serves and its controllers work.
-    pub async fn start(&self, root: &Path) -> Result<Master> {
+    pub async fn start(&self, root: &Path) -> Result<ControlPlane> {
         let directory = Directory::new(root.join(self.name()))?;
         let authority = Authority::load_or_create(&directory.0.join("pki"), "bench")?;
         let subject = |name, organizations| Subject { common_name: name, organizations, names: &[] };
@@ -72,9 +72,9 @@ impl System {
             }
         };
         let address = Address { api: address(0), tls: authority.client_config(&admin, &["h2"])? };
-        let mut master = Master { programs, address, _directory: directory };
-        master.serve().await?;
-        Ok(master)
+        let mut plane = ControlPlane { programs, address, _directory: directory };
+        plane.serve().await?;
+        Ok(plane)
     }
 }
 
@@ -245,14 +245,14 @@ pub struct Usage {
 }
 
 /// The processes of one system.
-pub struct Master {
+pub struct ControlPlane {
     programs: Vec<Program>,
     pub address: Address,
     /// Removed after the processes are gone.
     _directory: Directory,
 }
 
-impl Master {
+impl ControlPlane {
     async fn serve(&mut self) -> Result<()> {
         for at in 0..self.programs.len() {
             self.programs[at].start()?;
@@ -270,7 +270,7 @@ impl Master {
         loop {
             self.programs.iter_mut().filter(|program| program.child.is_some()).try_for_each(Program::runs)?;
             let there = async {
-                let (status, _) = Client::connect(&self.address).await?.ask(Question::get(path)).await?;
+                let (status, _) = Client::connect(&self.address).await?.send(ApiRequest::get(path)).await?;
                 anyhow::Ok(status == 200)
             };
             if there.await.unwrap_or(false) {

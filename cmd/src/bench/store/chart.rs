@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use crate::bench::figures;
+use crate::bench::stats;
 
 /// The target for a measurement.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -65,7 +65,7 @@ pub struct Line {
 
 impl Line {
     fn ratio(&self) -> Option<f64> {
-        figures::ratio(self.ours, self.theirs)
+        stats::ratio(self.ours, self.theirs)
     }
 
     /// Returns `met`, `missed` or `not measured`.
@@ -97,7 +97,7 @@ const HEIGHT: f64 = 26.0;
 const MOST: f64 = 8.0;
 
 /// Returns a factor's position on the logarithmic axis: twice as good is as far from the middle as half as good.
-fn place(factor: f64) -> f64 {
+fn position(factor: f64) -> f64 {
     LEFT + WIDTH * (1.0 + factor.clamp(1.0 / MOST, MOST).log2() / MOST.log2()) / 2.0
 }
 
@@ -125,10 +125,10 @@ pub fn svg(title: &str, lines: &[Line]) -> String {
             let _ = writeln!(text, "<text x=\"{LEFT}\" y=\"{:.0}\">not measured</text>", y + 16.0);
             continue;
         };
-        let end = place(line.goal.advantage(ratio));
-        let (from, width) = (end.min(place(1.0)), (end - place(1.0)).abs());
+        let end = position(line.goal.advantage(ratio));
+        let (from, width) = (end.min(position(1.0)), (end - position(1.0)).abs());
         let class = line.verdict();
-        let goal = place(line.goal.advantage(line.goal.bound(line.theirs)));
+        let goal = position(line.goal.advantage(line.goal.bound(line.theirs)));
         let _ = writeln!(
             text,
             "<rect class=\"{class}\" x=\"{from:.1}\" y=\"{:.0}\" width=\"{width:.1}\" height=\"16\"/>\
@@ -142,7 +142,7 @@ pub fn svg(title: &str, lines: &[Line]) -> String {
             line.theirs,
         );
     }
-    let middle = place(1.0);
+    let middle = position(1.0);
     let _ =
         writeln!(text, "<line class=\"axis\" x1=\"{middle}\" x2=\"{middle}\" y1=\"46\" y2=\"{bottom:.0}\"/>\n</svg>");
     text
@@ -167,11 +167,11 @@ mod tests {
 
     #[test]
     fn less_is_drawn_to_the_right_where_less_is_better() {
-        assert!(place(Goal::AtMost(0.5).advantage(0.25)) > place(1.0));
-        assert!(place(Goal::AtLeast(2.0).advantage(0.25)) < place(1.0));
+        assert!(position(Goal::AtMost(0.5).advantage(0.25)) > position(1.0));
+        assert!(position(Goal::AtLeast(2.0).advantage(0.25)) < position(1.0));
         // An absolute goal is drawn at the ratio between its bound and etcd's value.
         assert!((Goal::OwnAtMost(1.1).advantage(Goal::OwnAtMost(1.1).bound(2.2)) - 2.0).abs() < 1e-9);
-        assert!((place(1e9) - (LEFT + WIDTH)).abs() < 1e-6);
+        assert!((position(1e9) - (LEFT + WIDTH)).abs() < 1e-6);
     }
 
     #[test]

@@ -14,14 +14,14 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 use super::chart::Goal;
-use super::life::Point;
+use super::lifecycle::Point;
 use super::plan::{Row, Sizes};
 use super::systems::System;
 
 /// Pause between two attempts of the writer. Attempts overlap: a member may hold a put until it knows a leader.
 const ATTEMPT: Duration = Duration::from_millis(10);
 /// A cluster that accepts no write within this time has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between full recovery and the next kill, in election timeouts.
 const QUIET: u32 = 3;
 
@@ -69,7 +69,7 @@ pub async fn failovers(system: &System, sizes: &Sizes, dir: &Path) -> Result<Vec
 /// The times without writes, one for each kill.
 async fn gaps(system: &System, timing: Timing, kills: usize, dir: &Path) -> Result<Vec<Duration>> {
     let Timing { heartbeat, election } = timing;
-    let mut cluster = system.place(3, dir)?;
+    let mut cluster = system.new_cluster(3, dir)?;
     cluster.add_flags(&[format!("--heartbeat-interval={heartbeat}"), format!("--election-timeout={election}")]);
     cluster.start().await?;
     let mut gaps = Vec::new();
@@ -93,7 +93,7 @@ async fn gaps(system: &System, timing: Timing, kills: usize, dir: &Path) -> Resu
 
 /// Returns once one of the members has acknowledged a put.
 async fn first_write(writers: &[KvClient<Channel>]) -> Result<()> {
-    let deadline = clock::now() + PATIENCE;
+    let deadline = clock::now() + TIMEOUT;
     let mut puts = JoinSet::new();
     while clock::now() < deadline {
         for writer in writers {
@@ -111,7 +111,7 @@ async fn first_write(writers: &[KvClient<Channel>]) -> Result<()> {
         }
         clock::sleep_until(next).await;
     }
-    bail!("no write within {} s after the leader was killed", PATIENCE.as_secs())
+    bail!("no write within {} s after the leader was killed", TIMEOUT.as_secs())
 }
 
 #[cfg(test)]

@@ -12,21 +12,21 @@ use anyhow::{Context, Result, bail};
 use pintle_base::clock::{self, Instant};
 use tokio::task::JoinSet;
 
-use super::requests::{Asker, Data, Fill, Workload};
+use super::requests::{Data, Fill, Generator, Workload};
 use super::wire::{Event, Messages, Wire};
-use crate::bench::figures::Sample;
 use crate::bench::progress::Progress;
+use crate::bench::stats::Sample;
 
 /// Clients that share one connection, unless that makes fewer connections than `CONNECTIONS_MIN`, as a kube-apiserver's callers do.
 const PER_CONNECTION: usize = 16;
 const CONNECTIONS_MIN: usize = 6;
 /// The timeout for outstanding responses.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of clients that populate a store, each with one large transaction in flight.
 const FILLERS: usize = 24;
 
 /// The samples of one measurement.
-pub struct Seen {
+pub struct Measurement {
     pub samples: Vec<Sample>,
     pub elapsed: Duration,
 }
@@ -67,7 +67,7 @@ impl Running {
             let slots = (0..here).map(|slot| {
                 // Paced clients begin spread over the first pause.
                 let part = (slot * count + at) as f64 / clients as f64;
-                Slot::new(Asker::new(workload.clone(), data), started + pause.unwrap_or_default().mul_f64(part))
+                Slot::new(Generator::new(workload.clone(), data), started + pause.unwrap_or_default().mul_f64(part))
             });
             let slots = slots.collect();
             tasks.spawn(
@@ -92,7 +92,7 @@ impl Running {
     }
 
     /// Stops the clients and waits for the responses in flight.
-    pub async fn end(mut self) -> Result<Seen> {
+    pub async fn end(mut self) -> Result<Measurement> {
         self.over.store(true, Ordering::Relaxed);
         let mut samples = Vec::new();
         let all = async {
@@ -101,11 +101,11 @@ impl Running {
             }
             anyhow::Ok(())
         };
-        clock::timeout(PATIENCE, all).await.with_context(|| format!("no response for {} s", PATIENCE.as_secs()))??;
+        clock::timeout(TIMEOUT, all).await.with_context(|| format!("no response for {} s", TIMEOUT.as_secs()))??;
         if samples.is_empty() {
             bail!("no request was answered in time");
         }
-        Ok(Seen { samples, elapsed: self.started.elapsed() })
+        Ok(Measurement { samples, elapsed: self.started.elapsed() })
     }
 }
 
@@ -116,7 +116,7 @@ pub async fn run(
     clients: usize,
     time: Duration,
     data: Data,
-) -> Result<Seen> {
+) -> Result<Measurement> {
     let mut running = Running::start(workload, addresses, clients, data, None).await?;
     running.work(time).await?;
     running.end().await
@@ -131,7 +131,7 @@ pub async fn fill(addresses: &[String], data: Data, passes: u64, what: &str) -> 
     loop {
         let ended = match clock::timeout(Duration::from_millis(100), running.tasks.join_next()).await {
             Err(_) => {
-                progress.tell(next.load(Ordering::Relaxed).min(data.keys * passes));
+                progress.report(next.load(Ordering::Relaxed).min(data.keys * passes));
                 continue;
             }
             Ok(ended) => ended,
@@ -147,7 +147,7 @@ pub async fn fill(addresses: &[String], data: Data, passes: u64, what: &str) -> 
 
 /// One client of a connection.
 struct Slot {
-    asker: Asker,
+    generator: Generator,
     /// Whether a request is in flight.
     busy: bool,
     /// Whether the client has sent its last request.
@@ -158,20 +158,20 @@ struct Slot {
     /// Its stream, if that lasts longer than a request.
     stream: Option<u32>,
     messages: Messages,
-    answers: usize,
+    responses: usize,
 }
 
 impl Slot {
-    fn new(asker: Asker, due: Instant) -> Self {
+    fn new(generator: Generator, due: Instant) -> Self {
         Self {
-            asker,
+            generator,
             busy: false,
             done: false,
             began: due,
             due,
             stream: None,
             messages: Messages::default(),
-            answers: 0,
+            responses: 0,
         }
     }
 }
@@ -195,7 +195,7 @@ impl Connection {
             let over = self.over.load(Ordering::Relaxed);
             for at in 0..self.slots.len() {
                 if !self.slots[at].busy && !self.slots[at].done && (over || self.slots[at].due <= now) {
-                    self.ask(at, now, over, &mut message)?;
+                    self.next_request(at, now, over, &mut message)?;
                 }
             }
             if self.slots.iter().all(|slot| slot.done) {
@@ -205,7 +205,7 @@ impl Connection {
             let due = idle.map(|slot| slot.due).min();
             self.wire.turn(due).await?;
             while let Some(event) = self.wire.event()? {
-                let Some(at) = self.heard(event)? else { continue };
+                let Some(at) = self.handle_event(event)? else { continue };
                 let now = clock::now();
                 let slot = &mut self.slots[at];
                 slot.busy = false;
@@ -217,16 +217,16 @@ impl Connection {
                 }
                 let over = self.over.load(Ordering::Relaxed);
                 if over || self.slots[at].due <= now {
-                    self.ask(at, now, over, &mut message)?;
+                    self.next_request(at, now, over, &mut message)?;
                 }
             }
         }
     }
 
-    fn ask(&mut self, at: usize, now: Instant, over: bool, message: &mut Vec<u8>) -> Result<()> {
+    fn next_request(&mut self, at: usize, now: Instant, over: bool, message: &mut Vec<u8>) -> Result<()> {
         let slot = &mut self.slots[at];
         message.clear();
-        let call = if over { None } else { slot.asker.ask(message)? };
+        let call = if over { None } else { slot.generator.next_request(message)? };
         let Some(call) = call else {
             slot.done = true;
             return Ok(());
@@ -234,7 +234,7 @@ impl Connection {
         // Timer granularity is not the server's fault, but a longer delay is (coordinated omission).
         slot.began = if self.pause.is_some() && now - slot.due > GRAIN { slot.due } else { now };
         slot.busy = true;
-        slot.answers = 0;
+        slot.responses = 0;
         let stream = match slot.stream.filter(|_| call.stays) {
             Some(stream) => stream,
             None => {
@@ -249,22 +249,22 @@ impl Connection {
     }
 
     /// Handles an event, and returns the slot whose request it completes.
-    fn heard(&mut self, event: Event) -> Result<Option<usize>> {
+    fn handle_event(&mut self, event: Event) -> Result<Option<usize>> {
         match event {
             Event::Data { stream, bytes } => {
                 let Some(&at) = self.streams.get(&stream) else { return Ok(None) };
-                let Slot { asker, messages, answers, stream: lasting, .. } = &mut self.slots[at];
+                let Slot { generator, messages, responses, stream: lasting, .. } = &mut self.slots[at];
                 messages.take(&bytes, |message| {
-                    *answers += 1;
-                    asker.hear(message)
+                    *responses += 1;
+                    generator.check_response(message)
                 })?;
-                Ok((*lasting == Some(stream) && *answers > 0).then_some(at))
+                Ok((*lasting == Some(stream) && *responses > 0).then_some(at))
             }
             Event::Ended { stream } => {
                 let Some(at) = self.streams.remove(&stream) else { return Ok(None) };
                 let slot = &self.slots[at];
-                if slot.stream == Some(stream) || slot.answers != 1 {
-                    bail!("a request was refused: {}", slot.asker.name());
+                if slot.stream == Some(stream) || slot.responses != 1 {
+                    bail!("a request was refused: {}", slot.generator.name());
                 }
                 Ok(Some(at))
             }

@@ -5,7 +5,7 @@
 
 mod chart;
 mod failover;
-mod life;
+mod lifecycle;
 mod load;
 mod plan;
 mod report;
@@ -28,7 +28,7 @@ use self::requests::Data;
 use self::systems::{Cluster, System};
 use self::watch::Watchers;
 use super::directory::Directory;
-use super::figures::Figures;
+use super::stats::Stats;
 use super::{or_interrupted, usage};
 
 pub use self::plan::Args;
@@ -36,7 +36,7 @@ pub use self::plan::Args;
 /// The name prefix of a run's directory in the system's temporary directory.
 const PREFIX: &str = "pintle-bench-store-";
 /// The pause between measurements, so that one does not affect the next.
-const BREATH: Duration = Duration::from_millis(200);
+const COOL_DOWN: Duration = Duration::from_millis(200);
 
 /// One measurement of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ async fn compare(args: Args) -> Result<()> {
         requests(&systems, &sizes, &root, &mut report).await?;
         write(&args, &report)?;
     }
-    lives(&systems, &sizes, &root, &mut report, &|report| write(&args, report)).await?;
+    lifecycles(&systems, &sizes, &root, &mut report, &|report| write(&args, report)).await?;
     print!("{}", report.text());
     Ok(())
 }
@@ -99,7 +99,7 @@ async fn requests(systems: &[System; 2], sizes: &Sizes, root: &Directory, report
                 let system = &systems[which];
                 eprintln!("run {} of {}: requests to {members} members of {}", run + 1, sizes.runs, system.name);
                 let dir = root.0.join(system.name);
-                let mut cluster = system.place(members, &dir)?;
+                let mut cluster = system.new_cluster(members, &dir)?;
                 cluster.start().await?;
                 one_cluster(&mut cluster, members, sizes, |case, figures| report.add(case, which, figures)).await?;
             }
@@ -113,7 +113,7 @@ async fn one_cluster(
     cluster: &mut Cluster,
     members: usize,
     sizes: &Sizes,
-    mut add: impl FnMut(Case, Figures),
+    mut add: impl FnMut(Case, Stats),
 ) -> Result<()> {
     let data = Data { keys: sizes.load_keys, value_bytes: sizes.value_bytes };
     load::fill(&cluster.addresses().await?, data, 1, &format!("fill {}", cluster.system.name)).await?;
@@ -123,7 +123,7 @@ async fn one_cluster(
         let figures = measure(cluster, case, data, sizes.time).await;
         let figures = figures.with_context(|| format!("{} of {}", row.name(), cluster.system.name))?;
         let (name, what) = (row.name(), row.clients());
-        let Figures { per_second, p99_ms, .. } = figures;
+        let Stats { per_second, p99_ms, .. } = figures;
         let left = cases.len() - at - 1;
         eprintln!("    {name:<12} {clients:>6} {what:<8} {per_second:>9.0}/s  p99 {p99_ms:>8.2} ms   {left} more");
         add(case, figures);
@@ -131,7 +131,7 @@ async fn one_cluster(
     Ok(())
 }
 
-async fn measure(cluster: &mut Cluster, case: Case, data: Data, time: Duration) -> Result<Figures> {
+async fn measure(cluster: &mut Cluster, case: Case, data: Data, time: Duration) -> Result<Stats> {
     let addresses = cluster.addresses().await?;
     let me = i32::try_from(std::process::id())?;
     let mut watchers = match case.row.watched_keys() {
@@ -139,7 +139,7 @@ async fn measure(cluster: &mut Cluster, case: Case, data: Data, time: Duration) 
         None => None,
     };
     let (before, synced, own) = (cluster.usage(), cluster.syncs().await?, usage::seconds(me));
-    let seen = match (&mut watchers, case.row.workload()) {
+    let measurement = match (&mut watchers, case.row.workload()) {
         (Some(watchers), _) => watchers.events(time).await?,
         (None, Some(workload)) => load::run(&workload, &addresses, case.clients, time, data).await?,
         (None, None) => anyhow::bail!("{} is no load", case.row.name()),
@@ -149,14 +149,14 @@ async fn measure(cluster: &mut Cluster, case: Case, data: Data, time: Duration) 
     if case.row == Row::KeepAlive {
         revoke_all(cluster).await.context("end the leases of a benchmark")?;
     }
-    clock::sleep(BREATH).await;
-    let mut figures = Figures::of(&seen.samples, seen.elapsed);
-    let count = seen.samples.len().max(1) as f64;
+    clock::sleep(COOL_DOWN).await;
+    let mut figures = Stats::of(&measurement.samples, measurement.elapsed);
+    let count = measurement.samples.len().max(1) as f64;
     figures.cpu_us = (after.cpu_seconds - before.cpu_seconds).max(0.0) * 1e6 / count;
     figures.client_cpu_us = (own_after - own).max(0.0) * 1e6 / count;
     figures.memory_mb = after.memory_bytes as f64 / 1e6;
     figures.disk_mb = after.disk_bytes as f64 / 1e6;
-    figures.syncs_per_second = (synced_after - synced) / seen.elapsed.as_secs_f64();
+    figures.syncs_per_second = (synced_after - synced) / measurement.elapsed.as_secs_f64();
     Ok(figures)
 }
 
@@ -171,12 +171,12 @@ async fn revoke_all(cluster: &Cluster) -> Result<()> {
 }
 
 /// Runs each lifecycle scenario once per system, and calls `save` when both have completed it.
-async fn lives(
+async fn lifecycles(
     systems: &[System; 2],
     sizes: &Sizes,
     root: &Directory,
     report: &mut Report,
-    tell: &dyn Fn(&Report) -> Result<()>,
+    save: &dyn Fn(&Report) -> Result<()>,
 ) -> Result<()> {
     let many: Vec<Row> =
         [Row::Memory, Row::Restart, Row::Compaction].into_iter().filter(|row| sizes.has(*row)).collect();
@@ -184,22 +184,22 @@ async fn lives(
         let mut both = Vec::new();
         for system in systems {
             eprintln!("{} keys in {}", sizes.keys, system.name);
-            let points = life::many_keys(system, sizes, &many, &root.0.join(system.name)).await;
+            let points = lifecycle::many_keys(system, sizes, &many, &root.0.join(system.name)).await;
             both.push(points.with_context(|| format!("many keys in {}", system.name))?);
         }
         report.pair(both);
-        tell(report)?;
+        save(report)?;
     }
     for &gb in sizes.gb.iter().filter(|_| sizes.has(Row::Database)) {
         let mut both = Vec::new();
         for system in systems {
             eprintln!("{gb} GB in {}", system.name);
-            let place = Directory::new(root.0.join(system.name))?;
-            let points = life::large(system, gb, sizes, &place.0).await;
+            let directory = Directory::new(root.0.join(system.name))?;
+            let points = lifecycle::large(system, gb, sizes, &directory.0).await;
             both.push(points.with_context(|| format!("{gb} GB in {}", system.name))?);
         }
         report.pair(both);
-        tell(report)?;
+        save(report)?;
     }
     if sizes.has(Row::Failover) {
         let mut both = Vec::new();
@@ -209,17 +209,17 @@ async fn lives(
             both.push(points.with_context(|| format!("kill leaders of {}", system.name))?);
         }
         report.pair(both);
-        tell(report)?;
+        save(report)?;
     }
     if sizes.has(Row::Overwrite) {
         let mut both = Vec::new();
         for system in systems {
             eprintln!("{} keys of {}, overwritten {} times", sizes.overwrite_keys, system.name, sizes.overwrite_times);
-            let points = life::overwritten(system, sizes, &root.0.join(system.name)).await;
+            let points = lifecycle::overwritten(system, sizes, &root.0.join(system.name)).await;
             both.push(points.with_context(|| format!("overwrite keys of {}", system.name))?);
         }
         report.pair(both);
-        tell(report)?;
+        save(report)?;
     }
     Ok(())
 }

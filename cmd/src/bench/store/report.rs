@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::Case;
 use super::chart::{self, Goal, Line};
-use super::life::Point;
+use super::lifecycle::Point;
 use super::plan::{Row, Sizes};
-use crate::bench::figures::{COLUMNS, Column, Figures, medians, ratio};
+use crate::bench::stats::{COLUMNS, Column, Stats, medians, ratio};
 
 const SYSTEMS: [&str; 2] = ["pintle", "etcd"];
 
@@ -26,7 +26,7 @@ pub struct Report {
     title: String,
     sizes: Sizes,
     /// The runs of both systems, for each case.
-    requests: Vec<(Case, [Vec<Figures>; 2])>,
+    requests: Vec<(Case, [Vec<Stats>; 2])>,
     pairs: Vec<Pair>,
 }
 
@@ -37,7 +37,7 @@ impl Report {
     }
 
     /// Adds one run of a case. `which` is the index of the system.
-    pub fn add(&mut self, case: Case, which: usize, figures: Figures) {
+    pub fn add(&mut self, case: Case, which: usize, figures: Stats) {
         if let Some((_, runs)) = self.requests.iter_mut().find(|(other, _)| *other == case) {
             return runs[which].push(figures);
         }
@@ -56,9 +56,8 @@ impl Report {
         }
     }
 
-    fn cases(&self) -> Vec<(Case, [Figures; 2])> {
-        let both =
-            |(case, [ours, theirs]): &(Case, [Vec<Figures>; 2])| Some((*case, [medians(ours)?, medians(theirs)?]));
+    fn cases(&self) -> Vec<(Case, [Stats; 2])> {
+        let both = |(case, [ours, theirs]): &(Case, [Vec<Stats>; 2])| Some((*case, [medians(ours)?, medians(theirs)?]));
         self.requests.iter().filter_map(both).collect()
     }
 
@@ -149,7 +148,7 @@ impl Report {
     }
 
     pub fn json(&self) -> Value {
-        let figures = |figures: &Figures| -> Value {
+        let figures = |figures: &Stats| -> Value {
             COLUMNS.iter().map(|(_, name, _, value)| ((*name).to_owned(), json!(value(figures)))).collect()
         };
         let requests = self.cases().iter().map(|(case, [ours, theirs])| {
@@ -176,7 +175,7 @@ fn part(ours: f64, theirs: f64) -> String {
     ratio(ours, theirs).map_or("-".to_owned(), |ratio| format!("{ratio:.2}"))
 }
 
-fn requests_table(cases: &[(Case, [Figures; 2])]) -> String {
+fn requests_table(cases: &[(Case, [Stats; 2])]) -> String {
     let mut text = format!("\n{:>7} {:<13} {:>8} {:<7}", "members", "row", "clients", "system");
     for (name, ..) in COLUMNS {
         let _ = write!(text, " {name:>10}");
@@ -200,16 +199,16 @@ fn requests_table(cases: &[(Case, [Figures; 2])]) -> String {
 }
 
 /// Returns the results of a case that have a goal. Goals apply to three members only.
-fn goals_of((case, [ours, theirs]): &(Case, [Figures; 2])) -> Vec<Line> {
+fn goals_of((case, [ours, theirs]): &(Case, [Stats; 2])) -> Vec<Line> {
     let mut lines = Vec::new();
     if case.members != 3 {
         return lines;
     }
-    let mut line = |what: &str, goal: Goal, value: fn(&Figures) -> f64| {
+    let mut line = |what: &str, goal: Goal, value: fn(&Stats) -> f64| {
         let label = format!("{} {what}, {} {}", case.row.name(), case.clients, case.row.clients());
         lines.push(Line { label, ours: value(ours), theirs: value(theirs), goal });
     };
-    let (per_second, p99): (fn(&Figures) -> f64, fn(&Figures) -> f64) =
+    let (per_second, p99): (fn(&Stats) -> f64, fn(&Stats) -> f64) =
         (|figures| figures.per_second, |figures| figures.p99_ms);
     match (case.row, case.clients) {
         (Row::Put | Row::Txn, 256 | 1000) => line("per second", Goal::AtLeast(2.0), per_second),
@@ -279,7 +278,7 @@ mod tests {
         };
         let mut report = Report::new("etcd Version: 3.5", sizes);
         let case = Case { members: 3, row: Row::Put, clients: 64 };
-        let put = |per_second, p99_ms| Figures { per_second, p99_ms, cpu_us: 10.0, ..Figures::default() };
+        let put = |per_second, p99_ms| Stats { per_second, p99_ms, cpu_us: 10.0, ..Stats::default() };
         for per_second in [10.0, 40.0, 20.0] {
             report.add(case, 0, put(per_second, 2.0));
         }
@@ -306,13 +305,13 @@ mod tests {
     #[test]
     fn goals_are_met_or_missed() {
         let goals = report().goals();
-        let told = |line: &Line| (line.label.clone(), line.verdict());
+        let reported = |line: &Line| (line.label.clone(), line.verdict());
         let want = [
             ("put p99 ms, 64 clients".to_owned(), "met"),
             ("put CPU us, 64 clients".to_owned(), "missed"),
             ("resident".to_owned(), "missed"),
         ];
-        assert_eq!(goals.iter().map(told).collect::<Vec<_>>(), want);
+        assert_eq!(goals.iter().map(reported).collect::<Vec<_>>(), want);
     }
 
     #[test]
@@ -333,7 +332,7 @@ mod tests {
     #[test]
     fn a_command_line_says_nothing_about_where_things_lie_here() {
         let words = ["/x/y/pintle", "bench", "store", "--against", "/a/etcd", "--svg=/b/c.svg", "--quick"];
-        let told = command(words.into_iter().map(str::to_owned));
-        assert_eq!(told, "pintle bench store --against etcd --svg=c.svg --quick");
+        let reported = command(words.into_iter().map(str::to_owned));
+        assert_eq!(reported, "pintle bench store --against etcd --svg=c.svg --quick");
     }
 }

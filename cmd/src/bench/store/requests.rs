@@ -9,7 +9,7 @@ use bytes::Bytes;
 use pintle_base::rng;
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pintle_proto::etcdserverpb::request_op::Request as Op;
-use pintle_proto::etcdserverpb::response_op::Response as Answer;
+use pintle_proto::etcdserverpb::response_op::Response as OpResponse;
 use pintle_proto::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest,
     RangeRequest, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
@@ -87,10 +87,10 @@ const fn call(path: &'static str) -> Option<Call> {
 }
 
 /// Generates the requests of one client and checks their responses.
-pub struct Asker {
+pub struct Generator {
     workload: Workload,
     data: Data,
-    asked: Asked,
+    sent: Sent,
     /// Revisions of keys it has seen.
     known: HashMap<u64, i64>,
     page: Page,
@@ -98,7 +98,7 @@ pub struct Asker {
 }
 
 #[derive(Clone, Copy)]
-enum Asked {
+enum Sent {
     Nothing,
     Put,
     Txn(u64),
@@ -119,28 +119,28 @@ struct Page {
     seen: u64,
 }
 
-impl Asker {
+impl Generator {
     pub fn new(workload: Workload, data: Data) -> Self {
-        Self { workload, data, asked: Asked::Nothing, known: HashMap::new(), page: Page::default(), lease: 0 }
+        Self { workload, data, sent: Sent::Nothing, known: HashMap::new(), page: Page::default(), lease: 0 }
     }
 
     /// Describes the last request, for error messages.
     pub fn name(&self) -> &'static str {
-        match self.asked {
-            Asked::Nothing => "nothing",
-            Asked::Put => "a put",
-            Asked::Txn(_) => "a compare-and-put",
-            Asked::Get => "a get",
-            Asked::List(_) => "a list",
-            Asked::Paged => "a page of a list",
-            Asked::Grant => "the grant of a lease",
-            Asked::Renewal => "the renewal of a lease",
-            Asked::Batch => "a transaction of many puts",
+        match self.sent {
+            Sent::Nothing => "nothing",
+            Sent::Put => "a put",
+            Sent::Txn(_) => "a compare-and-put",
+            Sent::Get => "a get",
+            Sent::List(_) => "a list",
+            Sent::Paged => "a page of a list",
+            Sent::Grant => "the grant of a lease",
+            Sent::Renewal => "the renewal of a lease",
+            Sent::Batch => "a transaction of many puts",
         }
     }
 
     /// Encodes the next request into `message`. Returns `None` if there are no more.
-    pub fn ask(&mut self, message: &mut Vec<u8>) -> Result<Option<Call>> {
+    pub fn next_request(&mut self, message: &mut Vec<u8>) -> Result<Option<Call>> {
         let number = rng::below(self.data.keys);
         let kind = match &self.workload {
             Workload::Mixed => match rng::below(100) {
@@ -153,28 +153,28 @@ impl Asker {
         };
         match kind {
             Workload::Put => {
-                self.asked = Asked::Put;
+                self.sent = Sent::Put;
                 put(number, self.data).encode(message)?;
                 Ok(call("/etcdserverpb.KV/Put"))
             }
             Workload::Txn => {
-                self.asked = Asked::Txn(number);
+                self.sent = Sent::Txn(number);
                 self.update(number).encode(message)?;
                 Ok(call("/etcdserverpb.KV/Txn"))
             }
             Workload::Get | Workload::StaleGet => {
-                self.asked = Asked::Get;
+                self.sent = Sent::Get;
                 let serializable = matches!(kind, Workload::StaleGet);
                 RangeRequest { key: key(number), serializable, ..RangeRequest::default() }.encode(message)?;
                 Ok(call("/etcdserverpb.KV/Range"))
             }
             Workload::List(limit) => {
-                self.asked = Asked::List(limit);
+                self.sent = Sent::List(limit);
                 range(limit).encode(message)?;
                 Ok(call("/etcdserverpb.KV/Range"))
             }
             Workload::Paged => {
-                self.asked = Asked::Paged;
+                self.sent = Sent::Paged;
                 self.next_page().encode(message)?;
                 Ok(call("/etcdserverpb.KV/Range"))
             }
@@ -213,11 +213,11 @@ impl Asker {
 
     fn keep_alive(&mut self, message: &mut Vec<u8>) -> Result<Option<Call>> {
         if self.lease == 0 {
-            self.asked = Asked::Grant;
+            self.sent = Sent::Grant;
             LeaseGrantRequest { id: 0, ttl: LEASE }.encode(message)?;
             return Ok(call("/etcdserverpb.Lease/LeaseGrant"));
         }
-        self.asked = Asked::Renewal;
+        self.sent = Sent::Renewal;
         LeaseKeepAliveRequest { id: self.lease }.encode(message)?;
         Ok(Some(Call { path: "/etcdserverpb.Lease/LeaseKeepAlive", stays: true }))
     }
@@ -229,7 +229,7 @@ impl Asker {
         if first >= fill.items {
             return Ok(None);
         }
-        self.asked = Asked::Batch;
+        self.sent = Sent::Batch;
         let items = first..(first + size).min(fill.items);
         let success = items.map(|item| op(Op::RequestPut(put(item % self.data.keys, self.data)))).collect();
         TxnRequest { success, ..TxnRequest::default() }.encode(message)?;
@@ -240,22 +240,22 @@ impl Asker {
     ///
     /// # Errors
     /// It does not match the request.
-    pub fn hear(&mut self, message: &[u8]) -> Result<()> {
-        match self.asked {
-            Asked::Put | Asked::Nothing => Ok(()),
-            Asked::Batch => match TxnResponse::decode(message)?.succeeded {
+    pub fn check_response(&mut self, message: &[u8]) -> Result<()> {
+        match self.sent {
+            Sent::Put | Sent::Nothing => Ok(()),
+            Sent::Batch => match TxnResponse::decode(message)?.succeeded {
                 true => Ok(()),
                 false => bail!("a transaction without a condition took the other branch"),
             },
-            Asked::Txn(number) => self.updated(number, message),
-            Asked::Get => expect(listed(message)?.keys, 1),
-            Asked::List(limit) => expect(listed(message)?.keys, self.data.keys.min(limit.unsigned_abs())),
-            Asked::Paged => self.turned(message),
-            Asked::Grant => {
+            Sent::Txn(number) => self.updated(number, message),
+            Sent::Get => expect(listed(message)?.keys, 1),
+            Sent::List(limit) => expect(listed(message)?.keys, self.data.keys.min(limit.unsigned_abs())),
+            Sent::Paged => self.turned(message),
+            Sent::Grant => {
                 self.lease = LeaseGrantResponse::decode(message)?.id;
                 Ok(())
             }
-            Asked::Renewal => match LeaseKeepAliveResponse::decode(message)?.ttl {
+            Sent::Renewal => match LeaseKeepAliveResponse::decode(message)?.ttl {
                 LEASE => Ok(()),
                 other => bail!("a lease was renewed to {other} s"),
             },
@@ -263,10 +263,10 @@ impl Asker {
     }
 
     fn updated(&mut self, number: u64, message: &[u8]) -> Result<()> {
-        let answer = TxnResponse::decode(message)?;
-        let revision = match answer.responses.into_iter().next().and_then(|response| response.response) {
-            Some(Answer::ResponseRange(range)) => range.kvs.first().map_or(0, |kv| kv.mod_revision),
-            _ => answer.header.map_or(0, |header| header.revision),
+        let reply = TxnResponse::decode(message)?;
+        let revision = match reply.responses.into_iter().next().and_then(|response| response.response) {
+            Some(OpResponse::ResponseRange(range)) => range.kvs.first().map_or(0, |kv| kv.mod_revision),
+            _ => reply.header.map_or(0, |header| header.revision),
         };
         self.known.insert(number, revision);
         Ok(())
@@ -338,7 +338,7 @@ mod tests {
     const DATA: Data = Data { keys: 700, value_bytes: 10 };
 
     /// Returns the response of a store that has the keys of `DATA`.
-    fn answer(request: &RangeRequest, revision: i64) -> Vec<u8> {
+    fn reply(request: &RangeRequest, revision: i64) -> Vec<u8> {
         let all = (0..DATA.keys).map(key).filter(|key| request.key <= *key);
         let kvs: Vec<KeyValue> = all.map(|key| KeyValue { key, ..KeyValue::default() }).collect();
         let limit = usize::try_from(request.limit).expect("a limit");
@@ -350,37 +350,37 @@ mod tests {
 
     #[test]
     fn pages_go_on_at_the_revision_of_the_first_and_begin_again_after_the_last() {
-        let mut asker = Asker::new(Workload::Paged, DATA);
+        let mut generator = Generator::new(Workload::Paged, DATA);
         for walk in 0..2 {
             for (page, revision) in [(0, 0), (1, 40 + walk)] {
                 let mut message = Vec::new();
-                asker.ask(&mut message).expect("a request");
+                generator.next_request(&mut message).expect("a request");
                 let request = RangeRequest::decode(&message[..]).expect("a request");
                 assert_eq!((request.limit, request.revision), (500, revision), "page {page} of walk {walk}");
-                asker.hear(&answer(&request, 40 + walk + page)).expect("a page");
+                generator.check_response(&reply(&request, 40 + walk + page)).expect("a page");
             }
         }
     }
 
     #[test]
     fn a_list_that_lacks_a_key_is_told() {
-        let mut asker = Asker::new(Workload::List(500), DATA);
+        let mut generator = Generator::new(Workload::List(500), DATA);
         let mut message = Vec::new();
-        asker.ask(&mut message).expect("a request");
+        generator.next_request(&mut message).expect("a request");
         let mut request = RangeRequest::decode(&message[..]).expect("a request");
-        asker.hear(&answer(&request, 1)).expect("all keys");
+        generator.check_response(&reply(&request, 1)).expect("all keys");
         request.limit = 499;
-        assert!(asker.hear(&answer(&request, 1)).is_err());
+        assert!(generator.check_response(&reply(&request, 1)).is_err());
     }
 
     #[test]
     fn filling_writes_every_key_as_often_as_asked_and_none_twice_in_a_transaction() {
         let fill = Fill { next: Arc::default(), items: DATA.keys * 2 };
-        let mut askers = [(); 2].map(|()| Asker::new(Workload::Fill(fill.clone()), DATA));
+        let mut askers = [(); 2].map(|()| Generator::new(Workload::Fill(fill.clone()), DATA));
         let mut written = HashMap::new();
         for turn in 0.. {
             let mut message = Vec::new();
-            if askers[turn % 2].ask(&mut message).expect("a request").is_none() {
+            if askers[turn % 2].next_request(&mut message).expect("a request").is_none() {
                 break;
             }
             let mut keys: Vec<Bytes> = Vec::new();

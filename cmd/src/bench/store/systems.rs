@@ -70,7 +70,7 @@ impl System {
     }
 
     /// A cluster of `members` members with its data below `dir`, none of them started.
-    pub fn place(&self, members: usize, dir: &Path) -> Result<Cluster> {
+    pub fn new_cluster(&self, members: usize, dir: &Path) -> Result<Cluster> {
         let ports = ports::several(2 * members).context("no free ports")?;
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let peers: Vec<String> = (0..members).map(|at| format!("m{at}={}", url(ports[2 * at]))).collect();
@@ -79,7 +79,7 @@ impl System {
             let home = dir.join(format!("m{at}"));
             fs::create_dir_all(&home).with_context(|| format!("create {}", home.display()))?;
             let (peer, client) = (url(ports[2 * at]), url(ports[2 * at + 1]));
-            let founding = vec![
+            let bootstrap = vec![
                 format!("--name=m{at}"),
                 format!("--data-dir={}", home.join(DATA).display()),
                 format!("--initial-advertise-peer-urls={peer}"),
@@ -93,7 +93,7 @@ impl System {
                 "--log-level=warn".to_owned(),
             ];
             let address = format!("127.0.0.1:{}", ports[2 * at + 1]);
-            cluster.members.push(Member { home, address, founding, serving, child: None });
+            cluster.members.push(Member { home, address, bootstrap, serving, child: None });
         }
         Ok(cluster)
     }
@@ -150,7 +150,7 @@ struct Member {
     home: PathBuf,
     address: String,
     /// The bootstrap flags, which a restore needs too.
-    founding: Vec<String>,
+    bootstrap: Vec<String>,
     serving: Vec<String>,
     child: Option<Child>,
 }
@@ -199,7 +199,7 @@ impl Cluster {
             let log = log.context("create a log")?;
             let child = plain(&self.system.program)
                 .args(self.system.arguments)
-                .args(&member.founding)
+                .args(&member.bootstrap)
                 .args(&member.serving)
                 .stdout(log.try_clone().context("share a log")?)
                 .stderr(log)
@@ -311,7 +311,7 @@ impl Cluster {
     /// Restores the first member's data from a snapshot with the system's own tool.
     pub async fn restore(&self, file: &Path) -> Result<()> {
         let mut command = self.system.tool(true);
-        run(command.args(["snapshot", "restore"]).arg(file).args(&self.members[0].founding)).await
+        run(command.args(["snapshot", "restore"]).arg(file).args(&self.members[0].bootstrap)).await
     }
 
     /// Reads one metric from each member. Both systems use etcd's metric names.
@@ -378,8 +378,8 @@ async fn first_read(address: String) -> Result<()> {
         let mut client = KvClient::new(channel.clone());
         reads.spawn(async move {
             let read = RangeRequest { key: requests::key(0), ..RangeRequest::default() };
-            let answer = client.range(read).await.ok()?;
-            Some(answer.into_inner().kvs.len())
+            let reply = client.range(read).await.ok()?;
+            Some(reply.into_inner().kvs.len())
         });
         if let Ok(Some(Ok(Some(found)))) = clock::timeout(READ_POLL, reads.join_next()).await {
             return if found == 1 { Ok(()) } else { bail!("after a restart a key is missing") };
@@ -392,9 +392,9 @@ async fn first_read(address: String) -> Result<()> {
 async fn metrics(address: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
-    let mut answer = String::new();
-    clock::timeout(READY, stream.read_to_string(&mut answer)).await??;
-    Ok(answer)
+    let mut reply = String::new();
+    clock::timeout(READY, stream.read_to_string(&mut reply)).await??;
+    Ok(reply)
 }
 
 async fn takes_a_write(address: &str) -> Result<()> {

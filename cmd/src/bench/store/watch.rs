@@ -14,26 +14,26 @@ use prost::Message;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::load::Seen;
+use super::load::Measurement;
 use super::wire::{Event, Field, Fields, Messages, Wire};
-use crate::bench::figures::Sample;
+use crate::bench::stats::Sample;
 
 /// Watchers that share one stream, as those of a kube-apiserver do.
 const PER_STREAM: usize = 100;
 /// The maximum number of connections that watchers share.
 const CONNECTIONS: usize = 64;
 /// The timeout for an event to reach all watchers.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Counts the watchers that have received the newest event, against the expected number.
 #[derive(Default)]
-struct Heard {
+struct Deliveries {
     count: AtomicUsize,
     wanted: AtomicUsize,
     all: Notify,
 }
 
-impl Heard {
+impl Deliveries {
     fn expect(&self, count: usize) {
         self.count.store(0, Ordering::SeqCst);
         self.wanted.store(count, Ordering::SeqCst);
@@ -46,9 +46,9 @@ impl Heard {
     }
 
     async fn wait(&self) -> Result<()> {
-        if clock::timeout(PATIENCE, self.all.notified()).await.is_err() {
+        if clock::timeout(TIMEOUT, self.all.notified()).await.is_err() {
             let (count, wanted) = (self.count.load(Ordering::SeqCst), self.wanted.load(Ordering::SeqCst));
-            bail!("{count} of {wanted} watchers responded within {} s", PATIENCE.as_secs());
+            bail!("{count} of {wanted} watchers responded within {} s", TIMEOUT.as_secs());
         }
         Ok(())
     }
@@ -60,7 +60,7 @@ fn key(number: usize) -> Bytes {
 
 /// Established watchers, spread evenly over `keys` keys. Dropping this closes their streams.
 pub struct Watchers {
-    heard: Arc<Heard>,
+    deliveries: Arc<Deliveries>,
     streams: JoinSet<Result<()>>,
     count: usize,
     keys: usize,
@@ -69,8 +69,8 @@ pub struct Watchers {
 
 impl Watchers {
     pub async fn create(addresses: &[String], count: usize, keys: usize) -> Result<Self> {
-        let heard = Arc::new(Heard::default());
-        heard.expect(count);
+        let deliveries = Arc::new(Deliveries::default());
+        deliveries.expect(count);
         let mut streams = JoinSet::new();
         let groups: Vec<Vec<usize>> =
             (0..count).collect::<Vec<_>>().chunks(PER_STREAM).map(|watchers| watchers.to_vec()).collect();
@@ -78,18 +78,18 @@ impl Watchers {
         for (at, address) in addresses.iter().cycle().take(connections).enumerate() {
             let wire = Wire::connect(address).await?;
             let groups = groups.iter().skip(at).step_by(connections).cloned().collect();
-            streams.spawn(listen(wire, groups, keys, Arc::clone(&heard)));
+            streams.spawn(listen(wire, groups, keys, Arc::clone(&deliveries)));
         }
         let writer = Wire::connect(addresses.first().context("an address is needed")?).await?;
-        let mut watchers = Self { heard, streams, count, keys, writer };
-        watchers.all_heard().await.context("create watchers")?;
+        let mut watchers = Self { deliveries, streams, count, keys, writer };
+        watchers.wait_for_all().await.context("create watchers")?;
         Ok(watchers)
     }
 
     /// Waits until all expected watchers have reported, or a stream fails.
-    async fn all_heard(&mut self) -> Result<()> {
+    async fn wait_for_all(&mut self) -> Result<()> {
         tokio::select! {
-            all = self.heard.wait() => all,
+            all = self.deliveries.wait() => all,
             Some(ended) = self.streams.join_next() => {
                 ended.context("a listener panicked")??;
                 bail!("a stream ended");
@@ -98,19 +98,19 @@ impl Watchers {
     }
 
     /// Generates events for `time`. Each sample is the time from the start of a put until its last watcher receives it.
-    pub async fn events(&mut self, time: Duration) -> Result<Seen> {
+    pub async fn events(&mut self, time: Duration) -> Result<Measurement> {
         let (started, mut samples) = (clock::now(), Vec::new());
         while started.elapsed() < time {
             let watched = self.keys.min(self.count);
             let number = usize::try_from(rng::below(watched as u64))?;
-            self.heard.expect(self.count / self.keys + usize::from(number < self.count % self.keys));
+            self.deliveries.expect(self.count / self.keys + usize::from(number < self.count % self.keys));
             let began = clock::now();
             self.put(number)?;
-            let (heard, writer, streams) = (&self.heard, &mut self.writer, &mut self.streams);
-            let written = clock::timeout(PATIENCE, answered(writer));
+            let (deliveries, writer, streams) = (&self.deliveries, &mut self.writer, &mut self.streams);
+            let written = clock::timeout(TIMEOUT, wait_for_response(writer));
             let all = async {
                 tokio::select! {
-                    all = heard.wait() => all.map(|()| began.elapsed()),
+                    all = deliveries.wait() => all.map(|()| began.elapsed()),
                     Some(_) = streams.join_next() => bail!("a stream ended"),
                 }
             };
@@ -118,7 +118,7 @@ impl Watchers {
             written.context("a put was not answered")??;
             samples.push(Sample::new(started.elapsed(), took?));
         }
-        Ok(Seen { samples, elapsed: started.elapsed() })
+        Ok(Measurement { samples, elapsed: started.elapsed() })
     }
 
     fn put(&mut self, number: usize) -> Result<()> {
@@ -131,13 +131,13 @@ impl Watchers {
 }
 
 /// Waits for the response to the request in flight.
-async fn answered(wire: &mut Wire) -> Result<()> {
-    let mut answers = 0;
+async fn wait_for_response(wire: &mut Wire) -> Result<()> {
+    let mut responses = 0;
     loop {
         while let Some(event) = wire.event()? {
             match event {
-                Event::Data { .. } => answers += 1,
-                Event::Ended { .. } if answers == 0 => bail!("a put was refused"),
+                Event::Data { .. } => responses += 1,
+                Event::Ended { .. } if responses == 0 => bail!("a put was refused"),
                 Event::Ended { .. } => return Ok(()),
             }
         }
@@ -147,7 +147,7 @@ async fn answered(wire: &mut Wire) -> Result<()> {
 
 /// Opens a stream for each group of watchers, and counts each watcher's creation and events. Streams open one at a
 /// time, because servers disconnect a client that sends many small frames at once.
-async fn listen(mut wire: Wire, groups: Vec<Vec<usize>>, keys: usize, heard: Arc<Heard>) -> Result<()> {
+async fn listen(mut wire: Wire, groups: Vec<Vec<usize>>, keys: usize, deliveries: Arc<Deliveries>) -> Result<()> {
     let mut streams: HashMap<u32, Messages> = HashMap::new();
     let mut groups = groups.into_iter();
     let mut creating = 0;
@@ -171,13 +171,13 @@ async fn listen(mut wire: Wire, groups: Vec<Vec<usize>>, keys: usize, heard: Arc
                 Event::Ended { .. } => bail!("a stream of watchers ended"),
             };
             let messages = streams.get_mut(&stream).context("a response on an unknown stream")?;
-            messages.take(&bytes, |answer| {
-                match said(answer)? {
-                    Said::Created => creating -= 1,
-                    Said::Events => {}
-                    Said::Nothing => return Ok(()),
+            messages.take(&bytes, |reply| {
+                match response_kind(reply)? {
+                    ResponseKind::Created => creating -= 1,
+                    ResponseKind::Events => {}
+                    ResponseKind::Nothing => return Ok(()),
                 }
-                heard.one();
+                deliveries.one();
                 Ok(())
             })?;
         }
@@ -186,22 +186,22 @@ async fn listen(mut wire: Wire, groups: Vec<Vec<usize>>, keys: usize, heard: Arc
 
 /// The kind of a watch response.
 #[derive(Debug, PartialEq, Eq)]
-enum Said {
+enum ResponseKind {
     Created,
     Events,
     Nothing,
 }
 
-fn said(answer: &[u8]) -> Result<Said> {
-    for field in Fields(answer) {
+fn response_kind(reply: &[u8]) -> Result<ResponseKind> {
+    for field in Fields(reply) {
         match field? {
-            Field::Number(3, 1) => return Ok(Said::Created),
-            Field::Bytes(11, _) => return Ok(Said::Events),
+            Field::Number(3, 1) => return Ok(ResponseKind::Created),
+            Field::Bytes(11, _) => return Ok(ResponseKind::Events),
             Field::Number(4, 1) => bail!("a watcher was canceled"),
             _ => {}
         }
     }
-    Ok(Said::Nothing)
+    Ok(ResponseKind::Nothing)
 }
 
 #[cfg(test)]
@@ -213,11 +213,14 @@ mod tests {
 
     #[test]
     fn creation_and_events_count_and_progress_does_not() {
-        let says = |answer: &WatchResponse| said(&answer.encode_to_vec()).ok();
+        let says = |reply: &WatchResponse| response_kind(&reply.encode_to_vec()).ok();
         let event = mvccpb::Event::default();
-        assert_eq!(says(&WatchResponse { created: true, ..WatchResponse::default() }), Some(Said::Created));
-        assert_eq!(says(&WatchResponse { events: vec![event; 2], ..WatchResponse::default() }), Some(Said::Events));
-        assert_eq!(says(&WatchResponse { watch_id: 4, ..WatchResponse::default() }), Some(Said::Nothing));
+        assert_eq!(says(&WatchResponse { created: true, ..WatchResponse::default() }), Some(ResponseKind::Created));
+        assert_eq!(
+            says(&WatchResponse { events: vec![event; 2], ..WatchResponse::default() }),
+            Some(ResponseKind::Events)
+        );
+        assert_eq!(says(&WatchResponse { watch_id: 4, ..WatchResponse::default() }), Some(ResponseKind::Nothing));
         assert_eq!(says(&WatchResponse { canceled: true, ..WatchResponse::default() }), None);
     }
 }

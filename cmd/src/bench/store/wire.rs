@@ -132,8 +132,8 @@ impl Wire {
         let mut prefix = [0; 5];
         prefix[1..].copy_from_slice(&u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes());
         let bytes = prefix.len() + message.len();
-        let room = self.windows.get(&stream).copied().unwrap_or(0).min(self.window);
-        if bytes <= FRAME && i64::try_from(bytes).is_ok_and(|bytes| bytes <= room) && self.held.is_empty() {
+        let available = self.windows.get(&stream).copied().unwrap_or(0).min(self.window);
+        if bytes <= FRAME && i64::try_from(bytes).is_ok_and(|bytes| bytes <= available) && self.held.is_empty() {
             head(&mut self.output, bytes, kind::DATA, if last { END_STREAM } else { 0 }, stream);
             self.output.extend_from_slice(&prefix);
             self.output.extend_from_slice(message);
@@ -159,14 +159,14 @@ impl Wire {
         held.retain_mut(|Held { stream, rest, last }| {
             // An ended stream has no window, and its remaining data is dropped.
             while let Some(window) = self.windows.get(stream).copied() {
-                let room = usize::try_from(window.min(self.window)).unwrap_or(0).min(FRAME).min(rest.len());
-                if room == 0 {
+                let available = usize::try_from(window.min(self.window)).unwrap_or(0).min(FRAME).min(rest.len());
+                if available == 0 {
                     return true;
                 }
-                let piece = rest.split_to(room);
+                let piece = rest.split_to(available);
                 let end = *last && rest.is_empty();
                 frame(&mut self.output, kind::DATA, if end { END_STREAM } else { 0 }, *stream, &piece);
-                self.spend(*stream, room);
+                self.spend(*stream, available);
                 if rest.is_empty() {
                     return false;
                 }

@@ -8,7 +8,7 @@ use pintle_proto::etcdserverpb as e;
 
 use super::client::Client;
 use super::grammar::{AuthCommand, PermissionArgs, RoleCommand, UserCommand};
-use super::print::{self, Answer};
+use super::print::{self, Output};
 use super::{Context, Done, Failure, bytes, exactly, go, password, text};
 
 pub async fn auth(context: &Context, command: AuthCommand) -> Done {
@@ -21,29 +21,29 @@ pub async fn auth(context: &Context, command: AuthCommand) -> Done {
         }
         AuthCommand::Disable(args) => {
             let [] = exactly(&args.words, &refuse("disable"))?;
-            context.client().await?.ask(e::AuthDisableRequest {}).await?;
+            context.client().await?.send(e::AuthDisableRequest {}).await?;
             print::out("Authentication Disabled\n")
         }
         AuthCommand::Status(args) => {
             let [] = exactly(&args.words, &refuse("status"))?;
-            let answer = context.client().await?.ask(e::AuthStatusRequest {}).await?;
-            let (enabled, revision) = (answer.enabled, answer.auth_revision);
+            let response = context.client().await?.send(e::AuthStatusRequest {}).await?;
+            let (enabled, revision) = (response.enabled, response.auth_revision);
             let text = format!("Authentication Status: {enabled}\nAuthRevision: {revision}");
-            context.printer.tell_only(text, &answer)
+            context.printer.print_message_without_fields(text, &response)
         }
     }
 }
 
 /// Enables authentication. Also grants the root role to the user root, without which nobody could disable it again.
 async fn enable(client: &Client) -> Done {
-    match client.ask(e::AuthEnableRequest {}).await {
+    match client.send(e::AuthEnableRequest {}).await {
         Err(error) if error.says("etcdserver: root user does not have root role") => (),
         done => return Ok(done.map(drop)?),
     }
     let root = || "root".to_owned();
-    client.ask(e::AuthRoleAddRequest { name: root() }).await?;
-    client.ask(e::AuthUserGrantRoleRequest { user: root(), role: root() }).await?;
-    client.ask(e::AuthEnableRequest {}).await?;
+    client.send(e::AuthRoleAddRequest { name: root() }).await?;
+    client.send(e::AuthUserGrantRoleRequest { user: root(), role: root() }).await?;
+    client.send(e::AuthEnableRequest {}).await?;
     Ok(())
 }
 
@@ -55,43 +55,43 @@ pub async fn user(context: &Context, command: UserCommand) -> Done {
     match command {
         UserCommand::Add { words, interactive, new_user_password, no_password } => {
             let given = name_of(&words, "add")?;
-            let (name, password) = newcomer(given, interactive, new_user_password, no_password)?;
+            let (name, password) = new_user(given, interactive, new_user_password, no_password)?;
             let options = Some(UserAddOptions { no_password });
             let request = e::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
-            let answer = context.client().await?.ask(request).await?;
-            context.printer.tell(format!("User {name} created"), &answer)
+            let response = context.client().await?.send(request).await?;
+            context.printer.print_message(format!("User {name} created"), &response)
         }
         UserCommand::Delete(args) => {
             let name = name_of(&args.words, "delete")?;
-            let answer = context.client().await?.ask(e::AuthUserDeleteRequest { name: name.clone() }).await?;
-            context.printer.tell(format!("User {name} deleted"), &answer)
+            let response = context.client().await?.send(e::AuthUserDeleteRequest { name: name.clone() }).await?;
+            context.printer.print_message(format!("User {name} deleted"), &response)
         }
         UserCommand::Get { words, detail } => get(context, name_of(&words, "get")?, detail).await,
         UserCommand::List(args) => {
             let [] = exactly(&args.words, "user list command requires no arguments")?;
-            let answer = context.client().await?.ask(e::AuthUserListRequest {}).await?;
-            context.printer.tell_only(answer.users.join("\n"), &answer)
+            let response = context.client().await?.send(e::AuthUserListRequest {}).await?;
+            context.printer.print_message_without_fields(response.users.join("\n"), &response)
         }
         UserCommand::Passwd { words, interactive } => {
             let name = name_of(&words, "passwd")?;
             let password = if interactive { password::ask_twice(&name)? } else { piped()? };
             let request = e::AuthUserChangePasswordRequest { name, password, ..Default::default() };
-            let answer = context.client().await?.ask(request).await?;
-            context.printer.tell("Password updated".to_owned(), &answer)
+            let response = context.client().await?.send(request).await?;
+            context.printer.print_message("Password updated".to_owned(), &response)
         }
         UserCommand::GrantRole(args) => {
             let why = "user grant command requires user name and role name as its argument";
             let [user, role] = exactly(&args.words, why)?;
             let request = e::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-            let answer = context.client().await?.ask(request).await?;
-            context.printer.tell(format!("Role {role} is granted to user {user}"), &answer)
+            let response = context.client().await?.send(request).await?;
+            context.printer.print_message(format!("Role {role} is granted to user {user}"), &response)
         }
         UserCommand::RevokeRole(args) => {
             let why = "user revoke-role requires user name and role name as its argument";
             let [name, role] = exactly(&args.words, why)?;
             let request = e::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
-            let answer = context.client().await?.ask(request).await?;
-            context.printer.tell(format!("Role {role} is revoked from user {name}"), &answer)
+            let response = context.client().await?.send(request).await?;
+            context.printer.print_message(format!("Role {role} is revoked from user {name}"), &response)
         }
     }
 }
@@ -103,7 +103,7 @@ fn piped() -> Result<String, Failure> {
 }
 
 /// Name and password of a user to be added.
-fn newcomer(given: String, interactive: bool, flag: String, none: bool) -> Result<(String, String), Failure> {
+fn new_user(given: String, interactive: bool, flag: String, none: bool) -> Result<(String, String), Failure> {
     if none {
         return Ok((given, String::new()));
     }
@@ -123,16 +123,16 @@ fn newcomer(given: String, interactive: bool, flag: String, none: bool) -> Resul
 
 async fn get(context: &Context, name: String, detail: bool) -> Done {
     let client = context.client().await?;
-    let answer = client.ask(e::AuthUserGetRequest { name: name.clone() }).await?;
+    let response = client.send(e::AuthUserGetRequest { name: name.clone() }).await?;
     if !detail {
-        let roles: String = answer.roles.iter().map(|role| format!(" {role}")).collect();
-        return context.printer.tell_only(format!("User: {name}\nRoles:{roles}"), &answer);
+        let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
+        return context.printer.print_message_without_fields(format!("User: {name}\nRoles:{roles}"), &response);
     }
     print::out(format!("User: {name}\n"))?;
-    for role in &answer.roles {
+    for role in &response.roles {
         print::out("\n")?;
-        let allowed = client.ask(e::AuthRoleGetRequest { role: role.clone() }).await?;
-        context.printer.print(&Answer::Role(role, &allowed))?;
+        let allowed = client.send(e::AuthRoleGetRequest { role: role.clone() }).await?;
+        context.printer.print(&Output::Role(role, &allowed))?;
     }
     Ok(())
 }
@@ -145,23 +145,23 @@ pub async fn role(context: &Context, command: RoleCommand) -> Done {
     match command {
         RoleCommand::Add(args) => {
             let name = name_of(&args.words, "add")?;
-            let answer = context.client().await?.ask(e::AuthRoleAddRequest { name: name.clone() }).await?;
-            context.printer.tell(format!("Role {name} created"), &answer)
+            let response = context.client().await?.send(e::AuthRoleAddRequest { name: name.clone() }).await?;
+            context.printer.print_message(format!("Role {name} created"), &response)
         }
         RoleCommand::Delete(args) => {
             let role = name_of(&args.words, "delete")?;
-            let answer = context.client().await?.ask(e::AuthRoleDeleteRequest { role: role.clone() }).await?;
-            context.printer.tell(format!("Role {role} deleted"), &answer)
+            let response = context.client().await?.send(e::AuthRoleDeleteRequest { role: role.clone() }).await?;
+            context.printer.print_message(format!("Role {role} deleted"), &response)
         }
         RoleCommand::Get(args) => {
             let role = name_of(&args.words, "get")?;
-            let answer = context.client().await?.ask(e::AuthRoleGetRequest { role: role.clone() }).await?;
-            context.printer.print(&Answer::Role(&role, &answer))
+            let response = context.client().await?.send(e::AuthRoleGetRequest { role: role.clone() }).await?;
+            context.printer.print(&Output::Role(&role, &response))
         }
         RoleCommand::List(args) => {
             let [] = exactly(&args.words, "role list command requires no arguments")?;
-            let answer = context.client().await?.ask(e::AuthRoleListRequest {}).await?;
-            context.printer.print(&Answer::Roles(&answer))
+            let response = context.client().await?.send(e::AuthRoleListRequest {}).await?;
+            context.printer.print(&Output::Roles(&response))
         }
         RoleCommand::GrantPermission(args) => grant(context, &args).await,
         RoleCommand::RevokePermission(args) => revoke(context, &args).await,
@@ -182,8 +182,8 @@ async fn grant(context: &Context, args: &PermissionArgs) -> Done {
     let (key, range_end) = range(key, args.words.get(3), args)?;
     let (role, perm) = (text(role), Permission { perm_type: kind.into(), key, range_end });
     let request = e::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(perm) };
-    let answer = context.client().await?.ask(request).await?;
-    context.printer.tell(format!("Role {role} updated"), &answer)
+    let response = context.client().await?.send(request).await?;
+    context.printer.print_message(format!("Role {role} updated"), &response)
 }
 
 async fn revoke(context: &Context, args: &PermissionArgs) -> Done {
@@ -193,7 +193,7 @@ async fn revoke(context: &Context, args: &PermissionArgs) -> Done {
     };
     let (key, range_end) = range(named, args.words.get(2), args)?;
     let (role, named) = (text(role), text(named));
-    let told = match &range_end[..] {
+    let message = match &range_end[..] {
         [] => format!("Permission of key {named} is revoked from role {role}"),
         [0] => format!("Permission of range [{named}, <open ended> is revoked from role {role}"),
         end => {
@@ -202,8 +202,8 @@ async fn revoke(context: &Context, args: &PermissionArgs) -> Done {
         }
     };
     let request = e::AuthRoleRevokePermissionRequest { role, key, range_end };
-    let answer = context.client().await?.ask(request).await?;
-    context.printer.tell(told, &answer)
+    let response = context.client().await?.send(request).await?;
+    context.printer.print_message(message, &response)
 }
 
 /// Returns the key range of a permission.

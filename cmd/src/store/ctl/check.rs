@@ -65,7 +65,7 @@ async fn perf(context: &Context, args: &LoadArgs) -> Done {
         results = load.run(&clients, Some(size.rate)) => results,
         _ = interrupted => {
             clean_up(&clients[0], &prefix, args).await?;
-            return Err(Failure::told(130));
+            return Err(Failure::silent(130));
         }
     };
     let took = (clock::now() - began).as_secs_f64();
@@ -100,7 +100,7 @@ fn verdict(results: &[Result<f64, String>], took: f64, rate: u64) -> Done {
         passed &= fine;
     }
     print::out(if passed { "PASS\n" } else { "FAIL\n" })?;
-    if passed { Ok(()) } else { Err(Failure::told(1)) }
+    if passed { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
 /// Prints the failed writes, and returns whether there were none.
@@ -133,7 +133,7 @@ async fn datascale(context: &Context, args: &LoadArgs) -> Done {
     let after = memory(&server, "after").await?;
     clean_up(&clients[0], &prefix, args).await?;
     if !errors(&results)? {
-        return Err(Failure::told(1));
+        return Err(Failure::silent(1));
     }
     print::out(format!("PASS: Approximate system memory used : {:.2} MB.\n", (after - before) / f64::from(1 << 20)))
 }
@@ -146,8 +146,8 @@ async fn memory(server: &Target, when: &str) -> Result<f64, Failure> {
         line.and_then(|value| value.trim().parse::<f64>().ok()).ok_or_else(|| "it is not among its metrics".to_owned())
     });
     found.map_err(|error| {
-        let told = format!("FAIL: Could not read process_resident_memory_bytes {when} the put operations.\n");
-        print::out(told).err().unwrap_or_else(|| Failure::error(error))
+        let message = format!("FAIL: Could not read process_resident_memory_bytes {when} the put operations.\n");
+        print::out(message).err().unwrap_or_else(|| Failure::error(error))
     })
 }
 
@@ -161,7 +161,7 @@ async fn clients(context: &Context, count: usize) -> Result<Vec<Arc<Client>>, Fa
 
 async fn refuse_used(client: &Client, prefix: &str) -> Done {
     let (key, range_end) = (Bytes::from(prefix.to_owned()), go::prefix_end(prefix.as_bytes()).into());
-    let found = client.ask(RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() }).await?;
+    let found = client.send(RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() }).await?;
     if found.kvs.is_empty() {
         return Ok(());
     }
@@ -173,20 +173,20 @@ async fn clean_up(client: &Client, prefix: &str, args: &LoadArgs) -> Done {
     let deadline = Some(clock::now() + CLEAN_UP);
     let range_end = go::prefix_end(prefix.as_bytes()).into();
     let request = DeleteRangeRequest { key: prefix.to_owned().into(), range_end, prev_kv: false };
-    let deleted = match client.ask_until(request, deadline).await {
+    let deleted = match client.send_until(request, deadline).await {
         Ok(deleted) => deleted,
         Err(error) => return print::out(format!("FAIL: Cleanup failed during key deletion: ERROR({error})\n")),
     };
     let revision = deleted.header.unwrap_or_default().revision;
     if args.auto_compact {
         print::out(format!("Compacting with revision {revision}\n"))?;
-        client.ask_until(CompactionRequest { revision, physical: true }, deadline).await?;
+        client.send_until(CompactionRequest { revision, physical: true }, deadline).await?;
         print::out(format!("Compacted with revision {revision}\n"))?;
     }
     for endpoint in client.settings.endpoints.iter().filter(|_| args.auto_defrag) {
         let shown = go::quote(endpoint.as_bytes());
         print::out(format!("Defragmenting {shown}\n"))?;
-        Client::of(endpoint, &client.settings).await?.ask_until(DefragmentRequest {}, deadline).await?;
+        Client::of(endpoint, &client.settings).await?.send_until(DefragmentRequest {}, deadline).await?;
         print::out(format!("Defragmented {shown}\n"))?;
     }
     Ok(())
@@ -218,7 +218,7 @@ impl Load {
                     let key = [prefix.as_bytes(), &random].concat().into();
                     let began = clock::now();
                     let request = PutRequest { key, value: value.clone(), ..PutRequest::default() };
-                    let done = client.ask_until(request, Some(began + CLEAN_UP)).await;
+                    let done = client.send_until(request, Some(began + CLEAN_UP)).await;
                     results.push(done.map(|_| (clock::now() - began).as_secs_f64()).map_err(|error| error.to_string()));
                 }
                 results

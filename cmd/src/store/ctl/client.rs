@@ -37,7 +37,7 @@ impl std::fmt::Display for CallError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Late => f.write_str("context deadline exceeded"),
-            Self::Refused(status) => f.write_str(&told(status)),
+            Self::Refused(status) => f.write_str(&format_status(status)),
         }
     }
 }
@@ -52,7 +52,7 @@ impl CallError {
 }
 
 /// Formats a gRPC status as etcd's clients do: only the message for etcd's own errors, and otherwise code and message.
-pub fn told(status: &Status) -> String {
+pub fn format_status(status: &Status) -> String {
     if status.message().starts_with("etcdserver: ") {
         return status.message().to_owned();
     }
@@ -103,17 +103,21 @@ impl Client {
     }
 
     /// Sends a request within the command timeout.
-    pub async fn ask<Q: Request>(&self, request: Q) -> Result<Q::Answer, CallError> {
-        self.ask_until(request, Some(self.deadline())).await
+    pub async fn send<Q: Request>(&self, request: Q) -> Result<Q::Response, CallError> {
+        self.send_until(request, Some(self.deadline())).await
     }
 
     /// Sends a request without a timeout; only connecting has one.
-    pub async fn ask_patiently<Q: Request>(&self, request: Q) -> Result<Q::Answer, CallError> {
+    pub async fn send_without_timeout<Q: Request>(&self, request: Q) -> Result<Q::Response, CallError> {
         self.channel(Some(self.deadline())).await?;
-        self.ask_until(request, None).await
+        self.send_until(request, None).await
     }
 
-    pub async fn ask_until<Q: Request>(&self, request: Q, deadline: Option<Instant>) -> Result<Q::Answer, CallError> {
+    pub async fn send_until<Q: Request>(
+        &self,
+        request: Q,
+        deadline: Option<Instant>,
+    ) -> Result<Q::Response, CallError> {
         let bytes = request.encoded_len();
         if bytes > REQUEST_BYTES {
             let text = format!("trying to send message larger than max ({bytes} vs. {REQUEST_BYTES})");
@@ -123,16 +127,16 @@ impl Client {
         loop {
             let channel = self.channel(deadline).await?;
             let call = self.call(channel, request.clone());
-            let answer = match deadline {
+            let response = match deadline {
                 Some(deadline) => tokio::time::timeout_at(deadline, call).await.map_err(|_| CallError::Late)?,
                 None => call.await,
             };
-            let status = match answer {
-                Ok(answer) => return Ok(answer),
+            let status = match response {
+                Ok(response) => return Ok(response),
                 Err(status) => status,
             };
             if self.settings.debug {
-                eprintln!("{}: {}", Q::PATH, told(&status));
+                eprintln!("{}: {}", Q::PATH, format_status(&status));
             }
             if status.message() == "etcdserver: invalid auth token" && self.settings.user.is_some() && !refreshed {
                 refreshed = true;
@@ -150,11 +154,11 @@ impl Client {
         }
     }
 
-    async fn call<Q: Request>(&self, channel: Channel, request: Q) -> Result<Q::Answer, Status> {
+    async fn call<Q: Request>(&self, channel: Channel, request: Q) -> Result<Q::Response, Status> {
         let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let request = self.identity().await.call(tonic::Request::new(request))?;
-        let codec = ProstCodec::<Q, Q::Answer>::default();
+        let codec = ProstCodec::<Q, Q::Response>::default();
         Ok(grpc.unary(request, PathAndQuery::from_static(Q::PATH), codec).await?.into_inner())
     }
 
@@ -229,9 +233,9 @@ impl Client {
         let deadline = clock::now() + self.settings.dial_timeout;
         // Drop the old token, so that it is not sent along with the password.
         self.link.lock().await.token = None;
-        let asked = Box::pin(self.ask_until(AuthenticateRequest { name, password }, Some(deadline))).await;
+        let asked = Box::pin(self.send_until(AuthenticateRequest { name, password }, Some(deadline))).await;
         let token = match asked {
-            Ok(answer) => answer.token,
+            Ok(response) => response.token,
             Err(error) if error.says("etcdserver: authentication is not enabled") => return Ok(()),
             Err(error) => return Err(error),
         };

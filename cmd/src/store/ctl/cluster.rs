@@ -5,7 +5,7 @@ use pintle_proto::etcdserverpb as e;
 
 use super::client::Client;
 use super::grammar::{AlarmCommand, DefragArgs, EndpointArgs, EndpointCommand, HashArgs, MemberCommand, Words};
-use super::print::{self, Answer, Format, Health};
+use super::print::{self, Format, Health, Output};
 use super::replace::{self, Replacement};
 use super::{Context, Done, Failure, exactly, go, kv};
 
@@ -17,32 +17,38 @@ pub async fn member(context: &Context, command: MemberCommand) -> Done {
         }
         MemberCommand::Replace { words, peer_urls, wait } => {
             let [old, name] = exactly(&words, "a member and the name of the one that takes its place are to be given")?;
-            let patience = go::duration(&wait).map_err(Failure::bad_args)?;
-            replace::run(context, &Replacement { old, name, peer_urls, patience }).await
+            let timeout = go::duration(&wait).map_err(Failure::bad_args)?;
+            replace::run(context, &Replacement { old, name, peer_urls, timeout }).await
         }
         MemberCommand::Remove(args) => {
             let id = member_id(&args.words)?;
-            let answer = context.client().await?.ask(e::MemberRemoveRequest { id }).await?;
-            let cluster = answer.header.unwrap_or_default().cluster_id;
-            context.printer.tell_only(format!("Member {id:16x} removed from cluster {cluster:16x}"), &answer)
+            let response = context.client().await?.send(e::MemberRemoveRequest { id }).await?;
+            let cluster = response.header.unwrap_or_default().cluster_id;
+            context
+                .printer
+                .print_message_without_fields(format!("Member {id:16x} removed from cluster {cluster:16x}"), &response)
         }
         MemberCommand::Update { words, peer_urls } => {
             let id = member_id(&words)?;
             let peer_ur_ls = urls(&peer_urls)?;
-            let answer = context.client().await?.ask(e::MemberUpdateRequest { id, peer_ur_ls }).await?;
-            let cluster = answer.header.unwrap_or_default().cluster_id;
-            context.printer.tell_only(format!("Member {id:16x} updated in cluster {cluster:16x}"), &answer)
+            let response = context.client().await?.send(e::MemberUpdateRequest { id, peer_ur_ls }).await?;
+            let cluster = response.header.unwrap_or_default().cluster_id;
+            context
+                .printer
+                .print_message_without_fields(format!("Member {id:16x} updated in cluster {cluster:16x}"), &response)
         }
         MemberCommand::List { consistency, .. } => {
             let linearizable = !kv::serializable(&consistency)?;
-            let answer = context.client().await?.ask(e::MemberListRequest { linearizable }).await?;
-            context.printer.print(&Answer::MemberList(&answer))
+            let response = context.client().await?.send(e::MemberListRequest { linearizable }).await?;
+            context.printer.print(&Output::MemberList(&response))
         }
         MemberCommand::Promote(args) => {
             let id = member_id(&args.words)?;
-            let answer = context.client().await?.ask(e::MemberPromoteRequest { id }).await?;
-            let cluster = answer.header.unwrap_or_default().cluster_id;
-            context.printer.tell_only(format!("Member {id:16x} promoted in cluster {cluster:16x}"), &answer)
+            let response = context.client().await?.send(e::MemberPromoteRequest { id }).await?;
+            let cluster = response.header.unwrap_or_default().cluster_id;
+            context
+                .printer
+                .print_message_without_fields(format!("Member {id:16x} promoted in cluster {cluster:16x}"), &response)
         }
     }
 }
@@ -71,14 +77,16 @@ async fn add(context: &Context, words: &[String], peer_urls: &str, is_learner: b
         }
     };
     let request = e::MemberAddRequest { peer_ur_ls: urls(peer_urls)?, is_learner };
-    let answer = context.client().await?.ask(request).await?;
-    let id = answer.member.as_ref().map_or(0, |member| member.id);
-    let cluster = answer.header.unwrap_or_default().cluster_id;
-    context.printer.tell_only(format!("Member {id:16x} added to cluster {cluster:16x}"), &answer)?;
+    let response = context.client().await?.send(request).await?;
+    let id = response.member.as_ref().map_or(0, |member| member.id);
+    let cluster = response.header.unwrap_or_default().cluster_id;
+    context
+        .printer
+        .print_message_without_fields(format!("Member {id:16x} added to cluster {cluster:16x}"), &response)?;
     if context.printer.format != Format::Simple {
         return Ok(());
     }
-    print::out(format!("\n{}", started_with(&answer.members, id, name, peer_urls)))
+    print::out(format!("\n{}", started_with(&response.members, id, name, peer_urls)))
 }
 
 /// The variables that the new member `id` of `members` is to be started with.
@@ -105,7 +113,7 @@ pub async fn endpoint(context: &Context, args: EndpointArgs) -> Done {
             let mut list = Vec::new();
             let (mut failed, request) = (false, e::StatusRequest {});
             for endpoint in &endpoints {
-                match Client::of(endpoint, &context.settings).await?.ask(request).await {
+                match Client::of(endpoint, &context.settings).await?.send(request).await {
                     Ok(status) => list.push((endpoint.clone(), known(status))),
                     Err(error) => {
                         eprintln!("Failed to get the status of endpoint {endpoint} ({error})");
@@ -113,8 +121,8 @@ pub async fn endpoint(context: &Context, args: EndpointArgs) -> Done {
                     }
                 }
             }
-            context.printer.print(&Answer::Status(&list))?;
-            if failed { Err(Failure::told(1)) } else { Ok(()) }
+            context.printer.print(&Output::Status(&list))?;
+            if failed { Err(Failure::silent(1)) } else { Ok(()) }
         }
         EndpointCommand::Hashkv { rev, .. } => hashes(context, &endpoints, rev).await,
     }
@@ -128,7 +136,7 @@ pub async fn hashkv(context: &Context, args: HashArgs) -> Done {
 async fn hashes(context: &Context, endpoints: &[String], revision: i64) -> Done {
     let (mut list, mut failed) = (Vec::new(), None);
     for endpoint in endpoints {
-        match Client::of(endpoint, &context.settings).await?.ask(e::HashKvRequest { revision }).await {
+        match Client::of(endpoint, &context.settings).await?.send(e::HashKvRequest { revision }).await {
             // Servers since 3.6 return more than etcdctl 3.5 prints.
             Ok(hash) => list.push((endpoint.clone(), e::HashKvResponse { hash_revision: 0, ..hash })),
             Err(error) => {
@@ -137,7 +145,7 @@ async fn hashes(context: &Context, endpoints: &[String], revision: i64) -> Done 
             }
         }
     }
-    context.printer.print(&Answer::HashKv(&list))?;
+    context.printer.print(&Output::HashKv(&list))?;
     failed.map_or(Ok(()), |error| Err(error.into()))
 }
 
@@ -152,14 +160,14 @@ async fn endpoints(context: &Context, cluster: bool) -> Result<Vec<String>, Fail
         return Ok(context.settings.endpoints.clone());
     }
     let failed = |error| Failure::error(format!("failed to fetch endpoints from etcd cluster member list: {error}"));
-    let list = context.client().await?.ask(e::MemberListRequest { linearizable: true }).await.map_err(failed)?;
+    let list = context.client().await?.send(e::MemberListRequest { linearizable: true }).await.map_err(failed)?;
     Ok(list.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
 async fn health(context: &Context, endpoints: &[String]) -> Done {
     let asked = endpoints.iter().map(|endpoint| health_of(context, endpoint));
     let list = futures::future::join_all(asked).await;
-    context.printer.print(&Answer::Health(&list))?;
+    context.printer.print(&Output::Health(&list))?;
     if list.iter().any(|one| !one.error.is_empty()) {
         return Err(Failure::error("unhealthy cluster"));
     }
@@ -174,12 +182,12 @@ async fn health_of(context: &Context, endpoint: &str) -> Health {
         Err(failure) => return Health { endpoint, health: false, took: String::new(), error: failure.text },
     };
     let asked = clock::now();
-    let read = client.ask(e::RangeRequest { key: "health".into(), ..e::RangeRequest::default() }).await;
+    let read = client.send(e::RangeRequest { key: "health".into(), ..e::RangeRequest::default() }).await;
     let took = go::time(clock::now() - asked);
     let error = match read {
         Err(error) if !error.says("etcdserver: permission denied") => error.to_string(),
         // "Permission denied" also shows that the member can serve requests.
-        Ok(_) | Err(_) => match client.ask(e::AlarmRequest::default()).await {
+        Ok(_) | Err(_) => match client.send(e::AlarmRequest::default()).await {
             Err(_) => "Unable to fetch the alarm list".to_owned(),
             Ok(list) if list.alarms.is_empty() => String::new(),
             Ok(list) => {
@@ -200,10 +208,10 @@ pub async fn move_leader(context: &Context, args: Words) -> Done {
     let target = go::hex(&target).map_err(Failure::bad_args)?;
     for endpoint in &context.settings.endpoints {
         let client = Client::of(endpoint, &context.settings).await?;
-        let status = client.ask(e::StatusRequest {}).await?;
+        let status = client.send(e::StatusRequest {}).await?;
         if status.header.unwrap_or_default().member_id == status.leader {
-            client.ask(e::MoveLeaderRequest { target_id: target }).await?;
-            return context.printer.print(&Answer::Moved(status.leader, target));
+            client.send(e::MoveLeaderRequest { target_id: target }).await?;
+            return context.printer.print(&Output::Moved(status.leader, target));
         }
     }
     Err(Failure::bad_args(format!("no leader endpoint given at [{}]", context.settings.endpoints.join(" "))))
@@ -214,26 +222,26 @@ pub async fn alarm(context: &Context, command: AlarmCommand) -> Done {
     let list = match command {
         AlarmCommand::List(args) => {
             let [] = exactly(&args.words, "alarm list command accepts no arguments")?;
-            client.ask(e::AlarmRequest::default()).await?
+            client.send(e::AlarmRequest::default()).await?
         }
         AlarmCommand::Disarm(args) => {
             let [] = exactly(&args.words, "alarm disarm command accepts no arguments")?;
             disarm(&client).await?
         }
     };
-    context.printer.print(&Answer::Alarm(&list))
+    context.printer.print(&Output::Alarm(&list))
 }
 
 /// Disarms every alarm of every member.
 async fn disarm(client: &Client) -> Result<e::AlarmResponse, Failure> {
-    let raised = client.ask(e::AlarmRequest::default()).await?;
+    let raised = client.send(e::AlarmRequest::default()).await?;
     let mut gone = e::AlarmResponse::default();
     for alarm in raised.alarms {
         let action = e::alarm_request::AlarmAction::Deactivate.into();
         let request = e::AlarmRequest { action, member_id: alarm.member_id, alarm: alarm.alarm };
-        let answer = client.ask(request).await?;
-        gone.header = answer.header;
-        gone.alarms.extend(answer.alarms);
+        let response = client.send(request).await?;
+        gone.header = response.header;
+        gone.alarms.extend(response.alarms);
     }
     Ok(gone)
 }
@@ -244,7 +252,7 @@ pub async fn defrag(context: &Context, args: DefragArgs) -> Done {
     }
     let mut failed = false;
     for endpoint in endpoints(context, args.cluster).await? {
-        match Client::of(&endpoint, &context.settings).await?.ask(e::DefragmentRequest {}).await {
+        match Client::of(&endpoint, &context.settings).await?.send(e::DefragmentRequest {}).await {
             Ok(_) => print::out(format!("Finished defragmenting etcd member[{endpoint}]\n"))?,
             Err(error) => {
                 eprintln!("Failed to defragment etcd member[{endpoint}] ({error})");
@@ -252,5 +260,5 @@ pub async fn defrag(context: &Context, args: DefragArgs) -> Done {
             }
         }
     }
-    if failed { Err(Failure::told(1)) } else { Ok(()) }
+    if failed { Err(Failure::silent(1)) } else { Ok(()) }
 }

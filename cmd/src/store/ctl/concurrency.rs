@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::client::{CallError, Client, lost};
 use super::grammar::{ElectArgs, LockArgs};
-use super::print::Answer;
+use super::print::Output;
 use super::{Context, Done, Failure, bytes, lease};
 
 /// The TTL of a candidate's lease, in seconds.
@@ -28,17 +28,17 @@ pub async fn lock(context: &Context, args: LockArgs) -> Done {
     let session = Session::new(&client, args.ttl).await?;
     let mut end = Signals::new()?;
     let asked = LockRequest { name: bytes(name), lease: session.lease };
-    let answer = tokio::select! {
-        answer = client.ask_until(asked, None) => answer?,
+    let response = tokio::select! {
+        response = client.send_until(asked, None) => response?,
         () = end.come() => {
             session.end().await;
             return Err(Failure::error("context canceled"));
         }
         () = session.lost() => return Err(Failure::error("session expired")),
     };
-    let key = answer.key;
+    let key = response.key;
     if let [program, args @ ..] = command {
-        let revision = answer.header.unwrap_or_default().revision;
+        let revision = response.header.unwrap_or_default().revision;
         let ran = {
             let running = execute(program, args, &key, revision);
             tokio::pin!(running);
@@ -51,20 +51,20 @@ pub async fn lock(context: &Context, args: LockArgs) -> Done {
                 }
             }
         };
-        let unlocked = client.ask(UnlockRequest { key }).await;
+        let unlocked = client.send(UnlockRequest { key }).await;
         session.end().await;
         ran?;
         unlocked?;
         return Ok(());
     }
-    let held = client.ask(RangeRequest { key: key.clone(), ..RangeRequest::default() }).await?;
+    let held = client.send(RangeRequest { key: key.clone(), ..RangeRequest::default() }).await?;
     if held.kvs.is_empty() {
         return Err(Failure::error("lock lost on init"));
     }
-    context.printer.print(&Answer::Get(&held))?;
+    context.printer.print(&Output::Get(&held))?;
     tokio::select! {
         () = end.come() => {
-            let unlocked = client.ask(UnlockRequest { key }).await;
+            let unlocked = client.send(UnlockRequest { key }).await;
             session.end().await;
             unlocked?;
             Ok(())
@@ -110,20 +110,20 @@ async fn campaign(context: &Context, name: &OsString, proposal: &OsString) -> Do
     let session = Session::new(&client, CANDIDATE_TTL).await?;
     let mut end = Signals::new()?;
     let asked = CampaignRequest { name: bytes(name), lease: session.lease, value: bytes(proposal) };
-    let answer = tokio::select! {
-        answer = client.ask_until(asked, None) => answer?,
+    let response = tokio::select! {
+        response = client.send_until(asked, None) => response?,
         () = end.come() => {
             session.end().await;
             return Err(Failure::error("context canceled"));
         }
         () = session.lost() => return Err(Failure::error("elect: session expired")),
     };
-    let key = answer.leader.clone().unwrap_or_default().key;
-    let held = client.ask(RangeRequest { key, ..RangeRequest::default() }).await?;
-    context.printer.print(&Answer::Get(&held))?;
+    let key = response.leader.clone().unwrap_or_default().key;
+    let held = client.send(RangeRequest { key, ..RangeRequest::default() }).await?;
+    context.printer.print(&Output::Get(&held))?;
     tokio::select! {
         () = end.come() => {
-            let resigned = client.ask(ResignRequest { leader: answer.leader }).await;
+            let resigned = client.send(ResignRequest { leader: response.leader }).await;
             session.end().await;
             resigned?;
             Ok(())
@@ -149,17 +149,17 @@ async fn follow(context: &Context, client: &Client, name: &OsString) -> Done {
         let mut election = ElectionClient::with_interceptor(channel, identity).max_decoding_message_size(usize::MAX);
         let status = match election.observe(LeaderRequest { name: bytes(name) }).await {
             Err(status) => status,
-            Ok(answers) => {
-                let mut answers = answers.into_inner();
+            Ok(responses) => {
+                let mut responses = responses.into_inner();
                 loop {
-                    match answers.next().await {
-                        Some(Ok(answer)) => {
+                    match responses.next().await {
+                        Some(Ok(response)) => {
                             // After a reconnect the server sends the current leader again.
-                            if answer.kv.is_some() && shown != answer.kv {
-                                shown.clone_from(&answer.kv);
-                                let kvs = answer.kv.into_iter().collect();
-                                let found = RangeResponse { header: answer.header, kvs, ..RangeResponse::default() };
-                                context.printer.print(&Answer::Get(&found))?;
+                            if response.kv.is_some() && shown != response.kv {
+                                shown.clone_from(&response.kv);
+                                let kvs = response.kv.into_iter().collect();
+                                let found = RangeResponse { header: response.header, kvs, ..RangeResponse::default() };
+                                context.printer.print(&Output::Get(&found))?;
                             }
                         }
                         Some(Err(status)) => break status,
@@ -185,7 +185,7 @@ struct Session<'a> {
 
 impl<'a> Session<'a> {
     async fn new(client: &'a Client, ttl: i64) -> Result<Self, Failure> {
-        let granted = client.ask(LeaseGrantRequest { ttl: ttl.max(1), id: 0 }).await?;
+        let granted = client.send(LeaseGrantRequest { ttl: ttl.max(1), id: 0 }).await?;
         Ok(Self { client, lease: granted.id, ttl: Duration::from_secs(granted.ttl.max(1).unsigned_abs()) })
     }
 
@@ -206,7 +206,7 @@ impl<'a> Session<'a> {
 
     /// Revokes the lease. If that fails, it expires by itself.
     async fn end(self) {
-        let _ = self.client.ask(LeaseRevokeRequest { id: self.lease }).await;
+        let _ = self.client.send(LeaseRevokeRequest { id: self.lease }).await;
     }
 }
 

@@ -109,16 +109,16 @@ impl Target {
             hyper::client::conn::http1::handshake(TokioIo::new(target.stream().await?)).await?;
         let request = http::Request::get(path).header("host", &self.host).body(Empty::<Bytes>::new())?;
         let exchange = async {
-            let answer = sender.send_request(request).await?;
-            let status = answer.status();
-            let body = Limited::new(answer.into_body(), METRICS_BYTES).collect().await;
+            let response = sender.send_request(request).await?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), METRICS_BYTES).collect().await;
             let body = body.map_err(|error| anyhow::anyhow!("{path}: {error}"))?.to_bytes();
             anyhow::ensure!(status.is_success(), "{path}: {status}");
             Ok(String::from_utf8_lossy(&body).into_owned())
         };
         tokio::pin!(exchange);
         tokio::select! {
-            answer = &mut exchange => answer,
+            response = &mut exchange => response,
             ended = connection => {
                 ended?;
                 exchange.await

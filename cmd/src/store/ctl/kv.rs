@@ -7,7 +7,7 @@ use pintle_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use pintle_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::grammar::{CompactionArgs, DelArgs, GetArgs, PutArgs};
-use super::print::{self, Answer, Format, Printer};
+use super::print::{self, Format, Output, Printer};
 use super::{Context, Done, Failure, bytes, exactly, go};
 
 /// To the end of the key space.
@@ -15,7 +15,7 @@ const OPEN: &[u8] = b"\0";
 
 pub async fn get(context: &Context, args: GetArgs) -> Done {
     let request = range(&args)?;
-    let answer = context.client().await?.ask(request).await?;
+    let response = context.client().await?.send(request).await?;
     let format = context.printer.format;
     if args.count_only && format != Format::Fields {
         return Err(Failure::bad_args("--count-only is only for `--write-out=fields`"));
@@ -23,25 +23,25 @@ pub async fn get(context: &Context, args: GetArgs) -> Done {
     if args.print_value_only && format != Format::Simple {
         return Err(Failure::bad_args("print-value-only is only for `--write-out=simple`"));
     }
-    Printer { value_only: args.print_value_only, ..context.printer }.print(&Answer::Get(&answer))
+    Printer { value_only: args.print_value_only, ..context.printer }.print(&Output::Get(&response))
 }
 
 pub async fn put(context: &Context, args: PutArgs) -> Done {
     let request = self::write(&args)?;
-    let answer = context.client().await?.ask(request).await?;
-    context.printer.print(&Answer::Put(&answer))
+    let response = context.client().await?.send(request).await?;
+    context.printer.print(&Output::Put(&response))
 }
 
 pub async fn del(context: &Context, args: DelArgs) -> Done {
     let request = delete(&args)?;
-    let answer = context.client().await?.ask(request).await?;
-    context.printer.print(&Answer::Del(&answer))
+    let response = context.client().await?.send(request).await?;
+    context.printer.print(&Output::Del(&response))
 }
 
 pub async fn compaction(context: &Context, args: CompactionArgs) -> Done {
     let [revision] = exactly(&args.words, "compaction command needs 1 argument")?;
     let revision = go::int(&revision, 10).map_err(Failure::error)?;
-    context.client().await?.ask(CompactionRequest { revision, physical: args.physical }).await?;
+    context.client().await?.send(CompactionRequest { revision, physical: args.physical }).await?;
     print::out(format!("compacted revision {revision}\n"))
 }
 

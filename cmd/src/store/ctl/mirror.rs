@@ -16,14 +16,14 @@ use pintle_proto::etcdserverpb::{
 use super::client::Client;
 use super::grammar::MirrorArgs;
 use super::settings::{Settings, TlsFiles, switch, user};
-use super::watch::Following;
+use super::watch::ResumingWatch;
 use super::{Context, Done, Failure, exactly, go, print};
 
 /// The page size of the initial copy.
 const PAGE: i64 = 1000;
 
 /// How often the key count is printed.
-const TELL: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 pub async fn run(context: &Context, args: MirrorArgs) -> Done {
     let [destination] = exactly(&args.words, "make-mirror takes one destination argument")?;
@@ -51,13 +51,13 @@ pub async fn run(context: &Context, args: MirrorArgs) -> Done {
     let count = Arc::clone(&mirror.done);
     tokio::select! {
         failed = mirror.follow(args.rev) => failed,
-        told = tell(&count) => told,
+        reported = report(&count) => reported,
     }
 }
 
-async fn tell(count: &AtomicI64) -> Done {
+async fn report(count: &AtomicI64) -> Done {
     loop {
-        tokio::time::sleep(TELL).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
         print::out(format!("{}\n", count.load(Ordering::Relaxed)))?;
     }
 }
@@ -87,16 +87,16 @@ impl Mirror {
         let start = if from > 1 { from } else { self.copy().await? + 1 };
         let (key, range_end) = self.range();
         let create = WatchCreateRequest { key, range_end, start_revision: start, ..WatchCreateRequest::default() };
-        let mut following = Following::new(create);
+        let mut following = ResumingWatch::new(create);
         loop {
-            let answer = following.next(&self.from).await?;
-            if answer.compact_revision != 0 {
+            let response = following.next(&self.from).await?;
+            if response.compact_revision != 0 {
                 return Err(Failure::error("etcdserver: mvcc: required revision has been compacted"));
             }
-            if answer.canceled {
-                return Err(Failure::error(format!("watch is canceled by the server: {}", answer.cancel_reason)));
+            if response.canceled {
+                return Err(Failure::error(format!("watch is canceled by the server: {}", response.cancel_reason)));
             }
-            self.apply(answer).await?;
+            self.apply(response).await?;
         }
     }
 
@@ -112,14 +112,14 @@ impl Mirror {
                 revision,
                 ..RangeRequest::default()
             };
-            let page = self.from.ask(request).await?;
+            let page = self.from.send(request).await?;
             if revision == 0 {
                 revision = page.header.unwrap_or_default().revision;
             }
             let last = page.kvs.last().map(|kv| kv.key.clone());
             for kv in page.kvs {
                 let request = PutRequest { key: self.renamed(&kv.key), value: kv.value, ..PutRequest::default() };
-                self.to.ask(request).await?;
+                self.to.send(request).await?;
                 self.done.fetch_add(1, Ordering::Relaxed);
             }
             let Some(last) = last.filter(|_| page.more) else { return Ok(revision) };
@@ -128,10 +128,10 @@ impl Mirror {
         }
     }
 
-    async fn apply(&self, answer: WatchResponse) -> Done {
+    async fn apply(&self, response: WatchResponse) -> Done {
         let mut changes: Vec<RequestOp> = Vec::new();
         let mut revision = 0;
-        for event in answer.events {
+        for event in response.events {
             let kv = event.kv.unwrap_or_default();
             if kv.mod_revision > revision || changes.len() >= self.most {
                 self.commit(std::mem::take(&mut changes)).await?;
@@ -153,7 +153,7 @@ impl Mirror {
             return Ok(());
         }
         let count = i64::try_from(changes.len()).unwrap_or_default();
-        self.to.ask(TxnRequest { success: changes, ..TxnRequest::default() }).await?;
+        self.to.send(TxnRequest { success: changes, ..TxnRequest::default() }).await?;
         self.done.fetch_add(count, Ordering::Relaxed);
         Ok(())
     }

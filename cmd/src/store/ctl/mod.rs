@@ -70,7 +70,7 @@ impl Failure {
         Self { code: 128, text: text.into() }
     }
 
-    pub fn told(code: u8) -> Self {
+    pub fn silent(code: u8) -> Self {
         Self { code, text: String::new() }
     }
 }
@@ -125,7 +125,7 @@ pub fn settings(globals: Globals) -> Result<settings::Settings, Failure> {
     let variables =
         std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let settings = globals.with_variables(variables)?.settings()?;
-    settings.tell()?;
+    settings.print_debug()?;
     Ok(settings)
 }
 

@@ -18,19 +18,19 @@ pub async fn run(context: &Context, command: QuotaCommand) -> Done {
     match command {
         QuotaCommand::Set(args) => {
             let quota = Some(quota(&args)?);
-            let revision = client.ask(QuotaSetRequest { quota }).await?.revision;
-            told(context, "quota set", revision)
+            let revision = client.send(QuotaSetRequest { quota }).await?.revision;
+            print_result(context, "quota set", revision)
         }
         QuotaCommand::Remove(args) => {
             let name = Some(name(&args)?);
-            let revision = client.ask(QuotaRemoveRequest { name }).await?.revision;
-            told(context, "quota removed", revision)
+            let revision = client.send(QuotaRemoveRequest { name }).await?.revision;
+            print_result(context, "quota removed", revision)
         }
-        QuotaCommand::List(_) => list(context, &client.ask(QuotaListRequest {}).await?),
+        QuotaCommand::List(_) => list(context, &client.send(QuotaListRequest {}).await?),
     }
 }
 
-fn told(context: &Context, text: &str, revision: i64) -> Done {
+fn print_result(context: &Context, text: &str, revision: i64) -> Done {
     match context.printer.format {
         Format::Json => print::out(format!("{}\n", json!({ "revision": revision }))),
         _ => print::out(format!("{text}\n")),
@@ -74,11 +74,11 @@ fn name(args: &QuotaNameArgs) -> Result<QuotaName, Failure> {
     Ok(QuotaName { of: Some(of) })
 }
 
-fn list(context: &Context, answer: &QuotaListResponse) -> Done {
+fn list(context: &Context, response: &QuotaListResponse) -> Done {
     match context.printer.format {
-        Format::Json => print::out(format!("{}\n", as_json(answer))),
+        Format::Json => print::out(format!("{}\n", as_json(response))),
         Format::Simple | Format::Table => {
-            let rows = rows(answer);
+            let rows = rows(response);
             print::out(match context.printer.format {
                 Format::Table => print::table(HEADINGS, &rows),
                 _ => rows.iter().map(|row| format!("{}\n", row.join(", "))).collect(),
@@ -88,7 +88,7 @@ fn list(context: &Context, answer: &QuotaListResponse) -> Done {
     }
 }
 
-fn rows(answer: &QuotaListResponse) -> Vec<Vec<String>> {
+fn rows(response: &QuotaListResponse) -> Vec<Vec<String>> {
     let most = |limit: Option<u64>| limit.map_or_else(String::new, |limit| limit.to_string());
     let prefix = |usage: &PrefixUsage| {
         let PrefixQuota { prefix, keys, bytes } = usage.quota.clone().unwrap_or_default();
@@ -100,10 +100,10 @@ fn rows(answer: &QuotaListResponse) -> Vec<Vec<String>> {
         let name = format!("user {}", go::quote(user.as_bytes()));
         vec![name, String::new(), String::new(), String::new(), String::new(), most(*requests), most(*bytes)]
     };
-    answer.prefixes.iter().map(prefix).chain(answer.users.iter().map(user)).collect()
+    response.prefixes.iter().map(prefix).chain(response.users.iter().map(user)).collect()
 }
 
-fn as_json(answer: &QuotaListResponse) -> Value {
+fn as_json(response: &QuotaListResponse) -> Value {
     let prefix = |usage: &PrefixUsage| {
         let PrefixQuota { prefix, keys, bytes } = usage.quota.clone().unwrap_or_default();
         json!({
@@ -113,9 +113,9 @@ fn as_json(answer: &QuotaListResponse) -> Value {
     };
     let user = |quota: &UserQuota| json!({ "user": quota.user, "requests": quota.requests, "bytes": quota.bytes });
     json!({
-        "revision": answer.revision,
-        "prefixes": answer.prefixes.iter().map(prefix).collect::<Vec<_>>(),
-        "users": answer.users.iter().map(user).collect::<Vec<_>>(),
+        "revision": response.revision,
+        "prefixes": response.prefixes.iter().map(prefix).collect::<Vec<_>>(),
+        "users": response.users.iter().map(user).collect::<Vec<_>>(),
     })
 }
 

@@ -16,7 +16,7 @@ use super::print::{self, Format};
 use super::{Context, Done, Failure, go};
 
 /// The polling interval while the new member starts or catches up.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 
 /// The arguments of a replacement.
 pub struct Replacement {
@@ -25,7 +25,7 @@ pub struct Replacement {
     /// The new member's name and peer addresses.
     pub name: String,
     pub peer_urls: String,
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// The next step of a replacement.
@@ -74,7 +74,7 @@ fn same(one: &[String], other: &[String]) -> bool {
 }
 
 /// Whether the error is transient: the new member has yet to catch up, or the others to become reachable.
-fn passes(error: &CallError) -> bool {
+fn is_transient(error: &CallError) -> bool {
     const PASSING: [&str; 3] = [
         "etcdserver: can only promote a learner member which is in sync with leader",
         "etcdserver: unhealthy cluster",
@@ -88,57 +88,57 @@ pub async fn run(context: &Context, wanted: &Replacement) -> Done {
     let urls = urls(&wanted.peer_urls)?;
     let client = context.client().await?;
     let old = find_old(&members(&client).await?, &wanted.old, &urls).map_err(Failure::bad_args)?;
-    let (end, mut removed, mut waiting) = (clock::now() + wanted.patience, false, Waiting::default());
+    let (end, mut removed, mut waiting) = (clock::now() + wanted.timeout, false, Waiting::default());
     loop {
         let list = members(&client).await?;
         let step = next(&list, old, &urls, removed);
         let why = match step {
             Step::Add => {
                 let request = e::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
-                let answer = client.ask(request).await?;
-                let new = answer.member.as_ref().map_or(0, |member| member.id);
+                let response = client.send(request).await?;
+                let new = response.member.as_ref().map_or(0, |member| member.id);
                 say(context, &format!("Member {new:16x} added. Start it, as {}, with:", wanted.name));
-                say(context, &started_with(&answer.members, new, &wanted.name, &wanted.peer_urls));
+                say(context, &started_with(&response.members, new, &wanted.name, &wanted.peer_urls));
                 continue;
             }
             Step::Done(new) => return finished(context, &client, old, new).await,
             Step::AwaitStart(new) => format!("member {new:x} to be started"),
-            Step::Promote(id) => match client.ask(e::MemberPromoteRequest { id }).await {
+            Step::Promote(id) => match client.send(e::MemberPromoteRequest { id }).await {
                 Ok(_) => continue,
                 // It was promoted automatically in the meantime.
                 Err(error) if error.says("etcdserver: can only promote a learner member") => continue,
-                Err(error) if passes(&error) => format!("member {id:x} to catch up"),
+                Err(error) if is_transient(&error) => format!("member {id:x} to catch up"),
                 Err(error) => return Err(error.into()),
             },
-            Step::Remove(id) => match client.ask(e::MemberRemoveRequest { id }).await {
+            Step::Remove(id) => match client.send(e::MemberRemoveRequest { id }).await {
                 Ok(_) => {
                     removed = true;
                     say(context, &format!("Member {id:16x} removed"));
                     continue;
                 }
-                Err(error) if passes(&error) => "the other members to be heard of".to_owned(),
+                Err(error) if is_transient(&error) => "the other members to be heard of".to_owned(),
                 Err(error) => return Err(error.into()),
             },
         };
-        waiting.tell(&why);
+        waiting.report(&why);
         if clock::now() >= end {
-            let limit = wanted.patience;
+            let limit = wanted.timeout;
             let text = format!("waited {limit:?} for {why}; the same command goes on where this one stopped");
             return Err(Failure::error(text));
         }
-        clock::sleep(LOOK).await;
+        clock::sleep(POLL).await;
     }
 }
 
 async fn members(client: &Client) -> Result<Vec<e::Member>, Failure> {
-    Ok(client.ask(e::MemberListRequest { linearizable: true }).await?.members)
+    Ok(client.send(e::MemberListRequest { linearizable: true }).await?.members)
 }
 
 async fn finished(context: &Context, client: &Client, old: u64, new: u64) -> Done {
-    let answer = client.ask(e::MemberListRequest { linearizable: true }).await?;
-    let cluster = answer.header.unwrap_or_default().cluster_id;
+    let response = client.send(e::MemberListRequest { linearizable: true }).await?;
+    let cluster = response.header.unwrap_or_default().cluster_id;
     let text = format!("Member {old:16x} replaced by {new:16x} in cluster {cluster:16x}");
-    context.printer.tell_only(text, &answer)
+    context.printer.print_message_without_fields(text, &response)
 }
 
 /// Prints a message: to standard output in the simple format, and to standard error in the machine-readable ones.
@@ -156,21 +156,21 @@ fn say(context: &Context, text: &str) {
 struct Waiting {
     why: String,
     since: Option<Instant>,
-    told: u64,
+    reported: u64,
 }
 
 impl Waiting {
     /// The seconds between two lines for the same reason.
     const EVERY: u64 = 10;
 
-    fn tell(&mut self, why: &str) {
+    fn report(&mut self, why: &str) {
         if self.why != why {
-            *self = Self { why: why.to_owned(), since: Some(clock::now()), told: 0 };
+            *self = Self { why: why.to_owned(), since: Some(clock::now()), reported: 0 };
             eprintln!("waiting for {why}");
         }
         let seconds = self.since.map_or(0, |since| since.elapsed().as_secs());
-        if seconds >= self.told + Self::EVERY {
-            self.told = seconds;
+        if seconds >= self.reported + Self::EVERY {
+            self.reported = seconds;
             eprintln!("waiting for {why}, {seconds} s");
         }
     }

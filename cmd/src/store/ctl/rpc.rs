@@ -5,27 +5,27 @@ use prost::Message;
 
 /// The request of a unary call.
 pub trait Request: Message + Clone + Default + 'static {
-    type Answer: Answer;
+    type Response: Response;
     const PATH: &'static str;
     /// Whether the request may be retried on another member if its response is lost.
     const REPEATABLE: bool;
 }
 
 /// A response with its protobuf message name, which JSON printing needs.
-pub trait Answer: Message + Default + 'static {
+pub trait Response: Message + Default + 'static {
     const NAME: &'static str;
     fn header(&self) -> e::ResponseHeader;
 }
 
 macro_rules! calls {
-    ($($package:literal $service:literal { $($repeat:literal $method:literal: $request:path => $answer:path, $name:literal;)* })*) => {
+    ($($package:literal $service:literal { $($repeat:literal $method:literal: $request:path => $response:path, $name:literal;)* })*) => {
         $($(
             impl Request for $request {
-                type Answer = $answer;
+                type Response = $response;
                 const PATH: &'static str = concat!("/", $package, ".", $service, "/", $method);
                 const REPEATABLE: bool = $repeat;
             }
-            impl Answer for $answer {
+            impl Response for $response {
                 const NAME: &'static str = concat!($package, ".", $name);
                 fn header(&self) -> e::ResponseHeader {
                     self.header.unwrap_or_default()
@@ -94,14 +94,14 @@ calls! {
 
 /// Calls that only this store has.
 macro_rules! own_calls {
-    ($($repeat:literal $method:literal: $request:path => $answer:path, $name:literal;)*) => {
+    ($($repeat:literal $method:literal: $request:path => $response:path, $name:literal;)*) => {
         $(
             impl Request for $request {
-                type Answer = $answer;
+                type Response = $response;
                 const PATH: &'static str = concat!("/pintle.store.v1.Operations/", $method);
                 const REPEATABLE: bool = $repeat;
             }
-            impl Answer for $answer {
+            impl Response for $response {
                 const NAME: &'static str = concat!("pintle.store.v1.", $name);
                 fn header(&self) -> e::ResponseHeader {
                     e::ResponseHeader { revision: self.revision, ..e::ResponseHeader::default() }
@@ -120,8 +120,8 @@ own_calls! {
 
 /// Responses of streaming calls.
 macro_rules! streamed {
-    ($($answer:path => $name:literal;)*) => {
-        $(impl Answer for $answer {
+    ($($response:path => $name:literal;)*) => {
+        $(impl Response for $response {
             const NAME: &'static str = $name;
             fn header(&self) -> e::ResponseHeader {
                 self.header.unwrap_or_default()

@@ -170,7 +170,7 @@ pub fn user(user: Option<&str>, given: Option<&str>, prompt: &str) -> Result<Opt
 
 impl Settings {
     /// Prints the settings if `--debug` is set, but never the password.
-    pub fn tell(&self) -> Done {
+    pub fn print_debug(&self) -> Done {
         if self.debug {
             eprintln!("ETCDCTL_ENDPOINTS={}", self.endpoints.join(","));
             eprintln!("ETCDCTL_COMMAND_TIMEOUT={}", go::time(self.command_timeout));

@@ -15,9 +15,9 @@ use pintle_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use pintle_store::bolt::{Bolt, BoltError};
 use sha2::{Digest, Sha256};
 
-use super::client::{CallError, Client, told};
+use super::client::{CallError, Client, format_status};
 use super::grammar::SnapshotCommand;
-use super::print::Answer;
+use super::print::Output;
 use super::{Context, Done, Failure, go, print};
 use crate::store::restore;
 
@@ -45,7 +45,7 @@ pub async fn run(context: &Context, command: SnapshotCommand) -> Done {
                 let path = PathBuf::from(path);
                 let reading = tokio::task::spawn_blocking(move || FileStatus::read(&path, !skip_hash_check));
                 let status = reading.await.map_err(|error| Failure::error(error.to_string()))??;
-                context.printer.print(&Answer::File(&status))
+                context.printer.print(&Output::File(&status))
             }
             _ => Err(Failure::bad_args("snapshot status requires exactly one argument")),
         },
@@ -59,8 +59,8 @@ pub async fn run(context: &Context, command: SnapshotCommand) -> Done {
 async fn restored(file: PathBuf, args: restore::RestoreArgs) -> Done {
     // This can take minutes of blocking I/O.
     let restored = tokio::task::spawn_blocking(move || restore::run(&file, &args)).await;
-    let told = restored.map_err(|error| Failure::error(error.to_string()))?;
-    print::out(told.map_err(|error| Failure::error(format!("{error:#}")))?)
+    let message = restored.map_err(|error| Failure::error(error.to_string()))?;
+    print::out(message.map_err(|error| Failure::error(format!("{error:#}")))?)
 }
 
 async fn save(context: &Context, path: &Path) -> Done {
@@ -95,7 +95,7 @@ async fn fetch(client: &Client, mut part: Part) -> Result<Part, Failure> {
     let channel = client.channel(Some(client.deadline())).await.map_err(interrupted)?;
     let mut maintenance =
         MaintenanceClient::with_interceptor(channel, client.identity().await).max_decoding_message_size(usize::MAX);
-    let refused = |status: tonic::Status| interrupted(told(&status));
+    let refused = |status: tonic::Status| interrupted(format_status(&status));
     let mut blobs = maintenance.snapshot(SnapshotRequest {}).await.map_err(refused)?.into_inner();
     while let Some(blob) = blobs.next().await {
         part.write(&blob.map_err(refused)?.blob)?;

@@ -40,11 +40,11 @@ pub async fn run(context: &Context, args: TopArgs) -> Done {
     let endpoint = context.settings.endpoints.first().cloned().unwrap_or_default();
     let client = Client::of(&endpoint, &context.settings).await?;
     let request = TopRequest { depth: args.depth, limit: 0 };
-    let mut before = client.ask(request).await?;
+    let mut before = client.send(request).await?;
     let in_place = !args.once && std::io::stdout().is_terminal() && context.printer.format != Format::Json;
     loop {
         clock::sleep(interval).await;
-        let now = client.ask(request).await?;
+        let now = client.send(request).await?;
         if !(args.once && now.counting) {
             let text = match context.printer.format {
                 Format::Json => format!("{}\n", as_json(&before, &now)),
@@ -120,7 +120,7 @@ fn as_json(before: &TopResponse, now: &TopResponse) -> Value {
 mod tests {
     use super::*;
 
-    fn answer(millis: u64, writes: u64) -> TopResponse {
+    fn response(millis: u64, writes: u64) -> TopResponse {
         let row = |prefix: &'static [u8]| TopRow { prefix: prefix.into(), keys: 2, bytes: 3000, writes, reads: 4 };
         let rows = if writes > 10 { vec![row(b"/a/"), row(b"/b/")] } else { vec![row(b"/a/")] };
         TopResponse { millis, rows, total: Some(row(b"")), member_id: 7, ..TopResponse::default() }
@@ -128,16 +128,16 @@ mod tests {
 
     #[test]
     fn rates_are_of_the_time_between_and_of_all_if_counting_began_anew() {
-        let (total, rows) = rates(&answer(1000, 10), &answer(3000, 50));
+        let (total, rows) = rates(&response(1000, 10), &response(3000, 50));
         assert_eq!((total.writes, total.reads, rows[0].writes), (20.0, 0.0, 20.0));
         assert_eq!((rows[1].writes, rows[1].reads), (25.0, 2.0), "it was not there before");
-        let (total, _) = rates(&answer(60_000, 10), &answer(2000, 50));
+        let (total, _) = rates(&response(60_000, 10), &response(2000, 50));
         assert_eq!((total.writes, total.reads), (25.0, 2.0));
     }
 
     #[test]
     fn both_lists_are_told() {
-        let text = text("e", &answer(1000, 10), &answer(2000, 50), 1);
+        let text = text("e", &response(1000, 10), &response(2000, 50), 1);
         assert!(text.starts_with("e revision 0: 2 keys, 3.0 kB, 40.0 writes/s, 0.0 reads/s\nbusiest:\n"), "{text}");
         assert_eq!((text.matches("\"/b/\"").count(), text.matches("\"/a/\"").count()), (1, 1), "{text}");
     }

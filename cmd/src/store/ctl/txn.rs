@@ -9,7 +9,7 @@ use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
 use super::grammar::{RequestCommand, RequestLine, TxnArgs};
-use super::print::{self, Answer};
+use super::print::{self, Output};
 use super::{Context, Done, Failure, go, kv, parse};
 
 pub async fn run(context: &Context, args: TxnArgs) -> Done {
@@ -24,8 +24,8 @@ pub async fn run(context: &Context, args: TxnArgs) -> Done {
     let success = part(request)?;
     prompt("failure requests (get, put, del):")?;
     let failure = part(request)?;
-    let answer = client.ask_patiently(TxnRequest { compare, success, failure }).await?;
-    context.printer.print(&Answer::Txn(&answer))
+    let response = client.send_without_timeout(TxnRequest { compare, success, failure }).await?;
+    context.printer.print(&Output::Txn(&response))
 }
 
 /// The lines up to an empty one.

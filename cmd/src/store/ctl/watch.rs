@@ -17,15 +17,15 @@ use pintle_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, Watch
 use tokio::sync::{broadcast, mpsc};
 use tonic::Status;
 
-use super::client::{CallError, Client, lost, told};
+use super::client::{CallError, Client, format_status, lost};
 use super::grammar::{WatchArgs, WatchLine};
-use super::print::{self, Answer, Printer};
+use super::print::{self, Output, Printer};
 use super::{Context, Done, Failure, bytes, go, parse, txn};
 
 /// The capacity for pending requests on one stream: its creation, and manual progress requests.
 const REQUESTS: usize = 16;
 
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY: Duration = Duration::from_millis(100);
 
 const MANY: &str = "bad number of arguments";
 
@@ -142,16 +142,16 @@ impl Watch {
 
     /// Prints events until the server cancels the watch.
     async fn run(self, client: &Client, printer: Printer, mut progress: broadcast::Receiver<()>) -> Done {
-        let mut following = Following::new(self.create);
+        let mut following = ResumingWatch::new(self.create);
         loop {
-            let answer = tokio::select! {
-                answer = following.next(client) => answer?,
+            let response = tokio::select! {
+                response = following.next(client) => response?,
                 Ok(()) = progress.recv() => {
-                    following.ask_progress();
+                    following.request_progress();
                     continue;
                 }
             };
-            if show(&answer, printer, &self.exec).await? {
+            if show(&response, printer, &self.exec).await? {
                 return Ok(());
             }
         }
@@ -159,17 +159,17 @@ impl Watch {
 }
 
 /// A watch that resumes across reconnects.
-pub struct Following {
+pub struct ResumingWatch {
     create: WatchCreateRequest,
     live: Option<Live>,
 }
 
 struct Live {
     requests: mpsc::Sender<WatchRequest>,
-    answers: tonic::Streaming<WatchResponse>,
+    responses: tonic::Streaming<WatchResponse>,
 }
 
-impl Following {
+impl ResumingWatch {
     pub fn new(create: WatchCreateRequest) -> Self {
         Self { create, live: None }
     }
@@ -180,7 +180,7 @@ impl Following {
     /// The server rejects the watch. An unreachable member is not an error: the watch waits, or moves to another.
     pub async fn next(&mut self, client: &Client) -> Result<WatchResponse, Failure> {
         loop {
-            let answer = match &mut self.live {
+            let response = match &mut self.live {
                 None => match self.open(client).await? {
                     Ok(live) => {
                         self.live = Some(live);
@@ -188,32 +188,34 @@ impl Following {
                     }
                     Err(status) => Err(status),
                 },
-                Some(live) => live.answers.next().await.unwrap_or_else(|| Err(Status::unavailable("the stream ended"))),
+                Some(live) => {
+                    live.responses.next().await.unwrap_or_else(|| Err(Status::unavailable("the stream ended")))
+                }
             };
-            match answer {
-                Ok(answer) if answer.created && !answer.canceled => {
-                    let revision = answer.header.unwrap_or_default().revision;
+            match response {
+                Ok(response) if response.created && !response.canceled => {
+                    let revision = response.header.unwrap_or_default().revision;
                     if self.create.start_revision == 0 {
                         self.create.start_revision = revision + 1;
                     }
                 }
-                Ok(answer) => {
+                Ok(response) => {
                     let last =
-                        answer.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max();
+                        response.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max();
                     // Progress says that everything up to it has been sent.
-                    let progress = answer.events.is_empty() && !answer.canceled;
-                    let last = last.or(progress.then(|| answer.header.unwrap_or_default().revision));
+                    let progress = response.events.is_empty() && !response.canceled;
+                    let last = last.or(progress.then(|| response.header.unwrap_or_default().revision));
                     let next = last.map_or(0, |last| last + 1);
                     self.create.start_revision = self.create.start_revision.max(next);
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(status) if lost(&status) => {
                     if client.settings.debug {
-                        eprintln!("watch is interrupted: {}", told(&status));
+                        eprintln!("watch is interrupted: {}", format_status(&status));
                     }
                     self.live = None;
                     client.next().await;
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY).await;
                 }
                 Err(status) => return Err(CallError::Refused(status).into()),
             }
@@ -229,10 +231,10 @@ impl Following {
         // The new channel has capacity for the first request.
         let _ = requests.try_send(create);
         let sent = futures::stream::unfold(sent, |mut sent| async { sent.recv().await.map(|request| (request, sent)) });
-        Ok(watcher.watch(sent).await.map(|answers| Live { requests, answers: answers.into_inner() }))
+        Ok(watcher.watch(sent).await.map(|responses| Live { requests, responses: responses.into_inner() }))
     }
 
-    fn ask_progress(&self) {
+    fn request_progress(&self) {
         let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
         if let Some(live) = &self.live {
             // A stream that takes no requests any more ends by itself.
@@ -242,16 +244,16 @@ impl Following {
 }
 
 /// Prints one response, and returns whether it was the last.
-async fn show(answer: &WatchResponse, printer: Printer, exec: &[OsString]) -> Result<bool, Failure> {
-    let revision = answer.header.unwrap_or_default().revision;
-    if answer.canceled {
-        eprintln!("watch was canceled ({})", why(answer));
-    } else if answer.events.is_empty() {
+async fn show(response: &WatchResponse, printer: Printer, exec: &[OsString]) -> Result<bool, Failure> {
+    let revision = response.header.unwrap_or_default().revision;
+    if response.canceled {
+        eprintln!("watch was canceled ({})", why(response));
+    } else if response.events.is_empty() {
         print::out(format!("progress notify: {revision}\n"))?;
     }
-    printer.print(&Answer::Watch(answer))?;
+    printer.print(&Output::Watch(response))?;
     if let [program, args @ ..] = exec {
-        for event in &answer.events {
+        for event in &response.events {
             let kv = event.kv.clone().unwrap_or_default();
             let kind = if event.r#type == 0 { "PUT" } else { "DELETE" };
             let mut command = tokio::process::Command::new(program);
@@ -265,7 +267,7 @@ async fn show(answer: &WatchResponse, printer: Printer, exec: &[OsString]) -> Re
             execute(command, exec).await?;
         }
     }
-    Ok(answer.canceled)
+    Ok(response.canceled)
 }
 
 async fn execute(mut command: tokio::process::Command, exec: &[OsString]) -> Done {
@@ -276,16 +278,16 @@ async fn execute(mut command: tokio::process::Command, exec: &[OsString]) -> Don
     };
     let words: Vec<String> = exec.iter().map(|word| go::quote(word.as_encoded_bytes())).collect();
     eprintln!("command [{}] error ({why})", words.join(" "));
-    Err(Failure::told(1))
+    Err(Failure::silent(1))
 }
 
 /// Why the server cancelled.
-fn why(answer: &WatchResponse) -> String {
-    if answer.compact_revision != 0 {
+fn why(response: &WatchResponse) -> String {
+    if response.compact_revision != 0 {
         "etcdserver: mvcc: required revision has been compacted".to_owned()
-    } else if answer.cancel_reason.is_empty() {
+    } else if response.cancel_reason.is_empty() {
         "etcdserver: mvcc: required revision is a future revision".to_owned()
     } else {
-        answer.cancel_reason.clone()
+        response.cancel_reason.clone()
     }
 }

@@ -10,7 +10,7 @@ use crate::store::ctl::client::{CallError, Client};
 use crate::store::ctl::go;
 
 /// The maximum number of users, and of roles, that are listed.
-const TOLD: usize = 1000;
+const MAX_LISTED: usize = 1000;
 
 #[derive(Debug, Default)]
 pub struct Auth {
@@ -25,25 +25,25 @@ pub struct Auth {
 impl Auth {
     /// Reads the users and roles that a running etcd shows to this user.
     pub async fn of_etcd(client: &Client) -> Self {
-        match Self::ask(client).await {
+        match Self::fetch(client).await {
             Ok(auth) => auth,
             Err(error) => Self { hidden: Some(error.to_string()), ..Self::default() },
         }
     }
 
-    async fn ask(client: &Client) -> Result<Self, CallError> {
+    async fn fetch(client: &Client) -> Result<Self, CallError> {
         let mut auth = Self::default();
-        for name in client.ask(e::AuthRoleListRequest {}).await?.roles.into_iter().take(TOLD) {
-            let role = client.ask(e::AuthRoleGetRequest { role: name.clone() }).await?;
+        for name in client.send(e::AuthRoleListRequest {}).await?.roles.into_iter().take(MAX_LISTED) {
+            let role = client.send(e::AuthRoleGetRequest { role: name.clone() }).await?;
             auth.roles.push((name, role.perm));
         }
-        for name in client.ask(e::AuthUserListRequest {}).await?.users.into_iter().take(TOLD) {
-            let user = client.ask(e::AuthUserGetRequest { name: name.clone() }).await?;
+        for name in client.send(e::AuthUserListRequest {}).await?.users.into_iter().take(MAX_LISTED) {
+            let user = client.send(e::AuthUserGetRequest { name: name.clone() }).await?;
             auth.users.push((name, false, user.roles));
         }
         // etcd 3.4 has no AuthStatus call, but it accepts a password only if authentication is enabled.
-        let told = client.ask(e::AuthStatusRequest {}).await;
-        auth.enabled = client.is_known().await || told.is_ok_and(|status| status.enabled);
+        let status_response = client.send(e::AuthStatusRequest {}).await;
+        auth.enabled = client.is_known().await || status_response.is_ok_and(|status| status.enabled);
         Ok(auth)
     }
 
@@ -54,7 +54,7 @@ impl Auth {
             auth.enabled |= key == b"authEnabled"[..] && value == [1][..];
         }
         let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
-        for item in bolt.bucket(b"authUsers")?.into_iter().flatten().take(TOLD) {
+        for item in bolt.bucket(b"authUsers")?.into_iter().flatten().take(MAX_LISTED) {
             let (key, value) = item?;
             match User::decode(value) {
                 Ok(user) => {
@@ -64,7 +64,7 @@ impl Auth {
                 Err(error) => auth.hidden = Some(format!("user {}: {error}", text(&key))),
             }
         }
-        for item in bolt.bucket(b"authRoles")?.into_iter().flatten().take(TOLD) {
+        for item in bolt.bucket(b"authRoles")?.into_iter().flatten().take(MAX_LISTED) {
             let (key, value) = item?;
             match Role::decode(value) {
                 Ok(role) => auth.roles.push((text(&key), role.key_permission)),

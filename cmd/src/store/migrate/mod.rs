@@ -31,7 +31,7 @@ use target::{Mode, Target};
 /// The number of pages that are read ahead of the writes.
 const PAGES_AHEAD: usize = 2;
 /// The interval of progress reports.
-const TELL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub const HELP: &str = "\
 Copies all keys, values and leases as they were at one revision, compares what arrived, and reports what could not be
@@ -139,7 +139,7 @@ fn source_settings(args: &MigrateArgs, target: &Settings) -> Result<Settings, Fa
 async fn migrate(source: Source, target: Target, settings: &Settings) -> Result<Report, Failure> {
     let began = clock::now();
     let outline = source.outline().await?;
-    let before = target.look(outline.cluster).await?;
+    let before = target.check_writable(outline.cluster).await?;
     let leases = target.grant(&outline.leases).await?;
     let done = Arc::new(Progress::default());
     let (pages, arriving) = mpsc::channel(PAGES_AHEAD);
@@ -147,10 +147,10 @@ async fn migrate(source: Source, target: Target, settings: &Settings) -> Result<
     let writing = target.write(arriving, &leases, &done);
     let written = tokio::select! {
         written = writing => written?,
-        never = tell(&done, outline.keys) => match never {},
+        never = report_progress(&done, outline.keys) => match never {},
     };
     reading.await.map_err(|error| Failure::error(error.to_string()))?;
-    if clock::now() - began > TELL {
+    if clock::now() - began > REPORT_INTERVAL {
         eprintln!("{} keys are written; comparing", written.keys);
     }
     let there = target.sum().await?;
@@ -166,10 +166,10 @@ pub struct Progress {
 }
 
 /// Prints the progress periodically.
-async fn tell(done: &Progress, keys: u64) -> Infallible {
+async fn report_progress(done: &Progress, keys: u64) -> Infallible {
     let began = clock::now();
     loop {
-        tokio::time::sleep(TELL).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
         let (now, bytes) = (done.keys.load(Ordering::Relaxed), done.bytes.load(Ordering::Relaxed));
         eprintln!("{}", progress(now, keys, bytes, clock::now() - began));
     }
@@ -196,8 +196,8 @@ mod tests {
 
     #[test]
     fn progress_is_told_with_rate_and_time_left() {
-        let told = progress(3000, 10_000, 6_000_000, Duration::from_secs(2));
-        assert_eq!(told, "3000 of 10000 keys (30 %), 1500 keys/s, 3.0 MB/s, time left 0:05");
+        let message = progress(3000, 10_000, 6_000_000, Duration::from_secs(2));
+        assert_eq!(message, "3000 of 10000 keys (30 %), 1500 keys/s, 3.0 MB/s, time left 0:05");
         let nothing = progress(0, 10, 0, Duration::from_secs(1));
         assert_eq!(nothing, "0 of 10 keys (0 %), 0 keys/s, 0 B/s, time left unknown");
         assert!(progress(0, 0, 0, Duration::ZERO).starts_with("0 of 0 keys (100 %)"));

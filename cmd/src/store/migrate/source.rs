@@ -73,9 +73,9 @@ impl Source {
         let everything = Bytes::from_static(b"\0");
         let count =
             e::RangeRequest { key: everything.clone(), range_end: everything, count_only: true, ..Default::default() };
-        let found = client.ask(count).await.map_err(|error| failed("read the source", &error))?;
+        let found = client.send(count).await.map_err(|error| failed("read the source", &error))?;
         let header = found.header.unwrap_or_default();
-        let version = client.ask(e::StatusRequest {}).await.map(|status| status.version).unwrap_or_default();
+        let version = client.send(e::StatusRequest {}).await.map(|status| status.version).unwrap_or_default();
         Ok(Self::Etcd(Etcd {
             name: format!("{} (etcd {version})", args.from_etcd),
             client: Arc::new(client),
@@ -113,16 +113,17 @@ impl Source {
 
 impl Etcd {
     async fn outline(&self) -> Result<Outline, Failure> {
-        let leases = self.client.ask(e::LeaseLeasesRequest {}).await.map_err(|error| failed("list leases", &error))?;
-        let ask = |id: i64| async move {
-            let answer = self.client.ask(e::LeaseTimeToLiveRequest { id, keys: false }).await?;
-            let (granted, remaining) = (answer.granted_ttl, Some(answer.ttl));
-            Ok((answer.ttl >= 0).then_some(Lease { id, granted, remaining }))
+        let leases = self.client.send(e::LeaseLeasesRequest {}).await.map_err(|error| failed("list leases", &error))?;
+        let read_lease = |id: i64| async move {
+            let response = self.client.send(e::LeaseTimeToLiveRequest { id, keys: false }).await?;
+            let (granted, remaining) = (response.granted_ttl, Some(response.ttl));
+            Ok((response.ttl >= 0).then_some(Lease { id, granted, remaining }))
         };
-        let asked = futures::stream::iter(leases.leases.iter().map(|lease| ask(lease.id))).buffered(LEASES_AT_ONCE);
+        let asked =
+            futures::stream::iter(leases.leases.iter().map(|lease| read_lease(lease.id))).buffered(LEASES_AT_ONCE);
         let leases: Vec<Option<Lease>> =
             asked.try_collect().await.map_err(|error: CallError| failed("read a lease", &error))?;
-        let alarms = self.client.ask(e::AlarmRequest::default()).await.map(|answer| answer.alarms.len());
+        let alarms = self.client.send(e::AlarmRequest::default()).await.map(|response| response.alarms.len());
         Ok(Outline {
             name: self.name.clone(),
             cluster: Some(self.cluster),
@@ -168,7 +169,7 @@ impl<'a> Pages<'a> {
             revision: self.revision,
             ..Default::default()
         };
-        let page = self.client.ask(request).await?;
+        let page = self.client.send(request).await?;
         if self.revision == 0 {
             self.revision = page.header.unwrap_or_default().revision;
         }

@@ -28,7 +28,7 @@ const TXN_BYTES: usize = 1 << 20;
 /// The maximum number of transactions in flight.
 const IN_FLIGHT: usize = 4;
 /// How long requests to an unreachable target are retried.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
+const RETRY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 const NO_LEASE: &str = "etcdserver: requested lease not found";
 
 /// The options for writing.
@@ -103,10 +103,10 @@ impl Target {
     ///
     /// # Errors
     /// It is the cluster `source`, or it has keys and `--overwrite` is not set.
-    pub async fn look(&self, source: Option<u64>) -> Result<Before, Failure> {
+    pub async fn check_writable(&self, source: Option<u64>) -> Result<Before, Failure> {
         let all = Bytes::from_static(b"\0");
         let count = e::RangeRequest { key: all.clone(), range_end: all, count_only: true, ..Default::default() };
-        let found = self.client.ask(count).await.map_err(|error| failed("read the target", &error))?;
+        let found = self.client.send(count).await.map_err(|error| failed("read the target", &error))?;
         let cluster = found.header.unwrap_or_default().cluster_id;
         if source.is_some_and(|source| source == cluster) {
             return Err(Failure::error("source and target are the same cluster"));
@@ -140,7 +140,7 @@ impl Target {
     /// Grants one lease. Returns its id, and whether it is new.
     async fn grant_one(&self, Lease { id, granted, remaining }: Lease) -> Result<(i64, bool), Failure> {
         let ttl = remaining.filter(|_| self.mode.remaining).unwrap_or(granted);
-        match self.ask(e::LeaseGrantRequest { id, ttl }).await {
+        match self.send_with_retry(e::LeaseGrantRequest { id, ttl }).await {
             Ok(_) => Ok((id, true)),
             Err(error) if error.says("etcdserver: lease already exists") => Ok((id, false)),
             Err(error) => Err(failed(&format!("grant lease {id:x}"), &error)),
@@ -199,12 +199,12 @@ impl Target {
 
     async fn put(&self, batch: Vec<KeyValue>) -> Result<Written, Failure> {
         let mut written = Written { transactions: 1, ..Written::default() };
-        match self.ask(transaction(&batch)).await {
+        match self.send_with_retry(transaction(&batch)).await {
             Ok(_) => batch.iter().for_each(|pair| written.add(pair)),
             // A lease has expired, as it has at the source. Write the keys that are not attached to it.
             Err(error) if error.says(NO_LEASE) => {
                 for pair in &batch {
-                    match self.ask(transaction(std::slice::from_ref(pair))).await {
+                    match self.send_with_retry(transaction(std::slice::from_ref(pair))).await {
                         Ok(_) => written.add(pair),
                         Err(error) if error.says(NO_LEASE) => written.ended += 1,
                         Err(error) => return Err(refused(std::slice::from_ref(pair), &error)),
@@ -217,13 +217,13 @@ impl Target {
     }
 
     /// Retries a request until a member responds. Only for idempotent requests.
-    async fn ask<Q: Call>(&self, request: Q) -> Result<Q::Answer, CallError> {
-        let end = clock::now() + PATIENCE;
+    async fn send_with_retry<Q: Call>(&self, request: Q) -> Result<Q::Response, CallError> {
+        let end = clock::now() + RETRY_TIMEOUT;
         loop {
-            match self.client.ask(request.clone()).await {
+            match self.client.send(request.clone()).await {
                 Err(CallError::Refused(status)) if lost(&status) && clock::now() < end => (),
                 Err(CallError::Late) if clock::now() < end => (),
-                answer => return answer,
+                response => return response,
             }
         }
     }

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, crypto::ring as provider, version};
 
 use super::super::config::words;
-use super::super::flags::Given;
+use super::super::flags::FlagValues;
 
 /// The certificate files of one side, and the requirements on the other party.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,7 +59,7 @@ const VALIDITY_YEARS_MAX: u64 = 100;
 const WEAK: [&str; 3] = ["_CBC_", "_RC4_", "TLS_RSA_WITH_"];
 
 impl Files {
-    pub fn of_clients(given: &Given) -> Result<Self> {
+    pub fn of_clients(given: &FlagValues) -> Result<Self> {
         let files = Self {
             certificate: path(given, "cert-file"),
             key: path(given, "key-file"),
@@ -73,7 +73,7 @@ impl Files {
         files.check("client-crl-file", "client-cert-allowed-cn or --client-cert-allowed-hostname")
     }
 
-    pub fn of_peers(given: &Given) -> Result<Self> {
+    pub fn of_peers(given: &FlagValues) -> Result<Self> {
         let files = Self {
             is_peer: true,
             certificate: path(given, "peer-cert-file"),
@@ -93,7 +93,7 @@ impl Files {
         files.check("peer-crl-file", "peer-cert-allowed-cn or --peer-cert-allowed-hostname")
     }
 
-    fn common(given: &Given) -> Result<Self> {
+    fn common(given: &FlagValues) -> Result<Self> {
         let years = given.number("self-signed-cert-validity")?;
         let auto = given.switch("auto-tls")? || given.switch("peer-auto-tls")?;
         if auto && !(1..=VALIDITY_YEARS_MAX).contains(&years) {
@@ -147,11 +147,11 @@ impl Files {
     }
 }
 
-fn path(given: &Given, name: &'static str) -> Option<PathBuf> {
+fn path(given: &FlagValues, name: &'static str) -> Option<PathBuf> {
     given.some(name).map(PathBuf::from)
 }
 
-fn allowed(given: &Given, cn_flag: &'static str, host_flag: &'static str) -> Result<Allowed> {
+fn allowed(given: &FlagValues, cn_flag: &'static str, host_flag: &'static str) -> Result<Allowed> {
     let (names, hosts) = (words(given.text(cn_flag)), words(given.text(host_flag)));
     match (names.is_empty(), hosts.is_empty()) {
         (true, true) => Ok(Allowed::All),
@@ -163,7 +163,7 @@ fn allowed(given: &Given, cn_flag: &'static str, host_flag: &'static str) -> Res
     }
 }
 
-fn protocol(given: &Given) -> Result<Protocol> {
+fn protocol(given: &FlagValues) -> Result<Protocol> {
     let [least, most] = ["tls-min-version", "tls-max-version"].map(|flag| (flag, given.text(flag)));
     let number = |(flag, text): (&str, &str), default: u8| match text {
         "" => Ok(default),

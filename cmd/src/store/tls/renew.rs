@@ -19,7 +19,7 @@ use super::Files;
 const COARSE: Duration = Duration::from_millis(50);
 
 struct State<T> {
-    seen: String,
+    fingerprint: String,
     current: Arc<T>,
     /// The last failure, which has been logged.
     failure: Option<String>,
@@ -32,13 +32,13 @@ struct State<T> {
 /// The files are currently unusable.
 pub fn current<T: Send + Sync + 'static>(files: Files, make: fn(&Files) -> Result<T>) -> Result<Current<T>> {
     // Take the fingerprint before reading, so that a concurrent change is detected next time.
-    let seen = look(&files);
-    let state = Mutex::new(State { seen, current: Arc::new(make(&files)?), failure: None });
+    let fingerprint = metadata_fingerprint(&files);
+    let state = Mutex::new(State { fingerprint, current: Arc::new(make(&files)?), failure: None });
     Ok(Current::new(move || {
         let mut state = state.lock();
-        let seen = look(&files);
-        if state.seen != seen {
-            state.seen = seen;
+        let fingerprint = metadata_fingerprint(&files);
+        if state.fingerprint != fingerprint {
+            state.fingerprint = fingerprint;
             state.renew(make(&files));
         }
         Arc::clone(&state.current)
@@ -68,21 +68,27 @@ impl<T> State<T> {
 }
 
 /// Returns a fingerprint of the files' metadata. It never repeats while a file may still be being written.
-fn look(files: &Files) -> String {
-    let mut seen = String::new();
+fn metadata_fingerprint(files: &Files) -> String {
+    let mut fingerprint = String::new();
     let now = clock::wall();
     for path in files.paths() {
         let _ = match std::fs::metadata(path) {
             Ok(file) => {
                 let written = file.modified().unwrap_or(now);
                 let young = now.duration_since(written).is_ok_and(|age| age < COARSE);
-                let look =
+                let metadata_fingerprint =
                     if young { now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() } else { 0 };
                 let (mtime, ctime) = ((file.mtime(), file.mtime_nsec()), (file.ctime(), file.ctime_nsec()));
-                write!(seen, "{}/{} {} {mtime:?} {ctime:?} {look};", file.dev(), file.ino(), file.len())
+                write!(
+                    fingerprint,
+                    "{}/{} {} {mtime:?} {ctime:?} {metadata_fingerprint};",
+                    file.dev(),
+                    file.ino(),
+                    file.len()
+                )
             }
-            Err(error) => write!(seen, "{:?};", error.kind()),
+            Err(error) => write!(fingerprint, "{:?};", error.kind()),
         };
     }
-    seen
+    fingerprint
 }

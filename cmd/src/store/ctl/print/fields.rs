@@ -7,37 +7,37 @@ use pintle_proto::etcdserverpb::response_op::Response;
 use pintle_proto::mvccpb::KeyValue;
 
 use super::super::go;
-use super::{Answer, alarm_type, event_type, permission_type};
+use super::{Output, alarm_type, event_type, permission_type};
 
 /// `None` where etcdctl does not print these fields.
-pub fn text(answer: &Answer<'_>) -> Option<Vec<u8>> {
+pub fn text(response: &Output<'_>) -> Option<Vec<u8>> {
     let mut text = Fields(String::new());
-    match answer {
-        Answer::Get(answer) => text.get(answer),
-        Answer::Put(answer) => text.put(answer),
-        Answer::Del(answer) => text.del(answer),
-        Answer::Txn(answer) => text.txn(answer),
-        Answer::Watch(answer) => {
-            text.header(&answer.header);
-            for event in &answer.events {
+    match response {
+        Output::Get(response) => text.get(response),
+        Output::Put(response) => text.put(response),
+        Output::Del(response) => text.del(response),
+        Output::Txn(response) => text.txn(response),
+        Output::Watch(response) => {
+            text.header(&response.header);
+            for event in &response.events {
                 text.plain("Type", event_type(event));
                 event.prev_kv.iter().for_each(|kv| text.pair("Prev", kv));
                 text.pair("", &event.kv.clone().unwrap_or_default());
             }
         }
-        Answer::Grant(answer) => text.lease(&answer.header, answer.id, answer.ttl),
-        Answer::KeepAlive(answer) => text.lease(&answer.header, answer.id, answer.ttl),
-        Answer::TimeToLive(answer, _) => {
-            text.lease(&answer.header, answer.id, answer.ttl);
-            text.plain("GrantedTTL", answer.granted_ttl);
-            answer.keys.iter().for_each(|key| text.quoted("Key", key));
+        Output::Grant(response) => text.lease(&response.header, response.id, response.ttl),
+        Output::KeepAlive(response) => text.lease(&response.header, response.id, response.ttl),
+        Output::TimeToLive(response, _) => {
+            text.lease(&response.header, response.id, response.ttl);
+            text.plain("GrantedTTL", response.granted_ttl);
+            response.keys.iter().for_each(|key| text.quoted("Key", key));
         }
-        Answer::Leases(answer) => {
-            text.header(&answer.header);
-            answer.leases.iter().for_each(|lease| text.plain("ID", lease.id));
+        Output::Leases(response) => {
+            text.header(&response.header);
+            response.leases.iter().for_each(|lease| text.plain("ID", lease.id));
         }
-        Answer::MemberList(answer) => text.members(answer),
-        Answer::Health(list) => {
+        Output::MemberList(response) => text.members(response),
+        Output::Health(list) => {
             for one in *list {
                 text.quoted("Endpoint", one.endpoint.as_bytes());
                 text.plain("Health", one.health);
@@ -46,8 +46,8 @@ pub fn text(answer: &Answer<'_>) -> Option<Vec<u8>> {
                 text.end();
             }
         }
-        Answer::Status(list) => list.iter().for_each(|(endpoint, status)| text.status(endpoint, status)),
-        Answer::HashKv(list) => {
+        Output::Status(list) => list.iter().for_each(|(endpoint, status)| text.status(endpoint, status)),
+        Output::HashKv(list) => {
             for (endpoint, hash) in *list {
                 text.header(&hash.header);
                 text.quoted("Endpoint", endpoint.as_bytes());
@@ -55,35 +55,35 @@ pub fn text(answer: &Answer<'_>) -> Option<Vec<u8>> {
                 text.end();
             }
         }
-        Answer::Alarm(answer) => {
-            text.header(&answer.header);
-            for alarm in &answer.alarms {
+        Output::Alarm(response) => {
+            text.header(&response.header);
+            for alarm in &response.alarms {
                 text.plain("MemberID", alarm.member_id);
                 text.plain("AlarmType", alarm_type(alarm.alarm));
                 text.end();
             }
         }
-        Answer::File(status) => {
+        Output::File(status) => {
             text.plain("Hash", status.hash);
             text.plain("Revision", status.revision);
             text.plain("Keys", status.keys);
             text.plain("Size", status.bytes);
         }
-        Answer::Role(_, answer) => {
-            text.header(&answer.header);
-            for permission in &answer.perm {
+        Output::Role(_, response) => {
+            text.header(&response.header);
+            for permission in &response.perm {
                 text.plain("PermType", format!(" {}", permission_type(permission.perm_type)));
                 text.quoted("Key", &permission.key);
                 text.quoted("RangeEnd", &permission.range_end);
             }
         }
-        Answer::Roles(answer) => {
-            text.header(&answer.header);
-            let roles: String = answer.roles.iter().map(|role| format!(" {}", go::quote(role.as_bytes()))).collect();
+        Output::Roles(response) => {
+            text.header(&response.header);
+            let roles: String = response.roles.iter().map(|role| format!(" {}", go::quote(role.as_bytes()))).collect();
             let _ = writeln!(text.0, "\"Roles\" :{roles}");
         }
-        Answer::Told { whole, in_fields: true, .. } => text.header(&Some(whole.header)),
-        Answer::Told { in_fields: false, .. } | Answer::Moved(..) => return None,
+        Output::Message { whole, in_fields: true, .. } => text.header(&Some(whole.header)),
+        Output::Message { in_fields: false, .. } | Output::Moved(..) => return None,
     }
     Some(text.0.into_bytes())
 }
@@ -121,33 +121,33 @@ impl Fields {
         self.plain(&format!("{prefix}Lease"), kv.lease);
     }
 
-    fn get(&mut self, answer: &e::RangeResponse) {
-        self.header(&answer.header);
-        answer.kvs.iter().for_each(|kv| self.pair("", kv));
-        self.plain("More", answer.more);
-        self.plain("Count", answer.count);
+    fn get(&mut self, response: &e::RangeResponse) {
+        self.header(&response.header);
+        response.kvs.iter().for_each(|kv| self.pair("", kv));
+        self.plain("More", response.more);
+        self.plain("Count", response.count);
     }
 
-    fn put(&mut self, answer: &e::PutResponse) {
-        self.header(&answer.header);
-        answer.prev_kv.iter().for_each(|kv| self.pair("Prev", kv));
+    fn put(&mut self, response: &e::PutResponse) {
+        self.header(&response.header);
+        response.prev_kv.iter().for_each(|kv| self.pair("Prev", kv));
     }
 
-    fn del(&mut self, answer: &e::DeleteRangeResponse) {
-        self.header(&answer.header);
-        self.plain("Deleted", answer.deleted);
-        answer.prev_kvs.iter().for_each(|kv| self.pair("Prev", kv));
+    fn del(&mut self, response: &e::DeleteRangeResponse) {
+        self.header(&response.header);
+        self.plain("Deleted", response.deleted);
+        response.prev_kvs.iter().for_each(|kv| self.pair("Prev", kv));
     }
 
-    fn txn(&mut self, answer: &e::TxnResponse) {
-        self.header(&answer.header);
-        self.plain("Succeeded", answer.succeeded);
-        for response in &answer.responses {
-            match &response.response {
-                Some(Response::ResponseRange(answer)) => self.get(answer),
-                Some(Response::ResponsePut(answer)) => self.put(answer),
-                Some(Response::ResponseDeleteRange(answer)) => self.del(answer),
-                Some(Response::ResponseTxn(answer)) => self.txn(answer),
+    fn txn(&mut self, response: &e::TxnResponse) {
+        self.header(&response.header);
+        self.plain("Succeeded", response.succeeded);
+        for op in &response.responses {
+            match &op.response {
+                Some(Response::ResponseRange(response)) => self.get(response),
+                Some(Response::ResponsePut(response)) => self.put(response),
+                Some(Response::ResponseDeleteRange(response)) => self.del(response),
+                Some(Response::ResponseTxn(response)) => self.txn(response),
                 None => self.quoted("Unknown", b""),
             }
         }
@@ -159,9 +159,9 @@ impl Fields {
         self.plain("TTL", ttl);
     }
 
-    fn members(&mut self, answer: &e::MemberListResponse) {
-        self.header(&answer.header);
-        for member in &answer.members {
+    fn members(&mut self, response: &e::MemberListResponse) {
+        self.header(&response.header);
+        for member in &response.members {
             self.plain("ID", member.id);
             self.quoted("Name", member.name.as_bytes());
             member.peer_ur_ls.iter().for_each(|url| self.quoted("PeerURL", url.as_bytes()));

@@ -10,33 +10,33 @@ use pintle_proto::etcdserverpb as e;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 
-use super::super::rpc::Answer as Named;
-use super::{Answer, Whole};
+use super::super::rpc::Response as Named;
+use super::{Encoded, Output};
 
 /// One line. `None` where etcdctl has no JSON.
-pub fn text(answer: &Answer<'_>, hex: bool) -> Option<Vec<u8>> {
+pub fn text(response: &Output<'_>, hex: bool) -> Option<Vec<u8>> {
     let mut text = String::new();
-    match answer {
-        Answer::Get(answer) => named(&mut text, *answer),
-        Answer::Put(answer) => named(&mut text, *answer),
-        Answer::Del(answer) => named(&mut text, *answer),
-        Answer::Txn(answer) => named(&mut text, *answer),
-        Answer::Watch(answer) => watch(&mut text, answer),
-        Answer::Grant(answer) => {
-            let own = format!("\"ID\":{},\"TTL\":{},\"Error\":{}", answer.id, answer.ttl, quoted(&answer.error));
-            lease(&mut text, &answer.header, &own);
+    match response {
+        Output::Get(response) => named(&mut text, *response),
+        Output::Put(response) => named(&mut text, *response),
+        Output::Del(response) => named(&mut text, *response),
+        Output::Txn(response) => named(&mut text, *response),
+        Output::Watch(response) => watch(&mut text, response),
+        Output::Grant(response) => {
+            let own = format!("\"ID\":{},\"TTL\":{},\"Error\":{}", response.id, response.ttl, quoted(&response.error));
+            lease(&mut text, &response.header, &own);
         }
-        Answer::KeepAlive(answer) => {
-            lease(&mut text, &answer.header, &format!("\"ID\":{},\"TTL\":{}", answer.id, answer.ttl));
+        Output::KeepAlive(response) => {
+            lease(&mut text, &response.header, &format!("\"ID\":{},\"TTL\":{}", response.id, response.ttl));
         }
-        Answer::TimeToLive(answer, _) => time_to_live(&mut text, answer),
-        Answer::Leases(answer) => {
-            let ids: Vec<String> = answer.leases.iter().map(|lease| format!("{{\"id\":{}}}", lease.id)).collect();
-            lease(&mut text, &answer.header, &format!("\"leases\":[{}]", ids.join(",")));
+        Output::TimeToLive(response, _) => time_to_live(&mut text, response),
+        Output::Leases(response) => {
+            let ids: Vec<String> = response.leases.iter().map(|lease| format!("{{\"id\":{}}}", lease.id)).collect();
+            lease(&mut text, &response.header, &format!("\"leases\":[{}]", ids.join(",")));
         }
-        Answer::MemberList(answer) if hex => hex_members(&mut text, answer),
-        Answer::MemberList(answer) => named(&mut text, *answer),
-        Answer::Health(list) => {
+        Output::MemberList(response) if hex => hex_members(&mut text, response),
+        Output::MemberList(response) => named(&mut text, *response),
+        Output::Health(list) => {
             let one = |one: &super::Health| {
                 let error =
                     if one.error.is_empty() { String::new() } else { format!(",\"error\":{}", quoted(&one.error)) };
@@ -45,22 +45,22 @@ pub fn text(answer: &Answer<'_>, hex: bool) -> Option<Vec<u8>> {
             };
             array(&mut text, list.iter().map(one));
         }
-        Answer::Status(list) => {
-            array(&mut text, list.iter().map(|(endpoint, answer)| of_endpoint(endpoint, "Status", answer)))
+        Output::Status(list) => {
+            array(&mut text, list.iter().map(|(endpoint, response)| of_endpoint(endpoint, "Status", response)))
         }
-        Answer::HashKv(list) => {
-            array(&mut text, list.iter().map(|(endpoint, answer)| of_endpoint(endpoint, "HashKV", answer)))
+        Output::HashKv(list) => {
+            array(&mut text, list.iter().map(|(endpoint, response)| of_endpoint(endpoint, "HashKV", response)))
         }
-        Answer::File(status) => {
+        Output::File(status) => {
             let (hash, revision, keys, bytes) = (status.hash, status.revision, status.keys, status.bytes);
             let _ =
                 write!(text, "{{\"hash\":{hash},\"revision\":{revision},\"totalKey\":{keys},\"totalSize\":{bytes}}}");
         }
-        Answer::Alarm(answer) => named(&mut text, *answer),
-        Answer::Role(_, answer) => named(&mut text, *answer),
-        Answer::Roles(answer) => named(&mut text, *answer),
-        Answer::Told { whole, .. } => any(&mut text, whole),
-        Answer::Moved(..) => return None,
+        Output::Alarm(response) => named(&mut text, *response),
+        Output::Role(_, response) => named(&mut text, *response),
+        Output::Roles(response) => named(&mut text, *response),
+        Output::Message { whole, .. } => any(&mut text, whole),
+        Output::Moved(..) => return None,
     }
     text.push('\n');
     Some(text.into_bytes())
@@ -76,21 +76,21 @@ fn array(text: &mut String, items: impl ExactSizeIterator<Item = String>) {
     text.push(']');
 }
 
-fn of_endpoint<A: Named>(endpoint: &str, name: &str, answer: &A) -> String {
+fn of_endpoint<A: Named>(endpoint: &str, name: &str, response: &A) -> String {
     let mut text = format!("{{\"Endpoint\":{},\"{name}\":", quoted(endpoint));
-    named(&mut text, answer);
+    named(&mut text, response);
     text.push('}');
     text
 }
 
-fn watch(text: &mut String, answer: &e::WatchResponse) {
-    let events = e::WatchResponse { events: answer.events.clone(), ..e::WatchResponse::default() };
+fn watch(text: &mut String, response: &e::WatchResponse) {
+    let events = e::WatchResponse { events: response.events.clone(), ..e::WatchResponse::default() };
     let mut listed = String::new();
     named(&mut listed, &events);
     let listed = listed.strip_prefix("{\"events\":").and_then(|rest| rest.strip_suffix('}')).unwrap_or("[]");
     text.push_str("{\"Header\":");
-    header(text, &answer.header);
-    let (compacted, canceled, created) = (answer.compact_revision, answer.canceled, answer.created);
+    header(text, &response.header);
+    let (compacted, canceled, created) = (response.compact_revision, response.canceled, response.created);
     let _ = write!(
         text,
         ",\"Events\":{listed},\"CompactRevision\":{compacted},\"Canceled\":{canceled},\"Created\":{created}}}"
@@ -98,7 +98,7 @@ fn watch(text: &mut String, answer: &e::WatchResponse) {
 }
 
 fn header(text: &mut String, header: &Option<e::ResponseHeader>) {
-    let whole = Whole {
+    let whole = Encoded {
         name: "etcdserverpb.ResponseHeader",
         bytes: header.unwrap_or_default().encode_to_vec(),
         header: e::ResponseHeader::default(),
@@ -117,20 +117,22 @@ fn lease(text: &mut String, head: &Option<e::ResponseHeader>, own: &str) {
     text.push('}');
 }
 
-fn time_to_live(text: &mut String, answer: &e::LeaseTimeToLiveResponse) {
-    let keys = if answer.keys.is_empty() {
+fn time_to_live(text: &mut String, response: &e::LeaseTimeToLiveResponse) {
+    let keys = if response.keys.is_empty() {
         "null".to_owned()
     } else {
-        let keys: Vec<String> = answer.keys.iter().map(|key| format!("\"{}\"", STANDARD.encode(key))).collect();
+        let keys: Vec<String> = response.keys.iter().map(|key| format!("\"{}\"", STANDARD.encode(key))).collect();
         format!("[{}]", keys.join(","))
     };
-    let own =
-        format!("\"id\":{},\"ttl\":{},\"granted-ttl\":{},\"keys\":{keys}", answer.id, answer.ttl, answer.granted_ttl);
-    lease(text, &answer.header, &own);
+    let own = format!(
+        "\"id\":{},\"ttl\":{},\"granted-ttl\":{},\"keys\":{keys}",
+        response.id, response.ttl, response.granted_ttl
+    );
+    lease(text, &response.header, &own);
 }
 
-fn hex_members(text: &mut String, answer: &e::MemberListResponse) {
-    let header = answer.header.unwrap_or_default();
+fn hex_members(text: &mut String, response: &e::MemberListResponse) {
+    let header = response.header.unwrap_or_default();
     let (cluster, member) = (header.cluster_id, header.member_id);
     let _ = write!(
         text,
@@ -146,18 +148,18 @@ fn hex_members(text: &mut String, answer: &e::MemberListResponse) {
         let name = quoted(&member.name);
         format!("{{\"ID\":\"{:x}\",\"name\":{name},\"peerURLs\":{peers},\"clientURLS\":{clients}}}", member.id)
     };
-    if !answer.members.is_empty() {
+    if !response.members.is_empty() {
         text.push_str(",\"members\":");
-        array(text, answer.members.iter().map(one));
+        array(text, response.members.iter().map(one));
     }
     text.push('}');
 }
 
-fn named<A: Named>(text: &mut String, answer: &A) {
-    any(text, &Whole::of(answer));
+fn named<A: Named>(text: &mut String, response: &A) {
+    any(text, &Encoded::of(response));
 }
 
-fn any(text: &mut String, whole: &Whole) {
+fn any(text: &mut String, whole: &Encoded) {
     static POOL: OnceLock<DescriptorPool> = OnceLock::new();
     let pool =
         POOL.get_or_init(|| DescriptorPool::decode(pintle_proto::ETCD_DESCRIPTORS).expect("descriptors of the build"));

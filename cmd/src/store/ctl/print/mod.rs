@@ -16,7 +16,7 @@ use pintle_proto::authpb::Permission;
 use pintle_proto::etcdserverpb as e;
 use prost::Message;
 
-use super::rpc::Answer as Named;
+use super::rpc::Response as Named;
 use super::snapshot::FileStatus;
 use super::{Done, Failure};
 
@@ -56,7 +56,7 @@ impl Format {
 }
 
 /// A result to print.
-pub enum Answer<'a> {
+pub enum Output<'a> {
     Get(&'a e::RangeResponse),
     Put(&'a e::PutResponse),
     Del(&'a e::DeleteRangeResponse),
@@ -78,9 +78,9 @@ pub enum Answer<'a> {
     Roles(&'a e::AuthRoleListResponse),
     /// A message in the simple format, and the whole response in the machine-readable ones. `fields` prints its header,
     /// or is unsupported.
-    Told {
+    Message {
         text: String,
-        whole: Whole,
+        whole: Encoded,
         in_fields: bool,
     },
 }
@@ -93,15 +93,15 @@ pub enum Keys {
 }
 
 /// An encoded response of any type.
-pub struct Whole {
+pub struct Encoded {
     name: &'static str,
     bytes: Vec<u8>,
     header: e::ResponseHeader,
 }
 
-impl Whole {
-    pub fn of<A: Named>(answer: &A) -> Self {
-        Self { name: A::NAME, bytes: answer.encode_to_vec(), header: answer.header() }
+impl Encoded {
+    pub fn of<A: Named>(response: &A) -> Self {
+        Self { name: A::NAME, bytes: response.encode_to_vec(), header: response.header() }
     }
 }
 
@@ -125,26 +125,26 @@ impl Printer {
     ///
     /// # Errors
     /// The result does not support the format, or standard output is closed.
-    pub fn print(self, answer: &Answer<'_>) -> Done {
+    pub fn print(self, response: &Output<'_>) -> Done {
         let printed = match self.format {
-            Format::Simple => Some(simple::text(answer, self)),
-            Format::Fields => fields::text(answer),
-            Format::Json => json::text(answer, self.hex),
-            Format::Protobuf => protobuf(answer),
-            Format::Table => table::text(answer).map(String::into_bytes),
+            Format::Simple => Some(simple::text(response, self)),
+            Format::Fields => fields::text(response),
+            Format::Json => json::text(response, self.hex),
+            Format::Protobuf => protobuf(response),
+            Format::Table => table::text(response).map(String::into_bytes),
         };
         let unsupported = || Failure::bad_feature(format!("{} not supported as output format", self.format.name()));
         out(printed.ok_or_else(unsupported)?)
     }
 
     /// Prints `text` in the simple format, and the response in the others.
-    pub fn tell<A: Named>(self, text: String, answer: &A) -> Done {
-        self.print(&Answer::Told { text, whole: Whole::of(answer), in_fields: true })
+    pub fn print_message<A: Named>(self, text: String, response: &A) -> Done {
+        self.print(&Output::Message { text, whole: Encoded::of(response), in_fields: true })
     }
 
     /// Like [`Self::print_message`], for responses that do not support `fields`.
-    pub fn tell_only<A: Named>(self, text: String, answer: &A) -> Done {
-        self.print(&Answer::Told { text, whole: Whole::of(answer), in_fields: false })
+    pub fn print_message_without_fields<A: Named>(self, text: String, response: &A) -> Done {
+        self.print(&Output::Message { text, whole: Encoded::of(response), in_fields: false })
     }
 }
 
@@ -155,7 +155,7 @@ impl Printer {
 pub fn out(text: impl AsRef<[u8]>) -> Done {
     let written = std::io::stdout().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).write_all(text.as_ref()));
     written.map_err(|error| match error.kind() {
-        std::io::ErrorKind::BrokenPipe => Failure::told(BROKEN_PIPE),
+        std::io::ErrorKind::BrokenPipe => Failure::silent(BROKEN_PIPE),
         _ => Failure::error(format!("write to standard output: {error}")),
     })
 }
@@ -165,35 +165,35 @@ pub fn table(headings: &[&str], rows: &[Vec<String>]) -> String {
     table::draw(headings, rows)
 }
 
-fn protobuf(answer: &Answer<'_>) -> Option<Vec<u8>> {
+fn protobuf(response: &Output<'_>) -> Option<Vec<u8>> {
     // For leases etcdctl prints only the header, and scripts rely on that.
     let header = |header: &Option<e::ResponseHeader>| header.unwrap_or_default().encode_to_vec();
-    Some(match answer {
-        Answer::Get(answer) => answer.encode_to_vec(),
-        Answer::Put(answer) => answer.encode_to_vec(),
-        Answer::Del(answer) => answer.encode_to_vec(),
-        Answer::Txn(answer) => answer.encode_to_vec(),
-        Answer::Watch(answer) => {
-            let shown = e::WatchResponse { watch_id: 0, cancel_reason: String::new(), ..(*answer).clone() };
+    Some(match response {
+        Output::Get(response) => response.encode_to_vec(),
+        Output::Put(response) => response.encode_to_vec(),
+        Output::Del(response) => response.encode_to_vec(),
+        Output::Txn(response) => response.encode_to_vec(),
+        Output::Watch(response) => {
+            let shown = e::WatchResponse { watch_id: 0, cancel_reason: String::new(), ..(*response).clone() };
             shown.encode_to_vec()
         }
-        Answer::Grant(answer) => header(&answer.header),
-        Answer::KeepAlive(answer) => header(&answer.header),
-        Answer::TimeToLive(answer, _) => header(&answer.header),
-        Answer::Leases(answer) => header(&answer.header),
-        Answer::MemberList(answer) => answer.encode_to_vec(),
-        Answer::Alarm(answer) => answer.encode_to_vec(),
-        Answer::Role(_, answer) => answer.encode_to_vec(),
-        Answer::Roles(answer) => answer.encode_to_vec(),
-        Answer::Told { whole, .. } => whole.bytes.clone(),
-        Answer::Health(_) | Answer::Status(_) | Answer::HashKv(_) | Answer::Moved(..) | Answer::File(_) => {
+        Output::Grant(response) => header(&response.header),
+        Output::KeepAlive(response) => header(&response.header),
+        Output::TimeToLive(response, _) => header(&response.header),
+        Output::Leases(response) => header(&response.header),
+        Output::MemberList(response) => response.encode_to_vec(),
+        Output::Alarm(response) => response.encode_to_vec(),
+        Output::Role(_, response) => response.encode_to_vec(),
+        Output::Roles(response) => response.encode_to_vec(),
+        Output::Message { whole, .. } => whole.bytes.clone(),
+        Output::Health(_) | Output::Status(_) | Output::HashKv(_) | Output::Moved(..) | Output::File(_) => {
             return None;
         }
     })
 }
 
 /// The rows of a list of members, as lines and as a table.
-fn member_rows(answer: &e::MemberListResponse) -> Vec<Vec<String>> {
+fn member_rows(response: &e::MemberListResponse) -> Vec<Vec<String>> {
     let row = |member: &e::Member| {
         vec![
             format!("{:x}", member.id),
@@ -204,7 +204,7 @@ fn member_rows(answer: &e::MemberListResponse) -> Vec<Vec<String>> {
             member.is_learner.to_string(),
         ]
     };
-    answer.members.iter().map(row).collect()
+    response.members.iter().map(row).collect()
 }
 
 fn status_rows(list: &[(String, e::StatusResponse)]) -> Vec<Vec<String>> {

@@ -7,56 +7,56 @@ use pintle_proto::mvccpb::KeyValue;
 
 use super::super::go;
 use super::{
-    Answer, Keys, Printer, alarm_type, event_type, file_rows, hash_rows, hexed, lets, line, member_rows, status_rows,
+    Keys, Output, Printer, alarm_type, event_type, file_rows, hash_rows, hexed, lets, line, member_rows, status_rows,
 };
 
-pub fn text(answer: &Answer<'_>, how: Printer) -> Vec<u8> {
+pub fn text(response: &Output<'_>, how: Printer) -> Vec<u8> {
     let mut text = Vec::new();
-    match answer {
-        Answer::Get(answer) => answer.kvs.iter().for_each(|kv| pair(&mut text, kv, how)),
-        Answer::Put(answer) => put(&mut text, answer, how),
-        Answer::Del(answer) => del(&mut text, answer, how),
-        Answer::Txn(answer) => txn(&mut text, answer, how),
-        Answer::Watch(answer) => {
-            for event in &answer.events {
+    match response {
+        Output::Get(response) => response.kvs.iter().for_each(|kv| pair(&mut text, kv, how)),
+        Output::Put(response) => put(&mut text, response, how),
+        Output::Del(response) => del(&mut text, response, how),
+        Output::Txn(response) => txn(&mut text, response, how),
+        Output::Watch(response) => {
+            for event in &response.events {
                 line(&mut text, event_type(event).as_bytes());
                 event.prev_kv.iter().for_each(|kv| pair(&mut text, kv, how));
                 pair(&mut text, &event.kv.clone().unwrap_or_default(), how);
             }
         }
-        Answer::Grant(answer) => {
-            let told = format!("lease {:016x} granted with TTL({}s)", answer.id, answer.ttl);
-            line(&mut text, told.as_bytes());
+        Output::Grant(response) => {
+            let message = format!("lease {:016x} granted with TTL({}s)", response.id, response.ttl);
+            line(&mut text, message.as_bytes());
         }
-        Answer::KeepAlive(answer) => {
-            let told = format!("lease {:016x} keepalived with TTL({})", answer.id, answer.ttl);
-            line(&mut text, told.as_bytes());
+        Output::KeepAlive(response) => {
+            let message = format!("lease {:016x} keepalived with TTL({})", response.id, response.ttl);
+            line(&mut text, message.as_bytes());
         }
-        Answer::TimeToLive(answer, keys) => time_to_live(&mut text, answer, *keys),
-        Answer::Leases(answer) => {
-            line(&mut text, format!("found {} leases", answer.leases.len()).as_bytes());
-            answer.leases.iter().for_each(|lease| line(&mut text, format!("{:016x}", lease.id).as_bytes()));
+        Output::TimeToLive(response, keys) => time_to_live(&mut text, response, *keys),
+        Output::Leases(response) => {
+            line(&mut text, format!("found {} leases", response.leases.len()).as_bytes());
+            response.leases.iter().for_each(|lease| line(&mut text, format!("{:016x}", lease.id).as_bytes()));
         }
-        Answer::MemberList(answer) => rows(&mut text, &member_rows(answer)),
-        Answer::Health(list) => {
+        Output::MemberList(response) => rows(&mut text, &member_rows(response)),
+        Output::Health(list) => {
             for one in *list {
                 if one.error.is_empty() {
-                    let told =
+                    let message =
                         format!("{} is healthy: successfully committed proposal: took = {}", one.endpoint, one.took);
-                    line(&mut text, told.as_bytes());
+                    line(&mut text, message.as_bytes());
                 } else {
                     eprintln!("{} is unhealthy: failed to commit proposal: {}", one.endpoint, one.error);
                 }
             }
         }
-        Answer::Status(list) => rows(&mut text, &status_rows(list)),
-        Answer::HashKv(list) => rows(&mut text, &hash_rows(list)),
-        Answer::File(status) => rows(&mut text, &file_rows(status)),
-        Answer::Moved(leader, target) => {
+        Output::Status(list) => rows(&mut text, &status_rows(list)),
+        Output::HashKv(list) => rows(&mut text, &hash_rows(list)),
+        Output::File(status) => rows(&mut text, &file_rows(status)),
+        Output::Moved(leader, target) => {
             line(&mut text, format!("Leadership transferred from {leader:x} to {target:x}").as_bytes());
         }
-        Answer::Alarm(answer) => {
-            for alarm in &answer.alarms {
+        Output::Alarm(response) => {
+            for alarm in &response.alarms {
                 // The fields that are set, each followed by a space.
                 let member =
                     if alarm.member_id == 0 { String::new() } else { format!("memberID:{} ", alarm.member_id) };
@@ -64,9 +64,9 @@ pub fn text(answer: &Answer<'_>, how: Printer) -> Vec<u8> {
                 line(&mut text, format!("{member}{kind}").as_bytes());
             }
         }
-        Answer::Role(name, answer) => role(&mut text, name, answer),
-        Answer::Roles(answer) => answer.roles.iter().for_each(|role| line(&mut text, role.as_bytes())),
-        Answer::Told { text: told, .. } => line(&mut text, told.as_bytes()),
+        Output::Role(name, response) => role(&mut text, name, response),
+        Output::Roles(response) => response.roles.iter().for_each(|role| line(&mut text, role.as_bytes())),
+        Output::Message { text: message, .. } => line(&mut text, message.as_bytes()),
     }
     text
 }
@@ -85,50 +85,50 @@ fn pair(text: &mut Vec<u8>, kv: &KeyValue, how: Printer) {
     }
 }
 
-fn put(text: &mut Vec<u8>, answer: &e::PutResponse, how: Printer) {
+fn put(text: &mut Vec<u8>, response: &e::PutResponse, how: Printer) {
     line(text, b"OK");
-    answer.prev_kv.iter().for_each(|kv| pair(text, kv, how));
+    response.prev_kv.iter().for_each(|kv| pair(text, kv, how));
 }
 
-fn del(text: &mut Vec<u8>, answer: &e::DeleteRangeResponse, how: Printer) {
-    line(text, answer.deleted.to_string().as_bytes());
-    answer.prev_kvs.iter().for_each(|kv| pair(text, kv, how));
+fn del(text: &mut Vec<u8>, response: &e::DeleteRangeResponse, how: Printer) {
+    line(text, response.deleted.to_string().as_bytes());
+    response.prev_kvs.iter().for_each(|kv| pair(text, kv, how));
 }
 
-fn txn(text: &mut Vec<u8>, answer: &e::TxnResponse, how: Printer) {
-    line(text, if answer.succeeded { b"SUCCESS" } else { b"FAILURE" });
-    for response in &answer.responses {
+fn txn(text: &mut Vec<u8>, response: &e::TxnResponse, how: Printer) {
+    line(text, if response.succeeded { b"SUCCESS" } else { b"FAILURE" });
+    for op in &response.responses {
         line(text, b"");
-        match &response.response {
-            Some(Response::ResponseRange(answer)) => answer.kvs.iter().for_each(|kv| pair(text, kv, how)),
-            Some(Response::ResponsePut(answer)) => put(text, answer, how),
-            Some(Response::ResponseDeleteRange(answer)) => del(text, answer, how),
-            Some(Response::ResponseTxn(answer)) => txn(text, answer, how),
+        match &op.response {
+            Some(Response::ResponseRange(response)) => response.kvs.iter().for_each(|kv| pair(text, kv, how)),
+            Some(Response::ResponsePut(response)) => put(text, response, how),
+            Some(Response::ResponseDeleteRange(response)) => del(text, response, how),
+            Some(Response::ResponseTxn(response)) => txn(text, response, how),
             None => line(text, b"unexpected response"),
         }
     }
 }
 
-fn time_to_live(text: &mut Vec<u8>, answer: &e::LeaseTimeToLiveResponse, keys: Keys) {
-    let id = answer.id;
-    if answer.granted_ttl == 0 && answer.ttl == -1 {
+fn time_to_live(text: &mut Vec<u8>, response: &e::LeaseTimeToLiveResponse, keys: Keys) {
+    let id = response.id;
+    if response.granted_ttl == 0 && response.ttl == -1 {
         return line(text, format!("lease {id:016x} already expired").as_bytes());
     }
-    let (granted, left) = (answer.granted_ttl, answer.ttl);
+    let (granted, left) = (response.granted_ttl, response.ttl);
     text.extend_from_slice(format!("lease {id:016x} granted with TTL({granted}s), remaining({left}s)").as_bytes());
     if keys == Keys::Asked {
         text.extend_from_slice(b", attached keys([");
-        text.extend_from_slice(&answer.keys.join(&b" "[..]));
+        text.extend_from_slice(&response.keys.join(&b" "[..]));
         text.extend_from_slice(b"])");
     }
     line(text, b"");
 }
 
-fn role(text: &mut Vec<u8>, name: &str, answer: &e::AuthRoleGetResponse) {
+fn role(text: &mut Vec<u8>, name: &str, response: &e::AuthRoleGetResponse) {
     line(text, format!("Role {name}").as_bytes());
     for (heading, wanted) in [("KV Read:", (|p| lets(p).0) as fn(&Permission) -> bool), ("KV Write:", |p| lets(p).1)] {
         line(text, heading.as_bytes());
-        answer.perm.iter().filter(|permission| wanted(permission)).for_each(|permission| range(text, permission));
+        response.perm.iter().filter(|permission| wanted(permission)).for_each(|permission| range(text, permission));
     }
 }
 

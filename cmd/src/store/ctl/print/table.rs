@@ -1,6 +1,6 @@
 //! Tables of box-drawing lines, with centred headings and right-aligned cells.
 
-use super::{Answer, file_rows, hash_rows, health_rows, member_rows, status_rows};
+use super::{Output, file_rows, hash_rows, health_rows, member_rows, status_rows};
 
 const MEMBERS: &[&str] = &["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
 const HEALTH: &[&str] = &["ENDPOINT", "HEALTH", "TOOK", "ERROR"];
@@ -20,13 +20,13 @@ const STATUS: &[&str] = &[
 ];
 
 /// Formats a result as a table. Returns `None` if it is not a list.
-pub fn text(answer: &Answer<'_>) -> Option<String> {
-    let (headings, rows) = match answer {
-        Answer::MemberList(answer) => (MEMBERS, member_rows(answer)),
-        Answer::Health(list) => (HEALTH, health_rows(list)),
-        Answer::Status(list) => (STATUS, status_rows(list)),
-        Answer::HashKv(list) => (HASHES, hash_rows(list)),
-        Answer::File(status) => (FILE, file_rows(status)),
+pub fn text(response: &Output<'_>) -> Option<String> {
+    let (headings, rows) = match response {
+        Output::MemberList(response) => (MEMBERS, member_rows(response)),
+        Output::Health(list) => (HEALTH, health_rows(list)),
+        Output::Status(list) => (STATUS, status_rows(list)),
+        Output::HashKv(list) => (HASHES, hash_rows(list)),
+        Output::File(status) => (FILE, file_rows(status)),
         _ => return None,
     };
     Some(draw(headings, &rows))

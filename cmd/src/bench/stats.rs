@@ -21,7 +21,7 @@ impl Sample {
 
 /// The statistics of one kind of request: from one run, or the medians of several.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Figures {
+pub struct Stats {
     pub per_second: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -37,7 +37,7 @@ pub struct Figures {
     pub syncs_per_second: f64,
 }
 
-impl Figures {
+impl Stats {
     /// Computes throughput and latencies from `samples`.
     pub fn of(samples: &[Sample], elapsed: Duration) -> Self {
         let mut took: Vec<u32> = samples.iter().map(|sample| sample.took_us).collect();
@@ -55,7 +55,7 @@ fn rank(sorted: &[u32], permille: usize) -> f64 {
 }
 
 /// A column of the request tables: heading, JSON key, decimals and accessor.
-pub type Column = (&'static str, &'static str, usize, fn(&Figures) -> f64);
+pub type Column = (&'static str, &'static str, usize, fn(&Stats) -> f64);
 pub const COLUMNS: [Column; 9] = [
     ("req/s", "per_second", 0, |figures| figures.per_second),
     ("p50 ms", "p50_ms", 2, |figures| figures.p50_ms),
@@ -76,9 +76,9 @@ pub fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
 }
 
 /// Returns the median of each statistic over the runs.
-pub fn medians(runs: &[Figures]) -> Option<Figures> {
-    let of = |value: fn(&Figures) -> f64| median(runs.iter().map(value));
-    Some(Figures {
+pub fn medians(runs: &[Stats]) -> Option<Stats> {
+    let of = |value: fn(&Stats) -> f64| median(runs.iter().map(value));
+    Some(Stats {
         per_second: of(|figures| figures.per_second)?,
         p50_ms: of(|figures| figures.p50_ms)?,
         p99_ms: of(|figures| figures.p99_ms)?,
@@ -105,15 +105,15 @@ mod tests {
     fn percentiles_are_values_that_were_seen() {
         let took = |us| Sample { at_ms: 0, took_us: us };
         let samples: Vec<Sample> = (1..=2000).rev().map(took).collect();
-        let figures = Figures::of(&samples, Duration::from_secs(4));
+        let figures = Stats::of(&samples, Duration::from_secs(4));
         assert_eq!((figures.per_second, figures.p50_ms, figures.p99_ms, figures.p999_ms), (500.0, 1.0, 1.98, 1.998));
-        assert_eq!(Figures::of(&[], Duration::from_secs(1)).p99_ms, 0.0);
-        assert_eq!(Figures::of(&[took(7)], Duration::from_secs(1)).p999_ms, 0.007);
+        assert_eq!(Stats::of(&[], Duration::from_secs(1)).p99_ms, 0.0);
+        assert_eq!(Stats::of(&[took(7)], Duration::from_secs(1)).p999_ms, 0.007);
     }
 
     #[test]
     fn the_median_of_each_figure_is_taken_by_itself() {
-        let run = |per_second, p99_ms| Figures { per_second, p99_ms, ..Figures::default() };
+        let run = |per_second, p99_ms| Stats { per_second, p99_ms, ..Stats::default() };
         let middle = medians(&[run(3.0, 1.0), run(1.0, 9.0), run(2.0, 5.0)]).expect("figures");
         assert_eq!((middle.per_second, middle.p99_ms), (2.0, 5.0));
         assert!(medians(&[]).is_none());

@@ -19,8 +19,8 @@ use super::load::{Running, fill};
 use super::plan::{Row, Sizes};
 use super::requests::{Data, END, FIRST, Workload};
 use super::systems::{Cluster, System};
-use crate::bench::figures::{Figures, Sample, median};
 use crate::bench::progress::during;
+use crate::bench::stats::{Sample, Stats, median};
 
 /// The value size of the large databases, about that of a pod.
 const LARGE_VALUE: usize = 4096;
@@ -66,7 +66,7 @@ pub async fn many_keys(system: &System, sizes: &Sizes, rows: &[Row], dir: &Path)
     let members = sizes.members.iter().copied().max().unwrap_or(1);
     let data = Data { keys: sizes.keys, value_bytes: sizes.value_bytes };
     let what = format!("{} keys of {} B", data.keys, data.value_bytes);
-    let mut cluster = system.place(members, dir)?;
+    let mut cluster = system.new_cluster(members, dir)?;
     cluster.start().await?;
     fill(&cluster.addresses().await?, data, 1, &format!("fill {} with {what}", system.name)).await?;
     during("let it settle", clock::sleep(sizes.settle)).await;
@@ -120,10 +120,10 @@ async fn compaction(cluster: &mut Cluster, data: Data, sizes: &Sizes, found: &mu
     gets.work(Duration::ZERO).await?;
     let ended = puts.started.elapsed();
     let (puts, gets) = (puts.end().await?, gets.end().await?);
-    let change = |samples: &[Sample]| -> [Figures; 2] {
+    let change = |samples: &[Sample]| -> [Stats; 2] {
         let part = |from: Duration, to: Duration| {
             let within = |sample: &&Sample| (from..to).contains(&Duration::from_millis(sample.at_ms.into()));
-            Figures::of(&samples.iter().filter(within).copied().collect::<Vec<_>>(), to.saturating_sub(from))
+            Stats::of(&samples.iter().filter(within).copied().collect::<Vec<_>>(), to.saturating_sub(from))
         };
         // Skip the first second, in which connections and caches warm up.
         [part((began / 2).min(Duration::from_secs(1)), began), part(began, ended)]
@@ -175,7 +175,7 @@ pub async fn large(system: &System, gb: f64, sizes: &Sizes, dir: &Path) -> Resul
     let keys = (gb * 1e9 / LARGE_VALUE as f64) as u64;
     let data = Data { keys: keys.max(1), value_bytes: LARGE_VALUE };
     let what = format!("database of {gb} GB");
-    let mut cluster = system.place(1, &dir.join("first"))?;
+    let mut cluster = system.new_cluster(1, &dir.join("first"))?;
     enough_space(dir, gb)?;
     cluster.start().await?;
     fill(&cluster.addresses().await?, data, 1, &format!("fill {} with {gb} GB", system.name)).await?;
@@ -194,7 +194,7 @@ pub async fn large(system: &System, gb: f64, sizes: &Sizes, dir: &Path) -> Resul
     found.point(format!("{what}: snapshot, MB"), mb(bytes), None);
     drop(cluster);
 
-    let mut restored = system.place(1, &dir.join("second"))?;
+    let mut restored = system.new_cluster(1, &dir.join("second"))?;
     let began = clock::now();
     during("restore it", restored.restore(&file)).await?;
     found.point(format!("{what}: snapshot restore, s"), began.elapsed().as_secs_f64(), None);
@@ -225,7 +225,7 @@ pub async fn overwritten(system: &System, sizes: &Sizes, dir: &Path) -> Result<V
     let mut found = Found { points: &mut points, row: Row::Overwrite };
     let data = Data { keys: sizes.overwrite_keys, value_bytes: sizes.value_bytes };
     let what = format!("{} keys overwritten {} times", data.keys, sizes.overwrite_times);
-    let mut cluster = system.place(1, dir)?;
+    let mut cluster = system.new_cluster(1, dir)?;
     cluster.start().await?;
     let began = clock::now();
     let passes = sizes.overwrite_times + 1;

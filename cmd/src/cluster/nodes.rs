@@ -61,11 +61,11 @@ pub async fn start(
         ..AgentConfig::default()
     };
     if agent.runtime == Runtime::Cri {
-        let places = containerd_layout(layout, &agent.name);
-        start_containerd(layout, agent, &places).await?;
-        images::load_builtin(&places.socket()).await?;
-        config.runtime_endpoint = Some(places.socket());
-        config.cni_conf_dir = Some(places.cni_conf_dir.clone());
+        let paths = containerd_layout(layout, &agent.name);
+        start_containerd(layout, agent, &paths).await?;
+        images::load_builtin(&paths.socket()).await?;
+        config.runtime_endpoint = Some(paths.socket());
+        config.cni_conf_dir = Some(paths.cni_conf_dir.clone());
         // Keep the logs in the cluster's directory, so that they are removed with it.
         config.log_dir = Some(config.data_dir.join("logs"));
     }
@@ -79,28 +79,28 @@ pub fn has_joined(layout: &Layout, agent: &AgentState) -> bool {
     agent.node_names().iter().all(|node| matches!(pintle_node::join::Identity::load(&of(node)), Ok(Some(_))))
 }
 
-fn containerd_layout(layout: &Layout, worker: &str) -> pintle_node::containerd::Layout {
-    pintle_node::containerd::Layout::below(&layout.member(worker), &layout.run.join(worker))
+fn containerd_layout(layout: &Layout, node: &str) -> pintle_node::containerd::Layout {
+    pintle_node::containerd::Layout::below(&layout.member(node), &layout.run.join(node))
 }
 
 /// Returns the containerd socket of a node.
-pub fn containerd_socket(layout: &Layout, worker: &str) -> PathBuf {
-    containerd_layout(layout, worker).socket()
+pub fn containerd_socket(layout: &Layout, node: &str) -> PathBuf {
+    containerd_layout(layout, node).socket()
 }
 
-fn containerd_process(layout: &Layout, worker: &str) -> Process {
-    Process::of(layout, &format!("{worker}-containerd"))
+fn containerd_process(layout: &Layout, node: &str) -> Process {
+    Process::of(layout, &format!("{node}-containerd"))
 }
 
-async fn start_containerd(layout: &Layout, agent: &AgentState, places: &pintle_node::containerd::Layout) -> Result<()> {
+async fn start_containerd(layout: &Layout, agent: &AgentState, paths: &pintle_node::containerd::Layout) -> Result<()> {
     let process = containerd_process(layout, &agent.name);
     if process.pid().is_none() {
-        places.prepare().context("prepare containerd's directories")?;
+        paths.prepare().context("prepare containerd's directories")?;
         let path = find("containerd").context("containerd is not installed; run `make setup`")?;
         let unshare = find("unshare").context("unshare is not installed; run `make setup`")?;
         // Host-network pods see containerd's host name, which must be the name of their node.
         let renamed = "echo \"$0\" > /proc/sys/kernel/hostname && exec \"$@\"";
-        let (path, file) = (path.display().to_string(), places.config_path().display().to_string());
+        let (path, file) = (path.display().to_string(), paths.config_path().display().to_string());
         let program = Program {
             path: &unshare,
             arguments: ["--uts", "sh", "-c", renamed, &agent.name, &path, "--config", &file].map(str::to_owned).into(),
@@ -110,13 +110,13 @@ async fn start_containerd(layout: &Layout, agent: &AgentState, places: &pintle_n
         process.start(&program)?;
     }
     let deadline = clock::now() + CONTAINERD_TIMEOUT;
-    while !images::answers(&places.socket()).await {
+    while !images::is_serving(&paths.socket()).await {
         if process.pid().is_none() || clock::now() > deadline {
             bail!(
                 "containerd of {} does not respond; the last lines of {}:\n{}",
                 agent.name,
                 process.log().display(),
-                process.last_words()
+                process.log_tail()
             );
         }
         clock::sleep(Duration::from_millis(50)).await;

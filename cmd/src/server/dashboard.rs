@@ -32,7 +32,7 @@ const TERMS: usize = 200;
 /// How long member statuses are cached, however many dashboards are open.
 const MEMBERS_AGE: Duration = Duration::from_secs(1);
 /// The largest API response that a diagnosis reads: 500 large pods.
-const ANSWER_BYTES: usize = 32 << 20;
+const RESPONSE_BYTES: usize = 32 << 20;
 
 /// Mounts the dashboard's routes on `api`.
 pub fn mount(
@@ -58,20 +58,20 @@ pub fn mount(
     let (dashboard, server) =
         (Arc::new(Dashboard { servers, pods: reflectors.of(), nodes: reflectors.of() }), api.clone());
     let serve = move |request: Request| -> BoxFuture<'static, Response> {
-        Box::pin(answer(Arc::clone(&dashboard), server.clone(), request.into_parts().0))
+        Box::pin(handle(Arc::clone(&dashboard), server.clone(), request.into_parts().0))
     };
     api.mount(Mount { path: API, access: Access::Authenticated, serve: Arc::new(serve) });
 }
 
-async fn answer(dashboard: Arc<Dashboard>, api: ApiServer, request: http::request::Parts) -> Response {
+async fn handle(dashboard: Arc<Dashboard>, api: ApiServer, request: http::request::Parts) -> Response {
     let visitor = Visitor { api, user: request.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous) };
     let (name, query) =
         (request.uri.path().strip_prefix(API).unwrap_or_default().trim_matches('/'), Query::parse(request.uri.query()));
-    let answered = match request.method {
-        Method::GET => dashboard.answer(&visitor, name, &|name| query.text(name).to_owned()).await,
+    let result = match request.method {
+        Method::GET => dashboard.serve(&visitor, name, &|name| query.text(name).to_owned()).await,
         _ => Err(Status::method_not_allowed()),
     };
-    match answered {
+    match result {
         Ok(value) => negotiate::json_response(StatusCode::OK, &value),
         Err(status) => negotiate::status_response(&status),
     }
@@ -89,7 +89,7 @@ impl Source for Visitor {
             let request = http::Request::get(path).body(Body::empty()).map_err(|error| broken(error.to_string()))?;
             let Ok(response) = self.api.local(self.user.clone()).oneshot(request).await;
             let code = response.status();
-            let body = Limited::new(response.into_body(), ANSWER_BYTES)
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES)
                 .collect()
                 .await
                 .map_err(|error| broken(error.to_string()))?
@@ -145,13 +145,13 @@ impl Servers {
         }
     }
 
-    async fn ask(&self, status: &raft::PeerStatus) -> Member {
+    async fn query_member(&self, status: &raft::PeerStatus) -> Member {
         let peer = &status.peer;
-        let state = self.identity.member_status(&peer.client_addr).await.map(|told| MemberState {
-            term: told.raft_term,
-            applied: told.raft_applied_index,
-            database_bytes: told.db_size,
-            errors: told.errors,
+        let state = self.identity.member_status(&peer.client_addr).await.map(|status_response| MemberState {
+            term: status_response.raft_term,
+            applied: status_response.raft_applied_index,
+            database_bytes: status_response.db_size,
+            errors: status_response.errors,
         });
         Member { name: peer.name.clone(), address: peer.api_addr.clone(), is_voter: status.voter, state }
     }
@@ -165,7 +165,7 @@ impl pintle_dashboard::Servers for Servers {
             let members = match &*asked {
                 Some((at, members)) if at.elapsed() < MEMBERS_AGE => members.clone(),
                 _ => {
-                    let members = join_all(status.peers.iter().map(|peer| self.ask(peer))).await;
+                    let members = join_all(status.peers.iter().map(|peer| self.query_member(peer))).await;
                     asked.insert((clock::now(), members)).1.clone()
                 }
             };
