@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -30,6 +30,7 @@ use crate::server::ServerConfig;
 const SCHEDULE_CHECK: Duration = Duration::from_secs(600);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 const RECORDING_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Backups {
@@ -38,7 +39,7 @@ pub(crate) struct Backups {
     pub(super) store: Store,
     pub(super) group: Group,
     /// Part of the file names; 0 until [`Backups::start`].
-    cluster: AtomicU32,
+    cluster: watch::Sender<u32>,
     /// Held while a backup is written.
     writing: tokio::sync::Mutex<()>,
     state: watch::Sender<BackupState>,
@@ -65,7 +66,7 @@ impl Backups {
             config,
             store,
             group,
-            cluster: AtomicU32::new(0),
+            cluster: watch::Sender::new(0),
             writing: tokio::sync::Mutex::default(),
             state: watch::Sender::default(),
             saved: AtomicU64::new(0),
@@ -76,13 +77,21 @@ impl Backups {
     }
 
     pub(crate) fn start(self: &Arc<Self>, cluster: u32) {
-        self.cluster.store(cluster, Ordering::Relaxed);
+        self.cluster.send_replace(cluster);
         if !self.plan.interval.is_zero() {
             self.group.spawn_until_stopped("backup-schedule", Arc::clone(self).run_schedule());
         }
         if let Some(bucket) = self.plan.bucket.clone() {
             self.group.spawn_until_stopped("backup-upload", Arc::clone(self).run_uploads(bucket));
         }
+    }
+
+    /// Waits for [`Backups::start`]. The API can be ready a moment before the server has read the cluster's id.
+    async fn wait_until_started(&self) -> Result<()> {
+        let mut cluster = self.cluster.subscribe();
+        let started = clock::timeout(START_TIMEOUT, cluster.wait_for(|cluster| *cluster != 0)).await;
+        anyhow::ensure!(matches!(started, Ok(Ok(_))), "this server is still waiting for a quorum; see `pintle status`");
+        Ok(())
     }
 
     pub(crate) fn state(&self) -> watch::Receiver<BackupState> {
@@ -95,7 +104,7 @@ impl Backups {
     }
 
     pub(crate) fn origin(&self) -> Origin {
-        Origin::new(self.cluster.load(Ordering::Relaxed), &self.config.name)
+        Origin::new(*self.cluster.borrow(), &self.config.name)
     }
 
     pub(super) fn config(&self) -> &ServerConfig {
@@ -104,6 +113,7 @@ impl Backups {
 
     /// Waits until the changes up to `time`, which has passed, are in segments.
     pub(crate) async fn wait_until_recorded(&self, time: Timestamp) -> Result<()> {
+        self.wait_until_started().await?;
         // An earlier time can be restored even if recording currently fails. Segment names are rounded up to a second.
         let segments = history::segments(&self.plan.local(), self.origin().cluster).await?;
         if segments.iter().any(|(name, _)| name.time.as_second() > time.as_second() + 1) {
@@ -120,7 +130,7 @@ impl Backups {
 
     /// Takes a backup on request, and waits for its upload.
     pub(crate) async fn save_now(&self) -> Result<BackupEntry> {
-        anyhow::ensure!(self.origin().cluster != 0, "this server is still waiting for a quorum; see `pintle status`");
+        self.wait_until_started().await?;
         let Saved { name, bytes, .. } = self.save(Kind::Manual).await?;
         let mut targets = vec![self.plan.local().to_string()];
         if let Some(bucket) = &self.plan.bucket {
