@@ -133,7 +133,7 @@ fn a_machine_that_cannot_run_pintle_is_left_untouched() {
     machine.refuses("pintle install --name a_b", 2, "cannot be the name of a node");
     machine.refuses("pintle install --cluster-cidr 10.96.0.0/16", 2, "overlap");
     machine.refuses("pintle install --cluster-cidr 172.30.0.0/16", 2, "choose another network with --cluster-cidr");
-    machine.refuses("pintle install --join 192.168.77.1 --token wrong", 2, "this is no join token");
+    machine.refuses("pintle install --join 192.168.77.1 --token wrong", 2, "this is not a join token");
     let report = machine.run("pintle check");
     assert_eq!(report.code, 5, "{report:?}");
     assert!(report.stdout.contains("✓ address   192.168.77.1\n"), "{}", report.stdout);

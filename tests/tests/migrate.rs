@@ -91,7 +91,7 @@ fn a_running_etcd_is_copied_with_its_leases() {
     for text in [
         "2509 keys",
         "1 leases with their ids\n",
-        "Verified: the target has the same 2504 keys with the same values; 5 more hang on leases",
+        "Verified: the target has the same 2504 keys with the same values; 5 more are attached to leases",
         "users      1 users and 1 roles; authentication is off at the source",
         "  pintle store role grant-permission reads read app/ --prefix\n",
         "  pintle store user grant-role root root\n",

@@ -212,7 +212,7 @@ fn a_worker_of_another_cluster_is_refused() {
     let token = cluster.pintle(&["token", "create"]).ok();
     let (front, _) = token.trim().rsplit_once('.').expect("a secret");
     says(agent(&format!("{front}.0123456789abcdef"), "a2"), "Unauthorized");
-    says(agent("nonsense", "a3"), "this is no join token");
+    says(agent("nonsense", "a3"), "this is not a join token");
     assert_eq!(cluster.kubectl(&["get", "nodes", "-o", "name"]).ok(), "", "nothing was registered");
 }
 

@@ -165,7 +165,7 @@ fn certificates_are_asked_for_renewed_and_revoked_without_a_restart() {
     assert_eq!(serial(&store, client, "alice"), "serial=11");
     assert_eq!(etcdctl(&store, 0, &alice, &["get", "a"]).ok(), "a\n1\n");
     store.until("it is told", || store.log(0).contains("--key-file"));
-    assert!(store.log(0).contains("the ones before stay in use"), "{}", store.log(0));
+    assert!(store.log(0).contains("the previous ones stay in use"), "{}", store.log(0));
     authority.issue("server", 0x12);
     store.until("the next one is shown", || serial(&store, client, "alice") == "serial=12");
 

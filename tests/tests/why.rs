@@ -31,7 +31,7 @@ const CASES: [Case; 36] = [
     ("deploy/gated", "gated", "example.com/later"),
     ("deploy/unplanned", "no-scheduler", "the scheduler other"),
     ("deploy/no-class", "storage-class", "StorageClass gold"),
-    ("deploy/no-claim", "missing-reference", "the claim absent"),
+    ("deploy/no-claim", "missing-reference", "the PVC absent"),
     ("claim/shared", "unbound", "no free volume has 1Gi"),
     ("deploy/no-account", "missing-reference", "ghost"),
     ("deploy/no-name", "dns", "has no Service nodb"),

@@ -7,8 +7,8 @@ use pintle_api::kinds::Kind;
 use pintle_api::status::Status;
 use pintle_cel::limits::MATCH_CONDITIONS_COST_MAX;
 use pintle_cel::{
-    Access, AdmissionVariables, Authorizer as Answers, Budget, Decision, Environment, EvaluationError, Program,
-    Question, Special, Value as CelValue, Variables,
+    Access, AccessCheck, AdmissionVariables, Authorizer as Answers, Budget, Decision, Environment, EvaluationError,
+    Program, Special, Value as CelValue, Variables,
 };
 use serde_json::Value;
 
@@ -104,7 +104,7 @@ pub(super) struct Inputs<'a> {
     old: Cow<'a, Value>,
     request: Value,
     permissions: Permissions<'a>,
-    question: Question,
+    question: AccessCheck,
 }
 
 impl<'a> Inputs<'a> {
@@ -116,13 +116,13 @@ impl<'a> Inputs<'a> {
             old: converted(chain, review.kind, kind, review.old.as_deref().unwrap_or(&Value::Null)).await?,
             request: about(review, kind),
             permissions: Permissions { authorizer: &chain.authorizer, user: review.user },
-            question: Question {
+            question: AccessCheck {
                 group: review.kind.group().into(),
                 resource: review.kind.resource().into(),
                 subresource: review.subresource.into(),
                 namespace: namespace(review).into(),
                 name: review.name.into(),
-                ..Question::default()
+                ..AccessCheck::default()
             },
         })
     }
@@ -147,7 +147,7 @@ struct Permissions<'a> {
 }
 
 impl Answers for Permissions<'_> {
-    fn authorize(&self, question: &Question) -> Decision {
+    fn authorize(&self, question: &AccessCheck) -> Decision {
         let account = question.service_account.as_ref();
         let account = account.map(|(namespace, name)| account_identity(namespace, name));
         let action = Action {

@@ -186,7 +186,7 @@ impl Authority {
 
     /// Returns the client certificate verifier for the API server, which verifies after the handshake.
     pub fn api_clients(&self) -> Result<ClientCertificates> {
-        Ok(ClientCertificates::judged_by(self.clients()?))
+        Ok(ClientCertificates::with_verifier(self.clients()?))
     }
 
     /// Builds the API server's TLS configuration: presents `leaf` and accepts any client certificate, for `clients` to

@@ -57,7 +57,7 @@ pub async fn run(access: &Access, pod: serde_json::Value, output: Format) -> Res
         points: verdict.outcome.iter().flatten().copied().collect(),
         refused: verdict.outcome.err().map(refusal),
     };
-    let (mut nodes, refused) = match crate::plan::trial(access).await?.judge(pod) {
+    let (mut nodes, refused) = match crate::plan::trial(access).await?.evaluate(pod) {
         Ok(verdicts) => (verdicts.into_iter().map(node_result).collect(), None),
         Err(outright) => (Vec::new(), Some(refusal(outright))),
     };

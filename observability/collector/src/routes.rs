@@ -86,7 +86,7 @@ impl Records {
         self.query(move |is_given_up| {
             let request =
                 pintle_metrics::api::Request { path: &path, parameters: &parameters, now: now_millis(), is_given_up };
-            let response = pintle_metrics::api::answer(&Filtered(&*tsdb, &Permissions::new(visitor)), &request);
+            let response = pintle_metrics::api::respond(&Filtered(&*tsdb, &Permissions::new(visitor)), &request);
             Response { code: response.code, media_type: JSON, body: response.json }
         })
         .await
@@ -114,7 +114,7 @@ impl Records {
                 is_given_up,
             };
             let all = Several(archives.iter().map(|archive| &**archive as _).collect());
-            let response = pintle_logs::api::answer(&all, &request);
+            let response = pintle_logs::api::respond(&all, &request);
             Response { code: response.code, media_type: response.media_type, body: response.body }
         })
         .await

@@ -60,10 +60,10 @@ fn a_bad_or_abandoned_join_leaves_the_quorum_alone() {
     refused(
         with(&format!("{}.{proof}", of_node.trim().replace("pintle1.", "pintle1-server."))),
         2,
-        "no token for servers",
+        "not a token for servers",
     );
     // All that somebody learns who may read the Secrets of kube-system.
-    refused(with(&format!("{rest}.{}", "0".repeat(64))), 2, "no token for servers");
+    refused(with(&format!("{rest}.{}", "0".repeat(64))), 2, "not a token for servers");
     refused(with(rest), 2, "incomplete or mistyped");
     refused(with(&foreign.at('a', "token create --server").ok()), 2, "for another cluster");
     refused(servers.run(&line.replace(&address('b'), "192.0.2.77")), 2, "not an address of this machine");
