@@ -307,29 +307,41 @@ pub enum PodNetwork {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct AgentConfig {
+    /// The name of the Node. Default: the host name.
     pub name: String,
+    /// Directory for the agent's credentials, checkpoints and volumes. Default: `/var/lib/pintle-agent`.
     pub data_dir: PathBuf,
+    /// The API addresses of the servers. The agent learns of further servers from the cluster.
     pub servers: Vec<String>,
+    /// The join token, from `pintle token create`.
     pub token: String,
     /// File that holds the token, if `token` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
+    /// The cluster's `ca.crt`, in place of the hash in the token.
     pub ca_file: Option<PathBuf>,
+    /// The node's address; for dual stack, add an IPv6 address after a comma.
     pub node_ip: Option<NodeAddresses>,
     /// Labels that the Node gets at each start.
     pub node_labels: BTreeMap<String, String>,
     /// Taints that the Node gets when it is created, each as `key=value:effect`.
     pub node_taints: Vec<String>,
+    /// The most pods that the node runs. Default: 110.
     pub max_pods: u16,
     /// The most processes and threads that one pod may have. Unset or -1: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_pids_limit: Option<i64>,
+    /// `external` if a cloud controller manager initializes the Node. Default: `none`.
     pub cloud_provider: CloudProvider,
     /// The cloud provider's ID for this machine.
     pub provider_id: Option<String>,
+    /// `cri` runs real containers, `simulated` none. Default: `cri`.
     pub runtime: Runtime,
+    /// How many simulated nodes this process runs. Default: 1.
     pub nodes: u16,
+    /// The socket of the container runtime. Default: containerd's.
     pub runtime_endpoint: Option<PathBuf>,
+    /// Where the agent writes the CNI configuration; it must be the directory that the runtime reads.
     pub cni_conf_dir: Option<PathBuf>,
     /// The resolver configuration for pods and cluster DNS, instead of /etc/resolv.conf.
     pub resolv_conf: Option<PathBuf>,
@@ -356,24 +368,29 @@ pub struct AgentConfig {
     pub reserved: BTreeMap<String, String>,
     /// Hard eviction thresholds for memory and disk, as in the kubelet's configuration.
     pub eviction_hard: BTreeMap<String, String>,
-    /// Soft eviction thresholds. The next two keys give how long each may be exceeded, and the seconds that evicted
-    /// pods get to terminate.
+    /// Eviction thresholds that may be crossed for a grace period.
     pub eviction_soft: BTreeMap<String, String>,
+    /// The grace period of each soft threshold, such as `memory.available: 90s`.
     pub eviction_soft_grace_period: BTreeMap<String, String>,
+    /// Seconds that pods have to terminate in a soft eviction. Default: 0.
     pub eviction_max_pod_grace_period: u32,
-    /// The time that pods get to terminate when the machine shuts down; the next key reserves part of it for critical
-    /// pods. 0 disables graceful node shutdown.
+    /// How long pods have to terminate when the machine shuts down. Default: `0s`, which turns this off.
     pub shutdown_grace_period: String,
+    /// The part of that period which is reserved for critical pods. Default: `0s`.
     pub shutdown_grace_period_critical_pods: String,
-    /// The image disk's usage, in percent, above which unused images are removed until it falls to the low threshold.
+    /// Usage of the image file system above which unused images are removed. Default: 85.
     pub image_gc_high_threshold_percent: u8,
+    /// Usage down to which they are removed. Default: 80.
     pub image_gc_low_threshold_percent: u8,
     /// Sysctls that pods may set besides the safe ones, such as `net.core.somaxconn` or `kernel.msg*`.
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// The domain of the cluster DNS, the same on all machines. Default: `cluster.local`.
     pub cluster_domain: String,
+    /// The address of the cluster DNS that pods use. Default: `10.96.0.10`.
     pub cluster_dns: IpAddr,
+    /// The network of the pods, the same on all machines. Default: `10.244.0.0/16`.
     pub cluster_cidr: String,
-    /// The servers' `service-cidr`.
+    /// The network of the Services, the same on all machines. Default: `10.96.0.0/16`.
     pub service_cidr: String,
     /// DNS stub domains, each with the addresses of its resolvers (port 53).
     pub stub_domains: BTreeMap<String, Vec<IpAddr>>,

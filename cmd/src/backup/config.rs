@@ -19,16 +19,22 @@ pub(super) const DEFAULT_REGION: &str = "us-east-1";
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct BackupConfig {
+    /// Where this server writes its backups. Default: `backups` in `data-dir`.
     #[serde(skip_serializing_if = "Option::is_none")]
     directory: Option<PathBuf>,
+    /// Time between scheduled backups; 0 turns off all automatic backups and the change history. Default: `12h`.
     #[serde(skip_serializing_if = "Option::is_none")]
     interval: Option<Amount>,
+    /// How many backups of each kind a server retains. Default: 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     keep: Option<usize>,
+    /// How far back a point-in-time restore can go; 0 records no changes. Default: `24h`.
     #[serde(skip_serializing_if = "Option::is_none")]
     history: Option<Amount>,
+    /// Disk space for recorded changes. Default: `2Gi`.
     #[serde(skip_serializing_if = "Option::is_none")]
     history_size: Option<Amount>,
+    /// An S3 bucket that gets a copy of backups and recorded changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     s3: Option<S3Config>,
 }
@@ -36,13 +42,18 @@ pub struct BackupConfig {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct S3Config {
+    /// The bucket and an optional prefix, such as `s3://backups/prod`.
     pub(super) url: String,
+    /// The URL of an S3-compatible server. Default: AWS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) endpoint: Option<String>,
+    /// The region of the bucket. Default: `us-east-1`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) region: Option<String>,
+    /// A file with the access keys. Default: the server's environment variables.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) credentials_file: Option<PathBuf>,
+    /// The CA of the endpoint's certificate. Default: the CAs that the machine trusts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) ca_file: Option<PathBuf>,
 }

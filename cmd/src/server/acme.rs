@@ -18,6 +18,7 @@ pub struct Acme {
     agree_to_terms: bool,
     /// The ACME directory URL. Default: Let's Encrypt.
     directory: Option<String>,
+    /// The contact address of the ACME account.
     email: Option<String>,
     /// The CA bundle that verifies the directory's TLS certificate. Default: the system's roots.
     ca_file: Option<PathBuf>,

@@ -26,11 +26,15 @@ const CONFIRM_UPGRADE_AFTER: Duration = Duration::from_secs(7 * 86_400);
 pub struct ServerConfig {
     /// This server; must be one of `members`.
     pub name: String,
+    /// Directory for the store and the Raft log. Default: `/var/lib/pintle`.
     pub data_dir: PathBuf,
     /// Holds `ca.crt`, `ca.key` and `sa.key`, the same on all servers.
     pub pki_dir: PathBuf,
+    /// Where the Kubernetes API listens. Default: `0.0.0.0:6443`.
     pub listen_api: SocketAddr,
+    /// Where the store's etcd API listens. Default: `0.0.0.0:2379`.
     pub listen_client: SocketAddr,
+    /// Where Raft listens for the other servers. Default: `0.0.0.0:2380`.
     pub listen_peer: SocketAddr,
     /// The API's virtual IP: an unused address in the servers' network, which the leader holds.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,8 +46,11 @@ pub struct ServerConfig {
     /// Never bootstrap a cluster, because this server was added to a running one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub join: bool,
+    /// The network of the Services, the same on all machines. Default: `10.96.0.0/16`.
     pub service_cidr: String,
+    /// The network of the pods, the same on all machines. Default: `10.244.0.0/16`.
     pub cluster_cidr: String,
+    /// The domain of the cluster DNS, the same on all machines. Default: `cluster.local`.
     pub cluster_domain: String,
     /// Networks whose addresses Services may name as `externalIPs`; none by default.
     pub external_ip_ranges: Vec<String>,
@@ -77,9 +84,11 @@ pub struct ServerConfig {
     pub node_grace_seconds: u64,
     /// Seconds between two corruption checks, which compare the servers' data; 0 disables them.
     pub corrupt_check_seconds: u64,
-    /// Milliseconds between heartbeats, and the range of the election timeout. See docs/operate/servers.md.
+    /// Milliseconds between the leader's Raft heartbeats. Default: 50.
     pub heartbeat_ms: u64,
+    /// The shortest election timeout, in milliseconds. Default: 160. See docs/operate/servers.md.
     pub election_min_ms: u64,
+    /// The longest election timeout, in milliseconds. Default: 320.
     pub election_max_ms: u64,
     /// Encryption, audit and authentication settings, named like kube-apiserver's flags.
     #[serde(skip_serializing_if = "Security::is_empty")]
@@ -98,13 +107,16 @@ pub enum LoadBalancers {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct MemberConfig {
+    /// The server's name.
     pub name: String,
     /// Never reused for another member.
     pub id: u64,
-    /// The `host:port` addresses at which others reach this member. A witness has no `api`.
+    /// `host:port` of its Kubernetes API, as the others reach it. A witness has none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub api: String,
+    /// `host:port` of its etcd API.
     pub client: String,
+    /// `host:port` of its Raft listener.
     pub peer: String,
     /// A witness only votes and stores data: it runs no API server, scheduler or controllers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

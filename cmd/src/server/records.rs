@@ -39,11 +39,17 @@ const FORM_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Retention {
+    /// Disk space for retained metrics; 0 retains none. Default: `2Gi`.
     metrics_size: Option<Amount>,
+    /// Disk space for container logs; 0 retains none. Default: `2Gi`.
     logs_size: Option<Amount>,
+    /// Disk space for the audit log; 0 retains none. Default: `512Mi`.
     audit_size: Option<Amount>,
+    /// Disk space for events; 0 retains none. Default: `128Mi`.
     events_size: Option<Amount>,
+    /// The retention period of all of these, at least `1h`. Default: `14d`.
     age: Option<Amount>,
+    /// Time between metric samples, from `1s` to `60s`. Default: `30s`.
     interval: Option<Amount>,
 }
 
@@ -54,7 +60,9 @@ pub struct Alerts {
     webhook: Option<String>,
     /// The CA bundle that verifies the webhook's certificate. Default: the system's roots.
     ca_file: Option<PathBuf>,
+    /// How long a condition must hold before its alert fires. Default: `30s`.
     after: Option<Amount>,
+    /// The age of the newest backup at which `BackupTooOld` fires; 0 for never. Default: `2d`.
     backup_age: Option<Amount>,
 }
 
@@ -193,7 +201,7 @@ impl pintle_records::Server for Server {
 
     fn tell(&self, document: Bytes) -> BoxFuture<'_, Result<(), String>> {
         match &self.webhook {
-            Some(webhook) => Box::pin(webhook.tell(document, WEBHOOK_TIMEOUT)),
+            Some(webhook) => Box::pin(webhook.post(document, WEBHOOK_TIMEOUT)),
             None => Box::pin(std::future::ready(Ok(()))),
         }
     }
