@@ -1,6 +1,7 @@
 //! Domain-independent utilities: clock, randomness, named task groups, backoff, fair queueing, error chains, reloadable
 //! values, percentiles, logging, thread priorities, free ports, file descriptor counts, RocksDB file checks, text
-//! files, crash-safe files, and planted bugs for tests. Lowest layer (L0): imports no other pintle crate.
+//! files, crash-safe files, Go's durations, and planted bugs for tests. Lowest layer (L0): imports no other pintle
+//! crate.
 //!
 //! I12: time, randomness and spawning go through this crate, so that the same code runs from a seed under tokio's
 //! paused clock.
@@ -13,6 +14,7 @@ pub mod durable;
 pub mod error;
 pub mod fair;
 pub mod files;
+pub mod go_duration;
 pub mod planted;
 pub mod ports;
 pub mod priority;

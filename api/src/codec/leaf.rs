@@ -3,6 +3,7 @@
 //! `canonical` brings JSON into the form Go writes; the other functions convert to and from protobuf's parts.
 
 use jiff::Timestamp;
+use pintle_base::go_duration;
 use serde_json::Value;
 
 use crate::{quantity::Quantity, schema::Shape};
@@ -14,7 +15,7 @@ pub(super) fn canonical(shape: Shape, value: Value) -> Result<Value, String> {
         Shape::MicroTime => time_text(&value).and_then(|text| parse_time(text).map(format_micro)).map(Value::String),
         Shape::Duration => {
             let Value::String(text) = &value else { return Err(wrong_kind(&value, "string")) };
-            parse_duration(text).map(|nanos| Value::String(format_duration(nanos)))
+            parse_duration(text).map(|nanos| Value::String(go_duration::format(nanos)))
         }
         Shape::Quantity => quantity(&value).map(Value::String),
         Shape::IntOrString => int_or_string(value),
@@ -105,85 +106,16 @@ fn int_or_string(value: Value) -> Result<Value, String> {
     }
 }
 
-const UNITS: [(&str, i128); 8] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("μs", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-];
+/// The longest duration text that is parsed.
+const DURATION_BYTES: usize = 128;
 
 /// Go's `time.ParseDuration`, in nanoseconds.
 ///
 /// # Errors
 /// The duration is invalid. The message is Go's.
 pub fn parse_duration(text: &str) -> Result<i64, String> {
-    let bad = || format!("time: invalid duration {text:?}");
-    let (negative, mut rest) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
-    if rest == "0" {
-        return Ok(0);
-    }
-    if rest.is_empty() || text.len() > 128 {
-        return Err(bad());
-    }
-    let mut total: i128 = 0;
-    while !rest.is_empty() {
-        let number_len = rest.find(|c: char| !(c.is_ascii_digit() || c == '.')).ok_or_else(bad)?;
-        let (number, after) = rest.split_at(number_len);
-        let unit_len = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let (unit, next) = after.split_at(unit_len);
-        let (_, scale) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;
-        total = total.checked_add(scaled(number, *scale).ok_or_else(bad)?).ok_or_else(bad)?;
-        rest = next;
-    }
-    i64::try_from(if negative { -total } else { total }).map_err(|_| bad())
-}
-
-/// `1.5` times the scale.
-fn scaled(number: &str, scale: i128) -> Option<i128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() || fraction.contains('.') || whole.len() > 20 {
-        return None;
-    }
-    let mut value = if whole.is_empty() { 0 } else { whole.parse::<i128>().ok()?.checked_mul(scale)? };
-    let mut unit = scale;
-    for digit in fraction.bytes() {
-        unit /= 10;
-        value += i128::from(digit - b'0') * unit;
-    }
-    Some(value)
-}
-
-/// Go's `Duration.String`.
-pub(super) fn format_duration(nanos: i64) -> String {
-    let (sign, n) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs());
-    let decimals = |value: u64, unit: u64, width: usize| {
-        let fraction = format!("{:0width$}", value % unit);
-        let fraction = fraction.trim_end_matches('0');
-        let dot = if fraction.is_empty() { "" } else { "." };
-        format!("{}{dot}{fraction}", value / unit)
-    };
-    match n {
-        0 => "0s".into(),
-        1..1_000 => format!("{sign}{n}ns"),
-        1_000..1_000_000 => format!("{sign}{}µs", decimals(n, 1_000, 3)),
-        1_000_000..1_000_000_000 => format!("{sign}{}ms", decimals(n, 1_000_000, 6)),
-        _ => {
-            let (minutes, seconds) = (n / 60_000_000_000, decimals(n % 60_000_000_000, 1_000_000_000, 9));
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => format!("{sign}{seconds}s"),
-                (0, m) => format!("{sign}{m}m{seconds}s"),
-                (h, m) => format!("{sign}{h}h{m}m{seconds}s"),
-            }
-        }
-    }
+    let nanos = (text.len() <= DURATION_BYTES).then(|| go_duration::parse(text)).flatten();
+    nanos.ok_or_else(|| format!("time: invalid duration {text:?}"))
 }
 
 #[cfg(test)]
@@ -208,7 +140,7 @@ mod tests {
     fn durations_are_gos() {
         for (text, want) in [("90s", "1m30s"), ("1.5h", "1h30m0s"), ("100ms", "100ms"), ("0", "0s"), ("-1us", "-1µs")]
         {
-            assert_eq!(format_duration(parse_duration(text).unwrap()), want);
+            assert_eq!(go_duration::format(parse_duration(text).unwrap()), want);
         }
         for bad in ["", "1", "s", "1x", ".s", "1..2s", "99999999999999h", "--1s", "é"] {
             assert!(parse_duration(bad).is_err(), "{bad}");

@@ -133,7 +133,7 @@ impl Walk<'_> {
             Shape::Time | Shape::MicroTime => time(field, message.shape, bytes),
             Shape::Duration => {
                 let parts = numbers(field, bytes)?;
-                Ok(Some(Value::String(leaf::format_duration(parts[0] as i64))))
+                Ok(Some(Value::String(pintle_base::go_duration::format(parts[0] as i64))))
             }
             Shape::Quantity => match bytes_of(bytes, 1)? {
                 None => Ok(Some(Value::String("0".into()))),

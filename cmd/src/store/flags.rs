@@ -9,6 +9,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+pub use pintle_base::go_duration::parse_unsigned as duration;
 use serde_json::Value;
 
 use crate::yaml;
@@ -515,27 +516,6 @@ impl FlagValues {
     }
 }
 
-/// Parses a Go duration, such as `1h30m` or `1.5s`.
-pub fn duration(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(end);
-        let number: f64 = number.parse().ok()?;
-        let units = [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-        let end = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(end);
-        let seconds = units.iter().find(|(name, _)| *name == unit)?.1;
-        total = total.checked_add(Duration::try_from_secs_f64(number * seconds).ok()?)?;
-        rest = tail;
-    }
-    (!text.is_empty()).then_some(total)
-}
-
 /// Returns the text of `--help`.
 pub fn help(program: &str) -> String {
     let mut text = format!(
@@ -765,7 +745,7 @@ mod tests {
         #[test]
         fn any_time_is_read_or_refused(text in time()) {
             if let Some(time) = duration(&text) {
-                prop_assert!(text == "0" || text.chars().last().is_some_and(|last| "smh".contains(last)), "{text}: {time:?}");
+                prop_assert!(time.is_zero() || text.ends_with(['s', 'm', 'h']), "{text}: {time:?}");
             }
         }
 

@@ -6,7 +6,7 @@ use crate::issue::Issues;
 use crate::regexes::Validator;
 use crate::syntax::{Expr, Kind, Literal};
 use crate::types::Type;
-use crate::value::{Timestamp, time};
+use crate::value::Timestamp;
 
 pub(super) fn check(expr: &Expr, checked: &Checked, issues: &mut Issues) {
     visit(expr, checked, false, &mut Validator::default(), issues);
@@ -70,7 +70,7 @@ fn mismatch(expr: &Expr, expected: &Type, found: &Type, issues: &mut Issues) {
 /// Whether a literal first argument is one that the function can take.
 fn is_valid(function: &str, literal: &Literal, patterns: &mut Validator) -> bool {
     match (function, literal) {
-        ("duration", Literal::String(text)) => time::parse_duration(text).is_some(),
+        ("duration", Literal::String(text)) => pintle_base::go_duration::parse(text).is_some(),
         ("duration", _) => false,
         ("timestamp", Literal::String(text)) => {
             Timestamp::parse(text).is_some_and(|time| Timestamp::new(time.seconds, 0, 0).is_ok())

@@ -3,7 +3,7 @@
 use super::Row;
 use crate::fault::{Fault, Outcome};
 use crate::types::Type;
-use crate::value::{Special, Text, Timestamp, Value, show, time};
+use crate::value::{Special, Text, Timestamp, Value, show};
 
 pub(super) const TABLE: &[Row] = &[
     ("type", "type(A) type<A>", |_, args| Ok(Value::Type(args[0].type_of()))),
@@ -102,7 +102,7 @@ fn parse<'a>(text: &Text<'a>, to: &Type) -> Option<Outcome<'a>> {
             _ => return None,
         }),
         Type::Bytes => Value::Bytes(text.as_bytes().into()),
-        Type::Duration => Value::Duration(time::parse_duration(text)?),
+        Type::Duration => Value::Duration(pintle_base::go_duration::parse(text)?),
         Type::Timestamp => {
             let Timestamp { seconds, nanos, offset } = Timestamp::parse(text)?;
             return Some(Timestamp::new(seconds, nanos, offset).map(Value::Timestamp));

@@ -243,51 +243,6 @@ pub(crate) fn seconds(nanos: i64) -> String {
     format!("{}s", nanos as f64 / SECOND as f64)
 }
 
-/// Go's durations: `1h30m`, `-1.5s`, `0`.
-pub(crate) fn parse_duration(text: &str) -> Option<i64> {
-    let (negative, mut rest) = match text.as_bytes().first()? {
-        b'-' => (true, &text[1..]),
-        b'+' => (false, &text[1..]),
-        _ => (false, text),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total: i128 = 0;
-    while !rest.is_empty() {
-        let number_end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(number_end);
-        let unit_end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let unit = match unit {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => SECOND,
-            "m" => 60 * SECOND,
-            "h" => 3600 * SECOND,
-            _ => return None,
-        };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') || whole.len() > 19 {
-            return None;
-        }
-        let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-        // Digits past the 18th are below a nanosecond in every unit.
-        let digits = &fraction[..fraction.len().min(18)];
-        let part: i128 = if digits.is_empty() { 0 } else { digits.parse().ok()? };
-        total += whole * i128::from(unit) + part * i128::from(unit) / 10_i128.pow(digits.len() as u32);
-        if total > i128::from(i64::MAX) + i128::from(negative) {
-            return None;
-        }
-        rest = tail;
-    }
-    i64::try_from(if negative { -total } else { total }).ok()
-}
-
 /// OpenAPI's `duration`: Go's, or numbers with names of units such as `3 days`.
 pub(crate) fn parse_schema_duration(text: &str) -> Option<i64> {
     const UNITS: &[(&[&str], &str, i64)] = &[
@@ -300,7 +255,7 @@ pub(crate) fn parse_schema_duration(text: &str) -> Option<i64> {
         (&["d"], "day", DAY * SECOND),
         (&["w", "wk"], "week", 7 * DAY * SECOND),
     ];
-    if let Some(duration) = parse_duration(text) {
+    if let Some(duration) = pintle_base::go_duration::parse(text) {
         return Some(duration);
     }
     let mut total = None;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::super::flags;
+use pintle_base::go_duration;
 
 /// Parses a numeric flag: decimal, or with the prefix `0x`, `0o` or `0b`.
 ///
@@ -48,37 +48,12 @@ pub fn switch(text: &str) -> Result<bool, String> {
 }
 
 pub fn duration(text: &str) -> Result<Duration, String> {
-    flags::duration(text).ok_or_else(|| format!("time: invalid duration {}", quote(text.as_bytes())))
+    go_duration::parse_unsigned(text).ok_or_else(|| format!("time: invalid duration {}", quote(text.as_bytes())))
 }
 
 /// A time as Go prints it: the largest unit that fits, without trailing zeros.
 pub fn time(time: Duration) -> String {
-    let nanos = time.as_nanos();
-    let scaled = |unit: u128, name: &str| {
-        let (whole, rest) = (nanos / unit, nanos % unit);
-        let digits = unit.ilog10() as usize;
-        let fraction = format!("{rest:0digits$}");
-        let fraction = fraction.trim_end_matches('0');
-        if rest == 0 { format!("{whole}{name}") } else { format!("{whole}.{fraction}{name}") }
-    };
-    match nanos {
-        0 => "0s".to_owned(),
-        1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => scaled(1_000, "µs"),
-        1_000_000..1_000_000_000 => scaled(1_000_000, "ms"),
-        1_000_000_000..60_000_000_000 => scaled(1_000_000_000, "s"),
-        _ => {
-            let minutes = time.as_secs() / 60;
-            let hours = if minutes >= 60 { format!("{}h", minutes / 60) } else { String::new() };
-            let rest = Duration::from_nanos(u64::try_from(nanos % 60_000_000_000).unwrap_or_default());
-            let rest = if rest < Duration::from_secs(1) && !rest.is_zero() {
-                format!("{}s", rest.as_secs_f64())
-            } else {
-                self::time(rest)
-            };
-            format!("{hours}{}m{rest}", minutes % 60)
-        }
-    }
+    go_duration::format(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
 }
 
 /// Bytes in steps of a thousand: `20 kB`, `1.5 MB`.

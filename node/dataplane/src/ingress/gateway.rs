@@ -259,23 +259,7 @@ where
 
 /// Parses durations such as `1h30m` or `100ms`. `None` means no timeout.
 fn duration(text: &str) -> Option<Duration> {
-    let (mut rest, mut all) = (text, Duration::ZERO);
-    while !rest.is_empty() {
-        let digits = rest.find(|letter: char| !letter.is_ascii_digit())?;
-        let number: u32 = rest[..digits].parse().ok()?;
-        let unit = &rest[digits..];
-        let unit = &unit[..unit.find(|letter: char| letter.is_ascii_digit()).unwrap_or(unit.len())];
-        let one = match unit {
-            "h" => Duration::from_secs(3600),
-            "m" => Duration::from_secs(60),
-            "s" => Duration::from_secs(1),
-            "ms" => Duration::from_millis(1),
-            _ => return None,
-        };
-        all += one.checked_mul(number)?;
-        rest = &rest[digits + unit.len()..];
-    }
-    Some(all).filter(|all| !all.is_zero())
+    pintle_base::go_duration::parse_unsigned(text).filter(|timeout| !timeout.is_zero())
 }
 
 impl Port {
