@@ -12,17 +12,13 @@ use bytes::Bytes;
 use http::{Method, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use pintle_base::clock;
+use pintle_wire::http1;
 use ring::digest::{Context, SHA256};
-use rustls_pki_types::ServerName;
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{S3Action, UrlStyle};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_util::either::Either;
 
 use crate::Entry;
 
@@ -239,13 +235,10 @@ impl Bucket {
         let (Some(authority), Some(path)) = (uri.authority(), uri.path_and_query()) else {
             return Err(ErrorKind::InvalidInput.into());
         };
-        let connecting = within(CONNECT_TIMEOUT, self.connect(authority, uri.scheme_str() == Some("https"))).await;
+        let tls = (uri.scheme_str() == Some("https")).then_some(&self.tls);
+        let connecting = within(CONNECT_TIMEOUT, http1::connect(authority, tls)).await;
         let stream =
             connecting.map_err(|error| io::Error::new(error.kind(), format!("connect to {authority}: {error}")))?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // Ends with the response. Its errors reach the request, too.
-        tokio::spawn(connection);
         let timeout = IDLE_TIMEOUT + Duration::from_secs((body.len() / SLOWEST_UPLOAD) as u64);
         let request = http::Request::builder()
             .method(method)
@@ -254,26 +247,11 @@ impl Bucket {
             .header(http::header::CONTENT_LENGTH, body.len())
             .body(Full::new(body))
             .map_err(io::Error::other)?;
-        let response = within(timeout, async { sender.send_request(request).await.map_err(io::Error::other) }).await?;
+        let response = within(timeout, async { http1::send(stream, request).await.map_err(io::Error::other) }).await?;
         match response.status() {
             status if status.is_success() => Ok(response),
             status => Err(refusal(status, &text(response.into_body()).await.unwrap_or_default())),
         }
-    }
-
-    async fn connect(
-        &self,
-        authority: &http::uri::Authority,
-        is_tls: bool,
-    ) -> io::Result<Either<tokio_rustls::client::TlsStream<TcpStream>, TcpStream>> {
-        let host = authority.host().trim_matches(['[', ']']);
-        let tcp = TcpStream::connect((host, authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 }))).await?;
-        tcp.set_nodelay(true)?;
-        if !is_tls {
-            return Ok(Either::Right(tcp));
-        }
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        TlsConnector::from(Arc::clone(&self.tls)).connect(name, tcp).await.map(Either::Left)
     }
 }
 

@@ -9,9 +9,7 @@ use hyper::body::Bytes;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use pintle_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use pintle_proto::etcdserverpb::{StatusRequest, StatusResponse};
-use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// The response size limit. The largest expected response is a list of a few thousand nodes.
@@ -96,30 +94,17 @@ async fn exchange(
     json: Option<Vec<u8>>,
 ) -> Result<(u16, Bytes)> {
     let stream = connect(tls, server).await?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.context("start HTTP/1.1")?;
     if json.is_some() {
         request = request.header("content-type", "application/json");
     }
     let body = Full::new(Bytes::from(json.unwrap_or_default()));
     let request = request.header("host", server).body(body).context("build request")?;
     let (method, path) = (request.method().clone(), request.uri().clone());
-    let exchange = async {
-        let response = sender.send_request(request).await.with_context(|| format!("{method} {path}"))?;
-        let status = response.status().as_u16();
-        let body = match Limited::new(response.into_body(), RESPONSE_BYTES).collect().await {
-            Ok(body) => body.to_bytes(),
-            Err(error) => bail!("read the response to {path}: {error}"),
-        };
-        Ok((status, body))
-    };
-    tokio::pin!(exchange);
-    tokio::select! {
-        response = &mut exchange => response,
-        ended = connection => {
-            ended.with_context(|| format!("{method} {path}"))?;
-            exchange.await
-        }
+    let response = pintle_wire::http1::send(stream, request).await.with_context(|| format!("{method} {path}"))?;
+    let status = response.status().as_u16();
+    match Limited::new(response.into_body(), RESPONSE_BYTES).collect().await {
+        Ok(body) => Ok((status, body.to_bytes())),
+        Err(error) => bail!("read the response to {path}: {error}"),
     }
 }
 
@@ -127,6 +112,5 @@ async fn connect(config: &Arc<rustls::ClientConfig>, server: &str) -> Result<Tls
     let stream = TcpStream::connect(server).await.with_context(|| format!("connect to {server}"))?;
     stream.set_nodelay(true).context("set TCP_NODELAY")?;
     let host = server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']']);
-    let name = ServerName::try_from(host.to_owned()).with_context(|| format!("{host:?} is not a valid host name"))?;
-    TlsConnector::from(Arc::clone(config)).connect(name, stream).await.with_context(|| format!("TLS with {server}"))
+    pintle_wire::tls::connect(config, host, stream).await.with_context(|| format!("TLS with {server}"))
 }

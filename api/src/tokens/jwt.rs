@@ -1,4 +1,4 @@
-//! JWTs as compact JWS with ES256 or RS256: signing, verification, and the public keys as JWKs.
+//! The keys of service account tokens: signing and verifying JWTs with ES256 or RS256, and the JWKS.
 //!
 //! The caller checks the claims, including expiry. Signatures take their randomness from the system's generator.
 //! Invariants: the key decides the algorithm, so a token cannot choose how it is verified; only configured keys verify.
@@ -7,15 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, RSA_PKCS1_SHA256, RsaKeyPair};
+use pintle_jws::{Algorithm, SigningKey, Token, VerifyingKey};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{PrivatePkcs8KeyDer, SubjectPublicKeyInfoDer};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use super::key::to_pkcs8;
-use super::key::{PublicKey, p256_spki, rsa_spki};
+use super::key::{from_spki, to_spki};
 
 /// Longest token that is parsed. A bound token is about 1 KiB; long names and many audiences stay below 8 KiB.
 pub const TOKEN_MAX: usize = 16 * 1024;
@@ -44,68 +43,33 @@ pub enum JwtError {
     Signature,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Header {
-    alg: String,
-    #[serde(default)]
-    kid: String,
-}
-
 /// One public key that verifies tokens. The id is the hash of the public key, so that every server computes the same.
 #[derive(Clone)]
 pub struct VerifyKey {
     pub kid: String,
-    key: PublicKey,
+    algorithm: Algorithm,
+    key: VerifyingKey,
 }
 
 impl VerifyKey {
     fn from_spki(spki: &[u8]) -> Result<Self, KeyError> {
         let kid = URL_SAFE_NO_PAD.encode(ring::digest::digest(&ring::digest::SHA256, spki));
-        Ok(Self { kid, key: PublicKey::from_spki(spki).ok_or(KeyError::Public)? })
+        let (algorithm, key) = from_spki(spki).ok_or(KeyError::Public)?;
+        Ok(Self { kid, algorithm, key })
     }
 
     /// The key in the form of RFC 7517, for `/openid/v1/jwks`.
     pub fn jwk(&self) -> Value {
-        self.key.jwk(&self.kid)
-    }
-}
-
-enum Signer {
-    P256(EcdsaKeyPair),
-    Rsa(RsaKeyPair),
-}
-
-impl Signer {
-    fn from_pkcs8(der: &[u8], random: &SystemRandom) -> Result<Self, KeyError> {
-        let p256 = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, random).map(Self::P256);
-        p256.or_else(|_| RsaKeyPair::from_pkcs8(der).map(Self::Rsa)).map_err(|why| KeyError::Rejected(why.to_string()))
-    }
-
-    fn spki(&self) -> Vec<u8> {
-        match self {
-            Self::P256(key) => p256_spki(key.public_key().as_ref()),
-            Self::Rsa(key) => rsa_spki(key.public_key().as_ref()),
-        }
-    }
-
-    fn sign(&self, message: &[u8], random: &SystemRandom) -> Option<Vec<u8>> {
-        match self {
-            Self::P256(key) => key.sign(random, message).ok().map(|signature| signature.as_ref().to_vec()),
-            Self::Rsa(key) => {
-                let mut signature = vec![0; key.public().modulus_len()];
-                key.sign(&RSA_PKCS1_SHA256, random, message, &mut signature).ok().map(|()| signature)
-            }
-        }
+        self.key.to_jwk(self.algorithm, &self.kid).unwrap_or_default()
     }
 }
 
 /// The private key tokens are signed with, and all public keys that are accepted.
 pub struct Keys {
-    signer: Signer,
-    /// The header of the tokens that it signs.
-    header: Header,
+    signer: SigningKey,
+    /// The id of the signing key.
+    kid: String,
     verifiers: BTreeMap<String, VerifyKey>,
-    random: SystemRandom,
 }
 
 impl Keys {
@@ -113,55 +77,45 @@ impl Keys {
     ///
     /// The signing key's own public half is always accepted.
     pub fn from_pem(signing: &str, public: &[String]) -> Result<Self, KeyError> {
-        let random = SystemRandom::new();
         let der = PrivatePkcs8KeyDer::from_pem_slice(signing.as_bytes()).map_err(|_| KeyError::Pem)?;
-        let signer = Signer::from_pkcs8(der.secret_pkcs8_der(), &random)?;
-        let own = VerifyKey::from_spki(&signer.spki())?;
-        let header = Header { alg: own.key.algorithm().to_owned(), kid: own.kid.clone() };
+        let with = |algorithm| SigningKey::new(algorithm, der.secret_pkcs8_der());
+        let signer = with(Algorithm::ES256).or_else(|_| with(Algorithm::RS256));
+        let signer = signer.map_err(|why| KeyError::Rejected(why.to_string()))?;
+        let own = VerifyKey::from_spki(&to_spki(&signer))?;
+        let kid = own.kid.clone();
         let mut verifiers = BTreeMap::from([(own.kid.clone(), own)]);
         for pem in public {
             let der = SubjectPublicKeyInfoDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError::Public)?;
             let key = VerifyKey::from_spki(&der)?;
             verifiers.insert(key.kid.clone(), key);
         }
-        Ok(Self { signer, header, verifiers, random })
+        Ok(Self { signer, kid, verifiers })
     }
 
     /// The algorithms of all keys, each once.
     pub fn algorithms(&self) -> BTreeSet<&'static str> {
-        self.verifiers.values().map(|verifier| verifier.key.algorithm()).collect()
+        self.verifiers.values().map(|verifier| verifier.algorithm.name()).collect()
     }
 
     /// Signs `claims` and returns the compact form.
     pub fn sign(&self, claims: &impl Serialize) -> Result<String, KeyError> {
-        let header = serde_json::to_vec(&self.header).map_err(|_| KeyError::Sign)?;
-        let claims = serde_json::to_vec(claims).map_err(|_| KeyError::Sign)?;
-        let mut token = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
-        let signature = self.signer.sign(token.as_bytes(), &self.random).ok_or(KeyError::Sign)?;
-        token.push('.');
-        token.push_str(&URL_SAFE_NO_PAD.encode(signature));
-        Ok(token)
+        pintle_jws::sign(&self.signer, &self.kid, claims).ok_or(KeyError::Sign)
     }
 
     /// Checks the signature and returns the claims. Says nothing about time, issuer or audience.
     pub fn verify<C: for<'de> Deserialize<'de>>(&self, token: &str) -> Result<C, JwtError> {
-        if token.len() > TOKEN_MAX {
-            return Err(JwtError::Malformed);
-        }
-        let (signed, signature) = token.rsplit_once('.').ok_or(JwtError::Malformed)?;
-        let (header, claims) = signed.split_once('.').ok_or(JwtError::Malformed)?;
-        let header: Header = part(header)?;
-        let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| JwtError::Malformed)?;
+        let token = parse(token).ok_or(JwtError::Malformed)?;
+        let header = token.header();
         // Tokens in Secrets never expire, and those from before Kubernetes 1.16 name no key.
         let named = self.verifiers.values().filter(|verifier| header.kid.is_empty() || verifier.kid == header.kid);
-        let mut keys = named.map(|verifier| &verifier.key).filter(|key| key.algorithm() == header.alg).peekable();
+        let mut keys = named.filter(|verifier| verifier.algorithm.name() == header.alg).peekable();
         if keys.peek().is_none() && self.verifiers.contains_key(&header.kid) {
             return Err(JwtError::Algorithm);
         }
-        if !keys.any(|key| key.verifies(signed.as_bytes(), &signature)) {
+        if !keys.any(|verifier| token.is_signed_by(&verifier.key)) {
             return Err(JwtError::Signature);
         }
-        part(claims)
+        token.claims().ok_or(JwtError::Malformed)
     }
 
     /// All public keys as a JSON Web Key Set.
@@ -177,21 +131,18 @@ pub fn unverified_issuer(token: &str) -> Option<String> {
         #[serde(default)]
         iss: String,
     }
-    if token.len() > TOKEN_MAX {
-        return None;
-    }
-    let mut parts = token.split('.');
-    let (_, claims, _) = (parts.next()?, parts.next()?, parts.next()?);
-    part::<Issuer>(claims).ok().map(|issuer| issuer.iss)
+    parse(token)?.claims::<Issuer>().map(|issuer| issuer.iss)
 }
 
-fn part<T: for<'de> Deserialize<'de>>(encoded: &str) -> Result<T, JwtError> {
-    let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| JwtError::Malformed)?;
-    serde_json::from_slice(&bytes).map_err(|_| JwtError::Malformed)
+fn parse(token: &str) -> Option<Token<'_>> {
+    if token.len() > TOKEN_MAX { None } else { Token::parse(token) }
 }
 
 #[cfg(test)]
 mod tests {
+    use ring::rand::SystemRandom;
+    use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
+
     use super::*;
 
     /// A fresh P-256 key as PEM.
@@ -202,7 +153,7 @@ mod tests {
 
     /// The public half of `keys` as PEM.
     fn public_pem(keys: &Keys) -> String {
-        pem("PUBLIC KEY", &keys.signer.spki())
+        pem("PUBLIC KEY", &to_spki(&keys.signer))
     }
 
     fn pem(label: &str, der: &[u8]) -> String {
@@ -250,7 +201,7 @@ mod tests {
         let keys = keys();
         let token = keys.sign(&json!({"iss": "me"})).expect("sign");
         for alg in ["none", "HS256", "RS256", "ES384", ""] {
-            let header = json!({"alg": alg, "kid": keys.header.kid});
+            let header = json!({"alg": alg, "kid": keys.kid});
             assert_eq!(keys.verify::<Value>(&forged(header, &token)), Err(JwtError::Algorithm));
         }
     }

@@ -1,10 +1,7 @@
-//! Public keys of service account tokens, and the DER forms of keys. P-256 is what pintle generates; kubeadm and k3s use RSA.
+//! The DER forms of service account keys. pintle generates P-256 keys; kubeadm and k3s use RSA.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::signature::{ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey};
+use pintle_jws::{Algorithm, SigningKey, VerifyingKey};
 use rustls_pki_types::PrivateKeyDer;
-use serde_json::{Value, json};
 
 const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
@@ -17,72 +14,24 @@ const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
 /// Bytes of an uncompressed P-256 point: 0x04, x, y.
 const POINT_BYTES: usize = 65;
 
-#[derive(Clone)]
-pub(super) enum PublicKey {
-    P256(Vec<u8>),
-    /// Big endian, without leading zeros.
-    Rsa(RsaPublicKeyComponents<Vec<u8>>),
-}
-
-impl PublicKey {
-    /// Reads a SubjectPublicKeyInfo.
-    pub(super) fn from_spki(spki: &[u8]) -> Option<Self> {
-        let (algorithm, rest) = split(SEQUENCE, split(SEQUENCE, spki)?.0)?;
-        let key = split(BIT_STRING, rest)?.0.strip_prefix(&[0])?;
-        match algorithm {
-            P256 if key.len() == POINT_BYTES => Some(Self::P256(key.to_vec())),
-            RSA => {
-                let (n, rest) = split(INTEGER, split(SEQUENCE, key)?.0)?;
-                let unsigned = |integer: &[u8]| integer.strip_prefix(&[0]).unwrap_or(integer).to_vec();
-                Some(Self::Rsa(RsaPublicKeyComponents { n: unsigned(n), e: unsigned(split(INTEGER, rest)?.0) }))
-            }
-            _ => None,
+/// Reads a SubjectPublicKeyInfo. Returns the key, and the only algorithm that it is used with.
+pub(super) fn from_spki(spki: &[u8]) -> Option<(Algorithm, VerifyingKey)> {
+    let (algorithm, rest) = split(SEQUENCE, split(SEQUENCE, spki)?.0)?;
+    let key = split(BIT_STRING, rest)?.0.strip_prefix(&[0])?;
+    match algorithm {
+        P256 if key.len() == POINT_BYTES => Some((Algorithm::ES256, VerifyingKey::new(Algorithm::ES256, key))),
+        RSA => {
+            let (modulus, rest) = split(INTEGER, split(SEQUENCE, key)?.0)?;
+            Some((Algorithm::RS256, VerifyingKey::rsa(modulus, split(INTEGER, rest)?.0)))
         }
-    }
-
-    /// The JWS `alg` of its signatures.
-    pub(super) fn algorithm(&self) -> &'static str {
-        match self {
-            Self::P256(_) => "ES256",
-            Self::Rsa(_) => "RS256",
-        }
-    }
-
-    pub(super) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
-        match self {
-            Self::P256(point) => {
-                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(message, signature).is_ok()
-            }
-            Self::Rsa(key) => key.verify(&RSA_PKCS1_2048_8192_SHA256, message, signature).is_ok(),
-        }
-    }
-
-    /// RFC 7517.
-    pub(super) fn jwk(&self, kid: &str) -> Value {
-        let (text, alg) = (|bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes), self.algorithm());
-        match self {
-            Self::P256(point) => {
-                let (x, y) = point[1..].split_at(32);
-                json!({"use": "sig", "kty": "EC", "kid": kid, "crv": "P-256", "alg": alg, "x": text(x), "y": text(y)})
-            }
-            Self::Rsa(key) => {
-                json!({"use": "sig", "kty": "RSA", "kid": kid, "alg": alg, "n": text(&key.n), "e": text(&key.e)})
-            }
-        }
+        _ => None,
     }
 }
 
-/// The SubjectPublicKeyInfo of a P-256 point.
-pub(super) fn p256_spki(point: &[u8]) -> Vec<u8> {
-    spki(P256, point)
-}
-
-/// The SubjectPublicKeyInfo of an RSAPublicKey.
-pub(super) fn rsa_spki(key: &[u8]) -> Vec<u8> {
-    spki(RSA, key)
-}
-
-fn spki(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
+/// The SubjectPublicKeyInfo of a P-256 or RSA key.
+pub(super) fn to_spki(key: &SigningKey) -> Vec<u8> {
+    let algorithm = if key.algorithm().name() == Algorithm::ES256.name() { P256 } else { RSA };
+    let key = key.public_key();
     element(SEQUENCE, &[element(SEQUENCE, algorithm), element(BIT_STRING, &[&[0], key].concat())].concat())
 }
 

@@ -180,14 +180,7 @@ async fn connect(config: &Config, peer: &PeerServer) -> Result<SendRequest<Body>
         connector.connect(server_name(&peer.api_addr)?, stream).await.map_err(ForwardError::Connect)
     };
     let stream = clock::timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| ForwardError::Timeout)??;
-    let (sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(ForwardError::Http)?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(error = %Chain(&error), "connection to another server broke");
-        }
-    });
-    Ok(sender)
+    pintle_wire::http1::handshake(stream).await.map_err(ForwardError::Http)
 }
 
 /// The host of `host:port`, brackets of IPv6 addresses removed.

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use pintle_wire::tls::{ClientAuth, verify_client_with};
+use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 
@@ -61,7 +60,8 @@ impl ClientCertificates {
     /// Returns the verifier for the listener's TLS configuration. It accepts no certificate, or any whose key the
     /// client holds.
     pub fn for_tls(&self) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(AnySigner { verifier: Arc::clone(&self.verifier.borrow()) })
+        let hints = self.verifier.borrow().root_hint_subjects().to_vec();
+        verify_client_with(ClientAuth::Optional, hints, |_| Ok(()))
     }
 
     /// Returns true if the chain, leaf first, leads to the cluster's CA now, or did when the leaf expired.
@@ -77,51 +77,5 @@ impl ClientCertificates {
                 false
             }
         }
-    }
-}
-
-#[derive(Debug)]
-struct AnySigner {
-    verifier: Arc<dyn ClientCertVerifier>,
-}
-
-impl ClientCertVerifier for AnySigner {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.verifier.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
     }
 }

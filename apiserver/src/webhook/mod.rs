@@ -26,7 +26,6 @@ pub use client::{CallError, Client};
 pub use receiver::Receiver;
 pub(crate) use server::{BufferedRequest, BufferedResponse};
 pub(crate) use target::Target;
-pub(crate) use trust::AcceptAnyCertificate;
 
 /// A bidirectional byte stream.
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}

@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use pintle_wire::tls::{Presented, client_builder, verify_server_with};
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring as provider};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::{CryptoProvider, ring as provider};
+use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 use crate::limits;
 
@@ -88,10 +89,9 @@ pub fn client_config(ca_pem: &[u8], identity_pem: Option<(&[u8], &[u8])>) -> Res
 ///
 /// The server must send its CA certificate. [`CaPin::found`] returns it afterwards.
 pub fn pinned(pin: &CaPin) -> Result<Arc<ClientConfig>, TlsError> {
-    let verifier =
-        PinVerifier { pin: pin.clone(), algorithms: provider::default_provider().signature_verification_algorithms };
-    let config = builder()?.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
-    Ok(finished(config))
+    let pin = pin.clone();
+    let verifier = verify_server_with(move |server, name| verify_pinned(&pin, server, name));
+    Ok(finished(client_builder(verifier).with_no_client_auth()))
 }
 
 fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsError> {
@@ -164,55 +164,18 @@ impl CaPin {
 }
 
 /// Checks a server as webpki does, with the pinned CA from the server's own chain as the only root.
-#[derive(Debug)]
-struct PinVerifier {
-    pin: CaPin,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for PinVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let unknown = || {
-            self.pin.foreign.store(true, Ordering::Relaxed);
-            rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)
-        };
-        let ca = intermediates.iter().find(|certificate| self.pin.fits(certificate)).ok_or_else(unknown)?;
-        let mut roots = RootCertStore::empty();
-        roots.add(ca.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto())
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?;
-        let verified = verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
-        self.pin.found.get_or_init(|| ca.clone().into_owned());
-        Ok(verified)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, cert, dss, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+fn verify_pinned(pin: &CaPin, server: Presented<'_>, name: &ServerName<'_>) -> Result<(), rustls::Error> {
+    let unknown = || {
+        pin.foreign.store(true, Ordering::Relaxed);
+        rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)
+    };
+    let ca = server.intermediates.iter().find(|certificate| pin.fits(certificate)).ok_or_else(unknown)?;
+    let mut roots = RootCertStore::empty();
+    roots.add(ca.clone().into_owned())?;
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto())
+        .build()
+        .map_err(|error| rustls::Error::General(error.to_string()))?;
+    verifier.verify_server_cert(server.leaf, server.intermediates, name, &[], server.now)?;
+    pin.found.get_or_init(|| ca.clone().into_owned());
+    Ok(())
 }

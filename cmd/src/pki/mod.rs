@@ -347,21 +347,10 @@ pub fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).context("parse private key PEM")
 }
 
-/// The paths of the system's CA bundle in common distributions.
-const SYSTEM_AUTHORITIES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
-
 /// Loads the system's root CAs. `setting` is the option with which the user can name others.
 pub fn system_roots(setting: &str) -> Result<rustls::RootCertStore> {
-    let chosen = std::env::var("SSL_CERT_FILE").ok();
-    let found =
-        chosen.as_deref().into_iter().chain(SYSTEM_AUTHORITIES).find_map(|path| std::fs::read_to_string(path).ok());
-    let text =
-        found.with_context(|| format!("this machine names no authorities it trusts; give them with {setting}"))?;
-    let mut roots = rustls::RootCertStore::empty();
-    // A machine's list may hold some that cannot be used.
-    roots.add_parsable_certificates(certificates(&text)?);
-    Ok(roots)
+    let roots = pintle_wire::tls::CaBundle::system().map(|bundle| bundle.roots()).filter(|roots| !roots.is_empty());
+    roots.with_context(|| format!("this machine has no CA bundle; name the CAs with {setting}"))
 }
 
 pub fn roots(pem: &str) -> Result<rustls::RootCertStore> {

@@ -7,11 +7,10 @@ use futures::future::BoxFuture;
 use http::header::{HOST, RETRY_AFTER};
 use http::{Request, Uri, response};
 use http_body_util::{BodyExt, Limited};
-use hyper_util::rt::TokioIo;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use pintle_base::clock;
+use pintle_wire::http1;
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::limits;
@@ -25,7 +24,7 @@ impl HttpClient for Https {
         let (url, tls) = (request.uri().clone(), self.0.clone());
         Box::pin(async move {
             let response = clock::timeout(limits::ACME_REQUEST, exchange(tls, request)).await;
-            let response = response.unwrap_or_else(|_| Err("no answer in time".into()));
+            let response = response.unwrap_or_else(|_| Err("the request timed out".into()));
             response.map_err(|error| Error::Other(format!("{url}: {error}").into()))
         })
     }
@@ -33,22 +32,12 @@ impl HttpClient for Https {
 
 async fn exchange(tls: TlsConnector, mut request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Failure> {
     let url = request.uri().clone();
-    let authority = url.authority().filter(|_| url.scheme_str() == Some("https")).ok_or("it is no URL of HTTPS")?;
-    let host = authority.host().trim_matches(['[', ']']);
-    let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(443))).await?;
-    let stream = tls.connect(host.to_owned().try_into()?, stream).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let authority = url.authority().filter(|_| url.scheme_str() == Some("https")).ok_or("not an HTTPS URL")?;
+    let stream = http1::connect(authority, Some(tls.config())).await?;
     request.headers_mut().insert(HOST, authority.as_str().parse()?);
     *request.uri_mut() = url.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
-    let ask = async {
-        let (parts, body) = sender.send_request(request).await?.into_parts();
-        vetted(parts, Limited::new(body, limits::ACME_RESPONSE_BYTES).collect().await?.to_bytes())
-    };
-    tokio::select! {
-        biased;
-        answer = ask => answer,
-        Err(error) = connection => Err(error.into()),
-    }
+    let (parts, body) = http1::send(stream, request).await?.into_parts();
+    vetted(parts, Limited::new(body, limits::ACME_RESPONSE_BYTES).collect().await?.to_bytes())
 }
 
 /// Handles responses on which `instant_acme` would panic: a `Retry-After` that overflows the clock, and a directory
@@ -59,9 +48,9 @@ fn vetted(mut parts: response::Parts, body: Bytes) -> Result<BytesResponse, Fail
         parts.headers.insert(RETRY_AFTER, u32::MAX.into());
     }
     match serde_json::from_slice(&body) {
-        Ok(Value::Array(_)) => Err("the answer is no object".into()),
-        Ok(told) if told["newNonce"].as_str().is_some_and(|url| url.parse::<Uri>().is_err()) => {
-            Err("newNonce is no URL".into())
+        Ok(Value::Array(_)) => Err("the response is not a JSON object".into()),
+        Ok(object) if object["newNonce"].as_str().is_some_and(|url| url.parse::<Uri>().is_err()) => {
+            Err("newNonce is not a URL".into())
         }
         _ => Ok(BytesResponse { parts, body: Box::new(body) }),
     }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use pintle_client::remote::unverified::AnyServer;
+use pintle_wire::tls::{AnyServer, client_builder};
 use rustls::crypto::ring as provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -68,8 +68,6 @@ pub fn acceptor(certificates: Arc<dyn ResolvesServerCert>, protocols: &[&str]) -
 /// Builds a client config that skips certificate verification. Pods are reached by IP address, which their certificates
 /// do not cover.
 pub fn unchecked() -> Result<Arc<rustls::ClientConfig>, rustls::Error> {
-    let provider = Arc::new(provider::default_provider());
-    let anybody = AnyServer::verifier(&provider);
-    let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    Ok(Arc::new(config.dangerous().with_custom_certificate_verifier(anybody).with_no_client_auth()))
+    let verifier = AnyServer::verifier(&provider::default_provider());
+    Ok(Arc::new(client_builder(verifier).with_no_client_auth()))
 }

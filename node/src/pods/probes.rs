@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPHeader, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pintle_base::clock;
@@ -272,43 +271,28 @@ async fn get_once(
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
     if https {
-        let connector = tokio_rustls::TlsConnector::from(tls::unchecked().map_err(|error| failed(&error))?);
-        let name = rustls::pki_types::ServerName::try_from(host.to_owned()).map_err(|error| failed(&error))?;
-        let stream = connector.connect(name, stream).await.map_err(|error| failed(&error))?;
-        exchange(TokioIo::new(stream), request).await.map_err(|error| failed(&error))
+        let config = tls::unchecked().map_err(|error| failed(&error))?;
+        let stream = pintle_wire::tls::connect(&config, host, stream).await.map_err(|error| failed(&error))?;
+        exchange(stream, request).await.map_err(|error| failed(&error))
     } else {
-        exchange(TokioIo::new(stream), request).await.map_err(|error| failed(&error))
+        exchange(stream, request).await.map_err(|error| failed(&error))
     }
 }
 
 async fn exchange(
-    io: impl hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
+    stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
     request: http::Request<Empty<Bytes>>,
 ) -> Result<(u16, Option<String>), hyper::Error> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await?;
-    let exchange = async {
-        let response = sender.send_request(request).await?;
-        let location =
-            response.headers().get(http::header::LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        let status = response.status().as_u16();
-        let mut body = response.into_body();
-        let mut taken = 0;
-        while let Some(Ok(frame)) = body.frame().await {
-            taken += frame.data_ref().map_or(0, Bytes::len);
-            if taken > limits::PROBE_BODY {
-                break;
-            }
-        }
-        Ok((status, location))
-    };
-    tokio::pin!(connection, exchange);
-    let mut open = true;
-    loop {
-        tokio::select! {
-            result = &mut exchange => return result,
-            _ = &mut connection, if open => open = false, // the other future yields the response or its error
+    let (head, mut body) = pintle_wire::http1::send(stream, request).await?.into_parts();
+    let location = head.headers.get(http::header::LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let mut taken = 0;
+    while let Some(Ok(frame)) = body.frame().await {
+        taken += frame.data_ref().map_or(0, Bytes::len);
+        if taken > limits::PROBE_BODY {
+            break;
         }
     }
+    Ok((head.status.as_u16(), location))
 }
 
 #[cfg(test)]

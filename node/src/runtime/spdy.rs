@@ -2,12 +2,12 @@
 //! stderr, terminal size and the final status. It is used instead of WebSocket because only SPDY can signal the end of
 //! stdin there.
 //!
-//! Header blocks must be zlib streams. Ours are stored blocks closed by an empty one (a sync flush), which needs no
-//! compressor; those of the server carry nothing we need and are skipped unread.
+//! The server's header blocks carry nothing that is needed here, and are skipped unread.
 
 use std::io;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
+use pintle_wire::spdy::{FLAG_FIN, GO_AWAY, Head, PING, RST_STREAM, put_data, put_ping, put_stream};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -16,11 +16,6 @@ use tokio::sync::mpsc;
 use super::{Interactive, Wanted, channel};
 use crate::limits;
 
-const SYN_STREAM: u16 = 1;
-const RST_STREAM: u16 = 3;
-const PING: u16 = 6;
-const GO_AWAY: u16 = 7;
-const FLAG_FIN: u8 = 1;
 /// Maximum size of the response headers to the upgrade request.
 const HEAD: usize = 16 << 10;
 
@@ -94,13 +89,8 @@ impl Streams {
 
     fn opening(&self) -> Bytes {
         let mut out = BytesMut::new();
-        for (place, (id, _, name)) in self.open.iter().enumerate() {
-            let block = header_block(place == 0, &[("streamtype", name)]);
-            put_control(&mut out, SYN_STREAM, 0, 10 + block.len());
-            out.put_u32(*id);
-            out.put_u32(0); // not associated
-            out.put_u16(0); // priority, slot
-            out.put_slice(&block);
+        for (index, (id, _, name)) in self.open.iter().enumerate() {
+            put_stream(&mut out, *id, index == 0, &[("streamtype", name)]);
         }
         out.freeze()
     }
@@ -114,39 +104,6 @@ impl Streams {
     }
 }
 
-/// The names and values, uncompressed inside the zlib stream that all header blocks of a connection share.
-fn header_block(first: bool, headers: &[(&str, &str)]) -> Bytes {
-    let mut plain = BytesMut::new();
-    plain.put_u32(headers.len() as u32);
-    for text in headers.iter().flat_map(|(name, value)| [name, value]) {
-        plain.put_u32(text.len() as u32);
-        plain.put_slice(text.as_bytes());
-    }
-    let mut block = BytesMut::new();
-    if first {
-        block.put_slice(&[0x78, 0x01]); // zlib, no dictionary
-    }
-    for part in [&plain[..], &[]] {
-        block.put_u8(0); // stored, not final
-        block.put_u16_le(part.len() as u16);
-        block.put_u16_le(!(part.len() as u16));
-        block.put_slice(part);
-    }
-    block.freeze()
-}
-
-fn put_control(out: &mut BytesMut, kind: u16, flags: u8, length: usize) {
-    out.put_u16(0x8003);
-    out.put_u16(kind);
-    out.put_u32((u32::from(flags) << 24) | (length as u32 & 0x00ff_ffff));
-}
-
-fn put_data(out: &mut BytesMut, stream: u32, flags: u8, data: &[u8]) {
-    out.put_u32(stream);
-    out.put_u32((u32::from(flags) << 24) | (data.len() as u32 & 0x00ff_ffff));
-    out.put_slice(data);
-}
-
 /// Moves frames towards the container until the sender is dropped or the connection ends.
 async fn send(
     mut writer: impl AsyncWrite + Unpin,
@@ -158,10 +115,7 @@ async fn send(
         let mut out = BytesMut::new();
         tokio::select! {
             pong = pongs.recv() => match pong {
-                Some(id) => {
-                    put_control(&mut out, PING, 0, 4);
-                    out.put_u32(id);
-                }
+                Some(id) => put_ping(&mut out, id),
                 None => return, // the other direction has ended
             },
             frame = input.recv() => match frame {
@@ -232,45 +186,48 @@ async fn read_frames(
         if status_done && open_outputs.is_empty() {
             return Ok(());
         }
-        let head = match reader.read_u32().await {
+        let first = match reader.read_u32().await {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             other => other?,
         };
-        let second = reader.read_u32().await?;
-        let (flags, length) = ((second >> 24) as u8, (second & 0x00ff_ffff) as usize);
+        let head = Head::read(first, reader.read_u32().await?);
+        let (Head::Control { flags, length, .. } | Head::Data { flags, length, .. }) = head;
         if length > limits::SPDY_FRAME {
             return Err(invalid("frame of the streaming server is too long"));
         }
         let mut body = vec![0; length];
         reader.read_exact(&mut body).await?;
-        let ended = if head & 0x8000_0000 == 0 {
-            let (stream, of) = (head, streams.channel(head));
-            if of == Some(channel::ERROR) {
-                if status.len() + body.len() > limits::SPDY_FRAME {
-                    return Err(invalid("status of the streaming server is too long"));
-                }
-                status.extend_from_slice(&body);
-            } else if let Some(of @ (channel::STDOUT | channel::STDERR)) = of {
-                let mut body = Bytes::from(body);
-                while !body.is_empty() {
-                    let piece = body.split_to(body.len().min(limits::FRAME_BYTES));
-                    if output.send((of, piece)).await.is_err() {
-                        return Ok(());
+        let ended = match head {
+            Head::Data { stream, .. } => {
+                let of = streams.channel(stream);
+                if of == Some(channel::ERROR) {
+                    if status.len() + body.len() > limits::SPDY_FRAME {
+                        return Err(invalid("status of the streaming server is too long"));
+                    }
+                    status.extend_from_slice(&body);
+                } else if let Some(of @ (channel::STDOUT | channel::STDERR)) = of {
+                    let mut body = Bytes::from(body);
+                    while !body.is_empty() {
+                        let piece = body.split_to(body.len().min(limits::FRAME_BYTES));
+                        if output.send((of, piece)).await.is_err() {
+                            return Ok(());
+                        }
                     }
                 }
+                (flags & FLAG_FIN != 0).then_some(stream)
             }
-            (flags & FLAG_FIN != 0).then_some(stream)
-        } else {
-            let word = body.first_chunk::<4>().map(|bytes| u32::from_be_bytes(*bytes));
-            match (head as u16, word) {
-                (PING, Some(id)) => {
-                    pong.try_send(id).unwrap_or_default();
-                    None
+            Head::Control { kind, .. } => {
+                let word = body.first_chunk::<4>().map(|bytes| u32::from_be_bytes(*bytes));
+                match (kind, word) {
+                    (PING, Some(id)) => {
+                        pong.try_send(id).unwrap_or_default();
+                        None
+                    }
+                    (GO_AWAY, _) => return Ok(()),
+                    (RST_STREAM, Some(stream)) => Some(stream),
+                    (_, Some(stream)) if flags & FLAG_FIN != 0 => Some(stream),
+                    _ => None,
                 }
-                (GO_AWAY, _) => return Ok(()),
-                (RST_STREAM, Some(stream)) => Some(stream),
-                (_, Some(stream)) if flags & FLAG_FIN != 0 => Some(stream),
-                _ => None,
             }
         };
         if let Some(stream) = ended {
@@ -283,14 +240,6 @@ async fn read_frames(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_header_block_is_a_flushed_zlib_stream() {
-        let block = header_block(true, &[("streamtype", "error")]);
-        assert_eq!(&block[..7], [0x78, 0x01, 0, 27, 0, 0xe4, 0xff]);
-        assert_eq!(&block[block.len() - 5..], [0, 0, 0, 0xff, 0xff]);
-        assert_eq!(header_block(false, &[])[..5], [0, 4, 0, 0xfb, 0xff]);
-    }
 
     #[test]
     fn a_terminal_has_no_stderr_and_a_size() {

@@ -295,13 +295,17 @@ fn broken(error: &hyper::Error) -> String {
 /// Describes a TLS failure. The messages of rustls are not used, because they include the time and the certificate's
 /// contents.
 fn refused(error: &io::Error) -> String {
-    use CertificateError::{ExpiredContext, NotValidForNameContext, NotValidYetContext, UnknownIssuer};
+    use CertificateError::{
+        Expired, ExpiredContext, NotValidForNameContext, NotValidYet, NotValidYetContext, UnknownIssuer,
+    };
     tracing::debug!(%error, "TLS with an extender failed");
     let why = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(why)) => match why {
             UnknownIssuer => "its certificate is from an unknown authority",
             NotValidForNameContext { .. } => "its certificate is for another name",
-            ExpiredContext { .. } | NotValidYetContext { .. } => "its certificate has expired or is not yet valid",
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } => {
+                "its certificate has expired or is not yet valid"
+            }
             _ => "its certificate is not valid",
         },
         _ => "the TLS handshake failed",

@@ -8,23 +8,14 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pintle_base::text;
-use pintle_client::remote::unverified::AnyServer;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::CryptoProvider;
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use pintle_wire::tls::{AnyServer, CaBundle, certificates, client_builder};
+use rustls::client::danger::ServerCertVerifier;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::{PrivateKeyDer, ServerName};
 use serde::Deserialize;
 use tokio_rustls::TlsConnector;
 
 use super::endpoint::Address;
-
-/// Locations of the system's CA bundle. The variable is the one that Go and OpenSSL read.
-const SYSTEM_VARIABLE: &str = "SSL_CERT_FILE";
-const SYSTEM_FILES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The `Data` fields hold PEM in base64, and take precedence over their `File` fields.
 #[derive(Default, Deserialize)]
@@ -47,18 +38,18 @@ pub(super) struct Tls {
 }
 
 pub(super) fn read(config: &TlsConfig, enable_https: bool, address: &Address) -> Result<Tls, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = match pem("ca", &config.ca_data, &config.ca_file)? {
         Some(_) if config.insecure => return Err("insecure cannot be set together with caFile or caData".to_owned()),
-        Some(pem) => Bundle::verifier(&pem, &provider).ok_or("caFile or caData holds no certificate")?,
+        Some(pem) => trusting(CaBundle::from_pem(&pem)).ok_or("caFile or caData holds no certificate")?,
         None if config.insecure || enable_https => {
             tracing::warn!(extender = address.name, "the extender's certificate is not checked: no authority is given");
-            AnyServer::verifier(&provider)
+            AnyServer::verifier(&rustls::crypto::ring::default_provider())
         }
-        None => system(&provider).ok_or("caFile or caData is needed: this machine lists no authorities")?,
+        None => CaBundle::system()
+            .and_then(trusting)
+            .ok_or("caFile or caData is needed: this machine lists no authorities")?,
     };
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| error.to_string())?.dangerous().with_custom_certificate_verifier(verifier);
+    let builder = client_builder(verifier);
     let shown = (pem("cert", &config.cert_data, &config.cert_file)?, pem("key", &config.key_data, &config.key_file)?);
     let mut client = match shown {
         (None, None) => builder.with_no_client_auth(),
@@ -84,72 +75,7 @@ fn pem(field: &str, data: &str, file: &str) -> Result<Option<Vec<u8>>, String> {
     read.transpose().map_err(|error| format!("{field}File cannot be read: {error}"))
 }
 
-fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect()
-}
-
-fn system(provider: &Arc<CryptoProvider>) -> Option<Arc<dyn ServerCertVerifier>> {
-    let chosen = std::env::var(SYSTEM_VARIABLE).ok();
-    let pem = chosen.as_deref().into_iter().chain(SYSTEM_FILES).find_map(|file| text::read(Path::new(file)).ok())?;
-    Bundle::verifier(pem.as_bytes(), provider)
-}
-
-/// Trusts certificates that these CAs have signed. Like Go, it also trusts a server that presents one of the CAs as its
-/// own certificate: `openssl req -x509` creates such certificates, and they are in common use.
-#[derive(Debug)]
-struct Bundle {
-    named: Vec<CertificateDer<'static>>,
-    inner: Arc<WebPkiServerVerifier>,
-}
-
-impl Bundle {
-    fn verifier(pem: &[u8], provider: &Arc<CryptoProvider>) -> Option<Arc<dyn ServerCertVerifier>> {
-        let (named, mut roots) = (certificates(pem), RootCertStore::empty());
-        roots.add_parsable_certificates(named.iter().cloned());
-        let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build().ok()?;
-        Some(Arc::new(Self { named, inner }))
-    }
-}
-
-impl ServerCertVerifier for Bundle {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        rest: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        match self.inner.verify_server_cert(leaf, rest, name, ocsp, now) {
-            // rustls has no variant for this refusal. It comes after the check of the dates, and before that of the name.
-            Err(Error::InvalidCertificate(CertificateError::Other(why)))
-                if format!("{why:?}").contains("CaUsedAsEndEntity") && self.named.iter().any(|own| own == leaf) =>
-            {
-                verify_server_name(&ParsedCertificate::try_from(leaf)?, name).map(|()| ServerCertVerified::assertion())
-            }
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
+/// Returns `None` if the bundle has no usable CA.
+fn trusting(bundle: CaBundle) -> Option<Arc<dyn ServerCertVerifier>> {
+    (!bundle.roots().is_empty()).then(|| bundle.verifier())
 }

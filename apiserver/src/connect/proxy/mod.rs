@@ -21,7 +21,6 @@ use http::header::{
     SEC_WEBSOCKET_PROTOCOL, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{Method, StatusCode, Version};
-use hyper_util::rt::TokioIo;
 use pintle_api::status::Status;
 use pintle_base::error::Chain;
 
@@ -206,15 +205,8 @@ async fn exchange(
     mut request: Request,
     is_upgrade: bool,
 ) -> Result<http::Response<hyper::body::Incoming>, Status> {
-    let (mut sender, driver) =
-        hyper::client::conn::http1::handshake(TokioIo::new(connection)).await.map_err(|error| unreachable(&error))?;
-    tokio::spawn(async move {
-        if let Err(error) = driver.with_upgrades().await {
-            tracing::debug!(error = %Chain(&error), "proxied connection broke");
-        }
-    });
     let downstream = request.extensions_mut().remove::<hyper::upgrade::OnUpgrade>();
-    let mut response = sender.send_request(request).await.map_err(|error| unreachable(&error))?;
+    let mut response = pintle_wire::http1::send(connection, request).await.map_err(|error| unreachable(&error))?;
     let status = response.status();
     match (is_upgrade, downstream) {
         (true, Some(downstream)) if status == StatusCode::SWITCHING_PROTOCOLS => {

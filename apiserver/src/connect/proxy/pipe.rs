@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes};
 use futures::Stream;
 use pintle_proto::node_v1::Frame;
+use pintle_wire::tls;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
@@ -17,7 +18,7 @@ use tonic::Streaming;
 use crate::connect::channels::{CLOSE, ERROR, STDIN, STDOUT, failure};
 use crate::connect::remote_command::FRAME_DATA;
 use crate::node_session::AgentStream;
-use crate::webhook::{AcceptAnyCertificate, Connection};
+use crate::webhook::Connection;
 
 /// Ends for the agent when it is dropped.
 pub(super) struct Pipe {
@@ -99,16 +100,8 @@ impl AsyncWrite for Pipe {
 /// Wraps the pipe in TLS without verifying the certificate. Pods are addressed by IP, for which they have no
 /// certificate, and the agent connects to them directly.
 pub(super) async fn secured(pipe: Pipe) -> io::Result<Box<dyn Connection>> {
-    static CONFIG: LazyLock<Arc<rustls::ClientConfig>> = LazyLock::new(|| {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .expect("the provider has its own default versions")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
-            .with_no_client_auth();
-        Arc::new(config)
-    });
+    static CONFIG: LazyLock<Arc<rustls::ClientConfig>> =
+        LazyLock::new(|| Arc::new(tls::client_builder(tls::accept_any_certificate()).with_no_client_auth()));
     let name = ServerName::IpAddress(std::net::IpAddr::from([0; 4]).into()); // is not sent
     Ok(Box::new(TlsConnector::from(Arc::clone(&CONFIG)).connect(name, pipe).await?))
 }

@@ -1,11 +1,8 @@
 //! Header blocks of SPDY/3.1: names and values, compressed. All blocks of one direction share a zlib stream, so each has
 //! to be read, in order, wanted or not.
-//!
-//! Ours are stored blocks closed by an empty one (a sync flush), which needs no compressor.
 
 use std::collections::BTreeMap;
 
-use bytes::{BufMut, Bytes, BytesMut};
 use miniz_oxide::inflate::TINFLStatus;
 use miniz_oxide::inflate::core::inflate_flags::TINFL_FLAG_HAS_MORE_INPUT;
 use miniz_oxide::inflate::core::{DecompressorOxide, decompress};
@@ -108,21 +105,6 @@ fn parse(plain: &[u8]) -> Option<Headers> {
     Some(headers)
 }
 
-/// Returns a block without headers, the only kind that a server sends. `first` opens the zlib stream.
-pub(super) fn empty(first: bool) -> Bytes {
-    let mut block = BytesMut::new();
-    if first {
-        block.put_slice(&[0x78, 0x01]); // zlib, no dictionary
-    }
-    for part in [&[0u8; 4][..], &[]] {
-        block.put_u8(0); // stored, not final
-        block.put_u16_le(part.len() as u16);
-        block.put_u16_le(!(part.len() as u16));
-        block.put_slice(part);
-    }
-    block.freeze()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -151,7 +133,7 @@ mod tests {
     fn our_blocks_are_read_as_empty() {
         let mut reader = Reader::new();
         for first in [true, false, false] {
-            assert_eq!(reader.read(&empty(first)).expect("block"), Headers::new());
+            assert_eq!(reader.read(&pintle_wire::spdy::header_block(first, &[])).expect("block"), Headers::new());
         }
     }
 

@@ -8,7 +8,6 @@
 //! SYN_REPLY before any data. Invalid bytes end only their own connection.
 
 mod dictionary;
-mod frame;
 mod headers;
 
 use std::collections::HashMap;
@@ -19,11 +18,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use pintle_base::clock;
+use pintle_wire::spdy::{self as frame, Head};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use frame::Head;
 pub(super) use headers::Headers;
 
 /// Streams of one connection at a time. A forwarded connection takes two.

@@ -105,25 +105,13 @@ impl Target {
             tls.alpn_protocols = vec![b"http/1.1".to_vec()];
             Arc::new(tls)
         });
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(target.stream().await?)).await?;
         let request = http::Request::get(path).header("host", &self.host).body(Empty::<Bytes>::new())?;
-        let exchange = async {
-            let response = sender.send_request(request).await?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), METRICS_BYTES).collect().await;
-            let body = body.map_err(|error| anyhow::anyhow!("{path}: {error}"))?.to_bytes();
-            anyhow::ensure!(status.is_success(), "{path}: {status}");
-            Ok(String::from_utf8_lossy(&body).into_owned())
-        };
-        tokio::pin!(exchange);
-        tokio::select! {
-            response = &mut exchange => response,
-            ended = connection => {
-                ended?;
-                exchange.await
-            }
-        }
+        let response = pintle_wire::http1::send(target.stream().await?, request).await?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), METRICS_BYTES).collect().await;
+        let body = body.map_err(|error| anyhow::anyhow!("{path}: {error}"))?.to_bytes();
+        anyhow::ensure!(status.is_success(), "{path}: {status}");
+        Ok(String::from_utf8_lossy(&body).into_owned())
     }
 
     async fn stream(&self) -> Result<Pin<Box<dyn Stream>>> {

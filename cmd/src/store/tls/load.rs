@@ -17,7 +17,7 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Files;
-use super::check::{Checked, Revoked, Rules};
+use super::check::{Revoked, Rules};
 use super::files::Protocol;
 use crate::pki;
 
@@ -35,7 +35,7 @@ pub fn server(files: &Files) -> Result<ServerConfig> {
         Some(roots) => {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
             let verifier = verifier.with_context(|| files.flag("trusted-ca-file"))?;
-            builder.with_client_cert_verifier(Arc::new(Checked { inner: verifier, rules: rules(files)? }))
+            builder.with_client_cert_verifier(rules(files)?.for_clients(verifier))
         }
         None => builder.with_no_client_auth(),
     };
@@ -53,7 +53,7 @@ pub fn client(files: &Files) -> Result<ClientConfig> {
         Some(roots) => {
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
             let verifier = verifier.with_context(|| files.flag("trusted-ca-file"))?;
-            builder.with_custom_certificate_verifier(Arc::new(Checked { inner: verifier, rules: rules(files)? }))
+            builder.with_custom_certificate_verifier(rules(files)?.for_servers(verifier))
         }
         None => builder.with_custom_certificate_verifier(AnyServer::verifier(&provider)),
     };

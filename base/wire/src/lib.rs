@@ -1,0 +1,7 @@
+//! Protocol code that several components share: TLS certificate verification, the HTTP/1.1 client, and SPDY frames.
+//!
+//! Every verifier of the workspace that differs from rustls's own is in [`tls`], so that one module has to be audited.
+
+pub mod http1;
+pub mod spdy;
+pub mod tls;
