@@ -12,9 +12,10 @@ use pintle_base::{durable, text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::config::MemberConfig;
 use crate::exit::{self, Exit};
 use crate::pki::{self, Authority};
-use crate::server::{MemberConfig, ServerConfig};
+use crate::server::ServerConfig;
 
 /// The subdirectory, next to `server.yaml`, for the files that the settings refer to.
 pub(crate) const FILES_DIR: &str = "shared";

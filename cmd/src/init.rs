@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use pintle_base::durable;
 
+use crate::config::MemberConfig;
 use crate::exit::{self, Exit};
-use crate::kubeconfig::{self, Access};
+use crate::kubeconfig_file::{self, Access};
 use crate::networks;
 use crate::pki::{self, Authority, Subject};
-use crate::server::{MemberConfig, ServerConfig};
+use crate::server::ServerConfig;
 
 /// The configuration directory of the packaged systemd services.
 pub const SERVICE_DIRECTORY: &str = "/etc/pintle";
@@ -121,7 +122,7 @@ pub(crate) fn write_files(directory: &Path, config: &ServerConfig) -> Result<Wri
 
 /// Whether a rotation, or a restore from before one, has left the kubeconfig at `path` without a valid certificate.
 fn has_retired_ca(path: &Path, authority: &Authority) -> bool {
-    let certificates = kubeconfig::client_certificates(path);
+    let certificates = kubeconfig_file::client_certificates(path);
     let is_valid = |certificate| pki::issuer_position(&authority.certificate, certificate).is_some();
     let was_rotated = authority.certificate_path().with_file_name(pki::KEYRING).exists();
     was_rotated && !certificates.is_empty() && !certificates.iter().any(is_valid)

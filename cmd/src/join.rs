@@ -17,12 +17,14 @@ use pintle_store::snapshot::RAFT_DIR;
 use pintle_why::Refusal;
 
 use crate::admin::wire::{self, JoinRequest, JoinResponse};
+use crate::admin_client::refused;
 use crate::bundle::Bundle;
+use crate::config::MemberConfig;
 use crate::exit::{self, Exit};
 use crate::init::{self, SERVICE_DIRECTORY};
-use crate::server::{MemberConfig, ServerConfig};
-use crate::token::ServerToken;
-use crate::{admin, data_dir, https, member, networks, pki};
+use crate::join_token::ServerToken;
+use crate::server::ServerConfig;
+use crate::{data_dir, https, member, networks, pki};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A new token takes a moment to reach every server, and an election a moment to end.
@@ -241,7 +243,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn request(&self, member: Option<MemberConfig>) -> Result<JoinResponse> {
+    async fn request(&self, member: Option<MemberConfig>) -> Result<JoinResponse<Bundle>> {
         let pin = CaPin::parse(&self.token.ca_hash)?;
         let (tls, path) = (tls::pinned(&pin)?, format!("{}{}", wire::ROOT, wire::MEMBERS));
         let mut request = JoinRequest { proof: self.token.proof.clone(), member, ..JoinRequest::default() };
@@ -258,7 +260,7 @@ impl Cluster {
                     let text = "the token is wrong, expired or revoked; create one with `pintle token create --server`";
                     return Err(exit::with(Exit::Usage, text.to_owned()));
                 }
-                (code, body) => return Err(admin::refused(Refusal::of(code, &body))),
+                (code, body) => return Err(refused(Refusal::of(code, &body))),
             }
         }
     }

@@ -16,9 +16,8 @@ use serde_json::json;
 
 use crate::access::{Access, AccessArgs};
 use crate::amounts;
-use crate::cluster::control::Format;
 use crate::exit::{self, Exit};
-use crate::why::plain;
+use crate::output::{Format, plain};
 
 /// The maximum number of lines in one response.
 const PAGE: usize = 5000;

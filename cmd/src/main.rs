@@ -5,26 +5,33 @@
 
 mod access;
 mod admin;
+mod admin_client;
 mod agent;
 mod amounts;
 mod backup;
 mod bench;
+mod builtin_images;
 mod bundle;
 mod cluster;
+mod config;
 mod dashboard;
 mod data_dir;
 mod exit;
+mod host;
 mod https;
 mod images;
 mod init;
 mod install;
 mod join;
+mod join_token;
 mod kubeconfig;
+mod kubeconfig_file;
 mod logs;
 mod manifests;
 mod manual;
 mod member;
 mod networks;
+mod output;
 mod pasted;
 mod pki;
 mod plan;
@@ -173,8 +180,8 @@ enum Command {
     /// Print the version
     Version {
         /// Output format
-        #[arg(short, long, value_enum, default_value_t = cluster::control::Format::Table)]
-        output: cluster::control::Format,
+        #[arg(short, long, value_enum, default_value_t = output::Format::Table)]
+        output: output::Format,
     },
     /// Print what the exit codes mean
     HelpExitCodes,
@@ -417,10 +424,10 @@ async fn dispatch(command: Command) -> Result<()> {
     }
 }
 
-fn version(output: cluster::control::Format) -> Result<()> {
+fn version(output: output::Format) -> Result<()> {
     match output {
-        cluster::control::Format::Table => println!("pintle {VERSION} (kubernetes v1.36, etcd api 3.5)"),
-        cluster::control::Format::Json => {
+        output::Format::Table => println!("pintle {VERSION} (kubernetes v1.36, etcd api 3.5)"),
+        output::Format::Json => {
             println!("{}", serde_json::json!({"version": VERSION, "kubernetes": "v1.36.0", "etcdApi": "3.5"}));
         }
     }

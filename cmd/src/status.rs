@@ -7,13 +7,13 @@ use anyhow::Result;
 use pintle_base::clock;
 
 use crate::access::AccessArgs;
-use crate::admin::Admin;
 use crate::admin::wire::{self, ClusterStatus};
+use crate::admin::{Admin, report};
 use crate::cluster::control;
 use crate::cluster::state::{DEFAULT, Layout, command};
 use crate::exit::{self, Exit};
 use crate::install::{self, Installation};
-use crate::why::plain;
+use crate::output::plain;
 
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -69,8 +69,8 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         return Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned()));
     }
     if let Some(details) = details(&layout, status.api).await {
-        details.print_details();
-        for problem in details.problems() {
+        report::print_details(&details);
+        for problem in report::problems(&details) {
             println!("  {problem}");
             healthy = false;
         }
@@ -112,11 +112,11 @@ fn by_kubeconfig(status: ClusterStatus) -> Result<()> {
     let leads = leader
         .map_or("no leader".to_owned(), |it| format!("{} leads since term {}", plain(&it.member.name), status.term));
     println!("{}/{} servers up, {leads}.", voters().count() - problems.len(), voters().count());
-    status.print_details();
+    report::print_details(&status);
     problems.extend(
         leader.is_none().then(|| "without a leader nothing can be changed; start a majority of the servers".into()),
     );
-    problems.extend(status.problems());
+    problems.extend(report::problems(&status));
     problems.iter().for_each(|problem| println!("  {problem}"));
     match problems.is_empty() {
         true => Ok(()),

@@ -1,8 +1,4 @@
-//! Join tokens, with which a new node or server verifies the cluster and authenticates once.
-//!
-//! A node token has the form `pintle1.<sha256 of the cluster's CA>.<id>.<secret>`. Id and secret are a bootstrap token,
-//! stored as Secret `bootstrap-token-<id>` in kube-system. The hash lets the node verify the server before it sends the
-//! secret.
+//! `pintle token`: creates, lists and revokes join tokens.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,25 +6,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use http::Method;
 use pintle_api::tokens::bootstrap::{SINGLE_USE, USED_BY};
-use pintle_base::clock;
 use pintle_why::Refusal;
-use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Value, json};
 
 use crate::access::{Access, AccessArgs};
-use crate::admin::{refused, wire};
-use crate::cluster::control::administrator;
+use crate::admin::wire;
+use crate::admin_client::{self, administrator, refused};
 use crate::cluster::state::{DEFAULT, Layout};
 use crate::exit::{self, Exit};
 use crate::https::Https;
 use crate::install::Installation;
+use crate::join_token::{FOR_SERVERS, SECRETS, TokenOptions, create_with, field, id_of, secret_path};
 use crate::pki::{self, Authority};
 
-const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
-pub(crate) const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
-/// Entry of the Secret that marks a server's token in listings. It grants nothing.
-pub(crate) const FOR_SERVERS: &str = "for-servers";
-const SERVER_PREFIX: &str = "pintle1-server.";
 const NODE_TTL: u64 = 24 * 3600;
 /// Short, since such a token yields all keys of the cluster.
 const SERVER_TTL: u64 = 3600;
@@ -84,47 +74,13 @@ pub async fn run(command: TokenCommand) -> Result<()> {
         TokenCommand::Create { cluster, ttl, single_use, .. } => {
             let wanted = TokenOptions { lifetime: Duration::from_secs(ttl.unwrap_or(NODE_TTL)), single_use };
             let target = Target::find(&cluster).await?;
-            println!("{}", store(&target, &target.ca_hash().await?, wanted).await?);
+            let post = async |secret: &Value| target.call(Method::POST, SECRETS, secret).await;
+            println!("{}", create_with(post, &target.ca_hash().await?, wanted).await?);
         }
         TokenCommand::List { cluster } => list(&Target::find(&cluster).await?).await?,
         TokenCommand::Revoke { token, cluster } => revoke(&Target::find(&cluster).await?, &token).await?,
     }
     Ok(())
-}
-
-/// The token of a server: `pintle1-server.<CA hash>.<id>.<secret>.<proof>`. `server/admin/tokens.rs` explains the proof.
-pub(crate) struct ServerToken {
-    pub(crate) ca_hash: String,
-    /// `<id>.<secret>`
-    pub(crate) bootstrap: String,
-    pub(crate) proof: String,
-}
-
-impl ServerToken {
-    /// Whether `text` has the prefix of a server token.
-    pub(crate) fn is_meant(text: &str) -> bool {
-        text.starts_with(SERVER_PREFIX)
-    }
-
-    pub(crate) fn parse(text: &str) -> Result<Self> {
-        let is_hash = |part: &str| part.len() == 64 && part.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_text = |part: &str, length| part.len() == length && part.bytes().all(|byte| ALPHABET.contains(&byte));
-        let problem = match text.strip_prefix(SERVER_PREFIX).map(|rest| rest.split('.').collect::<Vec<_>>()).as_deref()
-        {
-            Some(&[ca_hash, id, secret, proof])
-                if is_hash(ca_hash) && is_text(id, 6) && is_text(secret, 16) && is_hash(proof) =>
-            {
-                return Ok(Self { ca_hash: ca_hash.into(), bootstrap: format!("{id}.{secret}"), proof: proof.into() });
-            }
-            None if text.starts_with("pintle1.") => "this is a node's token",
-            _ => "the token is incomplete or mistyped",
-        };
-        Err(exit::with(Exit::Usage, format!("{problem}; a server needs one from `pintle token create --server`")))
-    }
-
-    pub(crate) fn expose(&self) -> String {
-        format!("{SERVER_PREFIX}{}.{}.{}", self.ca_hash, self.bootstrap, self.proof)
-    }
 }
 
 /// The cluster whose tokens the command manages.
@@ -165,16 +121,10 @@ impl Target {
     }
 
     async fn call(&self, method: Method, path: &str, body: &Value) -> Result<Value, Refusal> {
-        let (https, server) = match self {
-            Self::Kubeconfig(access) if method == Method::GET => return access.json(path.to_owned()).await,
-            Self::Kubeconfig(access) => return access.send(method, path.to_owned(), body).await,
-            Self::Own { https, server, .. } => (https, *server),
-        };
-        let failed = |message: String| Refusal { code: 0, message };
-        let body = (method != Method::GET).then(|| body.to_string().into_bytes());
-        match https.send(server, method.as_str(), path, body).await.map_err(|error| failed(format!("{error:#}")))? {
-            (200..300, body) => serde_json::from_slice(&body).map_err(|error| failed(error.to_string())),
-            (code, body) => Err(Refusal::of(code, &body)),
+        match self {
+            Self::Kubeconfig(access) if method == Method::GET => access.json(path.to_owned()).await,
+            Self::Kubeconfig(access) => access.send(method, path.to_owned(), body).await,
+            Self::Own { https, server, .. } => admin_client::call(https, *server, method, path, body).await,
         }
     }
 
@@ -186,53 +136,6 @@ impl Target {
         let path = "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt";
         let published = self.call(Method::GET, path, &Value::Null).await.map_err(refused)?;
         pki::fingerprint(published["data"]["ca.crt"].as_str().unwrap_or_default())
-    }
-}
-
-/// The options of a new token.
-pub struct TokenOptions {
-    pub lifetime: Duration,
-    /// Limits the token to one node. Otherwise any number of new nodes can use it.
-    pub single_use: bool,
-}
-
-/// A new bootstrap token, `<id>.<secret>`, and the Secret that makes it valid.
-pub(crate) fn new_secret(lifetime: Duration) -> Result<(String, Value)> {
-    let (id, secret) = (random_text(6)?, random_text(16)?);
-    let expiration = jiff::Timestamp::now().checked_add(lifetime).context("the token's expiry is out of range")?;
-    let expiration = expiration.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let object = json!({
-        "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
-        "metadata": {"name": format!("bootstrap-token-{id}"), "namespace": "kube-system"},
-        "stringData": {
-            "token-id": id, "token-secret": secret, "expiration": expiration,
-            "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
-            "auth-extra-groups": "system:bootstrappers:pintle",
-        },
-    });
-    Ok((format!("{id}.{secret}"), object))
-}
-
-/// Stores a new bootstrap token and returns the node join token that contains it.
-pub async fn create(https: &Https, server: SocketAddr, fingerprint: &str, wanted: TokenOptions) -> Result<String> {
-    store(&Target::Own { https: https.clone(), server, ca_hash: fingerprint.to_owned() }, fingerprint, wanted).await
-}
-
-async fn store(target: &Target, ca_hash: &str, wanted: TokenOptions) -> Result<String> {
-    let (bootstrap, mut object) = new_secret(wanted.lifetime)?;
-    if wanted.single_use {
-        object["stringData"][SINGLE_USE] = json!("true");
-    }
-    let deadline = clock::now() + Duration::from_secs(30);
-    loop {
-        match target.call(Method::POST, SECRETS, &object).await {
-            Ok(_) => return Ok(format!("pintle1.{ca_hash}.{bootstrap}")),
-            // A new cluster may not have its system namespaces yet.
-            Err(Refusal { code: 404 | 500..=599, .. }) if clock::now() < deadline => {
-                clock::sleep(Duration::from_millis(100)).await;
-            }
-            Err(refusal) => bail!("store the token: {}", refusal.message),
-        }
     }
 }
 
@@ -258,42 +161,6 @@ async fn list(target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// A value of a token's Secret.
-fn field(secret: &serde_json::Value, name: &str) -> Option<String> {
-    use base64::Engine;
-    let bytes = base64::engine::general_purpose::STANDARD.decode(secret["data"][name].as_str()?).ok()?;
-    String::from_utf8(bytes).ok()
-}
-
-/// Whether the token exists and has not expired.
-pub(crate) async fn is_valid(https: &Https, server: SocketAddr, token: &str) -> Result<bool> {
-    match https.get(server, &secret_path(id_of(token)?)).await? {
-        (200, body) => {
-            let expiration = field(&serde_json::from_slice(&body)?, "expiration");
-            Ok(expiration
-                .is_none_or(|time| time.parse().is_ok_and(|time: jiff::Timestamp| time > jiff::Timestamp::now())))
-        }
-        (404, _) => Ok(false),
-        (status, body) => bail!("read the token: {}", Refusal::of(status, &body).message),
-    }
-}
-
-pub(crate) fn id_of(token: &str) -> Result<&str> {
-    let id = match token.split('.').collect::<Vec<_>>()[..] {
-        [id] => id,
-        [_, _, id, _] | [_, _, id, _, _] | [id, _] => id,
-        _ => bail!("this is neither a token nor the id of one"),
-    };
-    if id.len() != 6 || !id.bytes().all(|byte| ALPHABET.contains(&byte)) {
-        bail!("a token id is six lower-case letters and digits");
-    }
-    Ok(id)
-}
-
-pub(crate) fn secret_path(id: &str) -> String {
-    format!("{SECRETS}/bootstrap-token-{id}")
-}
-
 async fn revoke(target: &Target, token: &str) -> Result<()> {
     let id = id_of(token)?;
     match target.call(Method::DELETE, &secret_path(id), &json!({})).await {
@@ -301,19 +168,4 @@ async fn revoke(target: &Target, token: &str) -> Result<()> {
         Err(Refusal { code: 404, .. }) => Err(exit::with(Exit::NotFound, format!("there is no token {id}"))),
         Err(refusal) => bail!("revoke the token: {}", refusal.message),
     }
-}
-
-/// Returns `length` uniformly random characters of the alphabet, from the system's generator.
-fn random_text(length: usize) -> Result<String> {
-    let random = SystemRandom::new();
-    let mut text = String::with_capacity(length);
-    while text.len() < length {
-        let mut byte = [0u8];
-        random.fill(&mut byte).map_err(|_| anyhow::anyhow!("the system gives no random bytes"))?;
-        // 252 is the largest multiple of 36 a byte can hold; what lies above would favour some characters.
-        if byte[0] < 252 {
-            text.push(char::from(ALPHABET[usize::from(byte[0]) % ALPHABET.len()]));
-        }
-    }
-    Ok(text)
 }

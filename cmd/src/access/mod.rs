@@ -63,7 +63,7 @@ impl AccessArgs {
             (None, Some(paths)) if !paths.is_empty() => paths,
             (None, listed) => {
                 let (own, installed) =
-                    (crate::kubeconfig::default_path()?, Path::new(SERVICE_DIRECTORY).join(ADMIN_KUBECONFIG));
+                    (crate::kubeconfig_file::default_path()?, Path::new(SERVICE_DIRECTORY).join(ADMIN_KUBECONFIG));
                 vec![if listed.is_none() && !own.exists() && installed.exists() { installed } else { own }]
             }
             (Some(path), _) => vec![path.clone()],

@@ -115,7 +115,7 @@ mod tests {
 
     use super::super::{Access, AccessArgs};
     use super::*;
-    use crate::kubeconfig;
+    use crate::kubeconfig_file;
     use crate::pki::{Authority, Subject};
 
     const NOTHING: &str = "";
@@ -151,8 +151,8 @@ mod tests {
         });
         let path = directory.path().join("kubeconfig");
         let entry =
-            kubeconfig::Access { context: "test", server: &url, authority: &authority.certificate, leaf: &leaf };
-        kubeconfig::write(&path, &entry.document()).expect("kubeconfig");
+            kubeconfig_file::Access { context: "test", server: &url, authority: &authority.certificate, leaf: &leaf };
+        kubeconfig_file::write(&path, &entry.document()).expect("kubeconfig");
         (Access::open(&AccessArgs { kubeconfig: Some(path), context: None }).await.expect("open"), requests)
     }
 

@@ -7,10 +7,11 @@ use http::Method;
 use serde_json::json;
 
 use super::wire::{self, ClusterStatus};
-use super::{Admin, print_table, segment};
+use super::{Admin, print_table, report};
 use crate::access::AccessArgs;
-use crate::cluster::control::Format;
+use crate::admin_client::segment;
 use crate::exit::{self, Exit};
+use crate::output::Format;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum MemberCommand {
@@ -43,9 +44,8 @@ pub(crate) async fn run(command: MemberCommand) -> Result<()> {
             match output {
                 Format::Json => println!("{}", serde_json::to_string_pretty(&status)?),
                 Format::Table => {
-                    status.print_members();
-                    status
-                        .problems()
+                    report::print_members(&status);
+                    report::problems(&status)
                         .into_iter()
                         .chain(status.quorum_advice())
                         .for_each(|text| eprintln!("warning: {text}"));

@@ -25,8 +25,9 @@ use tokio::io::AsyncWriteExt;
 
 use self::wire::JobOutcome;
 use crate::access::{Access, AccessArgs};
+use crate::admin_client::refused;
 use crate::exit::{self, Exit};
-use crate::why::plain;
+use crate::output::plain;
 
 /// A running job sends a blank line more often than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -104,30 +105,6 @@ impl Admin {
         }
         Ok(sink.flush().await?)
     }
-}
-
-/// An error with the exit code that fits the HTTP status.
-pub(crate) fn refused(refusal: Refusal) -> anyhow::Error {
-    let Refusal { code, message } = refusal;
-    let message = plain(&message);
-    // A server from before these routes responds this way.
-    let is_old = message == pintle_api::status::Status::no_such_path().message || code == 405;
-    match code {
-        404 | 405 if is_old => exit::with(Exit::Usage, "the server does not know this request; upgrade it".to_owned()),
-        401 => {
-            exit::with(Exit::Usage, "the server refuses these credentials: they are wrong, expired or revoked".into())
-        }
-        400 | 403 => exit::with(Exit::Usage, message),
-        404 => exit::with(Exit::NotFound, message),
-        409 => exit::with(Exit::Conflict, message),
-        0 | 429 | 503 | 504 => exit::with(Exit::Unhealthy, message),
-        _ => exit::with(Exit::Failure, message),
-    }
-}
-
-/// Percent-encodes `name` as one path segment.
-pub(crate) fn segment(name: &str) -> String {
-    percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {

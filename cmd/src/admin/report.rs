@@ -4,87 +4,74 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::wire::{ClusterStatus, MemberStatus};
 use super::{ago, print_table};
-use crate::why::plain;
+use crate::output::plain;
 
 const CA_NOTICE: SignedDuration = SignedDuration::from_hours(180 * 24);
 
-impl MemberStatus {
-    fn role(&self) -> &'static str {
-        match (self.voter, self.leader, self.member.witness) {
-            (false, ..) => "learner",
-            (_, true, _) => "leader",
-            (_, _, true) => "witness",
-            _ => "follower",
-        }
+pub(crate) fn print_members(cluster: &ClusterStatus) {
+    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+    let row = |status: &MemberStatus| {
+        [
+            status.member.name.clone(),
+            role(status).to_owned(),
+            status.revision.map_or("down", |_| "up").to_owned(),
+            or_dash(&status.version),
+            or_dash(&status.member.api),
+            status.member.peer.clone(),
+            or_dash(&status.backup.last.map(ago).unwrap_or_default()),
+        ]
+    };
+    print_table(["NAME", "ROLE", "STATE", "VERSION", "API", "PEER", "LAST BACKUP"], cluster.members.iter().map(row));
+}
+
+/// The part of `pintle status` below its first line.
+pub(crate) fn print_details(cluster: &ClusterStatus) {
+    println!();
+    print_members(cluster);
+    if let Some(end) = cluster.ca_expires {
+        println!("\nThe CA certificate expires on {}.", end.strftime("%Y-%m-%d"));
+    }
+    if let Some(key) = cluster.unfinished_rotation {
+        println!("A key rotation is unfinished, and the old key is still accepted. Finish it: pintle rotate {key}");
+    }
+    if cluster.is_upgrade_unconfirmed {
+        println!("The last upgrade can still be undone. When all servers run it: pintle upgrade confirm");
     }
 }
 
-impl ClusterStatus {
-    pub(crate) fn print_members(&self) {
-        let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-        let row = |status: &MemberStatus| {
-            [
-                status.member.name.clone(),
-                status.role().to_owned(),
-                status.revision.map_or("down", |_| "up").to_owned(),
-                or_dash(&status.version),
-                or_dash(&status.member.api),
-                status.member.peer.clone(),
-                or_dash(&status.backup.last.map(ago).unwrap_or_default()),
-            ]
-        };
-        print_table(["NAME", "ROLE", "STATE", "VERSION", "API", "PEER", "LAST BACKUP"], self.members.iter().map(row));
+/// Lists the problems other than servers that are down, each with the next step.
+pub(crate) fn problems(cluster: &ClusterStatus) -> Vec<String> {
+    let mut problems = Vec::new();
+    for MemberStatus { member, voter, revision, backup, rotation_error, .. } in &cluster.members {
+        let name = &member.name;
+        if !voter && revision.is_none() {
+            problems.push(format!("{name} has not finished joining: start it, or run `pintle member remove {name}`"));
+        }
+        problems.extend(backup.errors.iter().map(|(job, error)| format!("{job} fails on {name}: {error}")));
+        problems.extend(rotation_error.iter().map(|error| format!("key rotation fails on {name}: {error}")));
     }
-
-    /// The part of `pintle status` below its first line.
-    pub(crate) fn print_details(&self) {
-        println!();
-        self.print_members();
-        if let Some(end) = self.ca_expires {
-            println!("\nThe CA certificate expires on {}.", end.strftime("%Y-%m-%d"));
-        }
-        if let Some(key) = self.unfinished_rotation {
-            println!("A key rotation is unfinished, and the old key is still accepted. Finish it: pintle rotate {key}");
-        }
-        if self.is_upgrade_unconfirmed {
-            println!("The last upgrade can still be undone. When all servers run it: pintle upgrade confirm");
+    if let Some(address) = cluster.members.iter().find_map(|status| status.api_address) {
+        let reported = cluster.members.iter().filter(|status| !status.member.witness && !status.version.is_empty());
+        for MemberStatus { member, .. } in reported.filter(|status| status.api_address != Some(address)) {
+            problems.push(format!("{address} is down while {} leads: set api-address there, too", member.name));
         }
     }
-
-    /// Lists the problems other than servers that are down, each with the next step.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        for MemberStatus { member, voter, revision, backup, rotation_error, .. } in &self.members {
-            let name = &member.name;
-            if !voter && revision.is_none() {
-                problems
-                    .push(format!("{name} has not finished joining: start it, or run `pintle member remove {name}`"));
-            }
-            problems.extend(backup.errors.iter().map(|(job, error)| format!("{job} fails on {name}: {error}")));
-            problems.extend(rotation_error.iter().map(|error| format!("key rotation fails on {name}: {error}")));
-        }
-        if let Some(address) = self.members.iter().find_map(|status| status.api_address) {
-            let reported = self.members.iter().filter(|status| !status.member.witness && !status.version.is_empty());
-            for MemberStatus { member, .. } in reported.filter(|status| status.api_address != Some(address)) {
-                problems.push(format!("{address} is down while {} leads: set api-address there, too", member.name));
-            }
-        }
-        problems
-            .extend(self.key_conflicts.iter().map(|conflict| format!("{conflict}: give all servers the same keys")));
-        problems.extend(self.skewed_nodes.iter().cloned());
-        if self.ca_expires.is_some_and(|end| end.duration_since(Timestamp::now()) < CA_NOTICE) {
-            problems.push(
-                "the CA certificate expires soon: run `pintle rotate ca`, or renew it as in docs/operate/keys.md"
-                    .to_owned(),
-            );
-        }
-        problems.iter().map(|problem| plain(problem)).collect()
+    problems.extend(cluster.key_conflicts.iter().map(|conflict| format!("{conflict}: give all servers the same keys")));
+    problems.extend(cluster.skewed_nodes.iter().cloned());
+    if cluster.ca_expires.is_some_and(|end| end.duration_since(Timestamp::now()) < CA_NOTICE) {
+        problems.push(
+            "the CA certificate expires soon: run `pintle rotate ca`, or renew it as in docs/operate/keys.md"
+                .to_owned(),
+        );
     }
+    problems.iter().map(|problem| plain(problem)).collect()
+}
 
-    /// Advice about the number of voters, if it tolerates no more failures than one fewer would.
-    pub(crate) fn quorum_advice(&self) -> Option<String> {
-        let voters = self.members.iter().filter(|member| member.voter).count();
-        (voters > 0 && voters.is_multiple_of(2))
-            .then(|| format!("{voters} voters tolerate no more failures than {}; add or remove one", voters - 1))
+fn role(status: &MemberStatus) -> &'static str {
+    match (status.voter, status.leader, status.member.witness) {
+        (false, ..) => "learner",
+        (_, true, _) => "leader",
+        (_, _, true) => "witness",
+        _ => "follower",
     }
 }

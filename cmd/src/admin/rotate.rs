@@ -14,10 +14,11 @@ use super::{Admin, duration, summarize};
 use crate::access::AccessArgs;
 use crate::cluster::progress::{Output, Progress, Step};
 use crate::exit::{self, Exit};
+use crate::init;
+use crate::kubeconfig_file;
+use crate::output::plain;
 use crate::pki::rotation::KeyKind;
 use crate::pki::{self, Leaf};
-use crate::why::plain;
-use crate::{init, kubeconfig};
 
 const POLL: Duration = Duration::from_millis(200);
 /// Client libraries read a pod's token again every minute.
@@ -136,7 +137,7 @@ async fn renew_kubeconfig(admin: Admin, access: &AccessArgs) -> Result<Admin> {
     let own =
         leaf.as_ref().map(|leaf| pki::certificates(&leaf.certificate).map(|chain| subject(&chain[0]))).transpose()?;
     for path in access.files()? {
-        kubeconfig::replace_credentials(&path, &bundle, &new_ca, |certificate| {
+        kubeconfig_file::replace_credentials(&path, &bundle, &new_ca, |certificate| {
             let is_old = pki::issuer_position(&bundle, certificate).is_some_and(|position| position > 0);
             let is_own = own == Some((pki::common_name(certificate), pki::organizations(certificate)));
             Ok(leaf.clone().filter(|_| is_old && is_own))

@@ -108,7 +108,7 @@ pub(crate) async fn run(args: SupportArgs) -> Result<()> {
     collector.add("errors.txt", Ok(errors.clone()))?;
     progress.done(step, &format!("{} files in all, {} missing", collector.files, errors.lines().count()));
 
-    let archive = crate::cluster::find_program("tar").context("`tar` is needed to create the archive; install it")?;
+    let archive = crate::host::find("tar").context("`tar` is needed to create the archive; install it")?;
     let mut tar = Command::new(archive);
     output(tar.arg("-czf").arg(std::path::absolute(&file)?).arg("-C").arg(collector.scratch.join("")).arg("."))?;
     println!("{}", file.display());

@@ -8,10 +8,11 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::wire::{self, Credentials, Lifetime, NewUser, UserEntry};
-use super::{Admin, duration, print_table, segment};
+use super::{Admin, duration, print_table};
 use crate::access::AccessArgs;
+use crate::admin_client::segment;
 use crate::init::{self, ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
-use crate::kubeconfig::Access;
+use crate::kubeconfig_file::Access;
 use crate::pki::{Authority, Leaf};
 use crate::server::ServerConfig;
 

@@ -7,9 +7,8 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::bundle::Bundle;
+use crate::config::MemberConfig;
 use crate::pki::rotation::KeyKind;
-use crate::server::MemberConfig;
 
 /// The paths below are relative to this one; `GET` on it returns the [`ClusterStatus`].
 pub(crate) const ROOT: &str = "/pintle/v1/cluster";
@@ -61,6 +60,15 @@ pub(crate) struct ClusterStatus {
     pub(crate) skewed_nodes: Vec<String>,
 }
 
+impl ClusterStatus {
+    /// Advice about the number of voters, if it tolerates no more failures than one fewer would.
+    pub(crate) fn quorum_advice(&self) -> Option<String> {
+        let voters = self.members.iter().filter(|member| member.voter).count();
+        (voters > 0 && voters.is_multiple_of(2))
+            .then(|| format!("{voters} voters tolerate no more failures than {}; add or remove one", voters - 1))
+    }
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct MemberStatus {
@@ -97,8 +105,9 @@ pub(crate) struct JoinRequest {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct JoinResponse {
-    pub(crate) bundle: Bundle,
+pub(crate) struct JoinResponse<B> {
+    /// The cluster's keys and shared settings, whose type belongs to the server.
+    pub(crate) bundle: B,
     /// All members, including the new one.
     pub(crate) members: Vec<MemberConfig>,
 }

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::cni_dir::CONFLIST;
 use self::registration::CloudProvider;
 use crate::amounts::{self, Amount};
-use crate::cluster::state::Runtime;
+use crate::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime, node_names};
 use crate::exit::{self, Exit};
 use crate::networks::{self, NodeAddresses};
 use crate::store::ctl::go::duration;
@@ -69,11 +69,6 @@ pub async fn run(args: AgentArgs) -> Result<()> {
 async fn is_shutting_down() -> bool {
     let result = tokio::task::spawn_blocking(|| Command::new("systemctl").arg("is-system-running").output());
     result.await.is_ok_and(|result| result.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping"))
-}
-
-/// Names of the nodes of an agent: its own, or `<name>-1` and so on for several.
-pub fn node_names(name: &str, nodes: u16) -> Vec<String> {
-    if nodes == 1 { vec![name.to_owned()] } else { (1..=nodes).map(|number| format!("{name}-{number}")).collect() }
 }
 
 /// Rejects invalid Node names. A server would reject them too, but only after the agent had waited for its certificate.
@@ -438,8 +433,8 @@ impl Default for AgentConfig {
             allowed_unsafe_sysctls: Vec::new(),
             cluster_domain: "cluster.local".into(),
             cluster_dns: IpAddr::from([10, 96, 0, 10]),
-            cluster_cidr: "10.244.0.0/16".into(),
-            service_cidr: "10.96.0.0/16".into(),
+            service_cidr: DEFAULT_SERVICE_CIDR.into(),
+            cluster_cidr: DEFAULT_CLUSTER_CIDR.into(),
             stub_domains: BTreeMap::new(),
         }
     }

@@ -13,10 +13,10 @@ use super::{blocking, file, history};
 use crate::access::AccessArgs;
 use crate::admin::wire::{self, BackupEntry, BackupList};
 use crate::admin::{self, Admin};
-use crate::cluster::control::Format;
 use crate::cluster::progress::{Output, Progress, megabytes};
 use crate::data_dir::Scratch;
 use crate::exit::{self, Exit};
+use crate::output::Format;
 use crate::server::ServerConfig;
 
 #[derive(clap::Subcommand)]

@@ -15,22 +15,18 @@ use super::nodes;
 use super::process::Process;
 use super::state::{ClusterState, Layout, ServerState, clusters};
 use super::up::{self, BALANCER, ready_nodes};
+use crate::admin_client::administrator;
 use crate::exit::{self, Exit};
 use crate::https::Https;
-use crate::pki::{Authority, Subject};
-use crate::token::{self, TokenOptions};
+use crate::join_token::{self, TokenOptions};
+use crate::output::Format;
+use crate::pki::Authority;
 
 /// How long a member may take to report its status before it counts as down.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 const GONE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that a member gets to drain its requests after SIGTERM.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Format {
-    Table,
-    Json,
-}
 
 #[derive(clap::Args)]
 pub struct StatusArgs {
@@ -312,7 +308,7 @@ pub(super) async fn start_member(layout: &Layout, state: &ClusterState, member: 
             true => String::new(),
             false => {
                 let wanted = TokenOptions { lifetime: Duration::from_secs(3600), single_use: false };
-                token::create(&admin(layout)?, state.balancer, &authority.fingerprint()?, wanted).await?
+                join_token::create(&admin(layout)?, state.balancer, &authority.fingerprint()?, wanted).await?
             }
         };
         return nodes::start(layout, state, agent, &join, &binary, &authority).await;
@@ -326,11 +322,4 @@ pub(super) async fn start_member(layout: &Layout, state: &ClusterState, member: 
 /// Dials the cluster as its administrator.
 pub fn admin(layout: &Layout) -> Result<Https> {
     administrator(&Authority::load(&layout.pki())?)
-}
-
-/// Dials the cluster of `authority` as its administrator.
-pub fn administrator(authority: &Authority) -> Result<Https> {
-    let leaf =
-        authority.issue(&Subject { common_name: "pintle-admin", organizations: &["system:masters"], names: &[] })?;
-    Https::new(authority, &leaf)
 }

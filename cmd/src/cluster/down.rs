@@ -14,7 +14,7 @@ use super::process::Process;
 use super::progress::{Output, Progress};
 use super::state::Layout;
 use super::up::BALANCER;
-use crate::kubeconfig;
+use crate::kubeconfig_file;
 
 /// The time for a server to transfer leadership and for an agent to shut down, before they are killed.
 const GRACE: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ pub async fn run(args: DownArgs) -> Result<()> {
     progress.done(step, &detail);
 
     if let Some(path) = &state.kubeconfig {
-        kubeconfig::remove(path, &state.context(), state.previous_context.as_deref())?;
+        kubeconfig_file::remove(path, &state.context(), state.previous_context.as_deref())?;
     }
     if args.keep {
         progress.note(&format!("Data kept in {}; resume with: {}", layout.root.display(), state.command("cluster up")));

@@ -10,8 +10,8 @@
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::network::run;
 use super::state::{ClusterState, NetworkState};
+use crate::host::run;
 
 /// An iptables rule that accepts packets.
 #[derive(Debug)]

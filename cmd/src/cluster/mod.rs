@@ -22,6 +22,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use pintle_base::task::Group;
 
+use crate::admin_client::administrator;
 use crate::pki::Authority;
 
 use control::{KillArgs, StartArgs, StatusArgs};
@@ -30,9 +31,7 @@ use env::EnvArgs;
 use state::Layout;
 use up::UpArgs;
 
-pub use network::run as run_program;
 pub use nodes::containerd_socket as node_socket;
-pub(crate) use preflight::find as find_program;
 
 #[derive(clap::Subcommand)]
 pub enum ClusterCommand {
@@ -84,7 +83,7 @@ async fn balance(name: &str) -> Result<()> {
     let layout = Layout::of(name)?;
     let state = layout.existing()?;
     let pki = layout.pki();
-    let credentials = Arc::new(move || control::administrator(&Authority::load(&pki)?));
+    let credentials = Arc::new(move || administrator(&Authority::load(&pki)?));
     let servers = move || {
         let state = layout.existing()?;
         Ok(state.api_servers().map(|server| (server.api, process::Process::of(&layout, &server.name))).collect())

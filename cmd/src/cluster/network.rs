@@ -10,7 +10,6 @@
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
@@ -19,6 +18,7 @@ use nix::sys::statfs::{FsType, statfs};
 
 use super::reservation::Reservations;
 use super::state::{ClusterState, Layout, NetworkState, clusters};
+use crate::host::run;
 
 /// File system of mounted namespaces.
 const NSFS: FsType = FsType(0x6e73_6673);
@@ -289,26 +289,6 @@ pub fn remove(state: &ClusterState) -> Result<()> {
         run("ip", &["link", "del", &network.bridge])?;
     }
     fallback_routes(network, "del").into_iter().try_for_each(|step| step.optional().run())
-}
-
-/// Returns `PATH` plus the sbin directories, which an ordinary user's `PATH` may lack.
-pub fn search_path() -> std::ffi::OsString {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let extra = ["/usr/sbin", "/sbin"].map(std::path::PathBuf::from);
-    std::env::join_paths(std::env::split_paths(&path).chain(extra)).unwrap_or(path)
-}
-
-/// Runs a command and returns its standard output, or an error with its standard error.
-pub fn run(program: &str, arguments: &[&str]) -> Result<String> {
-    let output =
-        Command::new(program).env("PATH", search_path()).args(arguments).output().with_context(|| {
-            format!("run {program}; is it installed? `make setup` lists and installs what is needed")
-        })?;
-    if !output.status.success() {
-        let text = String::from_utf8_lossy(&output.stderr);
-        bail!("{program} {}: {}", arguments.join(" "), text.trim());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[cfg(test)]

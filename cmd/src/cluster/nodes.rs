@@ -16,12 +16,13 @@ use nix::unistd::Pid;
 use pintle_base::clock;
 use pintle_node::pressure::signals::Thresholds;
 
-use super::preflight::find;
 use super::process::{Process, Program};
-use super::state::{AgentState, ClusterState, Layout, Runtime};
+use super::state::{AgentState, ClusterState, Layout};
 use super::up;
 use crate::agent::AgentConfig;
-use crate::images;
+use crate::builtin_images;
+use crate::config::Runtime;
+use crate::host::find;
 use crate::networks::NodeAddresses;
 use crate::pki::Authority;
 
@@ -63,7 +64,7 @@ pub async fn start(
     if agent.runtime == Runtime::Cri {
         let paths = containerd_layout(layout, &agent.name);
         start_containerd(layout, agent, &paths).await?;
-        images::load_builtin(&paths.socket()).await?;
+        builtin_images::load_builtin(&paths.socket()).await?;
         config.runtime_endpoint = Some(paths.socket());
         config.cni_conf_dir = Some(paths.cni_conf_dir.clone());
         // Keep the logs in the cluster's directory, so that they are removed with it.
@@ -110,7 +111,7 @@ async fn start_containerd(layout: &Layout, agent: &AgentState, paths: &pintle_no
         process.start(&program)?;
     }
     let deadline = clock::now() + CONTAINERD_TIMEOUT;
-    while !images::is_serving(&paths.socket()).await {
+    while !builtin_images::is_serving(&paths.socket()).await {
         if process.pid().is_none() || clock::now() > deadline {
             bail!(
                 "containerd of {} does not respond; the last lines of {}:\n{}",

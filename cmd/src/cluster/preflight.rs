@@ -1,13 +1,13 @@
 //! Checks that this machine can run the real containers of a local cluster.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Result;
 use pintle_node::containerd::{CNI_BIN_DIRS, find_cni_bin_dir};
 
-use super::network;
 use crate::exit::{self, Exit};
+use crate::host::{self, find};
 
 /// The required binaries, and the Debian packages that contain them.
 const PROGRAMS: [(&str, &str); 8] = [
@@ -37,11 +37,11 @@ pub fn check() -> Result<String> {
             format!("missing on this machine: {}; run `make setup`, or install these packages", missing.join(", ")),
         ));
     }
-    ensure_br_netfilter(Path::new(BRIDGE_FILTER), || network::run("modprobe", &["br_netfilter"]).map(drop))?;
+    ensure_br_netfilter(Path::new(BRIDGE_FILTER), || host::run("modprobe", &["br_netfilter"]).map(drop))?;
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let kernel = release.trim().split('-').next().unwrap_or("?").to_owned();
     let cgroups = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() { "v2" } else { "v1" };
-    let nft = network::run("nft", &["--version"])?.split_whitespace().nth(1).unwrap_or("?").to_owned();
+    let nft = host::run("nft", &["--version"])?.split_whitespace().nth(1).unwrap_or("?").to_owned();
     Ok(format!("kernel {kernel}, cgroup {cgroups}, root, nft {nft}"))
 }
 
@@ -61,11 +61,6 @@ fn ensure_br_netfilter(sysctl: &Path, load: impl FnOnce() -> Result<()>) -> Resu
              run `sudo modprobe br_netfilter` (in a container: on its host), or choose --runtime simulated"
         ),
     ))
-}
-
-/// Returns the path of an installed binary.
-pub fn find(program: &str) -> Option<PathBuf> {
-    std::env::split_paths(&network::search_path()).map(|directory| directory.join(program)).find(|path| path.is_file())
 }
 
 #[cfg(test)]

@@ -10,14 +10,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use pintle_base::clock;
 use pintle_why::Refusal;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::process::Process;
 use super::progress::{Output, Progress};
-use super::state::{ClusterState, DEFAULT, Layout, Runtime, ServerState};
+use super::state::{ClusterState, DEFAULT, Layout, ServerState};
 use super::{control, up};
 use crate::admin::wire::{self, ClusterStatus, JoinRequest, JoinResponse};
-use crate::admin::{refused, segment};
+use crate::admin_client::{refused, segment};
+use crate::config::Runtime;
 use crate::exit::{self, Exit};
 use crate::https::Https;
 
@@ -61,7 +62,7 @@ pub async fn add(args: AddArgs) -> Result<()> {
     if state.servers.iter().all(|known| known.name != server.name) {
         let request =
             JoinRequest { time: jiff::Timestamp::now(), member: Some(server.member()), ..JoinRequest::default() };
-        let joined: JoinResponse =
+        let joined: JoinResponse<IgnoredAny> =
             call(&https, &state, "POST", wire::MEMBERS, Some(serde_json::to_vec(&request)?)).await?;
         let member =
             joined.members.iter().find(|member| member.name == server.name).context("the server was not added")?;

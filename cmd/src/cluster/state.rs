@@ -12,10 +12,9 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::agent::node_names;
+use crate::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, MemberConfig, Runtime, node_names};
 use crate::exit::{self, Exit};
 use crate::pki::{private_directory, write_private};
-use crate::server::MemberConfig;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -40,11 +39,11 @@ pub struct ClusterState {
 }
 
 fn default_service_cidr() -> String {
-    crate::agent::AgentConfig::default().service_cidr
+    DEFAULT_SERVICE_CIDR.to_owned()
 }
 
 fn default_cluster_cidr() -> String {
-    crate::agent::AgentConfig::default().cluster_cidr
+    DEFAULT_CLUSTER_CIDR.to_owned()
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -99,15 +98,6 @@ impl AgentState {
     pub fn is_ready(&self, ready: &BTreeSet<String>) -> bool {
         self.node_names().iter().all(|name| ready.contains(name))
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum Runtime {
-    /// Real containers run by containerd, each node in its own network namespace. Needs root.
-    Cri,
-    /// The same agent without containers: for scale tests, or when root is not available.
-    Simulated,
 }
 
 /// The bridge that connects the nodes with the host: `10.199.<octet>.0/24`, where the host is `.1`.

@@ -20,14 +20,15 @@ use super::preflight;
 use super::process::{Process, Program};
 use super::progress::{Output, Progress};
 use super::settings;
-use super::state::{AgentState, ClusterState, Layout, Runtime, ServerState};
+use super::state::{AgentState, ClusterState, Layout, ServerState};
 use crate::agent::AgentConfig;
+use crate::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime};
 use crate::exit::{self, Exit};
 use crate::https::Https;
-use crate::kubeconfig::{self, Access};
+use crate::join_token;
+use crate::kubeconfig_file::{self, Access};
 use crate::pki::{Authority, Leaf, Subject};
 use crate::server::ServerConfig;
-use crate::token;
 
 /// Name of the balancer's process and directory.
 pub const BALANCER: &str = "balancer";
@@ -213,8 +214,7 @@ impl Up {
             });
         }
         let nodes: usize = agents.iter().map(|agent| usize::from(agent.nodes)).sum();
-        let cluster_cidr =
-            if nodes > DEFAULT_RANGE_NODES { LARGE_RANGE.to_owned() } else { AgentConfig::default().cluster_cidr };
+        let cluster_cidr = if nodes > DEFAULT_RANGE_NODES { LARGE_RANGE } else { DEFAULT_CLUSTER_CIDR }.to_owned();
         let (pods, services) = if args.dual_stack { (PODS_V6, SERVICES_V6) } else { ("", "") };
         Ok(ClusterState {
             name: args.name.clone(),
@@ -224,7 +224,7 @@ impl Up {
             balancer: ports.free(args.port)?,
             network,
             cluster_cidr: cluster_cidr + pods,
-            service_cidr: AgentConfig::default().service_cidr + services,
+            service_cidr: DEFAULT_SERVICE_CIDR.to_owned() + services,
             kubeconfig: None,
             previous_context: None,
         })
@@ -318,8 +318,8 @@ impl Up {
         let join = match state.agents.iter().all(|agent| nodes::has_joined(&self.layout, agent)) {
             true => String::new(),
             false => {
-                let wanted = token::TokenOptions { lifetime: Duration::from_secs(3600), single_use: false };
-                token::create(https, state.balancer, &authority.fingerprint()?, wanted).await?
+                let wanted = join_token::TokenOptions { lifetime: Duration::from_secs(3600), single_use: false };
+                join_token::create(https, state.balancer, &authority.fingerprint()?, wanted).await?
             }
         };
         for agent in &state.agents {
@@ -352,12 +352,12 @@ impl Up {
         let context = state.context();
         let server = format!("https://{}", state.balancer);
         let access = Access { context: &context, server: &server, authority: &authority.certificate, leaf: admin };
-        kubeconfig::write(&self.layout.kubeconfig(), &access.document())?;
+        kubeconfig_file::write(&self.layout.kubeconfig(), &access.document())?;
         if !args.no_kubeconfig {
-            let path = kubeconfig::default_path()?;
+            let path = kubeconfig_file::default_path()?;
             state.kubeconfig = Some(path.clone());
             self.layout.save(state)?;
-            if let Some(previous) = kubeconfig::merge(&path, &access)? {
+            if let Some(previous) = kubeconfig_file::merge(&path, &access)? {
                 state.previous_context = Some(previous);
                 self.layout.save(state)?;
             }

@@ -74,7 +74,7 @@ impl NodeReady {
         let message = ready["message"].as_str().unwrap_or("it has not reported its status yet");
         Self {
             // Nodes write this text, and it is shown on an administrator's terminal.
-            problem: (ready["status"] != "True").then(|| crate::why::plain(message)),
+            problem: (ready["status"] != "True").then(|| crate::output::plain(message)),
             heartbeat: ready["lastHeartbeatTime"].as_str().and_then(|time| time.parse().ok()),
         }
     }

@@ -10,12 +10,14 @@ use pintle_node::join::Identity;
 use super::Installation;
 use super::client::{Client, NodeReady};
 use super::systemd::{self, Unit};
+use crate::admin::report;
 use crate::admin::wire::ClusterStatus;
+use crate::admin_client::administrator;
 use crate::agent::AgentConfig;
-use crate::cluster::control::administrator;
+use crate::config::MemberConfig;
 use crate::exit::{self, Exit};
 use crate::pki::Authority;
-use crate::server::{MemberConfig, ServerConfig};
+use crate::server::ServerConfig;
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 /// NotReady nodes that are named; the output is one screen.
@@ -39,8 +41,8 @@ pub(crate) async fn run(installed: &Installation) -> Result<()> {
     };
     println!("{summary}");
     if let Some(details) = details {
-        details.print_details();
-        problems.extend(details.problems());
+        report::print_details(&details);
+        problems.extend(report::problems(&details));
     }
     problems.iter().for_each(|problem| println!("  {problem}"));
     match problems.is_empty() {

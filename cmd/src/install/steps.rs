@@ -15,15 +15,16 @@ use super::client::{Client, NodeReady};
 use super::plan::{self, Defaults, MachineArgs, Plan};
 use super::systemd::{self, Unit};
 use super::{AGENT_CONFIG, Installation, JOIN_TOKEN, MANIFESTS, SERVER_CONFIG, cluster_networks, config_path};
-use crate::cluster::control::administrator;
+use crate::admin_client::administrator;
+use crate::agent;
+use crate::builtin_images;
 use crate::cluster::progress::{Output, Progress, Step};
 use crate::exit::{self, Exit};
 use crate::init::{self, SERVICE_DIRECTORY};
 use crate::join::{Join, TokenArgs};
+use crate::join_token::{self, ServerToken};
 use crate::pki::{self, Authority, Subject};
 use crate::server::ServerConfig;
-use crate::token::ServerToken;
-use crate::{agent, images, token};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A service that systemd has restarted this often during the wait will not come up by waiting longer.
@@ -198,8 +199,8 @@ impl Installer {
 
         if let RuntimeChoice::Cri { socket } = &options.runtime {
             let step = self.progress.begin("example image");
-            let detail = match images::load_example(socket).await {
-                Ok(true) => images::BUSYBOX_IMAGE.to_owned(),
+            let detail = match builtin_images::load_example(socket).await {
+                Ok(true) => builtin_images::BUSYBOX_IMAGE.to_owned(),
                 Ok(false) => "not built: the examples need a static busybox".to_owned(),
                 // Other runtimes than containerd cannot import; only the examples need this image.
                 Err(error) => format!("not loaded: {error:#}"),
@@ -416,11 +417,11 @@ async fn join_token(config: &ServerConfig, api: SocketAddr) -> Result<Option<Str
     if path.exists() {
         let token = text::read(&path).with_context(|| format!("read {}", path.display()))?.trim().to_owned();
         // It pins the CA, which may have been rotated.
-        let is_valid = token.contains(&authority.fingerprint()?) && token::is_valid(&https, api, &token).await?;
+        let is_valid = token.contains(&authority.fingerprint()?) && join_token::is_valid(&https, api, &token).await?;
         return Ok(is_valid.then_some(token));
     }
-    let wanted = token::TokenOptions { lifetime: JOIN_TOKEN_TTL, single_use: false };
-    let token = token::create(&https, api, &authority.fingerprint()?, wanted).await?;
+    let wanted = join_token::TokenOptions { lifetime: JOIN_TOKEN_TTL, single_use: false };
+    let token = join_token::create(&https, api, &authority.fingerprint()?, wanted).await?;
     pki::write_private(&path, &format!("{token}\n"))?;
     Ok(Some(token))
 }

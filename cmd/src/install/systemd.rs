@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::cluster::run_program;
+use crate::host;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
@@ -39,7 +39,7 @@ impl Unit {
     }
 
     pub(super) fn state(self) -> Result<UnitState> {
-        let shown = run_program("systemctl", &["show", "--property=LoadState,MainPID,NRestarts", self.name()])?;
+        let shown = host::run("systemctl", &["show", "--property=LoadState,MainPID,NRestarts", self.name()])?;
         Ok(parse_state(&shown))
     }
 
@@ -48,28 +48,28 @@ impl Unit {
     }
 
     pub(super) fn is_enabled(self) -> bool {
-        is_booted() && run_program("systemctl", &["is-enabled", "--quiet", self.name()]).is_ok()
+        is_booted() && host::run("systemctl", &["is-enabled", "--quiet", self.name()]).is_ok()
     }
 
     /// Enables and starts the unit without waiting: a server is not "started" until it has a quorum.
     pub(super) fn start(self) -> Result<()> {
-        run_program("systemctl", &["enable", "--now", "--no-block", self.name()]).map(drop)
+        host::run("systemctl", &["enable", "--now", "--no-block", self.name()]).map(drop)
     }
 
     /// Disables the unit and waits until it has stopped.
     pub(super) fn stop(self) -> Result<()> {
-        run_program("systemctl", &["disable", "--now", self.name()]).map(drop)
+        host::run("systemctl", &["disable", "--now", self.name()]).map(drop)
     }
 
     /// The error with which the unit's process last exited, from the journal.
     pub(super) fn last_error(self) -> Option<String> {
-        let journal = run_program("journalctl", &["--unit", self.name(), "--lines=100", "--output=cat"]).ok()?;
+        let journal = host::run("journalctl", &["--unit", self.name(), "--lines=100", "--output=cat"]).ok()?;
         journal.lines().rev().find_map(|line| line.strip_prefix("pintle: ")).map(str::to_owned)
     }
 }
 
 pub(super) fn reload() -> Result<()> {
-    run_program("systemctl", &["daemon-reload"]).map(drop)
+    host::run("systemctl", &["daemon-reload"]).map(drop)
 }
 
 fn parse_state(shown: &str) -> UnitState {

@@ -18,10 +18,9 @@ use serde_json::Value;
 use self::pods::{Placer, Pods};
 use crate::access::{Access, AccessArgs};
 use crate::bench::progress::Progress;
-use crate::cluster::control::Format;
 use crate::exit::{self, Exit};
 use crate::manifests::{self, Manifest, text};
-use crate::why::plain;
+use crate::output::{Format, plain};
 
 #[derive(clap::Args)]
 #[command(after_help = "Exit code 0 if everything would be taken and run, 5 if something would be refused or wait.")]

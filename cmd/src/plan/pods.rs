@@ -24,7 +24,7 @@ use super::segment;
 use crate::access::Access;
 use crate::bench::progress::during;
 use crate::manifests::{self, Manifest, text};
-use crate::why::plain;
+use crate::output::plain;
 
 /// The maximum number of simulated pods per workload, which is upstream's limit for a whole cluster.
 const TRIED: usize = 150_000;

@@ -18,6 +18,7 @@ use super::snapshot;
 use crate::backup::{Plan, blocking, history};
 use crate::bundle::Bundle;
 use crate::cluster::progress::{Output, Progress};
+use crate::config::MemberConfig;
 use crate::data_dir::{self, Scratch, Stamp};
 use crate::exit::{self, Exit};
 use crate::join::NewServerArgs;
@@ -165,7 +166,7 @@ async fn refuse_running_cluster(config: &ServerConfig) -> Result<()> {
     }
     let peering = server::identify(config, me)?.peering()?;
     let others = config.members.iter().filter(|member| member.name != me.name);
-    let probe = async |member: &server::MemberConfig| {
+    let probe = async |member: &MemberConfig| {
         raft::describe_member(&peering, &member.to_peer()).await.is_ok().then(|| member.name.clone())
     };
     let running: Vec<String> = join_all(others.map(probe)).await.into_iter().flatten().collect();

@@ -13,7 +13,8 @@ use pintle_api::names;
 use pintle_controllers::node_ipam::plan::Range;
 use pintle_raft as raft;
 
-use super::{MemberConfig, NODE_BLOCK, ServerConfig};
+use super::{NODE_BLOCK, ServerConfig};
+use crate::config::MemberConfig;
 use crate::exit::{self, Exit};
 use crate::{member, networks};
 

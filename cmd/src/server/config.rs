@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use pintle_apiserver::webhook::Receiver;
-use pintle_raft as raft;
 use serde::{Deserialize, Serialize};
 
 use super::acme::Acme;
@@ -15,6 +14,7 @@ use super::security::Security;
 use super::{api_address, check, records};
 use crate::amounts::{self, Amount};
 use crate::backup::BackupConfig;
+use crate::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, MemberConfig};
 use crate::exit::{self, Exit};
 use crate::yaml;
 
@@ -104,47 +104,6 @@ pub enum LoadBalancers {
     None,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct MemberConfig {
-    /// The server's name.
-    pub name: String,
-    /// Never reused for another member.
-    pub id: u64,
-    /// `host:port` of its Kubernetes API, as the others reach it. A witness has none.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub api: String,
-    /// `host:port` of its etcd API.
-    pub client: String,
-    /// `host:port` of its Raft listener.
-    pub peer: String,
-    /// A witness only votes and stores data: it runs no API server, scheduler or controllers.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub witness: bool,
-}
-
-impl MemberConfig {
-    pub(crate) fn to_peer(&self) -> raft::Peer {
-        let Self { name, id, api, client, peer, .. } = self.clone();
-        raft::Peer { id, name, peer_addr: peer, client_addr: client, api_addr: api }
-    }
-
-    pub(crate) fn from_peer(peer: &raft::Peer) -> Self {
-        let raft::Peer { id, name, peer_addr, client_addr, api_addr } = peer.clone();
-        Self { name, id, witness: api_addr.is_empty(), api: api_addr, client: client_addr, peer: peer_addr }
-    }
-
-    /// Returns the member's non-empty addresses.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
-        [&self.api, &self.client, &self.peer].into_iter().filter(|address| !address.is_empty())
-    }
-
-    pub(crate) fn ip(&self) -> Result<IpAddr> {
-        let address = if self.witness { &self.peer } else { &self.api };
-        Ok(address.parse::<SocketAddr>().with_context(|| format!("address {address:?} is not IP:port"))?.ip())
-    }
-}
-
 impl Default for ServerConfig {
     fn default() -> Self {
         let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
@@ -159,8 +118,8 @@ impl Default for ServerConfig {
             tls_names: Vec::new(),
             members: Vec::new(),
             join: false,
-            service_cidr: "10.96.0.0/16".into(),
-            cluster_cidr: "10.244.0.0/16".into(),
+            service_cidr: DEFAULT_SERVICE_CIDR.into(),
+            cluster_cidr: DEFAULT_CLUSTER_CIDR.into(),
             cluster_domain: "cluster.local".into(),
             external_ip_ranges: Vec::new(),
             load_balancers: LoadBalancers::Workers,

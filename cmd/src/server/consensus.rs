@@ -16,7 +16,8 @@ use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use pintle_store::{AutoCompaction, Store, StoreOptions};
 
 use super::identity::Identity;
-use super::{MemberConfig, ServerConfig, shared};
+use super::{ServerConfig, shared};
+use crate::config::MemberConfig;
 use crate::data_dir::Stamp;
 use crate::exit::{self, Exit};
 use crate::{backup, member, pki};

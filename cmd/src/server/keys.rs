@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::Parts;
 use crate::backup::blocking;
 use crate::init::ADMIN_KUBECONFIG;
-use crate::kubeconfig;
+use crate::kubeconfig_file;
 use crate::pki::rotation::{KeyKind, NewKey};
 use crate::pki::{self, Authority};
 
@@ -182,7 +182,7 @@ pub(super) fn token_keys(keys: &Authority) -> Result<jwt::Keys> {
 /// The file that `pintle init` writes beside the key directory. A revoked certificate stays as it is.
 fn renew_kubeconfig(parts: &Parts) -> Result<()> {
     let (path, keys) = (parts.config.pki_dir.with_file_name(ADMIN_KUBECONFIG), parts.identity.authority());
-    kubeconfig::replace_credentials(&path, &keys.certificate, &keys.certificate, |certificate| {
+    kubeconfig_file::replace_credentials(&path, &keys.certificate, &keys.certificate, |certificate| {
         let is_old = pki::issuer_position(&keys.certificate, certificate).is_some_and(|position| position > 0);
         (is_old && !parts.clients.is_revoked(certificate)).then(|| keys.reissue(certificate)).transpose()
     })

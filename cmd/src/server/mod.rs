@@ -42,11 +42,12 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::backup::Backups;
+use crate::config::MemberConfig;
 use crate::pki::{self, Authority, LEAF_LIFETIME};
 use crate::{VERSION, data_dir, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
-pub(crate) use config::{MemberConfig, ServerConfig};
+pub(crate) use config::ServerConfig;
 use identity::Identity;
 use keys::KeyUsers;
 use security::{Guards, Security};

@@ -10,8 +10,8 @@ use anyhow::Result;
 use pintle_why::{Explanation, Kind, Subject, Verdict};
 
 use crate::access::{Access, AccessArgs};
-use crate::cluster::control::Format;
 use crate::exit::{self, Exit};
+use crate::output::{Format, plain};
 
 #[derive(clap::Args)]
 #[command(
@@ -96,10 +96,4 @@ fn render(explanation: &Explanation) -> String {
         let _ = writeln!(text, "{title:<6} {}", plain(line));
     }
     text
-}
-
-/// Escapes control characters and bidirectional overrides.
-pub fn plain(text: &str) -> String {
-    let steers = |one: char| one.is_control() || matches!(one, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    text.chars().map(|one| if steers(one) { one.escape_default().collect() } else { String::from(one) }).collect()
 }

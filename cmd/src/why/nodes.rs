@@ -10,9 +10,8 @@ use pintle_scheduler::cycle::Verdict;
 use pintle_scheduler::plugins::PLACEMENT;
 use serde::Serialize;
 
-use super::plain;
 use crate::access::Access;
-use crate::cluster::control::Format;
+use crate::output::{Format, plain};
 
 /// The number of feasible nodes in the table, and of nodes named per rejection reason. JSON has all.
 const SHOWN: usize = 10;

@@ -19,9 +19,10 @@ use super::load::{Address, ApiRequest, Client};
 use crate::bench::directory::Directory;
 use crate::bench::usage;
 use crate::cluster::settings;
-use crate::kubeconfig::{self, Access};
+use crate::config::MemberConfig;
+use crate::kubeconfig_file::{self, Access};
 use crate::pki::{Authority, Leaf, Subject, write_private};
-use crate::server::{MemberConfig, ServerConfig};
+use crate::server::ServerConfig;
 
 /// The startup timeout. A system with many objects reads them before it serves.
 const READY: Duration = Duration::from_secs(120);
@@ -121,7 +122,7 @@ fn upstream(
     write_private(&directory.join("sa.pub"), &signs.public_key_pem())?;
     let server = format!("https://{api}");
     let access = Access { context: "bench", server: &server, authority: &authority.certificate, leaf: admin };
-    kubeconfig::write(&directory.join("kubeconfig"), &access.document())?;
+    kubeconfig_file::write(&directory.join("kubeconfig"), &access.document())?;
 
     let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
     let of_etcd = vec![

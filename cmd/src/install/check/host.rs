@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use pintle_base::clock;
 
-use super::{Outcome, find_program, install_command};
-use crate::cluster::run_program;
+use super::{Outcome, install_command};
+use crate::host;
 use crate::install::systemd::{self, Unit};
 
 /// Every write waits for an fsync. etcd recommends the same bound for its log.
@@ -41,7 +41,7 @@ pub(super) fn systemd(units: &[Unit]) -> Outcome {
 }
 
 pub(super) fn clock() -> Outcome {
-    let shown = run_program("timedatectl", &["show", "--property=NTPSynchronized", "--value"]);
+    let shown = host::run("timedatectl", &["show", "--property=NTPSynchronized", "--value"]);
     match shown.as_deref().map(str::trim) {
         Ok("yes") => Outcome::Ok("synchronized".to_owned()),
         _ => Outcome::Warning(
@@ -99,8 +99,8 @@ pub(super) fn modules() -> Outcome {
         ("nf_tables", Path::new("/sys/module/nf_tables").exists()),
     ];
     let is_available = |name: &str| {
-        run_program("modprobe", &["--dry-run", name]).is_ok()
-            || (name == "nf_tables" && run_program("nft", &["list", "tables"]).is_ok())
+        host::run("modprobe", &["--dry-run", name]).is_ok()
+            || (name == "nf_tables" && host::run("nft", &["list", "tables"]).is_ok())
     };
     let missing: Vec<&str> =
         present.iter().filter(|(name, loaded)| !loaded && !is_available(name)).map(|(name, _)| *name).collect();
@@ -131,7 +131,7 @@ fn rate_cgroups(version: &str, has: impl Fn(&str) -> bool) -> Outcome {
 }
 
 pub(super) fn programs() -> Outcome {
-    let missing = |name: &str| find_program(name).is_none();
+    let missing = |name: &str| host::find(name).is_none();
     for (name, apt, dnf) in [("nft", "nftables", "nftables"), ("ip", "iproute2", "iproute")] {
         if missing(name) {
             return Outcome::Failure(format!("{name} is not installed; run: {}", install_command(apt, dnf)));

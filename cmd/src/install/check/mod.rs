@@ -16,8 +16,8 @@ use super::Installation;
 use super::plan::{self, Defaults, MachineArgs, Plan};
 use super::systemd::Unit;
 use crate::agent;
-use crate::cluster::find_program;
 use crate::exit::{self, Exit};
+use crate::host::find;
 
 #[derive(clap::Args)]
 #[command(after_help = "Exit code 0 if no check fails, 5 otherwise.")]
@@ -124,8 +124,8 @@ pub(super) async fn all(plan: &Plan) -> Result<Vec<Finding>> {
 
 /// The command that installs packages here, which distributions name differently.
 fn install_command(apt: &str, dnf: &str) -> String {
-    match find_program("dnf") {
-        Some(_) if find_program("apt-get").is_none() => format!("dnf install {dnf}"),
+    match find("dnf") {
+        Some(_) if find("apt-get").is_none() => format!("dnf install {dnf}"),
         _ => format!("apt install {apt}"),
     }
 }

@@ -8,7 +8,7 @@ use pintle_api::family;
 use pintle_node::AgentOptions;
 
 use super::Outcome;
-use crate::cluster::run_program;
+use crate::host;
 use crate::install::systemd::Unit;
 use crate::networks;
 use crate::server::ServerConfig;
@@ -104,11 +104,11 @@ fn listens_on_all_addresses(table: &str, port: u16) -> bool {
 
 /// Ports are not opened here: who may reach this machine is its administrator's decision.
 pub(super) fn firewall(ports: &Ports) -> Outcome {
-    if let Some(status) = run_program("ufw", &["status"]).ok().filter(|status| status.starts_with("Status: active")) {
+    if let Some(status) = host::run("ufw", &["status"]).ok().filter(|status| status.starts_with("Status: active")) {
         let closed = closed_in_ufw(&status, &ports.public);
         return rate_firewall("ufw", &closed, closed.iter().map(|port| format!("ufw allow {port}")).collect());
     }
-    if let Ok(open) = run_program("firewall-cmd", &["--list-ports"]) {
+    if let Ok(open) = host::run("firewall-cmd", &["--list-ports"]) {
         let closed: Vec<&str> = ports.public.iter().map(String::as_str).collect();
         let closed: Vec<&str> =
             closed.into_iter().filter(|port| !open.split_whitespace().any(|it| it == *port)).collect();

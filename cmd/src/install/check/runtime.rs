@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use pintle_node::containerd::CNI_BIN_DIRS;
 use pintle_node::runtime::{CriRuntime, Runtime as _};
 
-use super::{Outcome, find_program, install_command};
+use super::{Outcome, install_command};
 use crate::agent::CONFLIST;
-use crate::cluster::run_program;
+use crate::host;
 
 const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
 const PLUGINS: [&str; 3] = ["bridge", "host-local", "loopback"];
@@ -19,7 +19,7 @@ pub(super) async fn runtime(socket: &Path) -> Outcome {
         Err(error) => error,
     };
     let config = fs::read_to_string(CONTAINERD_CONFIG).unwrap_or_default();
-    Outcome::Failure(if find_program("containerd").is_none() && !socket.exists() {
+    Outcome::Failure(if host::find("containerd").is_none() && !socket.exists() {
         format!("no container runtime is installed; run: {}", install_command("containerd", "containerd"))
     } else if disables_cri(&config) {
         // Docker's package of containerd ships this line.
@@ -38,7 +38,7 @@ fn disables_cri(config: &str) -> bool {
 }
 
 pub(super) fn cni(conf_dir: &Path) -> Outcome {
-    let Ok(config) = run_program("containerd", &["config", "dump"]) else {
+    let Ok(config) = host::run("containerd", &["config", "dump"]) else {
         return Outcome::Warning(format!(
             "containerd's configuration cannot be read; make sure that the runtime has the plugins {}",
             PLUGINS.join(", ")

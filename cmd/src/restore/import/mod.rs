@@ -24,8 +24,8 @@ use crate::bundle::Bundle;
 use crate::exit::{self, Exit};
 use crate::join::NewServerArgs;
 use crate::networks;
+use crate::output::plain;
 use crate::server::ServerConfig;
-use crate::why::plain;
 
 /// Keys that the report names for each reason.
 const EXAMPLES: usize = 3;

@@ -16,11 +16,12 @@ use super::rotation::agent_version;
 use super::{Routes, conflict, internal, no_quorum, not_found};
 use crate::admin::wire::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use crate::bundle::Bundle;
+use crate::config::MemberConfig;
 use crate::data_dir::FORMAT;
 use crate::pki;
 use crate::server::config::SHARED_SETTINGS;
 use crate::server::shared::SETTINGS;
-use crate::server::{MemberConfig, ServerConfig, check, upgrade};
+use crate::server::{ServerConfig, check, upgrade};
 
 /// Certificates are backdated by an hour; tokens and leases tolerate less.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
@@ -81,7 +82,7 @@ impl Routes {
         user: &UserInfo,
         is_admin: bool,
         request: JoinRequest,
-    ) -> Result<JoinResponse, Status> {
+    ) -> Result<JoinResponse<Bundle>, Status> {
         if !is_admin {
             self.check_token(user, &request.proof).await?;
         }

@@ -33,8 +33,8 @@ use tokio::sync::oneshot;
 use tower::ServiceExt;
 
 use super::{Parts, upgrade};
-use crate::admin::segment;
 use crate::admin::wire::{self, JobOutcome};
+use crate::admin_client::segment;
 
 const REQUEST_BYTES: usize = 64 << 10;
 /// The size limit of a Kubernetes API response: one object, or the bindings of all users.

@@ -14,13 +14,14 @@ use serde_json::Value;
 
 use super::{Routes, forbidden, internal};
 use crate::admin::wire::Lifetime;
-use crate::token::{self, ServerToken};
+use crate::join_token::{self, ServerToken};
 
 impl Routes {
     pub(super) async fn create_token(&self, lifetime: Lifetime) -> Result<String, Status> {
-        let (bootstrap, mut secret) = token::new_secret(Duration::from_secs(lifetime.seconds)).map_err(internal)?;
-        secret["stringData"][token::FOR_SERVERS] = "true".into();
-        let stored = self.call(&UserInfo::internal(), Method::POST, token::SECRETS, &secret).await?;
+        let (bootstrap, mut secret) =
+            join_token::new_secret(Duration::from_secs(lifetime.seconds)).map_err(internal)?;
+        secret["stringData"][join_token::FOR_SERVERS] = "true".into();
+        let stored = self.call(&UserInfo::internal(), Method::POST, join_token::SECRETS, &secret).await?;
         let proof = hex::encode(hmac::sign(&self.proof_key()?, uid(&stored)));
         let ca_hash = self.parts.identity.authority().fingerprint().map_err(internal)?;
         Ok(ServerToken { ca_hash, bootstrap, proof }.expose())
@@ -30,9 +31,9 @@ impl Routes {
     pub(super) async fn check_token(&self, user: &UserInfo, proof: &str) -> Result<(), Status> {
         let refused =
             || forbidden("this is not a token for servers; create one with `pintle token create --server`".into());
-        let id = user.name.strip_prefix(USER_PREFIX).and_then(|id| token::id_of(id).ok()).ok_or_else(refused)?;
+        let id = user.name.strip_prefix(USER_PREFIX).and_then(|id| join_token::id_of(id).ok()).ok_or_else(refused)?;
         let proof = hex::decode(proof).map_err(|_| refused())?;
-        let secret = self.call(&UserInfo::internal(), Method::GET, &token::secret_path(id), &Value::Null).await?;
+        let secret = self.call(&UserInfo::internal(), Method::GET, &join_token::secret_path(id), &Value::Null).await?;
         hmac::verify(&self.proof_key()?, uid(&secret), &proof).map_err(|_| refused())
     }
 

@@ -12,8 +12,8 @@ use pintle_base::clock;
 use serde_json::{Value, json};
 
 use super::{Routes, internal, no_quorum, not_found};
-use crate::admin::segment;
 use crate::admin::wire::{Credentials, Lifetime, NewUser, UserEntry};
+use crate::admin_client::segment;
 use crate::pki::{Leaf, Subject};
 use crate::server::shared::{RENEW_UNTIL, REVOKED};
 use crate::server::upgrade;

@@ -22,8 +22,8 @@ use serde_json::{Value, json};
 
 use self::plan::Old;
 use super::Routes;
-use crate::admin::segment;
 use crate::admin::wire::{Action, NamespaceRestore, RestoreReport, RestoredObject};
+use crate::admin_client::segment;
 use crate::backup::{self, history, source};
 use crate::data_dir::Scratch;
 

@@ -8,8 +8,9 @@ use pintle_node::join::rotation::{COMPLETED, REQUESTED};
 use serde_json::{Value, json};
 
 use super::super::{Routes, conflict};
+use crate::admin::summarize;
 use crate::admin::wire::{RotationState, RotationStep};
-use crate::admin::{segment, summarize};
+use crate::admin_client::segment;
 use crate::server::keys::{Phase, Rotation};
 
 const NODES: &str = "/api/v1/nodes";

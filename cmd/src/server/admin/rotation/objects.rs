@@ -15,8 +15,8 @@ use pintle_proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
 use super::super::{Routes, internal, no_quorum};
-use crate::admin::segment;
 use crate::admin::wire::{RotationState, RotationStep};
+use crate::admin_client::segment;
 use crate::server::{keys, shared};
 
 const OBJECTS: Bytes = Bytes::from_static(b"/registry/");
