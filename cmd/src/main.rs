@@ -42,6 +42,7 @@ mod service;
 mod signals;
 mod status;
 mod store;
+mod templates;
 mod token;
 mod why;
 mod yaml;
@@ -405,7 +406,7 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Upgrade(command) => admin::upgrade::run(command).await,
         Command::SupportBundle(args) => admin::support::run(args).await,
         Command::Agent(args) => agent::run(args).await,
-        Command::Cluster(command) => cluster::run(command).await,
+        Command::Cluster(command) => cluster::run(command, templates::TEMPLATES).await,
         Command::Status(args) => status::run(args).await,
         Command::Dashboard(args) => dashboard::run(args).await,
         Command::Why(args) => why::run(args).await,
@@ -414,7 +415,7 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Kubeconfig(args) => kubeconfig::run(args),
         Command::Token(command) => token::run(command).await,
         Command::Images(command) => images::run(command).await,
-        Command::Bench(command) => bench::run(command).await,
+        Command::Bench(command) => bench::run(command, templates::TEMPLATES).await,
         Command::Store(_)
         | Command::Init(_)
         | Command::Completion { .. }

@@ -29,6 +29,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::control::{self, Status};
 use crate::cluster::state::{ClusterState, Layout};
+use crate::cluster::templates::Templates;
 use crate::pki::{Authority, Subject};
 
 #[derive(clap::Subcommand)]
@@ -46,13 +47,14 @@ pub enum BenchCommand {
     Api(Box<api::Args>),
 }
 
-pub async fn run(command: BenchCommand) -> Result<()> {
+/// Runs one `pintle bench` command.
+pub async fn run(command: BenchCommand, templates: Templates) -> Result<()> {
     match command {
         BenchCommand::Scale(args) => scale::run(args).await,
         BenchCommand::Pods(args) => pods::run(args).await,
         BenchCommand::Idle(args) => idle::run(args).await,
         BenchCommand::Store(args) => store::run(*args).await,
-        BenchCommand::Api(args) => api::run(*args).await,
+        BenchCommand::Api(args) => api::run(*args, templates).await,
     }
 }
 

@@ -14,6 +14,7 @@ use super::network;
 use super::nodes;
 use super::process::Process;
 use super::state::{ClusterState, Layout, ServerState, clusters};
+use super::templates::Templates;
 use super::up::{self, BALANCER, ready_nodes};
 use crate::admin_client::administrator;
 use crate::exit::{self, Exit};
@@ -275,7 +276,7 @@ async fn leader(layout: &Layout, state: &ClusterState) -> Result<String> {
 }
 
 /// Starts members that do not run: one, or all.
-pub async fn start(args: StartArgs) -> Result<()> {
+pub async fn start(args: StartArgs, templates: Templates) -> Result<()> {
     let layout = Layout::of(&args.name)?;
     let state = layout.existing()?;
     // Members would fail to listen, or start in the namespaces of another cluster.
@@ -288,18 +289,23 @@ pub async fn start(args: StartArgs) -> Result<()> {
         let balancer = BALANCER.to_owned();
         let members = std::iter::once(&balancer).chain(servers).chain(agents);
         for name in members.filter(|name| Process::of(&layout, name).pid().is_none()) {
-            start_member(&layout, &state, name).await?;
+            start_member(&layout, &state, name, templates).await?;
             println!("{name}");
         }
         return Ok(());
     };
-    start_member(&layout, &state, &member).await
+    start_member(&layout, &state, &member, templates).await
 }
 
-pub(super) async fn start_member(layout: &Layout, state: &ClusterState, member: &str) -> Result<()> {
+pub(super) async fn start_member(
+    layout: &Layout,
+    state: &ClusterState,
+    member: &str,
+    templates: Templates,
+) -> Result<()> {
     let binary = std::env::current_exe().context("find this binary")?;
     if let Some(server) = state.servers.iter().find(|server| server.name == member) {
-        return up::start_server(layout, state, server, &binary);
+        return up::start_server(layout, state, server, &binary, templates);
     }
     if let Some(agent) = state.agents.iter().find(|agent| agent.name == member) {
         let authority = Authority::load(&layout.pki())?;
@@ -311,7 +317,7 @@ pub(super) async fn start_member(layout: &Layout, state: &ClusterState, member: 
                 join_token::create(&admin(layout)?, state.balancer, &authority.fingerprint()?, wanted).await?
             }
         };
-        return nodes::start(layout, state, agent, &join, &binary, &authority).await;
+        return nodes::start(layout, state, agent, &join, &binary, &authority, templates).await;
     }
     if member == BALANCER {
         return up::start_balancer(layout, state, &binary);

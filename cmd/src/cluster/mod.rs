@@ -15,6 +15,7 @@ mod reservation;
 mod servers;
 pub mod settings;
 pub mod state;
+pub mod templates;
 mod up;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use control::{KillArgs, StartArgs, StatusArgs};
 use down::DownArgs;
 use env::EnvArgs;
 use state::Layout;
+use templates::Templates;
 use up::UpArgs;
 
 pub use nodes::containerd_socket as node_socket;
@@ -64,15 +66,16 @@ pub struct BalanceArgs {
     name: String,
 }
 
-pub async fn run(command: ClusterCommand) -> Result<()> {
+/// Runs one `pintle cluster` command.
+pub async fn run(command: ClusterCommand, templates: Templates) -> Result<()> {
     match command {
-        ClusterCommand::Up(args) => up::run(args).await,
+        ClusterCommand::Up(args) => up::run(args, templates).await,
         ClusterCommand::Down(args) => down::run(args).await,
         ClusterCommand::Status(args) => control::status(args).await,
         ClusterCommand::List => control::list(),
         ClusterCommand::Kill(args) => control::kill(args).await,
-        ClusterCommand::Start(args) => control::start(args).await,
-        ClusterCommand::AddServer(args) => servers::add(args).await,
+        ClusterCommand::Start(args) => control::start(args, templates).await,
+        ClusterCommand::AddServer(args) => servers::add(args, templates).await,
         ClusterCommand::RemoveServer(args) => servers::remove(args).await,
         ClusterCommand::Env(args) => env::run(args),
         ClusterCommand::Balance(args) => balance(&args.name).await,

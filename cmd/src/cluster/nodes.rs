@@ -18,12 +18,11 @@ use pintle_node::pressure::signals::Thresholds;
 
 use super::process::{Process, Program};
 use super::state::{AgentState, ClusterState, Layout};
+use super::templates::{AgentSettings, Templates};
 use super::up;
-use crate::agent::AgentConfig;
 use crate::builtin_images;
 use crate::config::Runtime;
 use crate::host::find;
-use crate::networks::NodeAddresses;
 use crate::pki::Authority;
 
 /// The startup timeout of containerd.
@@ -38,20 +37,19 @@ pub async fn start(
     join: &str,
     binary: &Path,
     authority: &Authority,
+    templates: Templates,
 ) -> Result<()> {
     let directory = layout.member(&agent.name);
     fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
     let network = state.network.as_ref().filter(|_| agent.namespace.is_some());
-    let mut config = AgentConfig {
+    let mut config = AgentSettings {
         name: agent.name.clone(),
         data_dir: directory.join("data"),
         servers: state.api_servers().map(|server| server.api.to_string()).collect(),
         token: join.to_owned(),
-        ca_file: Some(authority.certificate_path()),
-        node_ip: Some(NodeAddresses {
-            first: agent.address,
-            ipv6: network.and_then(|network| network.ipv6(agent.address)),
-        }),
+        ca_file: authority.certificate_path(),
+        node_ip: agent.address,
+        node_ipv6: network.and_then(|network| network.ipv6(agent.address)),
         runtime: agent.runtime,
         nodes: agent.nodes,
         cluster_cidr: state.cluster_cidr.clone(),
@@ -59,7 +57,9 @@ pub async fn start(
         // The disk belongs to a developer's machine, and may well be full.
         eviction_hard: Thresholds::off(),
         image_gc_high_threshold_percent: 100,
-        ..AgentConfig::default()
+        runtime_endpoint: None,
+        cni_conf_dir: None,
+        log_dir: None,
     };
     if agent.runtime == Runtime::Cri {
         let paths = containerd_layout(layout, &agent.name);
@@ -70,7 +70,7 @@ pub async fn start(
         // Keep the logs in the cluster's directory, so that they are removed with it.
         config.log_dir = Some(config.data_dir.join("logs"));
     }
-    up::start_agent(layout, agent, &config, binary)
+    up::start_agent(layout, agent, &(templates.agent)(config)?, binary)
 }
 
 /// Whether every node of the agent has its certificate, so that it needs no token.

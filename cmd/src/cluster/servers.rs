@@ -15,6 +15,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::process::Process;
 use super::progress::{Output, Progress};
 use super::state::{ClusterState, DEFAULT, Layout, ServerState};
+use super::templates::Templates;
 use super::{control, up};
 use crate::admin::wire::{self, ClusterStatus, JoinRequest, JoinResponse};
 use crate::admin_client::{refused, segment};
@@ -48,7 +49,7 @@ pub struct RemoveArgs {
     name: String,
 }
 
-pub async fn add(args: AddArgs) -> Result<()> {
+pub async fn add(args: AddArgs, templates: Templates) -> Result<()> {
     let layout = Layout::of(&args.name)?;
     let _lock = layout.lock()?;
     let (mut state, https, progress) = (layout.existing()?, control::admin(&layout)?, Progress::new(Output::Text));
@@ -71,7 +72,7 @@ pub async fn add(args: AddArgs) -> Result<()> {
         layout.save(&state)?;
     }
     let server = state.servers.iter().find(|known| known.name == server.name).unwrap_or(&server).clone();
-    up::start_server(&layout, &state, &server, &std::env::current_exe().context("find this binary")?)?;
+    up::start_server(&layout, &state, &server, &std::env::current_exe().context("find this binary")?, templates)?;
     let votes = clock::timeout(Duration::from_secs(args.wait.into()), wait_for_vote(&layout, &state, &https, &server));
     let timeout = || format!("{} does not vote yet; see {}", server.name, layout.log(&server.name).display());
     let status = progress.during(&step, votes).await.map_err(|_| exit::with(Exit::Unhealthy, timeout()))??;
@@ -80,7 +81,7 @@ pub async fn add(args: AddArgs) -> Result<()> {
         let process = Process::of(&layout, &agent.name);
         if process.pid().is_some() {
             process.stop(STOP_GRACE).await?;
-            control::start_member(&layout, &state, &agent.name).await?;
+            control::start_member(&layout, &state, &agent.name, templates).await?;
         }
     }
     state.joining = None;

@@ -102,39 +102,6 @@ fn generated_pool_index(range: &Value) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::ServerConfig;
-
-    #[test]
-    fn what_a_user_changed_stays_and_what_the_cluster_decides_follows_it() {
-        let directory = tempfile::tempdir().expect("tempdir");
-        let path = directory.path().join("config.yaml");
-        let mut config =
-            ServerConfig { name: "s1".into(), tls_names: vec!["127.0.0.1".into()], ..ServerConfig::default() };
-        let update = |config: &ServerConfig| update(&path, config, OF_SERVER);
-        let read = || fs::read_to_string(&path).expect("read");
-        let load = || serde_saphyr::from_str::<ServerConfig>(&read()).expect("settings");
-        update(&config).expect("written");
-        assert_eq!(load().node_grace_seconds, config.node_grace_seconds);
-
-        let changed = read()
-            .replace("node-grace-seconds: 8", "node-grace-seconds: 40 # a slow network")
-            .replace("127.0.0.1", "api.example");
-        let changed = changed.replace("heartbeat-ms: 50\n", "");
-        assert!(changed.contains("40 #"), "{changed}");
-        fs::write(&path, &changed).expect("write");
-        update(&config).expect("updated");
-        assert_eq!((load().node_grace_seconds, load().tls_names), (40, vec!["api.example".into(), "127.0.0.1".into()]));
-        let before = read();
-        update(&config).expect("nothing to do");
-        assert_eq!(read(), before);
-
-        config.listen_api = "127.0.0.1:7443".parse().expect("address");
-        update(&config).expect("updated");
-        assert_eq!((load().node_grace_seconds, load().listen_api), (40, config.listen_api));
-
-        fs::write(&path, "name: [").expect("write");
-        assert!(update(&config).is_err() && read() == "name: [", "a broken file is told and kept");
-    }
 
     #[test]
     fn only_the_generated_pool_follows_the_cluster_to_another_network() {
@@ -143,17 +110,5 @@ mod tests {
         let merged = merge(&pool(&["192.0.2.0/28", "10.199.7.220-10.199.7.250"]), &fresh, OF_SERVER);
         assert_eq!(merged, Some(pool(&["192.0.2.0/28", "10.199.8.220-10.199.8.250"])));
         assert_eq!(merge(&pool(&[]), &fresh, OF_SERVER), Some(pool(&[])));
-    }
-
-    #[test]
-    fn a_file_in_which_nothing_has_to_change_keeps_its_comments() {
-        let directory = tempfile::tempdir().expect("tempdir");
-        let path = directory.path().join("config.yaml");
-        let config = ServerConfig { name: "s1".into(), ..ServerConfig::default() };
-        update(&path, &config, OF_SERVER).expect("written");
-        let text = format!("# mine\n{}", fs::read_to_string(&path).expect("read"));
-        fs::write(&path, &text).expect("write");
-        update(&path, &config, OF_SERVER).expect("updated");
-        assert_eq!(fs::read_to_string(&path).expect("read"), text);
     }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use nix::unistd::geteuid;
 use pintle_base::{clock, ports};
+use serde_json::Value;
 
 use super::firewall;
 use super::network;
@@ -21,14 +22,13 @@ use super::process::{Process, Program};
 use super::progress::{Output, Progress};
 use super::settings;
 use super::state::{AgentState, ClusterState, Layout, ServerState};
-use crate::agent::AgentConfig;
+use super::templates::{ServerSettings, Templates};
 use crate::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime};
 use crate::exit::{self, Exit};
 use crate::https::Https;
 use crate::join_token;
 use crate::kubeconfig_file::{self, Access};
 use crate::pki::{Authority, Leaf, Subject};
-use crate::server::ServerConfig;
 
 /// Name of the balancer's process and directory.
 pub const BALANCER: &str = "balancer";
@@ -79,7 +79,7 @@ pub struct UpArgs {
     pub output: Output,
 }
 
-pub async fn run(args: UpArgs) -> Result<()> {
+pub async fn run(args: UpArgs, templates: Templates) -> Result<()> {
     let layout = Layout::of(&args.name)?;
     let progress = Progress::new(args.output);
     progress.note(&format!(
@@ -88,7 +88,7 @@ pub async fn run(args: UpArgs) -> Result<()> {
         layout.root.display()
     ));
     let limit = Duration::from_secs(args.wait);
-    let up = Up { layout, progress, binary: std::env::current_exe().context("find this binary")? };
+    let up = Up { layout, progress, templates, binary: std::env::current_exe().context("find this binary")? };
     let state = up.prepare(&args)?;
     match clock::timeout(limit, up.bring_up(state, &args)).await {
         Ok(result) => result,
@@ -106,6 +106,7 @@ pub async fn run(args: UpArgs) -> Result<()> {
 struct Up {
     layout: Layout,
     progress: Progress,
+    templates: Templates,
     binary: PathBuf,
 }
 
@@ -260,7 +261,7 @@ impl Up {
     async fn servers(&self, state: &ClusterState, https: &Https) -> Result<()> {
         let step = self.progress.begin("store");
         for server in &state.servers {
-            start_server(&self.layout, state, server, &self.binary)?;
+            start_server(&self.layout, state, server, &self.binary, self.templates)?;
         }
         loop {
             let mut leader = None;
@@ -323,7 +324,7 @@ impl Up {
             }
         };
         for agent in &state.agents {
-            nodes::start(&self.layout, state, agent, &join, &self.binary, authority).await?;
+            nodes::start(&self.layout, state, agent, &join, &self.binary, authority, self.templates).await?;
         }
         loop {
             for agent in &state.agents {
@@ -395,10 +396,16 @@ impl Up {
 }
 
 /// Starts one server unless it runs.
-pub fn start_server(layout: &Layout, state: &ClusterState, server: &ServerState, binary: &Path) -> Result<()> {
+pub fn start_server(
+    layout: &Layout,
+    state: &ClusterState,
+    server: &ServerState,
+    binary: &Path,
+    templates: Templates,
+) -> Result<()> {
     let directory = layout.member(&server.name);
     fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
-    let config = ServerConfig {
+    let config = (templates.server)(ServerSettings {
         name: server.name.clone(),
         data_dir: directory.join("data"),
         pki_dir: layout.pki(),
@@ -411,8 +418,7 @@ pub fn start_server(layout: &Layout, state: &ClusterState, server: &ServerState,
         load_balancer_pool: state.network.iter().flat_map(super::state::NetworkState::pool).collect(),
         members: state.servers.iter().map(ServerState::member).collect(),
         join: server.joined,
-        ..ServerConfig::default()
-    };
+    })?;
     let path = directory.join("config.yaml");
     settings::update(&path, &config, settings::OF_SERVER)?;
     let program = Program {
@@ -437,7 +443,7 @@ pub fn start_balancer(layout: &Layout, state: &ClusterState, binary: &Path) -> R
 }
 
 /// Starts a node's agent process unless it runs.
-pub fn start_agent(layout: &Layout, agent: &AgentState, config: &AgentConfig, binary: &Path) -> Result<()> {
+pub fn start_agent(layout: &Layout, agent: &AgentState, config: &Value, binary: &Path) -> Result<()> {
     let path = layout.member(&agent.name).join("config.yaml");
     fs::create_dir_all(layout.member(&agent.name)).context("create the node's directory")?;
     settings::update(&path, config, settings::OF_AGENT)?;
@@ -457,8 +463,8 @@ pub async fn ready_nodes(https: &Https, server: SocketAddr) -> Result<BTreeSet<S
     if status != 200 {
         bail!("list nodes: HTTP {status}");
     }
-    let list: serde_json::Value = serde_json::from_slice(&body).context("parse the node list")?;
-    let ready = |node: &&serde_json::Value| {
+    let list: Value = serde_json::from_slice(&body).context("parse the node list")?;
+    let ready = |node: &&Value| {
         node["status"]["conditions"].as_array().is_some_and(|conditions| {
             conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
         })

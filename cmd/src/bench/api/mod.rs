@@ -26,6 +26,7 @@ use super::directory::Directory;
 use super::progress::during;
 use super::stats::{Stats, median};
 use super::{or_interrupted, usage, write_json};
+use crate::cluster::templates::Templates;
 
 /// The pause between measurements, so that one does not affect the next.
 const COOL_DOWN: Duration = Duration::from_millis(300);
@@ -119,16 +120,17 @@ impl Args {
     }
 }
 
-pub async fn run(args: Args) -> Result<()> {
+pub async fn run(args: Args, templates: Templates) -> Result<()> {
     let objects = args.objects.min(args.cached);
     if args.clients.is_empty() || args.clients.iter().any(|clients| *clients == 0 || *clients > objects) {
         bail!("--clients must be between 1 and the number of objects, {objects}");
     }
-    or_interrupted(compare(args)).await
+    or_interrupted(compare(args, templates)).await
 }
 
-async fn compare(args: Args) -> Result<()> {
-    let systems = [System::Pintle, System::Upstream { programs: args.against.clone(), etcd: args.etcd.clone() }];
+async fn compare(args: Args, templates: Templates) -> Result<()> {
+    let systems =
+        [System::Pintle(templates), System::Upstream { programs: args.against.clone(), etcd: args.etcd.clone() }];
     let version = systems[1].version()?;
     let root = Directory::new(std::env::temp_dir().join(format!("pintle-bench-api-{}", std::process::id())))?;
     println!("pintle {} against {version}", env!("CARGO_PKG_VERSION"));

@@ -19,10 +19,10 @@ use super::load::{Address, ApiRequest, Client};
 use crate::bench::directory::Directory;
 use crate::bench::usage;
 use crate::cluster::settings;
-use crate::config::MemberConfig;
+use crate::cluster::templates::{ServerSettings, Templates};
+use crate::config::{DEFAULT_CLUSTER_CIDR, MemberConfig};
 use crate::kubeconfig_file::{self, Access};
 use crate::pki::{Authority, Leaf, Subject, write_private};
-use crate::server::ServerConfig;
 
 /// The startup timeout. A system with many objects reads them before it serves.
 const READY: Duration = Duration::from_secs(120);
@@ -35,7 +35,7 @@ const SERVICES: &str = "10.96.0.0/16";
 #[derive(Clone, Debug)]
 pub enum System {
     /// This binary.
-    Pintle,
+    Pintle(Templates),
     /// The directory with kube-apiserver and kube-controller-manager, and an etcd.
     Upstream { programs: PathBuf, etcd: PathBuf },
 }
@@ -43,7 +43,7 @@ pub enum System {
 impl System {
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Pintle => "pintle",
+            Self::Pintle(_) => "pintle",
             Self::Upstream { .. } => "upstream",
         }
     }
@@ -67,7 +67,7 @@ impl System {
         let port = ports::several(4).context("no free ports")?;
         let address = |at: usize| SocketAddr::from((Ipv4Addr::LOCALHOST, port[at]));
         let programs = match self {
-            Self::Pintle => vec![pintle(&directory.0, [address(0), address(1), address(2)])?],
+            Self::Pintle(templates) => vec![pintle(&directory.0, *templates, [address(0), address(1), address(2)])?],
             Self::Upstream { programs, etcd } => {
                 upstream(&directory.0, programs, etcd, &authority, &admin, [address(0), address(1), address(2)])?
             }
@@ -79,7 +79,7 @@ impl System {
     }
 }
 
-fn pintle(directory: &Path, [api, client, peer]: [SocketAddr; 3]) -> Result<Program> {
+fn pintle(directory: &Path, templates: Templates, [api, client, peer]: [SocketAddr; 3]) -> Result<Program> {
     let member = MemberConfig {
         name: "s1".into(),
         id: 1,
@@ -88,7 +88,7 @@ fn pintle(directory: &Path, [api, client, peer]: [SocketAddr; 3]) -> Result<Prog
         peer: peer.to_string(),
         witness: false,
     };
-    let config = ServerConfig {
+    let config = (templates.server)(ServerSettings {
         name: member.name.clone(),
         data_dir: directory.join("data"),
         pki_dir: directory.join("pki"),
@@ -97,8 +97,11 @@ fn pintle(directory: &Path, [api, client, peer]: [SocketAddr; 3]) -> Result<Prog
         listen_peer: peer,
         members: vec![member],
         service_cidr: SERVICES.into(),
-        ..ServerConfig::default()
-    };
+        cluster_cidr: DEFAULT_CLUSTER_CIDR.into(),
+        tls_names: Vec::new(),
+        load_balancer_pool: Vec::new(),
+        join: false,
+    })?;
     let path = directory.join("config.yaml");
     settings::update(&path, &config, settings::OF_SERVER)?;
     let program = std::env::current_exe().context("find this binary")?;
