@@ -17,6 +17,7 @@ mod config;
 mod dashboard;
 mod data_dir;
 mod exit;
+mod go_duration;
 mod host;
 mod https;
 mod images;
@@ -281,7 +282,7 @@ fn client(
     command: store::ctl::grammar::Command,
     log_level: Option<String>,
 ) -> ExitCode {
-    run_client(store::ctl::run(globals, command), log_level)
+    run_client(store::ctl::run(globals, command, store::restore::run), log_level)
 }
 
 /// Runs a store client to completion and returns etcdctl's exit code.

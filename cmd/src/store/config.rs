@@ -12,8 +12,9 @@ use pintle_store::etcd::Http2;
 use pintle_store::{AuditOptions, AutoCompaction};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use super::flags::{FlagValues, duration};
+use super::flags::FlagValues;
 use super::tls::Files;
+use crate::go_duration::duration;
 
 /// `http://host:port` or `https://host:port`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ pub mod ctl;
 mod flags;
 mod join;
 pub mod migrate;
-mod restore;
+pub mod restore;
 mod serve;
 mod tls;
 pub mod verify;

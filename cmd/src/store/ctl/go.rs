@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::super::flags;
+use crate::go_duration;
 
 /// Parses a numeric flag: decimal, or with the prefix `0x`, `0o` or `0b`.
 ///
@@ -48,7 +48,7 @@ pub fn switch(text: &str) -> Result<bool, String> {
 }
 
 pub fn duration(text: &str) -> Result<Duration, String> {
-    flags::duration(text).ok_or_else(|| format!("time: invalid duration {}", quote(text.as_bytes())))
+    go_duration::duration(text).ok_or_else(|| format!("time: invalid duration {}", quote(text.as_bytes())))
 }
 
 /// A time as Go prints it: the largest unit that fits, without trailing zeros.

@@ -29,10 +29,11 @@ mod watch;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use bytes::Bytes;
 use client::{CallError, Client};
-use grammar::{Command, Globals};
+use grammar::{Command, Globals, RestoreArgs};
 pub use parse::{plain_switches, refused, tuned};
 use print::Printer;
 
@@ -44,6 +45,10 @@ pub struct Failure {
 }
 
 pub type Done = Result<(), Failure>;
+
+/// The implementation of `snapshot restore`: creates a data directory from the file, and returns the summary to print.
+/// The caller supplies it, because it parses the flags with the server's code.
+pub type Restore = fn(&Path, &RestoreArgs) -> anyhow::Result<String>;
 
 impl Failure {
     pub fn error(text: impl Into<String>) -> Self {
@@ -82,7 +87,7 @@ impl From<CallError> for Failure {
 }
 
 /// Runs one command.
-pub async fn run(globals: Globals, command: Command) -> Done {
+pub async fn run(globals: Globals, command: Command, restore: Restore) -> Done {
     if let Command::Version = command {
         return version();
     }
@@ -105,7 +110,7 @@ pub async fn run(globals: Globals, command: Command) -> Done {
         Command::MoveLeader(args) => cluster::move_leader(&context, args).await,
         Command::Alarm(command) => cluster::alarm(&context, command).await,
         Command::Defrag(args) => cluster::defrag(&context, args).await,
-        Command::Snapshot(command) => snapshot::run(&context, command).await,
+        Command::Snapshot(command) => snapshot::run(&context, command, restore).await,
         Command::MakeMirror(args) => mirror::run(&context, args).await,
         Command::Auth(command) => auth::auth(&context, command).await,
         Command::User(command) => auth::user(&context, command).await,

@@ -16,10 +16,9 @@ use pintle_store::bolt::{Bolt, BoltError};
 use sha2::{Digest, Sha256};
 
 use super::client::{CallError, Client, format_status};
-use super::grammar::SnapshotCommand;
+use super::grammar::{RestoreArgs, SnapshotCommand};
 use super::print::Output;
-use super::{Context, Done, Failure, go, print};
-use crate::store::restore;
+use super::{Context, Done, Failure, Restore, go, print};
 
 /// Bytes of the checksum that a snapshot ends with.
 const CHECKSUM: usize = 32;
@@ -34,7 +33,7 @@ same hash hold the same.
 
   PROGRAM snapshot status backup.db -w table";
 
-pub async fn run(context: &Context, command: SnapshotCommand) -> Done {
+pub async fn run(context: &Context, command: SnapshotCommand, restore: Restore) -> Done {
     match command {
         SnapshotCommand::Save(args) => match &args.words[..] {
             [path] => save(context, Path::new(path)).await,
@@ -50,15 +49,15 @@ pub async fn run(context: &Context, command: SnapshotCommand) -> Done {
             _ => Err(Failure::bad_args("snapshot status requires exactly one argument")),
         },
         SnapshotCommand::Restore(args) => match &args.words[..] {
-            [path] => restored(PathBuf::from(path), args.clone()).await,
+            [path] => restored(PathBuf::from(path), args.clone(), restore).await,
             _ => Err(Failure::bad_args("snapshot restore requires exactly one argument")),
         },
     }
 }
 
-async fn restored(file: PathBuf, args: restore::RestoreArgs) -> Done {
+async fn restored(file: PathBuf, args: RestoreArgs, restore: Restore) -> Done {
     // This can take minutes of blocking I/O.
-    let restored = tokio::task::spawn_blocking(move || restore::run(&file, &args)).await;
+    let restored = tokio::task::spawn_blocking(move || restore(&file, &args)).await;
     let message = restored.map_err(|error| Failure::error(error.to_string()))?;
     print::out(message.map_err(|error| Failure::error(format!("{error:#}")))?)
 }
