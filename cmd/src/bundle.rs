@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use pintle_base::{durable, text};
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::{self, Authority};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::config::MemberConfig;
-use crate::exit::{self, Exit};
-use crate::pki::{self, Authority};
 use crate::server::ServerConfig;
 
 /// The subdirectory, next to `server.yaml`, for the files that the settings refer to.
@@ -191,7 +191,7 @@ mod tests {
              security: {{encryption-provider-config: {0}/keys.yaml}}}}",
             old.display()
         );
-        let bundle = Bundle::collect(&crate::yaml::settings(&text).expect("settings")).expect("collected");
+        let bundle = Bundle::collect(&pintle_common::yaml::settings(&text).expect("settings")).expect("collected");
 
         let config = bundle.config("b", [10, 0, 0, 2].into(), &new, Path::new("/d")).expect("configuration");
         assert_eq!((&*config.cluster_domain, &config.manifests_dir), ("k8s.test", &None));

@@ -10,12 +10,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use pintle_apiserver::skew;
 use pintle_base::durable;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::{self, Authority};
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use crate::exit::{self, Exit};
-use crate::pki::{self, Authority};
 
 /// The newest cluster format that this version knows; `server/upgrade` lists them.
 pub(crate) const FORMAT: u32 = 2;

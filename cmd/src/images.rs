@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use futures::future::join_all;
+use pintle_common::config::Runtime;
+use pintle_local::node_socket;
+use pintle_local::state::Layout;
 use pintle_node::runtime::{CriRuntime, Runtime as _};
 
-use crate::cluster::node_socket;
-use crate::cluster::state::Layout;
-use crate::config::Runtime;
 use crate::install::Installation;
 
 #[derive(clap::Subcommand)]

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use pintle_base::durable;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::kubeconfig_file::{self, Access};
+use pintle_common::pki::{self, Authority, Subject};
 
-use crate::config::MemberConfig;
-use crate::exit::{self, Exit};
-use crate::kubeconfig_file::{self, Access};
 use crate::networks;
-use crate::pki::{self, Authority, Subject};
 use crate::server::ServerConfig;
 
 /// The configuration directory of the packaged systemd services.

@@ -12,19 +12,20 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use pintle_base::{clock, durable, text};
 use pintle_client::remote::tls::{self, CaPin};
+use pintle_common::admin_client::refused;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::join_token::ServerToken;
+use pintle_common::wire::{self, JoinRequest, JoinResponse};
+use pintle_common::{https, pki};
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 use pintle_why::Refusal;
 
-use crate::admin::wire::{self, JoinRequest, JoinResponse};
-use crate::admin_client::refused;
 use crate::bundle::Bundle;
-use crate::config::MemberConfig;
-use crate::exit::{self, Exit};
 use crate::init::{self, SERVICE_DIRECTORY};
-use crate::join_token::ServerToken;
 use crate::server::ServerConfig;
-use crate::{data_dir, https, member, networks, pki};
+use crate::{data_dir, member, networks};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A new token takes a moment to reach every server, and an election a moment to end.

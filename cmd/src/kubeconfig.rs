@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use pintle_common::kubeconfig_file::{Access, default_path, merge};
+use pintle_common::pki::{Authority, Subject};
+use pintle_local::state::Layout;
 
-use crate::cluster::state::Layout;
 use crate::init::ADMINISTRATOR;
 use crate::install::Installation;
-use crate::kubeconfig_file::{Access, default_path, merge};
-use crate::pki::{Authority, Subject};
 
 #[derive(clap::Args)]
 pub struct KubeconfigArgs {

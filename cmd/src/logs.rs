@@ -10,14 +10,15 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pintle_base::clock;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::{Format, plain};
+use pintle_common::progress::periodic::during;
 use pintle_logs::logql::quote;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::access::{Access, AccessArgs};
 use crate::amounts;
-use crate::exit::{self, Exit};
-use crate::output::{Format, plain};
 
 /// The maximum number of lines in one response.
 const PAGE: usize = 5000;
@@ -128,8 +129,7 @@ impl Reader {
         match usize::try_from(args.tail) {
             Ok(0) => start = end,
             Ok(tail) => {
-                let streams =
-                    crate::bench::progress::during("searching", self.query_range(start, end, tail, "backward")).await?;
+                let streams = during("searching", self.query_range(start, end, tail, "backward")).await?;
                 let (count, oldest, _) = self.print(streams, true)?;
                 if count == tail {
                     start = oldest.saturating_add(1);

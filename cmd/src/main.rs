@@ -5,48 +5,32 @@
 
 mod access;
 mod admin;
-mod admin_client;
 mod agent;
 mod amounts;
 mod backup;
-mod bench;
-mod builtin_images;
 mod bundle;
-mod cluster;
-mod config;
 mod dashboard;
 mod data_dir;
-mod exit;
-mod go_duration;
-mod host;
-mod https;
 mod images;
 mod init;
 mod install;
 mod join;
-mod join_token;
 mod kubeconfig;
-mod kubeconfig_file;
 mod logs;
 mod manifests;
 mod manual;
 mod member;
 mod networks;
-mod output;
-mod pasted;
-mod pki;
 mod plan;
 mod removal;
 mod restore;
 mod server;
 mod service;
-mod signals;
 mod status;
 mod store;
 mod templates;
 mod token;
 mod why;
-mod yaml;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -57,6 +41,10 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use pintle_base::telemetry;
+use pintle_bench::BenchCommand;
+use pintle_common::{exit, output, pasted, signals};
+use pintle_etcdctl::grammar;
+use pintle_local::ClusterCommand;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -149,7 +137,7 @@ enum Command {
     Store(Box<store::StoreArgs>),
     /// Manage local clusters on this machine
     #[command(subcommand)]
-    Cluster(cluster::ClusterCommand),
+    Cluster(ClusterCommand),
     /// Show a cluster's health and what to do next; exit code 5 if it is not healthy
     Status(status::StatusArgs),
     /// Open the cluster's dashboard in a browser
@@ -170,7 +158,7 @@ enum Command {
     Images(images::ImagesCommand),
     /// Run benchmarks: pods at scale, pod startup, idle cost, and the store against etcd
     #[command(subcommand)]
-    Bench(bench::BenchCommand),
+    Bench(BenchCommand),
     /// Print a completion script for a shell
     Completion {
         #[arg(value_enum)]
@@ -219,7 +207,7 @@ fn exit_code(result: Result<()>) -> ExitCode {
 
 /// Parses the command line. Invalid commands of the store's client are rejected the way etcdctl rejects them.
 fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
-    let command = Cli::command().mut_subcommand("store", store::ctl::tuned);
+    let command = Cli::command().mut_subcommand("store", pintle_etcdctl::tuned);
     let mut words = args.iter().skip(1).filter(|arg| !arg.to_string_lossy().starts_with('-'));
     let of_store = words.next().is_some_and(|word| word == "store");
     if !of_store {
@@ -228,7 +216,7 @@ fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
     }
     let of_client = of_store && words.next().is_none_or(|word| word != "serve");
     let args = match command.find_subcommand("store").filter(|_| of_client) {
-        Some(store) => store::ctl::plain_switches(store, args),
+        Some(store) => pintle_etcdctl::plain_switches(store, args),
         None => args,
     };
     let parsed = command.try_get_matches_from(args).and_then(|matches| Cli::from_arg_matches(&matches));
@@ -240,10 +228,10 @@ fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
 
 /// Runs the store's client, for a binary that is invoked as `etcdctl`.
 fn etcdctl(args: Vec<OsString>) -> ExitCode {
-    let command = store::ctl::tuned(store::ctl::grammar::Etcdctl::command());
-    let args = store::ctl::plain_switches(&command, args);
+    let command = pintle_etcdctl::tuned(grammar::Etcdctl::command());
+    let args = pintle_etcdctl::plain_switches(&command, args);
     let parsed = command.try_get_matches_from(args);
-    match parsed.and_then(|matches| store::ctl::grammar::Etcdctl::from_arg_matches(&matches)) {
+    match parsed.and_then(|matches| grammar::Etcdctl::from_arg_matches(&matches)) {
         Ok(cli) => client(cli.globals, cli.command, None),
         Err(error) => refuse(&error, "etcdctl"),
     }
@@ -251,7 +239,7 @@ fn etcdctl(args: Vec<OsString>) -> ExitCode {
 
 /// Prints requested help to standard output, or a usage error in one line.
 fn refuse(error: &clap::Error, program: &str) -> ExitCode {
-    match store::ctl::refused(error, program) {
+    match pintle_etcdctl::refused(error, program) {
         Some(failure) => {
             eprintln!("Error: {}\nRun '{program} --help' for usage.", failure.text);
             ExitCode::from(failure.code)
@@ -277,16 +265,12 @@ fn store(args: store::StoreArgs, log_level: Option<String>) -> ExitCode {
 }
 
 /// Runs one command of the store's client.
-fn client(
-    globals: store::ctl::grammar::Globals,
-    command: store::ctl::grammar::Command,
-    log_level: Option<String>,
-) -> ExitCode {
-    run_client(store::ctl::run(globals, command, store::restore::run), log_level)
+fn client(globals: grammar::Globals, command: grammar::Command, log_level: Option<String>) -> ExitCode {
+    run_client(pintle_etcdctl::run(globals, command, store::restore::run), log_level)
 }
 
 /// Runs a store client to completion and returns etcdctl's exit code.
-fn run_client(run: impl Future<Output = store::ctl::Done>, log_level: Option<String>) -> ExitCode {
+fn run_client(run: impl Future<Output = pintle_etcdctl::Done>, log_level: Option<String>) -> ExitCode {
     // SIGPIPE stays ignored: a member that closes its connection must not kill this process.
     if let Err(error) = prepare(log_level.as_deref().unwrap_or("warn"), telemetry::Format::Text, &[]) {
         eprintln!("Error: {error:#}");
@@ -300,7 +284,7 @@ fn run_client(run: impl Future<Output = store::ctl::Done>, log_level: Option<Str
     let failure = match (ran, outcome) {
         (Ok(()), Ok(())) => return ExitCode::SUCCESS,
         (Ok(()), Err(failure)) => failure,
-        (Err(error), _) => store::ctl::Failure::error(format!("{error:#}")),
+        (Err(error), _) => pintle_etcdctl::Failure::error(format!("{error:#}")),
     };
     if !failure.text.is_empty() {
         eprintln!("Error: {}", failure.text);
@@ -310,7 +294,7 @@ fn run_client(run: impl Future<Output = store::ctl::Done>, log_level: Option<Str
 
 fn run(cli: Cli) -> Result<()> {
     let daemon = matches!(cli.command, Command::Server(_) | Command::Agent(_));
-    let balancer = matches!(cli.command, Command::Cluster(cluster::ClusterCommand::Balance(_)));
+    let balancer = matches!(cli.command, Command::Cluster(ClusterCommand::Balance(_)));
     // A benchmark must stop its processes and remove its data even if its output pipe closes.
     let bench = matches!(cli.command, Command::Bench(_));
     // A browser that disconnects must not kill the relay.
@@ -407,7 +391,7 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Upgrade(command) => admin::upgrade::run(command).await,
         Command::SupportBundle(args) => admin::support::run(args).await,
         Command::Agent(args) => agent::run(args).await,
-        Command::Cluster(command) => cluster::run(command, templates::TEMPLATES).await,
+        Command::Cluster(command) => pintle_local::run(command, templates::TEMPLATES).await,
         Command::Status(args) => status::run(args).await,
         Command::Dashboard(args) => dashboard::run(args).await,
         Command::Why(args) => why::run(args).await,
@@ -416,7 +400,7 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Kubeconfig(args) => kubeconfig::run(args),
         Command::Token(command) => token::run(command).await,
         Command::Images(command) => images::run(command).await,
-        Command::Bench(command) => bench::run(command, templates::TEMPLATES).await,
+        Command::Bench(command) => pintle_bench::run(command, templates::TEMPLATES).await,
         Command::Store(_)
         | Command::Init(_)
         | Command::Completion { .. }

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use pintle_base::clock;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::plain;
+use pintle_common::wire::{self, ClusterStatus};
+use pintle_local::control;
+use pintle_local::state::{DEFAULT, Layout, command};
 
 use crate::access::AccessArgs;
-use crate::admin::wire::{self, ClusterStatus};
 use crate::admin::{Admin, report};
-use crate::cluster::control;
-use crate::cluster::state::{DEFAULT, Layout, command};
-use crate::exit::{self, Exit};
 use crate::install::{self, Installation};
-use crate::output::plain;
 
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -1,10 +1,10 @@
 //! Completes the settings that local clusters and benchmarks choose into the configuration files of servers and agents.
 
 use anyhow::{Context, Result};
+use pintle_local::templates::{AgentSettings, ServerSettings, Templates};
 use serde_json::Value;
 
 use crate::agent::AgentConfig;
-use crate::cluster::templates::{AgentSettings, ServerSettings, Templates};
 use crate::networks::NodeAddresses;
 use crate::server::ServerConfig;
 
@@ -56,7 +56,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::cluster::settings::{OF_SERVER, update};
+    use pintle_local::settings::{OF_SERVER, update};
 
     #[test]
     fn what_a_user_changed_stays_and_what_the_cluster_decides_follows_it() {

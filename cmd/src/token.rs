@@ -6,18 +6,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use http::Method;
 use pintle_api::tokens::bootstrap::{SINGLE_USE, USED_BY};
+use pintle_common::admin_client::{self, administrator, refused};
+use pintle_common::exit::{self, Exit};
+use pintle_common::https::Https;
+use pintle_common::join_token::{FOR_SERVERS, SECRETS, TokenOptions, create_with, field, id_of, secret_path};
+use pintle_common::pki::{self, Authority};
+use pintle_common::wire;
+use pintle_local::state::{DEFAULT, Layout};
 use pintle_why::Refusal;
 use serde_json::{Value, json};
 
 use crate::access::{Access, AccessArgs};
-use crate::admin::wire;
-use crate::admin_client::{self, administrator, refused};
-use crate::cluster::state::{DEFAULT, Layout};
-use crate::exit::{self, Exit};
-use crate::https::Https;
 use crate::install::Installation;
-use crate::join_token::{FOR_SERVERS, SECRETS, TokenOptions, create_with, field, id_of, secret_path};
-use crate::pki::{self, Authority};
 
 const NODE_TTL: u64 = 24 * 3600;
 /// Short, since such a token yields all keys of the cluster.

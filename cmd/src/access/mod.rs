@@ -24,6 +24,8 @@ use kube::client::ConfigExt;
 use kube::config::{Config, KubeConfigOptions, Kubeconfig};
 use pintle_base::clock;
 use pintle_client::remote::unverified::AnyServer;
+use pintle_common::exit::{self, Exit};
+use pintle_common::yaml;
 use pintle_why::{Refusal, Source};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -32,9 +34,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::exit::{self, Exit};
 use crate::init::{ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
-use crate::yaml;
 
 const CONNECT: Duration = Duration::from_secs(5);
 /// The timeout of one API request.
@@ -62,8 +62,10 @@ impl AccessArgs {
         Ok(match (&self.kubeconfig, listed) {
             (None, Some(paths)) if !paths.is_empty() => paths,
             (None, listed) => {
-                let (own, installed) =
-                    (crate::kubeconfig_file::default_path()?, Path::new(SERVICE_DIRECTORY).join(ADMIN_KUBECONFIG));
+                let (own, installed) = (
+                    pintle_common::kubeconfig_file::default_path()?,
+                    Path::new(SERVICE_DIRECTORY).join(ADMIN_KUBECONFIG),
+                );
                 vec![if listed.is_none() && !own.exists() && installed.exists() { installed } else { own }]
             }
             (Some(path), _) => vec![path.clone()],

@@ -115,8 +115,8 @@ mod tests {
 
     use super::super::{Access, AccessArgs};
     use super::*;
-    use crate::kubeconfig_file;
-    use crate::pki::{Authority, Subject};
+    use pintle_common::kubeconfig_file;
+    use pintle_common::pki::{Authority, Subject};
 
     const NOTHING: &str = "";
     const HALF: &str = "HTTP/1.1 200 OK\r\ncontent-length: 7\r\n\r\n{\"a\"";

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use http::Method;
+use pintle_common::admin_client::segment;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::Format;
+use pintle_common::wire::{self, ClusterStatus};
 use serde_json::json;
 
-use super::wire::{self, ClusterStatus};
 use super::{Admin, print_table, report};
 use crate::access::AccessArgs;
-use crate::admin_client::segment;
-use crate::exit::{self, Exit};
-use crate::output::Format;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum MemberCommand {

@@ -7,7 +7,6 @@ pub(crate) mod rotate;
 pub(crate) mod support;
 pub(crate) mod upgrade;
 pub(crate) mod user;
-pub(crate) mod wire;
 
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -18,16 +17,16 @@ use http::Method;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use pintle_base::clock;
+use pintle_common::admin_client::refused;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::plain;
+use pintle_common::wire::{self, JobOutcome};
 use pintle_why::Refusal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt;
 
-use self::wire::JobOutcome;
 use crate::access::{Access, AccessArgs};
-use crate::admin_client::refused;
-use crate::exit::{self, Exit};
-use crate::output::plain;
 
 /// A running job sends a blank line more often than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

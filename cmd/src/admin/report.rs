@@ -1,10 +1,10 @@
 //! Presents a [`ClusterStatus`] to an operator: the member table and the problems that need attention.
 
 use jiff::{SignedDuration, Timestamp};
+use pintle_common::output::plain;
+use pintle_common::wire::{ClusterStatus, MemberStatus};
 
-use super::wire::{ClusterStatus, MemberStatus};
 use super::{ago, print_table};
-use crate::output::plain;
 
 const CA_NOTICE: SignedDuration = SignedDuration::from_hours(180 * 24);
 

@@ -7,18 +7,18 @@ use std::time::Duration;
 use anyhow::Result;
 use http::Method;
 use pintle_base::clock::{self, Instant};
+use pintle_common::exit::{self, Exit};
+use pintle_common::kubeconfig_file;
+use pintle_common::output::plain;
+use pintle_common::pki::rotation::KeyKind;
+use pintle_common::pki::{self, Leaf};
+use pintle_common::progress::{Output, Progress, Step};
+use pintle_common::wire::{self, Credentials, RotationRequest, RotationState, RotationStep};
 use serde_json::json;
 
-use super::wire::{self, Credentials, RotationRequest, RotationState, RotationStep};
 use super::{Admin, duration, summarize};
 use crate::access::AccessArgs;
-use crate::cluster::progress::{Output, Progress, Step};
-use crate::exit::{self, Exit};
 use crate::init;
-use crate::kubeconfig_file;
-use crate::output::plain;
-use crate::pki::rotation::KeyKind;
-use crate::pki::{self, Leaf};
 
 const POLL: Duration = Duration::from_millis(200);
 /// Client libraries read a pod's token again every minute.

@@ -11,15 +11,15 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use pintle_common::exit::{self, Exit};
+use pintle_common::progress::{Output, Progress};
+use pintle_common::wire;
+use pintle_local::state::{DEFAULT, Layout};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::wire;
 use crate::access::{Access, AccessArgs};
-use crate::cluster::progress::{Output, Progress};
-use crate::cluster::state::{DEFAULT, Layout};
 use crate::data_dir::Scratch;
-use crate::exit::{self, Exit};
 use crate::init::SERVICE_DIRECTORY;
 
 const LOG_BYTES: u64 = 20 << 20;
@@ -108,7 +108,7 @@ pub(crate) async fn run(args: SupportArgs) -> Result<()> {
     collector.add("errors.txt", Ok(errors.clone()))?;
     progress.done(step, &format!("{} files in all, {} missing", collector.files, errors.lines().count()));
 
-    let archive = crate::host::find("tar").context("`tar` is needed to create the archive; install it")?;
+    let archive = pintle_common::host::find("tar").context("`tar` is needed to create the archive; install it")?;
     let mut tar = Command::new(archive);
     output(tar.arg("-czf").arg(std::path::absolute(&file)?).arg("-C").arg(collector.scratch.join("")).arg("."))?;
     println!("{}", file.display());
@@ -165,7 +165,8 @@ fn collect_machine(collector: &mut Collector, layout: &Layout) -> Result<()> {
 /// Reads a configuration file and redacts its secrets. Serializing it again also drops its comments.
 fn configuration(path: &Path) -> Result<String> {
     // The parser's error would quote the file.
-    let mut settings = crate::yaml::document(&pintle_base::text::read(path)?).map_err(|_| anyhow!("not valid YAML"))?;
+    let mut settings =
+        pintle_common::yaml::document(&pintle_base::text::read(path)?).map_err(|_| anyhow!("not valid YAML"))?;
     for secret in ["/token", "/alerts/webhook"] {
         if let Some(value) = settings.pointer_mut(secret) {
             *value = json!("REDACTED");

@@ -2,11 +2,12 @@
 
 use anyhow::Result;
 use http::Method;
+use pintle_common::progress::{Output, Progress};
+use pintle_common::wire;
 use serde_json::json;
 
-use super::{Admin, wire};
+use super::Admin;
 use crate::access::AccessArgs;
-use crate::cluster::progress::{Output, Progress};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum UpgradeCommand {

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::Method;
+use pintle_common::admin_client::segment;
+use pintle_common::kubeconfig_file::Access;
+use pintle_common::pki::{Authority, Leaf};
+use pintle_common::wire::{self, Credentials, Lifetime, NewUser, UserEntry};
 use serde_json::{Value, json};
 
-use super::wire::{self, Credentials, Lifetime, NewUser, UserEntry};
 use super::{Admin, duration, print_table};
 use crate::access::AccessArgs;
-use crate::admin_client::segment;
 use crate::init::{self, ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
-use crate::kubeconfig_file::Access;
-use crate::pki::{Authority, Leaf};
 use crate::server::ServerConfig;
 
 #[derive(clap::Subcommand)]

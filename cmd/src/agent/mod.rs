@@ -16,6 +16,10 @@ use pintle_api::names;
 use pintle_api::quantity::Quantity;
 use pintle_base::task::Group;
 use pintle_base::text;
+use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime, node_names};
+use pintle_common::exit::{self, Exit};
+use pintle_common::yaml;
+use pintle_etcdctl::go::duration;
 use pintle_node::options::{INGRESS_PORT, MAX_PODS};
 use pintle_node::pods::admission::Allowed;
 use pintle_node::pressure::Soft;
@@ -27,11 +31,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::cni_dir::CONFLIST;
 use self::registration::CloudProvider;
 use crate::amounts::{self, Amount};
-use crate::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime, node_names};
-use crate::exit::{self, Exit};
 use crate::networks::{self, NodeAddresses};
-use crate::store::ctl::go::duration;
-use crate::yaml;
 
 /// Runs the agent until it receives a stop signal. Its containers keep running.
 pub async fn run(args: AgentArgs) -> Result<()> {
@@ -43,7 +43,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     }
     let shutdown = options.shutdown.clone();
     stop_timeout::warn_if_fixed(shutdown.periods.all);
-    crate::signals::stop_after(&group, async move {
+    pintle_common::signals::stop_after(&group, async move {
         if !shutdown.periods.all.is_zero() && is_shutting_down().await {
             stop_timeout::extend(shutdown.periods.all);
             shutdown.prepare().await;

@@ -6,17 +6,17 @@ use anyhow::{Context, Result};
 use http::Method;
 use jiff::Timestamp;
 use pintle_backup::name::BackupName;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::Format;
+use pintle_common::progress::{Output, Progress, megabytes};
+use pintle_common::wire::{self, BackupEntry, BackupList};
 use serde_json::json;
 
 use super::source::{self, SourceArgs};
 use super::{blocking, file, history};
 use crate::access::AccessArgs;
-use crate::admin::wire::{self, BackupEntry, BackupList};
 use crate::admin::{self, Admin};
-use crate::cluster::progress::{Output, Progress, megabytes};
 use crate::data_dir::Scratch;
-use crate::exit::{self, Exit};
-use crate::output::Format;
 use crate::server::ServerConfig;
 
 #[derive(clap::Subcommand)]

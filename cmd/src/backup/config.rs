@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use pintle_backup::{Bucket, Credentials, Target};
 use pintle_base::text;
+use pintle_common::pki;
 use serde::{Deserialize, Serialize};
 
 use crate::amounts::{self, Amount};
-use crate::pki;
 use crate::server::ServerConfig;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     fn plan(backup: &str) -> Result<Plan> {
-        Plan::of(&crate::yaml::settings(&format!("backup: {{{backup}}}"))?)
+        Plan::of(&pintle_common::yaml::settings(&format!("backup: {{{backup}}}"))?)
     }
 
     #[test]

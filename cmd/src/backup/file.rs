@@ -13,12 +13,12 @@ use jiff::Timestamp;
 use pintle_backup::name::{BackupName, Kind, Origin, SegmentName};
 use pintle_backup::{Secret, archive};
 use pintle_base::durable;
+use pintle_common::pki::Authority;
 use pintle_store::Store;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use crate::bundle::Bundle;
-use crate::pki::Authority;
 use crate::server::ServerConfig;
 
 /// Free space that backups leave to the store.

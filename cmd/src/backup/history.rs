@@ -10,9 +10,9 @@ use jiff::Timestamp;
 use pintle_backup::changes::{self, Change};
 use pintle_backup::name::{BackupName, CHANGES_DIR, SegmentName};
 use pintle_backup::{Secret, Target, archive};
+use pintle_common::exit::{self, Exit};
 
 use super::blocking;
-use crate::exit::{self, Exit};
 
 const PARALLEL_READS: usize = 8;
 

@@ -17,13 +17,13 @@ use pintle_backup::{Bucket, Target, retention};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::wire::{BackupEntry, BackupState};
 use pintle_store::Store;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::file::{self, Saved};
 use super::{Plan, blocking, history, shipper};
-use crate::admin::wire::{BackupEntry, BackupState};
 use crate::server::ServerConfig;
 
 /// The schedule follows the wall clock, which may jump, so it is rechecked this often.

@@ -12,6 +12,7 @@ use pintle_backup::changes::Change;
 use pintle_backup::name::SegmentName;
 use pintle_backup::{Secret, Target, retention};
 use pintle_base::clock;
+use pintle_common::pki::Authority;
 use pintle_proto::mvccpb::Event;
 use pintle_proto::mvccpb::event::EventType;
 use pintle_store::{WatchError, WatchOptions};
@@ -19,7 +20,6 @@ use tokio::sync::{oneshot, watch};
 
 use super::service::{Backups, Job, retries};
 use super::{blocking, file, history};
-use crate::pki::Authority;
 
 /// The longest that a change waits for its segment.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(4);

@@ -6,14 +6,14 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_backup::{Secret, Target};
 use pintle_base::text;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::Authority;
+use pintle_common::progress::{Progress, megabytes};
 
 use super::config::{DEFAULT_REGION, S3Config};
 use super::file::{self, Manifest};
 use super::{blocking, history};
-use crate::cluster::progress::{Progress, megabytes};
 use crate::data_dir::Scratch;
-use crate::exit::{self, Exit};
-use crate::pki::Authority;
 
 const SECRET_VARIABLE: &str = "PINTLE_BACKUP_SECRET";
 

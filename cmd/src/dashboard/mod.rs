@@ -17,7 +17,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::exit::{self, Exit};
 use pintle_dashboard::{API, PAGE};
+use pintle_etcdctl::go::duration;
 use pintle_why::Source;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -25,8 +27,6 @@ use tokio::sync::Semaphore;
 use self::login::Logins;
 use self::relay::Relay;
 use crate::access::{Access, AccessArgs};
-use crate::exit::{self, Exit};
-use crate::store::ctl::go::duration;
 
 /// The limit on concurrent connections. A browser opens six, plus one for each log and terminal.
 const CONNECTIONS: usize = 256;
@@ -71,7 +71,7 @@ pub async fn run(args: DashboardArgs) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
     let listener = listener.with_context(|| format!("listen at port {}; name another with --port", args.port))?;
     let (address, group) = (listener.local_addr()?, Group::new("dashboard"));
-    crate::signals::stop_on_signal(&group)?;
+    pintle_common::signals::stop_on_signal(&group)?;
     // Use the wall clock, because the monotonic clock stops while a laptop sleeps.
     let end = clock::wall() + args.ttl;
     let logins = Logins::new(end, move |code| println!("http://{address}{PAGE}/#login={code}"))?;

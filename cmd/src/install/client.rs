@@ -8,11 +8,10 @@ use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::Connection;
 use pintle_client::remote::{self, tls};
+use pintle_common::pki::{Authority, Subject};
+use pintle_common::wire::{self, ClusterStatus};
 use pintle_node::join::{self, Identity};
 use serde_json::Value;
-
-use crate::admin::wire::{self, ClusterStatus};
-use crate::pki::{Authority, Subject};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -74,7 +73,7 @@ impl NodeReady {
         let message = ready["message"].as_str().unwrap_or("it has not reported its status yet");
         Self {
             // Nodes write this text, and it is shown on an administrator's terminal.
-            problem: (ready["status"] != "True").then(|| crate::output::plain(message)),
+            problem: (ready["status"] != "True").then(|| pintle_common::output::plain(message)),
             heartbeat: ready["lastHeartbeatTime"].as_str().and_then(|time| time.parse().ok()),
         }
     }

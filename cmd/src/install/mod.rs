@@ -21,13 +21,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use pintle_common::exit::{self, Exit};
+use pintle_local::state::{DEFAULT, Layout};
 use pintle_node::{AgentOptions, RuntimeChoice};
 
 pub(crate) use self::steps::{InstallArgs, run};
 use self::systemd::Unit;
 use crate::agent::AgentConfig;
-use crate::cluster::state::{DEFAULT, Layout};
-use crate::exit::{self, Exit};
 use crate::init::SERVICE_DIRECTORY;
 use crate::server::ServerConfig;
 

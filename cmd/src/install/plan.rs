@@ -5,16 +5,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use pintle_common::exit::{self, Exit};
+use pintle_common::yaml;
 use serde_json::{Value, json};
 
 use super::{AGENT_CONFIG, Installation, MANIFESTS, SERVER_CONFIG, config_path};
 use crate::agent::AgentConfig;
-use crate::exit::{self, Exit};
 use crate::init::{self, SERVICE_DIRECTORY};
 use crate::join::{self, NewServerArgs};
 use crate::networks::{self, NodeAddresses};
 use crate::server::ServerConfig;
-use crate::yaml;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Role {

@@ -5,18 +5,18 @@ use std::time::Duration;
 use anyhow::Result;
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::admin_client::administrator;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::Authority;
+use pintle_common::wire::ClusterStatus;
 use pintle_node::join::Identity;
 
 use super::Installation;
 use super::client::{Client, NodeReady};
 use super::systemd::{self, Unit};
 use crate::admin::report;
-use crate::admin::wire::ClusterStatus;
-use crate::admin_client::administrator;
 use crate::agent::AgentConfig;
-use crate::config::MemberConfig;
-use crate::exit::{self, Exit};
-use crate::pki::Authority;
 use crate::server::ServerConfig;
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);

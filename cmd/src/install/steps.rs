@@ -7,6 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use pintle_base::task::Group;
 use pintle_base::{clock, text};
+use pintle_common::admin_client::administrator;
+use pintle_common::builtin_images;
+use pintle_common::exit::{self, Exit};
+use pintle_common::join_token::{self, ServerToken};
+use pintle_common::pki::{self, Authority, Subject};
+use pintle_common::progress::{Output, Progress, Step};
 use pintle_node::join::{self, Identity};
 use pintle_node::{AgentOptions, JoinError, RuntimeChoice};
 
@@ -15,15 +21,9 @@ use super::client::{Client, NodeReady};
 use super::plan::{self, Defaults, MachineArgs, Plan};
 use super::systemd::{self, Unit};
 use super::{AGENT_CONFIG, Installation, JOIN_TOKEN, MANIFESTS, SERVER_CONFIG, cluster_networks, config_path};
-use crate::admin_client::administrator;
 use crate::agent;
-use crate::builtin_images;
-use crate::cluster::progress::{Output, Progress, Step};
-use crate::exit::{self, Exit};
 use crate::init::{self, SERVICE_DIRECTORY};
 use crate::join::{Join, TokenArgs};
-use crate::join_token::{self, ServerToken};
-use crate::pki::{self, Authority, Subject};
 use crate::server::ServerConfig;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -8,11 +8,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use pintle_common::progress::{Output, Progress};
 
 use super::systemd::{self, Unit};
 use super::{AGENT_CONFIG, Installation, JOIN_TOKEN, MANIFESTS, SERVER_CONFIG, config_path};
 use crate::agent::{self, AgentConfig};
-use crate::cluster::progress::{Output, Progress};
 use crate::init::{ADMIN_KUBECONFIG, SERVICE_DIRECTORY};
 use crate::member;
 use crate::server::ServerConfig;

@@ -11,16 +11,16 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use http::Method;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::{Format, plain};
+use pintle_common::progress::periodic::Progress;
 use pintle_why::{Refusal, Source};
 use serde::Serialize;
 use serde_json::Value;
 
 use self::pods::{Placer, Pods};
 use crate::access::{Access, AccessArgs};
-use crate::bench::progress::Progress;
-use crate::exit::{self, Exit};
 use crate::manifests::{self, Manifest, text};
-use crate::output::{Format, plain};
 
 #[derive(clap::Args)]
 #[command(after_help = "Exit code 0 if everything would be taken and run, 5 if something would be refused or wait.")]

@@ -13,6 +13,8 @@ use pintle_api::selector::Labels;
 use pintle_base::clock;
 use pintle_base::task::Group;
 use pintle_client::Reflectors;
+use pintle_common::output::plain;
+use pintle_common::progress::periodic::during;
 use pintle_scheduler::config::Configuration;
 use pintle_scheduler::published;
 use pintle_scheduler::trial::Trial;
@@ -22,9 +24,7 @@ use serde_json::{Value, json};
 
 use super::segment;
 use crate::access::Access;
-use crate::bench::progress::during;
 use crate::manifests::{self, Manifest, text};
-use crate::output::plain;
 
 /// The maximum number of simulated pods per workload, which is upstream's limit for a whole cluster.
 const TRIED: usize = 150_000;

@@ -8,6 +8,8 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use pintle_backup::name::Kind;
 use pintle_backup::{Secret, Target};
+use pintle_common::exit::{self, Exit};
+use pintle_common::progress::Progress;
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 
@@ -16,9 +18,7 @@ use super::{RestoreArgs, replica, snapshot};
 use crate::backup::file::{self, Manifest};
 use crate::backup::source::{self, Source};
 use crate::backup::{Plan, blocking, history};
-use crate::cluster::progress::Progress;
 use crate::data_dir::Scratch;
-use crate::exit::{self, Exit};
 use crate::member;
 
 struct Restore<'a> {

@@ -11,18 +11,18 @@ use futures::future::join_all;
 use nix::fcntl::Flock;
 use pintle_backup::Target;
 use pintle_base::clock;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::{self, Authority};
+use pintle_common::progress::{Output, Progress};
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 
 use super::snapshot;
 use crate::backup::{Plan, blocking, history};
 use crate::bundle::Bundle;
-use crate::cluster::progress::{Output, Progress};
-use crate::config::MemberConfig;
 use crate::data_dir::{self, Scratch, Stamp};
-use crate::exit::{self, Exit};
 use crate::join::NewServerArgs;
-use crate::pki::{self, Authority};
 use crate::server::{self, ServerConfig};
 use crate::{init, member};
 

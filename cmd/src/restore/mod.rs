@@ -10,13 +10,13 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use jiff::Timestamp;
+use pintle_common::exit::{self, Exit};
+use pintle_common::progress::{Output, Progress};
+use pintle_common::wire::{self, Action, NamespaceRestore, RestoreReport, RestoredObject};
 
 use crate::access::AccessArgs;
-use crate::admin::wire::{self, Action, NamespaceRestore, RestoreReport, RestoredObject};
 use crate::admin::{self, Admin};
 use crate::backup::source::SourceArgs;
-use crate::cluster::progress::{Output, Progress};
-use crate::exit::{self, Exit};
 use crate::join::NewServerArgs;
 
 #[derive(clap::Args)]

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::{TryStreamExt, stream};
 use pintle_apiserver::authz::SERVERS;
 use pintle_base::task::Group;
+use pintle_common::pki::{Authority, LEAF_LIFETIME};
 use pintle_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
@@ -19,7 +20,6 @@ use pintle_store::{Store, StoreOptions};
 
 use crate::backup::blocking;
 use crate::member;
-use crate::pki::{Authority, LEAF_LIFETIME};
 use crate::server::identity::Identity;
 
 const NAME: &str = "restore";

@@ -4,13 +4,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::Authority;
 use pintle_raft::offline::Founding;
 use pintle_raft::{LogId, Peer};
 use pintle_store::snapshot::{self, RestoreOptions, Restored};
 use serde_json::Value;
-
-use crate::exit::{self, Exit};
-use crate::pki::Authority;
 
 const SYSTEM_NAMESPACE: &[u8] = b"/registry/namespaces/kube-system";
 const PUBLISHED_CA: &[u8] = b"/registry/configmaps/kube-system/kube-root-ca.crt";

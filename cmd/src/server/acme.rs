@@ -4,10 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use pintle_common::pki;
 use pintle_controllers::acme::Authority;
 use serde::{Deserialize, Serialize};
-
-use crate::pki;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 

@@ -10,12 +10,12 @@ use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use pintle_api::family::Family;
 use pintle_api::names;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
 use pintle_controllers::node_ipam::plan::Range;
 use pintle_raft as raft;
 
 use super::{NODE_BLOCK, ServerConfig};
-use crate::config::MemberConfig;
-use crate::exit::{self, Exit};
 use crate::{member, networks};
 
 /// The prefix lengths that the API server accepts for the Service CIDR.

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use pintle_apiserver::webhook::Receiver;
+use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, MemberConfig};
+use pintle_common::exit::{self, Exit};
+use pintle_common::yaml;
 use serde::{Deserialize, Serialize};
 
 use super::acme::Acme;
@@ -14,9 +17,6 @@ use super::security::Security;
 use super::{api_address, check, records};
 use crate::amounts::{self, Amount};
 use crate::backup::BackupConfig;
-use crate::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, MemberConfig};
-use crate::exit::{self, Exit};
-use crate::yaml;
 
 pub(crate) const SHARED_SETTINGS: [&str; 3] = ["service-cidr", "cluster-cidr", "cluster-domain"];
 const CONFIRM_UPGRADE_AFTER: Duration = Duration::from_secs(7 * 86_400);

@@ -11,16 +11,17 @@ use anyhow::Result;
 use futures::future::join_all;
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki;
 use pintle_raft as raft;
 use pintle_store::snapshot::{RAFT_DIR, STATE_DIR};
 use pintle_store::{AutoCompaction, Store, StoreOptions};
 
 use super::identity::Identity;
 use super::{ServerConfig, shared};
-use crate::config::MemberConfig;
 use crate::data_dir::Stamp;
-use crate::exit::{self, Exit};
-use crate::{backup, member, pki};
+use crate::{backup, member};
 
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
 /// A server that responds may not have heard of a new member yet.

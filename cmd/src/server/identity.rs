@@ -11,10 +11,9 @@ use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use pintle_base::clock;
 use pintle_base::current::Current;
+use pintle_common::https::Https;
+use pintle_common::pki::{Authority, Leaf, Subject};
 use pintle_proto::etcdserverpb::StatusResponse;
-
-use crate::https::Https;
-use crate::pki::{Authority, Leaf, Subject};
 
 /// A server that takes longer counts as down.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -185,7 +184,7 @@ mod tests {
     fn a_certificate_is_renewed_when_the_clock_is_set_back() {
         let directory = tempfile::tempdir().expect("tempdir");
         let authority = Authority::load_or_create(directory.path(), "test").expect("create");
-        let lifetime = crate::pki::LEAF_LIFETIME;
+        let lifetime = pintle_common::pki::LEAF_LIFETIME;
         let identity = Identity::new(authority, "s1".to_owned(), "o", Vec::new(), lifetime).expect("made");
         let first = identity.leaf();
         for (was_ahead, is_renewed) in [(60, false), (86_400, true)] {

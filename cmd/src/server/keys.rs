@@ -14,15 +14,15 @@ use pintle_apiserver::ApiServer;
 use pintle_backup::{Secret, archive};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::kubeconfig_file;
+use pintle_common::pki::rotation::{KeyKind, NewKey};
+use pintle_common::pki::{self, Authority};
 use pintle_controllers::{KeyUpdates, csr};
 use serde::{Deserialize, Serialize};
 
 use super::Parts;
 use crate::backup::blocking;
 use crate::init::ADMIN_KUBECONFIG;
-use crate::kubeconfig_file;
-use crate::pki::rotation::{KeyKind, NewKey};
-use crate::pki::{self, Authority};
 
 const RETRY: Duration = Duration::from_secs(2);
 

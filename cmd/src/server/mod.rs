@@ -31,6 +31,8 @@ use pintle_apiserver::types::{MASTERS, PeerServer, ServiceAccountConfig};
 use pintle_apiserver::{ApiServer, UserInfo};
 use pintle_base::task::Group;
 use pintle_client::{Clients, LeaderGate, Leadership, Recorder, Reflectors};
+use pintle_common::config::MemberConfig;
+use pintle_common::pki::{self, Authority, LEAF_LIFETIME};
 use pintle_controllers::KeyUpdates;
 use pintle_controllers::load_balancer::{Source, pool::Pool};
 use pintle_controllers::node_ipam::plan::Range;
@@ -42,8 +44,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::backup::Backups;
-use crate::config::MemberConfig;
-use crate::pki::{self, Authority, LEAF_LIFETIME};
 use crate::{VERSION, data_dir, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
@@ -126,7 +126,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let client_listener = member::listen(config.listen_client)?;
 
     let server = Group::new("server");
-    crate::signals::stop_on_signal(&server)?;
+    pintle_common::signals::stop_on_signal(&server)?;
     let retention = config.records()?;
     let records = Records::new(config.data_dir.join("records"), retention.clone());
     let audit_sink = Arc::clone(&records);

@@ -18,6 +18,7 @@ use pintle_apiserver::types::{Request, Response};
 use pintle_apiserver::webhook::Receiver;
 use pintle_apiserver::{ApiServer, UserInfo, negotiate};
 use pintle_base::clock;
+use pintle_common::pki;
 use pintle_proto::etcdserverpb::AlarmType;
 use pintle_records::{Certificate, Cluster, Health, LEAST_BYTES, Member, Options, PATHS, Records, Target};
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use super::Parts;
 use super::dashboard::Visitor;
 use crate::amounts::{self, Amount};
-use crate::pki;
 
 /// Seconds before expiry at which an alert fires for the cluster's CA, and for a certificate that the server should
 /// have renewed.

@@ -222,9 +222,10 @@ mod tests {
 
     #[test]
     fn a_flag_goes_over_the_file() {
-        let file: Security =
-            crate::yaml::settings("encryption-provider-config: a\nencryption-provider-config-automatic-reload: true")
-                .expect("settings");
+        let file: Security = pintle_common::yaml::settings(
+            "encryption-provider-config: a\nencryption-provider-config-automatic-reload: true",
+        )
+        .expect("settings");
         let flags = Security { encryption_provider_config: Some("b".into()), ..Security::default() };
         let both = flags.over(&file).expect("merged");
         assert_eq!(both.encryption_provider_config, Some("b".into()));

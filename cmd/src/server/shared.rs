@@ -23,6 +23,8 @@ use pintle_apiserver::encryption::{Encryption, NO_KEY};
 use pintle_apiserver::skew;
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
+use pintle_common::exit::{self, Exit};
+use pintle_common::wire::BackupState;
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pintle_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
@@ -35,9 +37,7 @@ use tokio::sync::watch;
 
 use super::keys::{KeyState, Rotation};
 use super::{Parts, ServerConfig};
-use crate::admin::wire::BackupState;
 use crate::data_dir::FORMAT;
-use crate::exit::{self, Exit};
 
 const PREFIX: &str = "/pintle/cluster/";
 const PREFIX_END: &str = "/pintle/cluster0";

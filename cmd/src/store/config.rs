@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use pintle_common::go_duration::duration;
 use pintle_store::auth::{JwtOptions, TokenOptions};
 use pintle_store::etcd::Http2;
 use pintle_store::{AuditOptions, AutoCompaction};
@@ -14,7 +15,6 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::flags::FlagValues;
 use super::tls::Files;
-use crate::go_duration::duration;
 
 /// `http://host:port` or `https://host:port`.
 #[derive(Clone, Debug, PartialEq, Eq)]

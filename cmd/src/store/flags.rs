@@ -9,10 +9,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use pintle_common::go_duration::duration;
+use pintle_common::yaml;
 use serde_json::Value;
-
-use crate::go_duration::duration;
-use crate::yaml;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

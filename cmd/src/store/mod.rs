@@ -1,7 +1,6 @@
 //! `pintle store`: the store as a standalone etcd replacement, with its server and its client commands.
 
 mod config;
-pub mod ctl;
 mod flags;
 mod join;
 pub mod migrate;
@@ -12,15 +11,16 @@ pub mod verify;
 
 use anyhow::{Result, bail};
 use pintle_base::telemetry;
+use pintle_etcdctl::grammar;
 
 /// The start of the version line that etcd's wrappers look for. The emulated etcd version follows it.
 const VERSION_LINE: &str = "etcd Version: ";
 
 #[derive(clap::Args)]
-#[command(after_help = ctl::grammar::EXAMPLES)]
+#[command(after_help = grammar::EXAMPLES)]
 pub struct StoreArgs {
     #[command(flatten)]
-    pub globals: ctl::grammar::Globals,
+    pub globals: grammar::Globals,
     #[command(subcommand)]
     pub command: StoreCommand,
 }
@@ -40,7 +40,7 @@ pub enum StoreCommand {
     #[command(after_help = verify::HELP)]
     Verify(verify::VerifyArgs),
     #[command(flatten)]
-    Client(Box<ctl::grammar::Command>),
+    Client(Box<grammar::Command>),
 }
 
 /// The action that an etcd command line requests.

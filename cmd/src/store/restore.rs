@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use pintle_etcdctl::grammar::RestoreArgs;
 use pintle_raft::LogId;
 use pintle_raft::offline::Founding;
 use pintle_store::snapshot::{RestoreOptions, Restored, restore};
 
 use super::config::Config;
-use super::ctl::grammar::RestoreArgs;
 use super::flags::FlagValues;
 use super::join;
 

@@ -44,7 +44,7 @@ pub async fn run(config: Config) -> Result<()> {
         listeners.push((member::listen(url.address()?)?, clients.clone().filter(|_| url.tls), kind));
     }
     let server = Group::new("store");
-    crate::signals::stop_on_signal(&server)?;
+    pintle_common::signals::stop_on_signal(&server)?;
     let consensus = Group::new("consensus");
     let raft_dir = config.data_dir.join(RAFT_DIR);
     if config.force_new_cluster {

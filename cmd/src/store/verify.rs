@@ -6,14 +6,15 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use ::pintle_etcdctl;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use pintle_etcdctl::grammar::Globals;
+use pintle_etcdctl::print::{self, Format};
+use pintle_etcdctl::{Done, Failure, go};
 use pintle_store::verify::{Verified, verify};
 use serde_json::json;
 
-use super::ctl::grammar::Globals;
-use super::ctl::print::{self, Format};
-use super::ctl::{self, Done, Failure, go};
 use crate::member::LOCK;
 
 /// The interval of progress reports. Shorter runs print none.
@@ -41,7 +42,7 @@ pub struct VerifyArgs {
 }
 
 pub async fn run(globals: Globals, args: VerifyArgs) -> Done {
-    let settings = ctl::settings(globals)?;
+    let settings = pintle_etcdctl::settings(globals)?;
     let show: fn(&Path, &Verified) -> String = match settings.format {
         Format::Simple => simple,
         Format::Json => as_json,

@@ -7,11 +7,12 @@ mod nodes;
 use std::fmt::Write as _;
 
 use anyhow::Result;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::{Format, plain};
+use pintle_common::progress::periodic::during;
 use pintle_why::{Explanation, Kind, Subject, Verdict};
 
 use crate::access::{Access, AccessArgs};
-use crate::exit::{self, Exit};
-use crate::output::{Format, plain};
 
 #[derive(clap::Args)]
 #[command(
@@ -48,7 +49,7 @@ pub async fn run(args: WhyArgs) -> Result<()> {
     if args.nodes && subject.kind != Kind::Pod {
         return Err(exit::with(Exit::Usage, "--nodes is for a pod, such as: pintle why pod/web-0 --nodes".to_owned()));
     }
-    let explained = crate::bench::progress::during("reading the cluster", pintle_why::explain(&access, &subject)).await;
+    let explained = during("reading the cluster", pintle_why::explain(&access, &subject)).await;
     let explanation = explained.map_err(|refusal| match refusal.code {
         404 if !subject.namespace.is_empty() => {
             exit::with(Exit::NotFound, format!("the namespace {namespace} has no {subject}; name another with -n"))

@@ -6,12 +6,12 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Pod;
+use pintle_common::output::{Format, plain};
 use pintle_scheduler::cycle::Verdict;
 use pintle_scheduler::plugins::PLACEMENT;
 use serde::Serialize;
 
 use crate::access::Access;
-use crate::output::{Format, plain};
 
 /// The number of feasible nodes in the table, and of nodes named per rejection reason. JSON has all.
 const SHOWN: usize = 10;

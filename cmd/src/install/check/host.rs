@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use pintle_base::clock;
+use pintle_common::host;
 
 use super::{Outcome, install_command};
-use crate::host;
 use crate::install::systemd::{self, Unit};
 
 /// Every write waits for an fsync. etcd recommends the same bound for its log.

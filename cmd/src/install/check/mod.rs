@@ -10,14 +10,14 @@ use std::fmt;
 
 use anyhow::Result;
 use clap::ValueEnum;
+use pintle_common::exit::{self, Exit};
+use pintle_common::host::find;
 use pintle_node::RuntimeChoice;
 
 use super::Installation;
 use super::plan::{self, Defaults, MachineArgs, Plan};
 use super::systemd::Unit;
 use crate::agent;
-use crate::exit::{self, Exit};
-use crate::host::find;
 
 #[derive(clap::Args)]
 #[command(after_help = "Exit code 0 if no check fails, 5 otherwise.")]

@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use ipnet::IpNet;
 use pintle_api::family;
+use pintle_common::host;
 use pintle_node::AgentOptions;
 
 use super::Outcome;
-use crate::host;
 use crate::install::systemd::Unit;
 use crate::networks;
 use crate::server::ServerConfig;

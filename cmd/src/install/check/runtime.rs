@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pintle_common::host;
 use pintle_node::containerd::CNI_BIN_DIRS;
 use pintle_node::runtime::{CriRuntime, Runtime as _};
 
 use super::{Outcome, install_command};
 use crate::agent::CONFLIST;
-use crate::host;
 
 const CONTAINERD_CONFIG: &str = "/etc/containerd/config.toml";
 const PLUGINS: [&str; 3] = ["bridge", "host-local", "loopback"];

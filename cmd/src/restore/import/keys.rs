@@ -5,10 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use pintle_base::text;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::{self, Authority};
 use x509_parser::extensions::GeneralName;
-
-use crate::exit::{self, Exit};
-use crate::pki::{self, Authority};
 
 /// The names of a distribution's files.
 struct Layout {

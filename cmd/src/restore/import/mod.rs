@@ -14,6 +14,8 @@ use anyhow::{Context, Result};
 use ipnet::IpNet;
 use pintle_apiserver::encryption::Encryption;
 use pintle_base::task::Group;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::plain;
 use serde_json::json;
 
 use self::objects::{Converted, Networks};
@@ -21,10 +23,8 @@ use super::destination::{Destination, Loaded};
 use super::replica;
 use crate::backup::blocking;
 use crate::bundle::Bundle;
-use crate::exit::{self, Exit};
 use crate::join::NewServerArgs;
 use crate::networks;
-use crate::output::plain;
 use crate::server::ServerConfig;
 
 /// Keys that the report names for each reason.

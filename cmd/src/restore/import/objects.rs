@@ -95,7 +95,7 @@ impl Networks {
         match key {
             "/registry/configmaps/kube-system/kubeadm-config" => {
                 let text = object["data"]["ClusterConfiguration"].as_str().unwrap_or_default();
-                let networking = crate::yaml::document(text).unwrap_or_default()["networking"].clone();
+                let networking = pintle_common::yaml::document(text).unwrap_or_default()["networking"].clone();
                 for (ours, theirs) in
                     [("service-cidr", "serviceSubnet"), ("cluster-cidr", "podSubnet"), ("cluster-domain", "dnsDomain")]
                 {

@@ -6,10 +6,10 @@ use axum::body::Body;
 use pintle_api::status::Status;
 use pintle_apiserver::types::Response;
 use pintle_backup::name::BackupName;
+use pintle_common::wire::BackupList;
 use tokio_util::io::ReaderStream;
 
 use super::{Routes, internal, not_found, streamed};
-use crate::admin::wire::BackupList;
 use crate::backup;
 
 impl Routes {

@@ -10,15 +10,15 @@ use pintle_api::{kinds, names};
 use pintle_apiserver::cache::Object;
 use pintle_apiserver::{UserInfo, skew};
 use pintle_base::rng;
+use pintle_common::config::MemberConfig;
+use pintle_common::pki;
+use pintle_common::wire::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use pintle_raft::{ChangeError, PeerStatus};
 
 use super::rotation::agent_version;
 use super::{Routes, conflict, internal, no_quorum, not_found};
-use crate::admin::wire::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use crate::bundle::Bundle;
-use crate::config::MemberConfig;
 use crate::data_dir::FORMAT;
-use crate::pki;
 use crate::server::config::SHARED_SETTINGS;
 use crate::server::shared::SETTINGS;
 use crate::server::{ServerConfig, check, upgrade};

@@ -1,4 +1,4 @@
-//! The routes of the administration API, on the API's port. [`crate::admin::wire`] lists them.
+//! The routes of the administration API, on the API's port. [`pintle_common::wire`] lists them.
 //!
 //! Invariant: a request is authorized by RBAC as one for a non-resource URL, which by default only `cluster-admin` may
 //! use. The exceptions are a join, which a server's token authorizes, and the CA certificates, which are public.
@@ -26,6 +26,8 @@ use pintle_apiserver::types::{Request, Response};
 use pintle_apiserver::{ApiServer, UserInfo, negotiate};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::admin_client::segment;
+use pintle_common::wire::{self, JobOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -33,8 +35,6 @@ use tokio::sync::oneshot;
 use tower::ServiceExt;
 
 use super::{Parts, upgrade};
-use crate::admin::wire::{self, JobOutcome};
-use crate::admin_client::segment;
 
 const REQUEST_BYTES: usize = 64 << 10;
 /// The size limit of a Kubernetes API response: one object, or the bindings of all users.

@@ -9,12 +9,12 @@ use http::Method;
 use pintle_api::status::Status;
 use pintle_api::tokens::bootstrap::USER_PREFIX;
 use pintle_apiserver::UserInfo;
+use pintle_common::join_token::{self, ServerToken};
+use pintle_common::wire::Lifetime;
 use ring::hmac;
 use serde_json::Value;
 
 use super::{Routes, forbidden, internal};
-use crate::admin::wire::Lifetime;
-use crate::join_token::{self, ServerToken};
 
 impl Routes {
     pub(super) async fn create_token(&self, lifetime: Lifetime) -> Result<String, Status> {

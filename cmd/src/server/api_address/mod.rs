@@ -14,10 +14,10 @@ use anyhow::{Context, Result, bail, ensure};
 use ipnet::IpNet;
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::exit::{self, Exit};
 use pintle_raft as raft;
 
 use super::ServerConfig;
-use crate::exit::{self, Exit};
 use crate::networks;
 
 const LEASE_SECONDS: u32 = 3;

@@ -1,13 +1,12 @@
 //! The source's users and roles. They are not copied, since passwords cannot be read; the report lists the commands
 //! that recreate them.
 
+use pintle_etcdctl::client::{CallError, Client};
+use pintle_etcdctl::go;
 use pintle_proto::authpb::{Permission, Role, User};
 use pintle_proto::etcdserverpb as e;
 use pintle_store::bolt::{Bolt, BoltError};
 use prost::Message;
-
-use crate::store::ctl::client::{CallError, Client};
-use crate::store::ctl::go;
 
 /// The maximum number of users, and of roles, that are listed.
 const MAX_LISTED: usize = 1000;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pintle_etcdctl::{Failure, go};
 use pintle_proto::mvccpb::KeyValue;
 use pintle_store::bolt::{Bolt, BoltError};
 use prost::Message;
@@ -16,7 +17,6 @@ use tokio::sync::mpsc;
 
 use super::auth::Auth;
 use super::source::{Lease, Outline, PAGE_BYTES, Page};
-use crate::store::ctl::{Failure, go};
 
 /// The length of an encoded revision: main revision, `_` and sub revision. A tombstone has one more byte.
 const REVISION: usize = 17;

@@ -17,13 +17,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use ::pintle_etcdctl;
 use pintle_base::clock;
+use pintle_etcdctl::grammar::Globals;
+use pintle_etcdctl::print::{self, Format};
+use pintle_etcdctl::settings::{Settings, TlsFiles, user};
+use pintle_etcdctl::{Done, Failure, go};
 use tokio::sync::mpsc;
 
-use super::ctl::grammar::Globals;
-use super::ctl::print::{self, Format};
-use super::ctl::settings::{Settings, TlsFiles, user};
-use super::ctl::{self, Done, Failure, go};
 use report::Report;
 use source::Source;
 use target::{Mode, Target};
@@ -99,7 +100,7 @@ pub async fn run(mut globals: Globals, args: MigrateArgs) -> Done {
         }
         globals.endpoints = Some(to.clone());
     }
-    let settings = ctl::settings(globals)?;
+    let settings = pintle_etcdctl::settings(globals)?;
     if !matches!(settings.format, Format::Simple | Format::Json) {
         return Err(Failure::bad_feature("migrate reports as simple or json"));
     }

@@ -3,11 +3,11 @@
 use std::fmt::Write;
 use std::time::Duration;
 
+use pintle_etcdctl::go;
 use serde_json::json;
 
 use super::source::Outline;
 use super::target::{Before, Leases, Sum, Written};
-use crate::store::ctl::go;
 
 pub struct Report {
     pub to: String,

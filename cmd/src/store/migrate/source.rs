@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use pintle_etcdctl::Failure;
+use pintle_etcdctl::client::{CallError, Client};
+use pintle_etcdctl::settings::Settings;
 use pintle_proto::etcdserverpb as e;
 use pintle_proto::mvccpb::KeyValue;
 use tokio::sync::mpsc;
@@ -12,9 +15,6 @@ use tokio::sync::mpsc;
 use super::auth::Auth;
 use super::file::File;
 use super::{MigrateArgs, source_settings};
-use crate::store::ctl::Failure;
-use crate::store::ctl::client::{CallError, Client};
-use crate::store::ctl::settings::Settings;
 
 /// Keys of the first page; later ones grow towards [`PAGE_BYTES`].
 const FIRST_KEYS: i64 = 16;

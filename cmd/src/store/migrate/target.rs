@@ -8,6 +8,10 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pintle_base::clock;
+use pintle_etcdctl::client::{CallError, Client, lost};
+use pintle_etcdctl::rpc::Request as Call;
+use pintle_etcdctl::settings::Settings;
+use pintle_etcdctl::{Failure, go};
 use pintle_proto::etcdserverpb as e;
 use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::mvccpb::KeyValue;
@@ -16,11 +20,6 @@ use tokio::task::JoinSet;
 
 use super::Progress;
 use super::source::{LEASES_AT_ONCE, Lease, Page, Pages, failed};
-use crate::store::ctl::Failure;
-use crate::store::ctl::client::{CallError, Client, lost};
-use crate::store::ctl::go;
-use crate::store::ctl::rpc::Request as Call;
-use crate::store::ctl::settings::Settings;
 
 /// The bytes of keys and values in one transaction, unless one pair alone has more. It is well below etcd's default
 /// request limit.

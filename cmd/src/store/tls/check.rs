@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use pintle_base::text;
+use pintle_common::pki;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -18,7 +19,6 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName,
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::files::Allowed;
-use crate::pki;
 
 /// Serial numbers without leading zeros.
 #[derive(Debug, Default)]

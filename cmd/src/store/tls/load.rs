@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use pintle_base::{clock, text};
 use pintle_client::remote::unverified::AnyServer;
+use pintle_common::pki;
 use rustls::client::WebPkiServerVerifier;
 use rustls::crypto::{CryptoProvider, ring as provider};
 use rustls::server::WebPkiClientVerifier;
@@ -19,7 +20,6 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::Files;
 use super::check::{Checked, Revoked, Rules};
 use super::files::Protocol;
-use crate::pki;
 
 /// The file size limit. Only the revocation list of a large CA comes near it.
 const FILE_BYTES: u64 = 16 << 20;

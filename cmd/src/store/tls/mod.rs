@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use pintle_base::current::Current;
+use pintle_common::pki;
 use pintle_raft as raft;
 use pintle_store::etcd;
 use rustls_pki_types::CertificateDer;
 
 pub use self::files::Files;
 use super::config::{Config, Url};
-use crate::pki;
 
 /// Returns the TLS configuration of the client listeners, or `None` if no URL is https.
 pub fn clients(config: &Config) -> Result<Option<etcd::Tls>> {

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use pintle_common::pki;
 
 use super::load;
-use crate::pki;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 

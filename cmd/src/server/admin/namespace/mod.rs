@@ -18,12 +18,12 @@ use pintle_apiserver::UserInfo;
 use pintle_apiserver::cache::layout;
 use pintle_apiserver::types::Response;
 use pintle_backup::Target;
+use pintle_common::admin_client::segment;
+use pintle_common::wire::{Action, NamespaceRestore, RestoreReport, RestoredObject};
 use serde_json::{Value, json};
 
 use self::plan::Old;
 use super::Routes;
-use crate::admin::wire::{Action, NamespaceRestore, RestoreReport, RestoredObject};
-use crate::admin_client::segment;
 use crate::backup::{self, history, source};
 use crate::data_dir::Scratch;
 

@@ -12,12 +12,12 @@ mod objects;
 
 use pintle_api::status::Status;
 use pintle_apiserver::types::PeerCerts;
+use pintle_common::pki::rotation::KeyKind;
+use pintle_common::pki::{self, Leaf};
+use pintle_common::wire::{Credentials, RotationRequest, RotationState, RotationStep};
 
 pub(super) use self::nodes::agent_version;
 use super::{Routes, conflict, internal, no_quorum};
-use crate::admin::wire::{Credentials, RotationRequest, RotationState, RotationStep};
-use crate::pki::rotation::KeyKind;
-use crate::pki::{self, Leaf};
 use crate::server::keys::{Phase, Rotation};
 use crate::server::shared::View;
 use crate::server::upgrade;

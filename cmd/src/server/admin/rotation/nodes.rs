@@ -4,13 +4,13 @@ use futures::future::try_join_all;
 use http::Method;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
+use pintle_common::admin_client::segment;
+use pintle_common::wire::{RotationState, RotationStep};
 use pintle_node::join::rotation::{COMPLETED, REQUESTED};
 use serde_json::{Value, json};
 
 use super::super::{Routes, conflict};
 use crate::admin::summarize;
-use crate::admin::wire::{RotationState, RotationStep};
-use crate::admin_client::segment;
 use crate::server::keys::{Phase, Rotation};
 
 const NODES: &str = "/api/v1/nodes";

@@ -10,13 +10,13 @@ use pintle_api::status::Status;
 use pintle_api::tokens::legacy::{SECRET_TYPE, TOKEN};
 use pintle_apiserver::UserInfo;
 use pintle_base::clock;
+use pintle_common::admin_client::segment;
+use pintle_common::wire::{RotationState, RotationStep};
 use pintle_proto::etcdserverpb::{PutRequest, RangeRequest};
 use pintle_proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
 use super::super::{Routes, internal, no_quorum};
-use crate::admin::wire::{RotationState, RotationStep};
-use crate::admin_client::segment;
 use crate::server::{keys, shared};
 
 const OBJECTS: Bytes = Bytes::from_static(b"/registry/");

@@ -1,0 +1,21 @@
+//! Code that the commands of `pintle` share with local clusters, benchmarks and the store's client: keys and
+//! certificates, kubeconfig files, join tokens, the administration API's types, exit codes and terminal output.
+//!
+//! This crate is part of the `pintle` binary, and has no stable API.
+
+pub mod admin_client;
+pub mod builtin_images;
+pub mod config;
+pub mod exit;
+pub mod go_duration;
+pub mod host;
+pub mod https;
+pub mod join_token;
+pub mod kubeconfig_file;
+pub mod output;
+pub mod pasted;
+pub mod pki;
+pub mod progress;
+pub mod signals;
+pub mod wire;
+pub mod yaml;

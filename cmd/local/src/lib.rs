@@ -1,0 +1,97 @@
+//! Local clusters: by default three servers and two nodes on one machine, for trying pintle out, for tests and for
+//! fault injection.
+//!
+//! This crate is part of the `pintle` binary, and has no stable API.
+
+mod balance;
+pub mod control;
+mod down;
+mod env;
+mod firewall;
+mod network;
+mod nodes;
+mod preflight;
+pub mod process;
+mod reservation;
+mod servers;
+pub mod settings;
+pub mod state;
+pub mod templates;
+mod up;
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use pintle_base::task::Group;
+use pintle_common::admin_client::administrator;
+use pintle_common::pki::Authority;
+
+use control::{KillArgs, StartArgs, StatusArgs};
+use down::DownArgs;
+use env::EnvArgs;
+use state::Layout;
+use templates::Templates;
+use up::UpArgs;
+
+pub use nodes::containerd_socket as node_socket;
+
+#[derive(clap::Subcommand)]
+pub enum ClusterCommand {
+    /// Start a cluster, or resume one that was stopped with `down --keep` or by a reboot
+    Up(UpArgs),
+    /// Stop a cluster and remove it
+    Down(DownArgs),
+    /// Show servers and nodes; exit code 5 if the cluster is not healthy
+    Status(StatusArgs),
+    /// List the clusters of this machine
+    List,
+    /// Send a signal to a server or node, to see how the cluster reacts
+    Kill(KillArgs),
+    /// Start a server or node that was killed
+    Start(StartArgs),
+    /// Add a server to the running cluster, and print its name
+    AddServer(servers::AddArgs),
+    /// Remove a server and its data; refused if the rest would have no quorum
+    RemoveServer(servers::RemoveArgs),
+    /// Print settings for etcdctl and kubectl:  eval "$(pintle cluster env)"
+    Env(EnvArgs),
+    /// Run the cluster's local load balancer (started by `up`)
+    #[command(hide = true)]
+    Balance(BalanceArgs),
+}
+
+#[derive(clap::Args)]
+pub struct BalanceArgs {
+    #[arg(long)]
+    name: String,
+}
+
+/// Runs one `pintle cluster` command.
+pub async fn run(command: ClusterCommand, templates: Templates) -> Result<()> {
+    match command {
+        ClusterCommand::Up(args) => up::run(args, templates).await,
+        ClusterCommand::Down(args) => down::run(args).await,
+        ClusterCommand::Status(args) => control::status(args).await,
+        ClusterCommand::List => control::list(),
+        ClusterCommand::Kill(args) => control::kill(args).await,
+        ClusterCommand::Start(args) => control::start(args, templates).await,
+        ClusterCommand::AddServer(args) => servers::add(args, templates).await,
+        ClusterCommand::RemoveServer(args) => servers::remove(args).await,
+        ClusterCommand::Env(args) => env::run(args),
+        ClusterCommand::Balance(args) => balance(&args.name).await,
+    }
+}
+
+async fn balance(name: &str) -> Result<()> {
+    let layout = Layout::of(name)?;
+    let state = layout.existing()?;
+    let pki = layout.pki();
+    let credentials = Arc::new(move || administrator(&Authority::load(&pki)?));
+    let servers = move || {
+        let state = layout.existing()?;
+        Ok(state.api_servers().map(|server| (server.api, process::Process::of(&layout, &server.name))).collect())
+    };
+    let group = Group::new("balancer");
+    pintle_common::signals::stop_on_signal(&group)?;
+    balance::run(state.balancer, servers, credentials, &group).await
+}

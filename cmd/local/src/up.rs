@@ -1,0 +1,500 @@
+//! `cluster up`: creates or resumes a local cluster, and waits until its nodes are Ready.
+//!
+//! Every step is idempotent: running processes stay and missing ones are started. A second `up` therefore changes
+//! nothing, and an `up` after a reboot resumes the same cluster with its data.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use nix::unistd::geteuid;
+use pintle_base::{clock, ports};
+use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime};
+use pintle_common::exit::{self, Exit};
+use pintle_common::https::Https;
+use pintle_common::join_token;
+use pintle_common::kubeconfig_file::{self, Access};
+use pintle_common::pki::{Authority, Leaf, Subject};
+use pintle_common::progress::{Output, Progress};
+use serde_json::Value;
+
+use super::firewall;
+use super::network;
+use super::nodes;
+use super::preflight;
+use super::process::{Process, Program};
+use super::settings;
+use super::state::{AgentState, ClusterState, Layout, ServerState};
+use super::templates::{ServerSettings, Templates};
+
+/// Name of the balancer's process and directory.
+pub const BALANCER: &str = "balancer";
+pub const MAX_SERVERS: u8 = 9;
+/// Name of the process of `--simulated-nodes`; its nodes are `sim-1` and so on.
+const SIMULATED: &str = "sim";
+/// Nodes for which the default pod range has a /24 each, less some for nodes that are replaced.
+const DEFAULT_RANGE_NODES: usize = 240;
+/// A pod CIDR for 16,384 nodes that overlaps neither the Service CIDR nor the bridge network.
+const LARGE_RANGE: &str = "10.128.0.0/10";
+/// The suffixes that dual stack adds to the pod and Service CIDRs.
+const PODS_V6: &str = ",fd70:244::/48";
+const SERVICES_V6: &str = ",fd70:96::/112";
+/// The polling interval.
+const POLL: Duration = Duration::from_millis(50);
+
+#[derive(clap::Args)]
+pub struct UpArgs {
+    /// Name of the cluster; its files, interfaces and kubeconfig context carry it
+    #[arg(long, default_value = "default")]
+    pub name: String,
+    /// Number of servers; use an odd number, and at least three to tolerate a failure
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_SERVERS)))]
+    pub servers: u8,
+    /// Number of nodes that run pods
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=200))]
+    pub agents: u8,
+    /// How nodes run pods; `cri` needs root, and the default without root is `simulated`
+    #[arg(long, value_enum)]
+    pub runtime: Option<Runtime>,
+    /// Additional simulated nodes, all in one process, for scale tests of servers, scheduler and controllers
+    #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=10_000))]
+    pub simulated_nodes: u16,
+    /// Give the pods, Services and nodes of a new cluster IPv6 addresses too
+    #[arg(long)]
+    pub dual_stack: bool,
+    /// Local port of the API, or a free one if it is taken; 0 picks free ports for all servers
+    #[arg(long, default_value_t = 6443)]
+    pub port: u16,
+    /// Give up when the cluster is not Ready after this many seconds
+    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+    pub wait: u64,
+    /// Do not touch the kubeconfig of the user; only <data>/admin.kubeconfig is written
+    #[arg(long)]
+    pub no_kubeconfig: bool,
+    /// Progress as lines of text or as JSON objects
+    #[arg(short, long, value_enum, default_value_t = Output::Text)]
+    pub output: Output,
+}
+
+pub async fn run(args: UpArgs, templates: Templates) -> Result<()> {
+    let layout = Layout::of(&args.name)?;
+    let progress = Progress::new(args.output);
+    progress.note(&format!(
+        "pintle {} (kubernetes v1.36, etcd api 3.5)     data {}",
+        env!("CARGO_PKG_VERSION"),
+        layout.root.display()
+    ));
+    let limit = Duration::from_secs(args.wait);
+    let up = Up { layout, progress, templates, binary: std::env::current_exe().context("find this binary")? };
+    let state = up.prepare(&args)?;
+    match clock::timeout(limit, up.bring_up(state, &args)).await {
+        Ok(result) => result,
+        Err(_) => Err(exit::with(
+            Exit::Unhealthy,
+            format!(
+                "not Ready after {} s; see the logs in {}, or wait longer with --wait",
+                limit.as_secs(),
+                up.layout.root.display()
+            ),
+        )),
+    }
+}
+
+struct Up {
+    layout: Layout,
+    progress: Progress,
+    templates: Templates,
+    binary: PathBuf,
+}
+
+impl Up {
+    /// The state to bring up: the recorded one, or a new one made from the arguments.
+    fn prepare(&self, args: &UpArgs) -> Result<ClusterState> {
+        let step = self.progress.begin("preflight");
+        let root = geteuid().is_root();
+        let mut state = match self.layout.load()? {
+            Some(state) => state,
+            None => {
+                let runtime = args.runtime.unwrap_or(if root { Runtime::Cri } else { Runtime::Simulated });
+                self.plan(args, runtime)?
+            }
+        };
+        if args.dual_stack && !state.cluster_cidr.ends_with(PODS_V6) {
+            let text = format!(
+                "cluster {} was made without --dual-stack; remove it first, or choose another --name",
+                state.name
+            );
+            return Err(exit::with(Exit::Usage, text));
+        }
+        let real = state.agents.iter().any(|agent| agent.runtime == Runtime::Cri);
+        if real && !root {
+            return Err(exit::with(
+                Exit::Usage,
+                "real containers need root: run with sudo, or choose --runtime simulated".to_owned(),
+            ));
+        }
+        let detail = if real { preflight::check()? } else { "simulated nodes: pods run nothing".to_owned() };
+        let conflict = network::reserve(&self.layout, &state)?;
+        self.progress.done(step, &detail);
+        if let Some(conflict) = conflict {
+            self.move_to_free_network(&mut state, &conflict)?;
+        }
+        self.layout.save(&state)?;
+        Ok(state)
+    }
+
+    /// Gives a stopped cluster whose network another cluster has taken a free one.
+    fn move_to_free_network(&self, state: &mut ClusterState, conflict: &str) -> Result<()> {
+        let step = self.progress.begin("network");
+        let servers = state.servers.iter().map(|server| server.name.as_str());
+        let names = servers.chain(state.agents.iter().map(|agent| agent.name.as_str())).chain([BALANCER]);
+        if names.filter_map(|name| Process::of(&self.layout, name).pid()).count() > 0 {
+            let (down, up) = (state.command("cluster down --keep"), state.command("cluster up"));
+            let text = format!("{conflict}; move this cluster to a free one: {down} && {up}");
+            return Err(exit::with(Exit::Conflict, text));
+        }
+        let dual_stack = state.network.as_ref().is_some_and(|network| network.dual_stack);
+        let network = network::choose(&self.layout, dual_stack)?;
+        for server in &mut state.servers {
+            server.api.set_ip(network.gateway().into());
+        }
+        for (number, agent) in (1..=200).zip(&mut state.agents).filter(|(_, agent)| agent.namespace.is_some()) {
+            agent.address = network.address(10 + number).into();
+            agent.namespace = Some(network::namespace(&network, usize::from(number)));
+        }
+        self.progress.done(step, &format!("moved to {}/24: {conflict}", network.address(0)));
+        state.network = Some(network);
+        Ok(())
+    }
+
+    fn plan(&self, args: &UpArgs, runtime: Runtime) -> Result<ClusterState> {
+        let network =
+            if runtime == Runtime::Cri { Some(network::choose(&self.layout, args.dual_stack)?) } else { None };
+        let host = network.as_ref().map_or(Ipv4Addr::LOCALHOST, super::state::NetworkState::gateway);
+        let mut ports = Ports::default();
+        let preferred = |port| if args.port == 0 { 0 } else { port };
+        let servers = (1..=u16::from(args.servers))
+            .map(|number| {
+                Ok(ServerState {
+                    name: format!("s{number}"),
+                    id: u64::from(number),
+                    // The bridge does not exist yet, so its ports cannot be taken.
+                    api: if network.is_some() {
+                        SocketAddr::from((host, 6443 + number))
+                    } else {
+                        ports.free(preferred(args.port.saturating_add(number)))?
+                    },
+                    client: ports.free(preferred(2379 + (number - 1) * 100))?,
+                    peer: ports.free(preferred(2380 + (number - 1) * 100))?,
+                    joined: false,
+                    witness: false,
+                })
+            })
+            .collect::<Result<Vec<_>>>()?;
+        let mut agents: Vec<AgentState> = (1..=args.agents)
+            .map(|number| AgentState {
+                name: format!("w{number}"),
+                runtime,
+                address: network
+                    .as_ref()
+                    .map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |network| IpAddr::V4(network.address(10 + number))),
+                namespace: network.as_ref().map(|network| network::namespace(network, usize::from(number))),
+                nodes: 1,
+            })
+            .collect();
+        if args.simulated_nodes > 0 {
+            agents.push(AgentState {
+                name: SIMULATED.to_owned(),
+                runtime: Runtime::Simulated,
+                address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+                namespace: None,
+                nodes: args.simulated_nodes,
+            });
+        }
+        let nodes: usize = agents.iter().map(|agent| usize::from(agent.nodes)).sum();
+        let cluster_cidr = if nodes > DEFAULT_RANGE_NODES { LARGE_RANGE } else { DEFAULT_CLUSTER_CIDR }.to_owned();
+        let (pods, services) = if args.dual_stack { (PODS_V6, SERVICES_V6) } else { ("", "") };
+        Ok(ClusterState {
+            name: args.name.clone(),
+            servers,
+            joining: None,
+            agents,
+            balancer: ports.free(args.port)?,
+            network,
+            cluster_cidr: cluster_cidr + pods,
+            service_cidr: DEFAULT_SERVICE_CIDR.to_owned() + services,
+            kubeconfig: None,
+            previous_context: None,
+        })
+    }
+
+    async fn bring_up(&self, mut state: ClusterState, args: &UpArgs) -> Result<()> {
+        let (authority, admin) = self.certificates(&state)?;
+        let https = Https::new(&authority, &admin)?;
+        network::create(&state)?;
+        for warning in firewall::open(&state)? {
+            eprintln!("warning: {warning}");
+        }
+        self.servers(&state, &https).await?;
+        self.api(&state, &https).await?;
+        self.nodes(&state, &authority, &https).await?;
+        self.access(&mut state, &authority, &admin, args)?;
+        self.summary(&state);
+        Ok(())
+    }
+
+    fn certificates(&self, state: &ClusterState) -> Result<(Authority, Leaf)> {
+        let step = self.progress.begin("certificates");
+        let authority = Authority::load_or_create(&self.layout.pki(), &state.name)?;
+        let admin = authority.issue(&Subject {
+            common_name: "pintle-admin",
+            organizations: &["system:masters"],
+            names: &[],
+        })?;
+        self.progress.done(step, "CA, administrator; servers issue their own certificates");
+        Ok((authority, admin))
+    }
+
+    async fn servers(&self, state: &ClusterState, https: &Https) -> Result<()> {
+        let step = self.progress.begin("store");
+        for server in &state.servers {
+            start_server(&self.layout, state, server, &self.binary, self.templates)?;
+        }
+        loop {
+            let mut leader = None;
+            let mut followers = Vec::new();
+            for server in &state.servers {
+                self.alive(&server.name)?;
+                let response = clock::timeout(Duration::from_secs(1), https.member_status(server.client)).await;
+                let Ok(Ok(status)) = response else { continue };
+                match status.header.map(|header| header.member_id) {
+                    Some(id) if id == status.leader => leader = Some((server.name.clone(), status.raft_term)),
+                    Some(_) if status.leader != 0 => followers.push(server.name.clone()),
+                    _ => (),
+                }
+            }
+            if let Some((leader, term)) = leader
+                && followers.len() + 1 == state.servers.len()
+            {
+                let total = state.servers.len();
+                let others =
+                    if followers.is_empty() { String::new() } else { format!(", {} followers", followers.join(" ")) };
+                self.progress.done(step, &format!("{leader} leader (term {term}){others}, quorum {total}/{total}"));
+                return Ok(());
+            }
+            self.progress.waiting(&step, "waiting for a leader");
+            clock::sleep(POLL).await;
+        }
+    }
+
+    async fn api(&self, state: &ClusterState, https: &Https) -> Result<()> {
+        let step = self.progress.begin("api");
+        start_balancer(&self.layout, state, &self.binary)?;
+        loop {
+            self.alive(BALANCER)?;
+            let mut ready = true;
+            for address in state.api_servers().map(|server| server.api).chain([state.balancer]) {
+                let response = clock::timeout(Duration::from_secs(1), https.get(address, "/readyz")).await;
+                ready &= matches!(response, Ok(Ok((200, _))));
+            }
+            if ready {
+                break;
+            }
+            self.progress.waiting(&step, "waiting for /readyz of every server");
+            clock::sleep(POLL).await;
+        }
+        let names: Vec<&str> = state.api_servers().map(|server| server.name.as_str()).collect();
+        self.progress.done(step, &format!("https://{} ({} behind one address)", state.balancer, names.join(" ")));
+        Ok(())
+    }
+
+    async fn nodes(&self, state: &ClusterState, authority: &Authority, https: &Https) -> Result<()> {
+        if state.agents.is_empty() {
+            return Ok(());
+        }
+        let step = self.progress.begin("nodes");
+        let join = match state.agents.iter().all(|agent| nodes::has_joined(&self.layout, agent)) {
+            true => String::new(),
+            false => {
+                let wanted = join_token::TokenOptions { lifetime: Duration::from_secs(3600), single_use: false };
+                join_token::create(https, state.balancer, &authority.fingerprint()?, wanted).await?
+            }
+        };
+        for agent in &state.agents {
+            nodes::start(&self.layout, state, agent, &join, &self.binary, authority, self.templates).await?;
+        }
+        loop {
+            for agent in &state.agents {
+                self.alive(&agent.name)?;
+            }
+            let asked = clock::now();
+            let ready = ready_nodes(https, state.balancer).await.unwrap_or_default();
+            let waiting: Vec<&str> =
+                state.agents.iter().filter(|agent| !agent.is_ready(&ready)).map(|agent| agent.name.as_str()).collect();
+            if waiting.is_empty() {
+                break;
+            }
+            self.progress.waiting(&step, &format!("waiting for {} ({} nodes Ready)", waiting.join(" "), ready.len()));
+            // Poll less often with thousands of nodes, because listing them takes CPU time that they need to join.
+            clock::sleep(POLL.max(asked.elapsed() * u32::try_from(ready.len() / 500).unwrap_or(0))).await;
+        }
+        let names: Vec<&str> = state.agents.iter().map(|agent| agent.name.as_str()).collect();
+        let nodes: u32 = state.agents.iter().map(|agent| u32::from(agent.nodes)).sum();
+        let runtime = if state.agents[0].runtime == Runtime::Cri { "containerd" } else { "simulated" };
+        let more = if nodes as usize > names.len() { format!(", {nodes} nodes") } else { String::new() };
+        self.progress.done(step, &format!("{} Ready (runtime: {runtime}{more})", names.join(" ")));
+        Ok(())
+    }
+
+    fn access(&self, state: &mut ClusterState, authority: &Authority, admin: &Leaf, args: &UpArgs) -> Result<()> {
+        let context = state.context();
+        let server = format!("https://{}", state.balancer);
+        let access = Access { context: &context, server: &server, authority: &authority.certificate, leaf: admin };
+        kubeconfig_file::write(&self.layout.kubeconfig(), &access.document())?;
+        if !args.no_kubeconfig {
+            let path = kubeconfig_file::default_path()?;
+            state.kubeconfig = Some(path.clone());
+            self.layout.save(state)?;
+            if let Some(previous) = kubeconfig_file::merge(&path, &access)? {
+                state.previous_context = Some(previous);
+                self.layout.save(state)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn summary(&self, state: &ClusterState) {
+        let names = state.servers.iter().map(|server| &server.name).chain(state.agents.iter().map(|agent| &agent.name));
+        let memory: Vec<u64> = names.filter_map(|name| Process::of(&self.layout, name).memory()).collect();
+        self.progress.note(&format!(
+            "Ready in {:.1}s. {} MB across {} processes.\n",
+            self.progress.elapsed().as_secs_f64(),
+            memory.iter().sum::<u64>() / 1_000_000,
+            memory.len()
+        ));
+        let access = match &state.kubeconfig {
+            Some(_) => format!("context \"{}\" is now current", state.context()),
+            None => format!("export KUBECONFIG={}", self.layout.kubeconfig().display()),
+        };
+        let (kill, down) = (state.command("cluster kill leader"), state.command("cluster down"));
+        let width = kill.len().max(30);
+        self.progress.note(&format!("  {:<width$}   {access}", "kubectl get pods -A"));
+        self.progress.note(&format!("  {kill:<width$}   watch a failover"));
+        self.progress.note(&format!("  {down:<width$}   remove everything"));
+    }
+
+    fn alive(&self, name: &str) -> Result<()> {
+        let process = Process::of(&self.layout, name);
+        if process.pid().is_none() {
+            bail!("{name} exited; the last lines of {}:\n{}", process.log().display(), process.log_tail());
+        }
+        Ok(())
+    }
+}
+
+/// Starts one server unless it runs.
+pub fn start_server(
+    layout: &Layout,
+    state: &ClusterState,
+    server: &ServerState,
+    binary: &Path,
+    templates: Templates,
+) -> Result<()> {
+    let directory = layout.member(&server.name);
+    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    let config = (templates.server)(ServerSettings {
+        name: server.name.clone(),
+        data_dir: directory.join("data"),
+        pki_dir: layout.pki(),
+        listen_api: server.api,
+        listen_client: server.client,
+        listen_peer: server.peer,
+        tls_names: vec![state.balancer.ip().to_string()],
+        cluster_cidr: state.cluster_cidr.clone(),
+        service_cidr: state.service_cidr.clone(),
+        load_balancer_pool: state.network.iter().flat_map(super::state::NetworkState::pool).collect(),
+        members: state.servers.iter().map(ServerState::member).collect(),
+        join: server.joined,
+    })?;
+    let path = directory.join("config.yaml");
+    settings::update(&path, &config, settings::OF_SERVER)?;
+    let program = Program {
+        path: binary,
+        arguments: vec!["server".into(), "--config".into(), path.display().to_string()],
+        environment: Vec::new(),
+        namespace: None,
+    };
+    Process::of(layout, &server.name).start(&program)?;
+    Ok(())
+}
+
+pub fn start_balancer(layout: &Layout, state: &ClusterState, binary: &Path) -> Result<()> {
+    let program = Program {
+        path: binary,
+        arguments: vec!["cluster".into(), "balance".into(), "--name".into(), state.name.clone()],
+        environment: vec![("PINTLE_HOME".into(), super::state::home()?.display().to_string())],
+        namespace: None,
+    };
+    Process::of(layout, BALANCER).start(&program)?;
+    Ok(())
+}
+
+/// Starts a node's agent process unless it runs.
+pub fn start_agent(layout: &Layout, agent: &AgentState, config: &Value, binary: &Path) -> Result<()> {
+    let path = layout.member(&agent.name).join("config.yaml");
+    fs::create_dir_all(layout.member(&agent.name)).context("create the node's directory")?;
+    settings::update(&path, config, settings::OF_AGENT)?;
+    let program = Program {
+        path: binary,
+        arguments: vec!["agent".into(), "--config".into(), path.display().to_string()],
+        environment: Vec::new(),
+        namespace: agent.namespace.as_deref(),
+    };
+    Process::of(layout, &agent.name).start(&program)?;
+    Ok(())
+}
+
+/// Names of the nodes whose Ready condition is True.
+pub async fn ready_nodes(https: &Https, server: SocketAddr) -> Result<BTreeSet<String>> {
+    let (status, body) = clock::timeout(Duration::from_secs(5), https.get(server, "/api/v1/nodes")).await??;
+    if status != 200 {
+        bail!("list nodes: HTTP {status}");
+    }
+    let list: Value = serde_json::from_slice(&body).context("parse the node list")?;
+    let ready = |node: &&Value| {
+        node["status"]["conditions"].as_array().is_some_and(|conditions| {
+            conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+        })
+    };
+    Ok(list["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(ready)
+        .filter_map(|node| node["metadata"]["name"].as_str().map(str::to_owned))
+        .collect())
+}
+
+/// Hands out loopback ports, the preferred one where it is free, each once.
+#[derive(Default)]
+pub struct Ports {
+    given: Vec<u16>,
+}
+
+impl Ports {
+    /// None of `given` is handed out.
+    pub fn beside(given: Vec<u16>) -> Self {
+        Self { given }
+    }
+
+    pub fn free(&mut self, preferred: u16) -> Result<SocketAddr> {
+        let wanted = [preferred].into_iter().filter(|port| *port != 0 && ports::is_free(*port));
+        let mut found = wanted.chain(std::iter::from_fn(ports::free)).filter(|port| !self.given.contains(port));
+        let port = found.next().with_context(|| format!("no free port on loopback near {preferred}"))?;
+        self.given.push(port);
+        Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+    }
+}
