@@ -96,13 +96,13 @@ pub async fn user(context: &Context, command: UserCommand) -> Done {
     }
 }
 
-/// The first word of standard input.
+/// Reads the first word of standard input.
 fn piped() -> Result<String, Failure> {
     let line = password::line().map_err(|error| Failure::bad_args(format!("failed to read password: {error}")))?;
     Ok(line.split_whitespace().next().unwrap_or_default().to_owned())
 }
 
-/// Name and password of a user to be added.
+/// Returns the name and password of a new user.
 fn new_user(given: String, interactive: bool, flag: String, none: bool) -> Result<(String, String), Failure> {
     if none {
         return Ok((given, String::new()));

@@ -34,11 +34,11 @@ const PERF_TIME: Duration = Duration::from_secs(60);
 /// The limits of `perf`, in seconds: the slowest write, and the standard deviation.
 const SLOWEST: f64 = 0.5;
 const SPREAD: f64 = 0.1;
-/// How often writes are released.
+/// The interval at which writes are released.
 const TICK: Duration = Duration::from_millis(2);
 /// The number of writes that are queued for the clients when there is no rate limit.
 const STOCK: u64 = 1000;
-/// How long cleaning up may take.
+/// The timeout of the cleanup, and of each write.
 const CLEAN_UP: Duration = Duration::from_secs(30);
 
 pub async fn run(context: &Context, command: CheckCommand) -> Done {

@@ -72,7 +72,7 @@ pub struct Client {
 #[derive(Default)]
 struct Link {
     channel: Option<Channel>,
-    /// Which target `channel` leads to, or is tried next.
+    /// The index of the target that `channel` is connected to, or that is tried next.
     at: usize,
     token: Option<MetadataValue<Ascii>>,
 }
@@ -180,7 +180,7 @@ impl Client {
                     Some(deadline) => match tokio::time::timeout_at(deadline, connecting).await {
                         Ok(connected) => connected,
                         Err(_) if why.is_empty() => {
-                            why = format!("{}: it does not answer", target.name);
+                            why = format!("{}: it does not respond", target.name);
                             break;
                         }
                         Err(_) => break,
@@ -227,7 +227,7 @@ impl Client {
         self.link.lock().await.token.is_some()
     }
 
-    /// Fetches a token, unless the cluster does not ask for one.
+    /// Fetches a token, unless authentication is disabled.
     async fn authenticate(&self) -> Result<(), CallError> {
         let Some((name, password)) = self.settings.user.clone() else { return Ok(()) };
         let deadline = clock::now() + self.settings.dial_timeout;
@@ -251,7 +251,7 @@ pub fn lost(status: &Status) -> bool {
     status.code() == Code::Unavailable || transport && matches!(status.code(), Code::Unknown | Code::Internal)
 }
 
-/// Waits a little before the next try, not beyond `deadline`.
+/// Sleeps for the current backoff, but not beyond `deadline`, and doubles the backoff.
 async fn wait(pause: &mut Duration, deadline: Option<Instant>) -> Result<(), CallError> {
     if let Some(deadline) = deadline {
         let left = deadline.saturating_duration_since(clock::now());

@@ -16,7 +16,7 @@ pub async fn member(context: &Context, command: MemberCommand) -> Done {
             add(context, &words, &peer_urls, learner).await
         }
         MemberCommand::Replace { words, peer_urls, wait } => {
-            let [old, name] = exactly(&words, "a member and the name of the one that takes its place are to be given")?;
+            let [old, name] = exactly(&words, "member replace requires the old member and the new member's name")?;
             let timeout = go::duration(&wait).map_err(Failure::bad_args)?;
             replace::run(context, &Replacement { old, name, peer_urls, timeout }).await
         }
@@ -89,7 +89,7 @@ async fn add(context: &Context, words: &[String], peer_urls: &str, is_learner: b
     print::out(format!("\n{}", started_with(&response.members, id, name, peer_urls)))
 }
 
-/// The variables that the new member `id` of `members` is to be started with.
+/// Returns the environment variables that the new member `id` must be started with.
 pub fn started_with(members: &[e::Member], id: u64, name: &str, peer_urls: &str) -> String {
     let peers = members.iter().flat_map(|member| {
         let name = if member.id == id { name } else { &member.name };
@@ -248,7 +248,7 @@ async fn disarm(client: &Client) -> Result<e::AlarmResponse, Failure> {
 
 pub async fn defrag(context: &Context, args: DefragArgs) -> Done {
     if args.data_dir.is_some() {
-        return Err(Failure::bad_feature("--data-dir is not supported: directories are etcdutl's business"));
+        return Err(Failure::bad_feature("--data-dir is not supported: defragment a running member instead"));
     }
     let mut failed = false;
     for endpoint in endpoints(context, args.cluster).await? {

@@ -46,7 +46,7 @@ pub async fn lock(context: &Context, args: LockArgs) -> Done {
                 ran = &mut running => ran,
                 () = session.lost() => {
                     // Let the command finish: it may be in the middle of something that only it can complete safely.
-                    eprintln!("warning: the lock is lost, while its command goes on");
+                    eprintln!("warning: the lock is lost, but its command keeps running");
                     running.await
                 }
             }
@@ -189,7 +189,7 @@ impl<'a> Session<'a> {
         Ok(Self { client, lease: granted.id, ttl: Duration::from_secs(granted.ttl.max(1).unsigned_abs()) })
     }
 
-    /// Renews the lease; returns when it is gone, or may be.
+    /// Renews the lease continuously, and returns when it has expired or may have.
     async fn lost(&self) {
         let mut ends = pintle_base::clock::now() + self.ttl;
         loop {

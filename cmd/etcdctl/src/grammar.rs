@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand};
 
 use super::go;
 
-/// A client of the store, or of an etcd, with etcdctl's commands.
+/// A client for the store or for etcd, with etcdctl's commands.
 #[derive(Parser)]
 #[command(name = "etcdctl", disable_version_flag = true, max_term_width = 120, after_help = EXAMPLES)]
 pub struct Etcdctl {
@@ -25,61 +25,61 @@ Examples (PROGRAM is `etcdctl` or `pintle store`):
   PROGRAM get --prefix /registry/ --keys-only --limit 5  the first keys below a prefix
   PROGRAM watch --prefix jobs/ -- sh -c 'echo $ETCD_WATCH_KEY'
   PROGRAM --endpoints=https://a:2379,https://b:2379 --cacert=ca.crt --cert=me.crt --key=me.key endpoint status -w table
-  PROGRAM snapshot save backup.db                        a copy of one member's data
+  PROGRAM snapshot save backup.db                        save one member's data
 
 Every global flag can be set by ETCDCTL_NAME_IN_CAPITALS instead, such as ETCDCTL_ENDPOINTS.
-Exit codes: 0 done, 1 failed, 2 no connection, 3 input not understood, 4 value or format not supported,
-5 interrupted or cancelled by the server, 128 wrong arguments; `lock` ends with the code of its command.";
+Exit codes: 0 success, 1 failure, 2 no connection, 3 invalid input, 4 value or format not supported,
+5 interrupted or cancelled by the server, 128 invalid arguments; `lock` exits with the code of its command.";
 
-/// Flags of every command. As text here: an empty one, a wrong one and one from the environment are told apart later.
+/// Global flags. They stay strings here, so that `settings` can distinguish empty, invalid and environment values.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Globals {
-    /// Members to talk to, separated by commas; the next is tried where one does not answer [127.0.0.1:2379]
+    /// Comma-separated member endpoints; if one does not respond, the next is tried [127.0.0.1:2379]
     #[arg(long, global = true, value_name = "URLS", help_heading = GLOBAL)]
     pub endpoints: Option<String>,
-    /// Authorities that servers' certificates are checked against (PEM)
+    /// CA bundle that verifies the servers' certificates (PEM)
     #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL)]
     pub cacert: Option<String>,
-    /// Certificate to show (PEM)
+    /// Client certificate (PEM)
     #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL)]
     pub cert: Option<String>,
-    /// Its private key (PEM)
+    /// Private key of the client certificate (PEM)
     #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL)]
     pub key: Option<String>,
     /// `false` uses TLS for endpoints without a scheme [true]
     #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = GLOBAL)]
     pub insecure_transport: Option<String>,
-    /// Does not check the server's certificate: whoever is on the way can read and change everything
+    /// Skip verifying the server's certificate; anyone on the network path can then read and change all traffic
     #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = GLOBAL)]
     pub insecure_skip_tls_verify: Option<String>,
-    /// NAME or NAME:PASSWORD; the password is asked for if none is given
+    /// NAME or NAME:PASSWORD; prompts for the password if none is given
     #[arg(long, global = true, value_name = "USER", help_heading = GLOBAL)]
     pub user: Option<String>,
-    /// Password of --user, which then is only a name
+    /// Password for --user, whose whole value is then the name
     #[arg(long, global = true, value_name = "PASSWORD", help_heading = GLOBAL)]
     pub password: Option<String>,
-    /// How long a connection may take [2s]
+    /// Timeout for connecting [2s]
     #[arg(long, global = true, value_name = "TIME", help_heading = GLOBAL)]
     pub dial_timeout: Option<String>,
-    /// How long a command may take that is not meant to stay [5s]
+    /// Timeout for short-running commands [5s]
     #[arg(long, global = true, value_name = "TIME", help_heading = GLOBAL)]
     pub command_timeout: Option<String>,
-    /// Silence after which the connection is probed; less than 10s is 10s [2s]
+    /// Idle time before a keepalive ping; values below 10s count as 10s [2s]
     #[arg(long, global = true, value_name = "TIME", help_heading = GLOBAL)]
     pub keepalive_time: Option<String>,
-    /// How long the answer to a probe may take [6s]
+    /// Timeout for the response to a keepalive ping [6s]
     #[arg(long, global = true, value_name = "TIME", help_heading = GLOBAL)]
     pub keepalive_timeout: Option<String>,
-    /// How answers are printed: simple, json, fields, table or protobuf [simple]
+    /// Output format: simple, json, fields, table or protobuf [simple]
     #[arg(short, long, global = true, value_name = "FORMAT", help_heading = GLOBAL)]
     pub write_out: Option<String>,
-    /// Prints keys and values, in JSON the ids of members, in hexadecimal
+    /// Print keys and values in hexadecimal; in JSON, member IDs
     #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = GLOBAL)]
     pub hex: Option<String>,
-    /// Tells on standard error what is asked of whom
+    /// Log the settings, failed connections and failed requests to standard error
     #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = GLOBAL)]
     pub debug: Option<String>,
-    /// Not supported: name the endpoints
+    /// Not supported; use --endpoints
     #[arg(short, long, global = true, value_name = "DOMAIN", hide = true)]
     pub discovery_srv: Option<String>,
     #[arg(long, global = true, value_name = "NAME", hide = true)]
@@ -94,67 +94,67 @@ const GLOBAL: &str = "Global flags";
 pub enum Command {
     /// Read a key, or the keys of a range or prefix
     Get(GetArgs),
-    /// Write a key; the value comes from standard input if it is not given
+    /// Write a key; reads the value from standard input if it is not given
     Put(PutArgs),
-    /// Delete a key, or the keys of a range or prefix; prints how many
+    /// Delete a key, or the keys of a range or prefix, and print their number
     Del(DelArgs),
-    /// Several reads and writes at once, under conditions read from standard input
+    /// Run a transaction: conditions and requests, read from standard input
     #[command(after_help = TXN_EXAMPLE)]
     Txn(TxnArgs),
-    /// Follow changes; with a command after `--`, run it for each
+    /// Watch keys for changes; a command after `--` runs for each event
     Watch(WatchArgs),
-    /// Forget the history before a revision
+    /// Compact the history before a revision
     Compaction(CompactionArgs),
-    /// Leases: grant, revoke, look at and keep alive
+    /// Grant, revoke, inspect and renew leases
     #[command(subcommand)]
     Lease(LeaseCommand),
     /// Hold a lock, until interrupted or while a command runs
     Lock(LockArgs),
-    /// Stand for election, or with --listen follow who is elected
+    /// Campaign in a leader election, or observe it with --listen
     Elect(ElectArgs),
-    /// Members of the cluster: list, add, remove, update and promote
+    /// List, add, remove, replace, update and promote members
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Health, status and hashes of members
+    /// Show the health, status and hashes of members
     Endpoint(EndpointArgs),
-    /// The same as `endpoint hashkv`
+    /// Alias of `endpoint hashkv`
     #[command(hide = true)]
     Hashkv(HashArgs),
-    /// Hand the leadership to another member
+    /// Transfer leadership to another member
     MoveLeader(Words),
-    /// Alarms, such as of a full store
+    /// List and disarm alarms, such as NOSPACE
     #[command(subcommand)]
     Alarm(AlarmCommand),
-    /// Give back unused space of members' data
+    /// Defragment the members' storage, to release unused space
     Defrag(DefragArgs),
-    /// Copies of the data
+    /// Save, inspect and restore snapshots
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Keep a copy of keys in another cluster up to date
+    /// Replicate keys continuously to another cluster
     MakeMirror(MirrorArgs),
-    /// Authentication: on, off, or which
+    /// Enable or disable authentication, or show its status
     #[command(subcommand)]
     Auth(AuthCommand),
-    /// Users
+    /// Manage users
     #[command(subcommand)]
     User(UserCommand),
-    /// Roles and what they may do
+    /// Manage roles and their permissions
     #[command(subcommand)]
     Role(RoleCommand),
-    /// Measure how a cluster does under load
+    /// Check a cluster's performance under load
     #[command(subcommand)]
     Check(CheckCommand),
-    /// How much may be under a prefix, or be asked by a user; not in etcd
+    /// Manage storage quotas of prefixes and rate limits of users; not in etcd
     #[command(subcommand)]
     Quota(QuotaCommand),
-    /// The busiest and the largest prefixes of a member, again and again; not in etcd
+    /// Show a member's busiest and largest prefixes, continuously; not in etcd
     Top(TopArgs),
     /// Print the version
     Version,
 }
 
 const TXN_EXAMPLE: &str = "\
-Three parts, each ended by an empty line: conditions, what to do if all hold, what to do otherwise.
+Three parts, each ended by an empty line: conditions, requests to run if all hold, requests to run otherwise.
 Conditions are TARGET(\"KEY\") OP \"VALUE\" with OP one of = != < > and TARGET one of
 value (val), version (ver), create (c), mod (m), lease. Requests are get, put and del with their flags:
 
@@ -165,7 +165,7 @@ value (val), version (ver), create (c), mod (m), lease. Requests are get, put an
   get lock
   ⏎";
 
-/// Arguments alone.
+/// Positional arguments, for commands without flags.
 #[derive(Args, Clone, Debug)]
 pub struct Words {
     #[arg(value_name = "ARGUMENTS")]
@@ -175,10 +175,10 @@ pub struct Words {
 #[derive(Args, Clone, Debug)]
 #[command(override_usage = "get [FLAGS] KEY [RANGE_END]")]
 pub struct GetArgs {
-    /// KEY, and the first key that is not wanted any more
+    /// KEY, and optionally the exclusive end of the range
     #[arg(value_name = "KEY")]
     pub words: Vec<OsString>,
-    /// `l`: what the majority has; `s`: what the member asked has
+    /// `l` for a linearizable read, `s` for a serializable read from the connected member
     #[arg(long, value_name = "L|S", default_value = "l")]
     pub consistency: String,
     /// ASCEND or DESCEND
@@ -187,10 +187,10 @@ pub struct GetArgs {
     /// CREATE, KEY, MODIFY, VALUE or VERSION
     #[arg(long, value_name = "TARGET", default_value = "", hide_default_value = true)]
     pub sort_by: String,
-    /// At most so many keys; 0 is all
+    /// Maximum number of keys; 0 for no limit
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = go::flag_int)]
     pub limit: i64,
-    /// As it was at this revision; 0 is now
+    /// Read at this revision; 0 for the latest
     #[arg(long, value_name = "REVISION", default_value_t = 0, value_parser = go::flag_int)]
     pub rev: i64,
     /// All keys that start with KEY
@@ -201,7 +201,7 @@ pub struct GetArgs {
     pub from_key: bool,
     #[arg(long)]
     pub keys_only: bool,
-    /// How many there are; needs -w fields
+    /// Print only the number of keys; needs -w fields
     #[arg(long)]
     pub count_only: bool,
     #[arg(long)]
@@ -209,20 +209,20 @@ pub struct GetArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(override_usage = "put [FLAGS] KEY [VALUE]     (a VALUE that starts with - stands after --)")]
+#[command(override_usage = "put [FLAGS] KEY [VALUE]     (a VALUE that starts with - goes after --)")]
 pub struct PutArgs {
     #[arg(value_name = "KEY [VALUE]")]
     pub words: Vec<OsString>,
-    /// Lease, in hexadecimal, that the key lives as long as
+    /// Attach the key to this lease (hexadecimal ID)
     #[arg(long, value_name = "ID", default_value = "0")]
     pub lease: String,
-    /// Also prints what was there before
+    /// Also print the previous key and value
     #[arg(long)]
     pub prev_kv: bool,
-    /// Keeps the value
+    /// Keep the current value
     #[arg(long)]
     pub ignore_value: bool,
-    /// Keeps the lease
+    /// Keep the current lease
     #[arg(long)]
     pub ignore_lease: bool,
 }
@@ -238,10 +238,10 @@ pub struct DelArgs {
     /// KEY and all keys after it
     #[arg(long)]
     pub from_key: bool,
-    /// Says that a range is meant
+    /// State that a range of keys is meant; optional
     #[arg(long)]
     pub range: bool,
-    /// Also prints what was there
+    /// Also print the deleted keys and values
     #[arg(long)]
     pub prev_kv: bool,
 }
@@ -250,7 +250,7 @@ pub struct DelArgs {
 pub struct TxnArgs {
     #[arg(value_name = "ARGUMENTS", hide = true)]
     pub words: Vec<OsString>,
-    /// Asks for each part
+    /// Prompt for each part
     #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, value_parser = go::switch, action = clap::ArgAction::Set)]
     pub interactive: bool,
 }
@@ -261,22 +261,22 @@ pub struct WatchArgs {
     /// KEY [RANGE_END]; or ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END
     #[arg(value_name = "KEY")]
     pub words: Vec<OsString>,
-    /// Run for every event, which it finds in ETCD_WATCH_KEY, _VALUE, _EVENT_TYPE and _REVISION
+    /// Command to run for each event, which it gets in ETCD_WATCH_KEY, _VALUE, _EVENT_TYPE and _REVISION
     #[arg(last = true, value_name = "COMMAND")]
     pub exec: Vec<OsString>,
-    /// Reads lines such as `watch KEY` and `progress`
+    /// Read commands such as `watch KEY` and `progress` from standard input
     #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, value_parser = go::switch, action = clap::ArgAction::Set)]
     pub interactive: bool,
     /// All keys that start with KEY
     #[arg(long)]
     pub prefix: bool,
-    /// Starts with the changes of this revision
+    /// Start watching at this revision
     #[arg(long, value_name = "REVISION", default_value_t = 0, value_parser = go::flag_int)]
     pub rev: i64,
-    /// Also prints what was there before
+    /// Also print the previous key and value
     #[arg(long)]
     pub prev_kv: bool,
-    /// Asks the server to say from time to time how far it is
+    /// Request periodic progress notifications from the server
     #[arg(long)]
     pub progress_notify: bool,
 }
@@ -285,32 +285,32 @@ pub struct WatchArgs {
 pub struct CompactionArgs {
     #[arg(value_name = "REVISION")]
     pub words: Vec<OsString>,
-    /// Waits until the space is freed
+    /// Wait until the old revisions are physically removed
     #[arg(long)]
     pub physical: bool,
 }
 
 #[derive(Subcommand)]
 pub enum LeaseCommand {
-    /// Grant a lease of so many seconds: grant TTL
+    /// Grant a lease with a TTL in seconds: grant TTL
     Grant(Words),
-    /// End a lease, and its keys with it: revoke ID
+    /// Revoke a lease and delete its keys: revoke ID
     Revoke(Words),
-    /// What is left of a lease: timetolive ID
+    /// Show the remaining TTL of a lease: timetolive ID
     Timetolive {
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
-        /// Also the keys that live as long as it
+        /// Also list the keys that are attached to the lease
         #[arg(long)]
         keys: bool,
     },
-    /// All leases
+    /// List all leases
     List(Words),
-    /// Renew a lease, again and again: keep-alive ID
+    /// Renew a lease continuously: keep-alive ID
     KeepAlive {
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
-        /// Renews it once
+        /// Renew the lease once and exit
         #[arg(long)]
         once: bool,
     },
@@ -319,10 +319,10 @@ pub enum LeaseCommand {
 #[derive(Args, Clone, Debug)]
 #[command(override_usage = "lock [FLAGS] NAME [-- COMMAND...]")]
 pub struct LockArgs {
-    /// NAME of the lock, and the COMMAND that is to hold it
+    /// NAME of the lock, and optionally a COMMAND to run while it is held
     #[arg(value_name = "NAME")]
     pub words: Vec<OsString>,
-    /// Seconds after which the lock of a dead holder is free
+    /// TTL of the lock's lease: the seconds until the lock of a dead holder is released
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = go::flag_int)]
     pub ttl: i64,
 }
@@ -332,7 +332,7 @@ pub struct LockArgs {
 pub struct ElectArgs {
     #[arg(value_name = "NAME [PROPOSAL]")]
     pub words: Vec<OsString>,
-    /// Only follows who is elected
+    /// Observe the election without campaigning
     #[arg(short, long)]
     pub listen: bool,
 }
@@ -343,10 +343,10 @@ pub enum MemberCommand {
     Add {
         #[arg(value_name = "NAME")]
         words: Vec<OsString>,
-        /// Where the others reach it, separated by commas
+        /// Comma-separated peer URLs of the new member
         #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
         peer_urls: String,
-        /// Without a vote, until it is promoted
+        /// Add it as a learner, which does not vote until it is promoted
         #[arg(long)]
         learner: bool,
     },
@@ -355,42 +355,43 @@ pub enum MemberCommand {
     /// Never remove a server of a Kubernetes cluster: it cannot be added again. To rebuild one, empty its data
     /// directory and start it while the others run.
     Remove(Words),
-    /// Put a new member in a member's place: replace ID|NAME NEWNAME --peer-urls=URLS
+    /// Replace a member with a new one: replace ID|NAME NEWNAME --peer-urls=URLS
     ///
-    /// Adds the new member, says what it is to be started with, waits until it runs, has caught up and votes, and removes the old one.
-    /// Interrupted, the same command goes on where it was. A new member at the old one's address is possible if the old one is down.
+    /// Adds the new member, prints the settings to start it with, waits until it has caught up and votes, and removes
+    /// the old one. If the command is interrupted, run it again to resume. The new member can take the old one's
+    /// address if the old one is down.
     Replace {
         #[arg(value_name = "ID|NAME NEWNAME")]
         words: Vec<OsString>,
-        /// Where the others reach the new member, separated by commas
+        /// Comma-separated peer URLs of the new member
         #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
         peer_urls: String,
         /// How long to wait for the new member
         #[arg(long, value_name = "DURATION", default_value = "10m")]
         wait: String,
     },
-    /// Change where a member is reached: update ID --peer-urls=URLS
+    /// Change a member's peer URLs: update ID --peer-urls=URLS
     Update {
         #[arg(value_name = "ID")]
         words: Vec<OsString>,
         #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
         peer_urls: String,
     },
-    /// List all: id, whether started, name, peer and client addresses, whether a learner
+    /// List the members: ID, status, name, peer URLs, client URLs, and whether each is a learner
     List {
         #[arg(value_name = "ARGUMENTS", hide = true)]
         words: Vec<OsString>,
-        /// `l`: what the majority has; `s`: what the member asked has
+        /// `l` for a linearizable read, `s` for a serializable read from the connected member
         #[arg(long, value_name = "L|S", default_value = "l")]
         consistency: String,
     },
-    /// Give a learner a vote: promote ID
+    /// Promote a learner to a voting member: promote ID
     Promote(Words),
 }
 
 #[derive(Args)]
 pub struct EndpointArgs {
-    /// All members of the cluster instead of --endpoints
+    /// Use all members of the cluster instead of --endpoints
     #[arg(long, global = true)]
     pub cluster: bool,
     #[command(subcommand)]
@@ -399,15 +400,15 @@ pub struct EndpointArgs {
 
 #[derive(Subcommand)]
 pub enum EndpointCommand {
-    /// Whether each takes requests
+    /// Check whether each endpoint serves requests
     Health(Words),
-    /// Version, size, leader and indices of each
+    /// Show each endpoint's version, database size, leadership and Raft indexes
     Status(Words),
-    /// A hash over the history of each, to compare
+    /// Show a hash of each endpoint's history, for comparing members
     Hashkv {
         #[arg(value_name = "ARGUMENTS", hide = true)]
         words: Vec<OsString>,
-        /// Up to this revision; 0 is the newest
+        /// Hash up to this revision; 0 for the latest
         #[arg(long, value_name = "REVISION", default_value_t = 0, value_parser = go::flag_int)]
         rev: i64,
     },
@@ -415,10 +416,10 @@ pub enum EndpointCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct HashArgs {
-    /// All members of the cluster instead of --endpoints
+    /// Use all members of the cluster instead of --endpoints
     #[arg(long)]
     pub cluster: bool,
-    /// Up to this revision; 0 is the newest
+    /// Hash up to this revision; 0 for the latest
     #[arg(long, value_name = "REVISION", default_value_t = 0, value_parser = go::flag_int)]
     pub rev: i64,
 }
@@ -426,7 +427,7 @@ pub struct HashArgs {
 #[derive(Subcommand)]
 pub enum AlarmCommand {
     List(Words),
-    /// Take back all alarms
+    /// Disarm all alarms
     Disarm(Words),
 }
 
@@ -434,7 +435,7 @@ pub enum AlarmCommand {
 pub struct DefragArgs {
     #[arg(value_name = "ARGUMENTS", hide = true)]
     pub words: Vec<OsString>,
-    /// All members of the cluster instead of --endpoints
+    /// Use all members of the cluster instead of --endpoints
     #[arg(long)]
     pub cluster: bool,
     /// Not supported
@@ -444,25 +445,26 @@ pub struct DefragArgs {
 
 #[derive(Subcommand)]
 pub enum SnapshotCommand {
-    /// Fetch a copy of one member's data into a file: save FILE
+    /// Save a snapshot of one member's data to a file: save FILE
     Save(Words),
-    /// What a file holds: hash, revision, keys of all kinds, bytes: status FILE
+    /// Show a snapshot's hash, revision, total keys and size: status FILE
     #[command(after_help = super::snapshot::STATUS_HELP)]
     Status {
         #[arg(value_name = "FILE")]
         words: Vec<OsString>,
-        /// Does not look at the checksum behind a snapshot
+        /// Do not verify the checksum at the end of the snapshot
         #[arg(long)]
         skip_hash_check: bool,
     },
-    /// Make the data directory of a member of a new cluster from a file; run it for each member, then start them all
+    /// Create a member's data directory for a new cluster from a snapshot; run it for each member, then start them all
     Restore(RestoreArgs),
 }
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(
     override_usage = "snapshot restore FILE --data-dir DIR [FLAGS]",
-    after_help = "A file of `snapshot save`, of this store or of an etcd 3.x. Revisions, leases, users and roles are kept; everybody has to log in again.\n\n\
+    after_help = "FILE comes from `snapshot save`, of this store or of etcd 3.x. \
+        Revisions, leases, users and roles are preserved; all users must authenticate again.\n\n\
         Example, three members:\n  \
         for n in 1 2 3; do pintle store snapshot restore backup.db --name s$n --data-dir /var/lib/s$n \\\n    \
         --initial-cluster s1=http://10.0.0.1:2380,s2=http://10.0.0.2:2380,s3=http://10.0.0.3:2380 \\\n    \
@@ -472,31 +474,31 @@ pub enum SnapshotCommand {
 pub struct RestoreArgs {
     #[arg(value_name = "FILE")]
     pub words: Vec<OsString>,
-    /// Where the member's data go; must be empty or absent  [default: NAME.etcd]
+    /// Data directory of the member; must be empty or absent  [default: NAME.etcd]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// What this member is called
+    /// Name of this member
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub name: String,
     /// All members of the new cluster: NAME=URL,NAME=URL
     #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
     pub initial_cluster: String,
-    /// Tells this cluster from others with the same URLs
+    /// Token that distinguishes this cluster from others with the same URLs
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
-    /// Where the others reach this member
+    /// Peer URLs of this member
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     pub initial_advertise_peer_urls: String,
-    /// Take a file without a checksum, or with a wrong one
+    /// Accept a snapshot whose checksum is missing or wrong
     #[arg(long)]
     pub skip_hash_check: bool,
-    /// Go on so many revisions later, so that clients which saw more than the file has do not see revisions twice
+    /// Raise the revision by N, so that clients which saw later revisions than the snapshot's do not see them twice
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub bump_revision: u64,
-    /// Tell watches from before the new revision that it is compacted; needs --bump-revision
+    /// Mark everything before the new revision as compacted, which cancels older watches; needs --bump-revision
     #[arg(long)]
     pub mark_compacted: bool,
-    /// Changes nothing: the log lies in the data directory
+    /// Has no effect: the log is in the data directory
     #[arg(long, value_name = "DIR", hide = true)]
     pub wal_dir: Option<String>,
 }
@@ -506,19 +508,19 @@ pub struct RestoreArgs {
 pub struct MirrorArgs {
     #[arg(value_name = "DESTINATION")]
     pub words: Vec<OsString>,
-    /// Only keys that start so
+    /// Mirror only the keys with this prefix
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub prefix: String,
-    /// Only changes from this revision on, without a first copy
+    /// Mirror only the changes from this revision on, without an initial copy
     #[arg(long, value_name = "REVISION", default_value_t = 0, value_parser = go::flag_int)]
     pub rev: i64,
-    /// What stands there for PREFIX; PREFIX itself if not given
+    /// Prefix that replaces --prefix in the destination; by default the same
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub dest_prefix: String,
-    /// Nothing stands there for PREFIX
+    /// Strip --prefix from the keys in the destination
     #[arg(long)]
     pub no_dest_prefix: bool,
-    /// At most so many changes in one transaction there
+    /// Maximum number of changes per transaction in the destination
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = go::flag_int)]
     pub max_txn_ops: i64,
     #[arg(long, value_name = "FILE")]
@@ -537,7 +539,7 @@ pub struct MirrorArgs {
 
 #[derive(Subcommand)]
 pub enum AuthCommand {
-    /// Ask for users and passwords from now on; needs a user root
+    /// Enable authentication; the user root must exist
     Enable(Words),
     Disable(Words),
     Status(Words),
@@ -554,17 +556,17 @@ pub enum UserCommand {
         interactive: bool,
         #[arg(long, value_name = "PASSWORD", default_value = "", hide_default_value = true)]
         new_user_password: String,
-        /// Known by its certificate alone
+        /// Add a user without a password, who authenticates by client certificate
         #[arg(long)]
         no_password: bool,
     },
     /// Delete a user: delete NAME
     Delete(Words),
-    /// The roles of a user: get NAME
+    /// Show a user's roles: get NAME
     Get {
         #[arg(value_name = "NAME")]
         words: Vec<OsString>,
-        /// Also what the roles may do
+        /// Also show the permissions of the roles
         #[arg(long)]
         detail: bool,
     },
@@ -577,9 +579,9 @@ pub enum UserCommand {
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", value_parser = go::switch, action = clap::ArgAction::Set)]
         interactive: bool,
     },
-    /// Give a user a role: grant-role USER ROLE
+    /// Grant a role to a user: grant-role USER ROLE
     GrantRole(Words),
-    /// Take a role from a user: revoke-role USER ROLE
+    /// Revoke a role from a user: revoke-role USER ROLE
     RevokeRole(Words),
 }
 
@@ -589,12 +591,12 @@ pub enum RoleCommand {
     Add(Words),
     /// Delete a role: delete ROLE
     Delete(Words),
-    /// What a role may do: get ROLE
+    /// Show a role's permissions: get ROLE
     Get(Words),
     List(Words),
-    /// Allow a role something: grant-permission ROLE read|write|readwrite KEY [RANGE_END]
+    /// Grant a permission to a role: grant-permission ROLE read|write|readwrite KEY [RANGE_END]
     GrantPermission(PermissionArgs),
-    /// Take that back: revoke-permission ROLE KEY [RANGE_END]
+    /// Revoke a permission from a role: revoke-permission ROLE KEY [RANGE_END]
     RevokePermission(PermissionArgs),
 }
 
@@ -612,9 +614,9 @@ pub struct PermissionArgs {
 
 #[derive(Subcommand)]
 pub enum CheckCommand {
-    /// Write at a steady rate for a minute: is it kept, and how long does the slowest write take?
+    /// Write at a fixed rate for a minute, and check throughput and latency
     Perf(LoadArgs),
-    /// Write many keys: how much memory does the server use for them?
+    /// Write many keys, and measure the server's memory use
     Datascale(LoadArgs),
 }
 
@@ -622,27 +624,30 @@ pub enum CheckCommand {
 pub struct LoadArgs {
     #[arg(value_name = "ARGUMENTS", hide = true)]
     pub words: Vec<OsString>,
-    /// How much: s(mall), m(edium), l(arge) or xl(arge)
+    /// Size of the load: s(mall), m(edium), l(arge) or xl(arge)
     #[arg(long, value_name = "SIZE", default_value = "s")]
     pub load: String,
-    /// Where keys are written, and deleted afterwards; must be empty
+    /// Prefix for the test keys, which are deleted afterwards; must hold no keys
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<String>,
-    /// Forgets the history afterwards
+    /// Compact the history afterwards
     #[arg(long)]
     pub auto_compact: bool,
-    /// Gives back the space afterwards
+    /// Defragment afterwards
     #[arg(long)]
     pub auto_defrag: bool,
 }
 
 #[derive(Subcommand)]
 pub enum QuotaCommand {
-    /// Limit a prefix: set PREFIX --keys=N --bytes=N; or a user: set --of-user=NAME --requests=N --bytes=N, for each second and member
+    /// Set the quota of a prefix or of a user
+    ///
+    /// For a prefix: set PREFIX --keys=N --bytes=N. For a user, per second and member: set --of-user=NAME --requests=N
+    /// --bytes=N.
     Set(QuotaSetArgs),
-    /// Every quota, and what is used of it
+    /// List all quotas and their usage
     List(Words),
-    /// Limit something no more: remove PREFIX, or remove --of-user=NAME
+    /// Remove a quota: remove PREFIX, or remove --of-user=NAME
     Remove(QuotaNameArgs),
 }
 
@@ -651,19 +656,19 @@ pub enum QuotaCommand {
     override_usage = "quota set PREFIX [--keys=N] [--bytes=N]\n       quota set --of-user=NAME [--requests=N] [--bytes=N]"
 )]
 pub struct QuotaSetArgs {
-    /// Keys that start so; what is not limited is left away
+    /// Key prefix that the quota applies to; an omitted limit means no limit
     #[arg(value_name = "PREFIX")]
     pub words: Vec<OsString>,
-    /// A user instead of a prefix
+    /// Limit this user instead of a prefix
     #[arg(long, value_name = "NAME")]
     pub of_user: Option<String>,
-    /// Keys under the prefix at most
+    /// Maximum number of keys under the prefix
     #[arg(long, value_name = "N")]
     pub keys: Option<u64>,
-    /// Bytes of these keys and their values at most; or what the user may send and receive in a second
+    /// Maximum bytes of keys and values under the prefix, or bytes per second that the user may send and receive
     #[arg(long, value_name = "N")]
     pub bytes: Option<u64>,
-    /// Requests of the user in a second at most
+    /// Maximum requests per second of the user
     #[arg(long, value_name = "N")]
     pub requests: Option<u64>,
 }
@@ -681,21 +686,21 @@ pub struct QuotaNameArgs {
 pub struct TopArgs {
     #[arg(value_name = "ARGUMENTS", hide = true)]
     pub words: Vec<OsString>,
-    /// Between two looks
+    /// Time between two samples
     #[arg(long, value_name = "TIME", default_value = "1s")]
     pub interval: String,
-    /// Parts of the prefixes, each ended by a slash: 1 to 4
+    /// Number of slash-terminated segments in a prefix: 1 to 4
     #[arg(long, value_name = "N", default_value_t = 2)]
     pub depth: u32,
-    /// Lines of each list
+    /// Number of rows in each table
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub rows: usize,
-    /// Looks once, over one interval and once keys and bytes are counted
+    /// Print one report and exit, after one interval and as soon as keys and bytes are counted
     #[arg(long)]
     pub once: bool,
 }
 
-/// Commands that can stand in a transaction.
+/// A request line of a transaction.
 #[derive(Parser)]
 #[command(name = "txn", disable_help_subcommand = true)]
 pub struct RequestLine {

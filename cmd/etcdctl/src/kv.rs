@@ -10,7 +10,7 @@ use super::grammar::{CompactionArgs, DelArgs, GetArgs, PutArgs};
 use super::print::{self, Format, Output, Printer};
 use super::{Context, Done, Failure, bytes, exactly, go};
 
-/// To the end of the key space.
+/// The range end that means "to the end of the key space".
 const OPEN: &[u8] = b"\0";
 
 pub async fn get(context: &Context, args: GetArgs) -> Done {

@@ -65,7 +65,7 @@ async fn keep_once(context: &Context, client: &Client, id: i64) -> Done {
     context.printer.print(&Output::KeepAlive(&response))
 }
 
-/// Renews at a third of the time left, until the lease is gone.
+/// Renews the lease at a third of its TTL, until it expires or is revoked.
 async fn keep(context: &Context, client: &Client, id: i64) -> Done {
     let mut ends = None;
     loop {
@@ -92,7 +92,7 @@ async fn keep(context: &Context, client: &Client, id: i64) -> Done {
     Ok(())
 }
 
-/// Renews once; the time to live is 0 if there is no such lease.
+/// Renews the lease once. The response has a TTL of 0 if there is no such lease.
 pub async fn renewed(client: &Client, id: i64) -> Result<e::LeaseKeepAliveResponse, CallError> {
     let deadline = client.deadline();
     loop {

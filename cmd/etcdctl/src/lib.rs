@@ -163,7 +163,7 @@ fn text(word: &OsString) -> String {
     word.to_string_lossy().into_owned()
 }
 
-/// Exactly `N` arguments as text.
+/// Returns exactly `N` arguments as text, or fails with the message `otherwise`.
 fn exactly<const N: usize>(words: &[OsString], otherwise: &str) -> Result<[String; N], Failure> {
     <[String; N]>::try_from(words.iter().map(text).collect::<Vec<_>>()).map_err(|_| Failure::bad_args(otherwise))
 }

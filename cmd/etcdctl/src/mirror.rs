@@ -22,7 +22,7 @@ use super::{Context, Done, Failure, exactly, go, print};
 /// The page size of the initial copy.
 const PAGE: i64 = 1000;
 
-/// How often the key count is printed.
+/// The interval at which the key count is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 pub async fn run(context: &Context, args: MirrorArgs) -> Done {

@@ -25,7 +25,7 @@ pub fn tuned(command: clap::Command) -> clap::Command {
         .mut_subcommands(|sub| if sub.get_name() == "serve" { sub } else { tuned(sub) })
 }
 
-/// Reads a line that a user typed inside a command.
+/// Parses a line of input to an interactive command.
 pub fn parsed<T: clap::CommandFactory + FromArgMatches>(args: Vec<OsString>) -> Result<T, clap::Error> {
     let command = tuned(T::command()).disable_help_flag(true).no_binary_name(true);
     let args = plain_switches(&command, args);

@@ -1,4 +1,4 @@
-//! Passwords typed at a terminal, which does not show them; read as a line where there is no terminal.
+//! Reads passwords: without echo on a terminal, and otherwise as a line of standard input.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -27,7 +27,7 @@ pub fn ask(prompt: &str) -> io::Result<String> {
     read
 }
 
-/// One line of standard input, without its end.
+/// Reads one line of standard input, without its line ending.
 pub fn line() -> io::Result<String> {
     let mut line = String::new();
     if io::stdin().lock().read_line(&mut line)? == 0 {
@@ -36,7 +36,7 @@ pub fn line() -> io::Result<String> {
     Ok(line.trim_end_matches(['\n', '\r']).to_owned())
 }
 
-/// A new password for `name`, typed twice.
+/// Prompts twice for a new password for `name`.
 pub fn ask_twice(name: &str) -> Result<String, Failure> {
     let failed = |error: io::Error| Failure::bad_args(format!("failed to ask password: {error}"));
     let first = ask(&format!("Password of {name}: ")).map_err(failed)?;

@@ -1,5 +1,5 @@
-//! `member replace`: replaces one member with another in a single command. It strings together the calls in `cluster`,
-//! and uses only etcd's own API, so it works on etcd too.
+//! `member replace`: replaces one member with another in a single command. It combines the calls in `cluster`, and uses
+//! only etcd's own API, so it works on etcd too.
 //!
 //! The command lists the members, takes the next missing step, and repeats, so a second run resumes an interrupted one.
 //! The new member is a learner before it votes and the old one is removed last, so the quorum never needs more members
@@ -40,7 +40,7 @@ enum Step {
     Done(u64),
 }
 
-/// The old member's id.
+/// Finds the old member's id.
 fn find_old(members: &[e::Member], old: &str, urls: &[String]) -> Result<u64, String> {
     if let Some(member) = go::hex(old).ok().and_then(|id| members.iter().find(|member| member.id == id)) {
         return Ok(member.id);
@@ -50,7 +50,7 @@ fn find_old(members: &[e::Member], old: &str, urls: &[String]) -> Result<u64, St
     let others: Vec<&e::Member> = named.iter().copied().filter(|member| !same(&member.peer_ur_ls, urls)).collect();
     match (&named[..], &others[..]) {
         ([one], _) | (_, [one]) => Ok(one.id),
-        ([], _) => Err(format!("no member {old}; member list shows who there is")),
+        ([], _) => Err(format!("no member {old}; see `member list`")),
         _ => Err(format!("several members are called {old}; give the ID")),
     }
 }
@@ -116,14 +116,14 @@ pub async fn run(context: &Context, wanted: &Replacement) -> Done {
                     say(context, &format!("Member {id:16x} removed"));
                     continue;
                 }
-                Err(error) if is_transient(&error) => "the other members to be heard of".to_owned(),
+                Err(error) if is_transient(&error) => "the other members to respond".to_owned(),
                 Err(error) => return Err(error.into()),
             },
         };
         waiting.report(&why);
         if clock::now() >= end {
             let limit = wanted.timeout;
-            let text = format!("waited {limit:?} for {why}; the same command goes on where this one stopped");
+            let text = format!("waited {limit:?} for {why}; run the same command again to resume");
             return Err(Failure::error(text));
         }
         clock::sleep(POLL).await;

@@ -28,7 +28,7 @@ pub struct TlsFiles {
     pub authorities: Option<String>,
     pub certificate: Option<String>,
     pub key: Option<String>,
-    /// Plain text where the endpoint has no scheme and no file is given.
+    /// Whether to use plain text for an endpoint without a scheme, if no TLS file is given.
     pub insecure_transport: bool,
     pub skip_verify: bool,
 }
@@ -158,7 +158,7 @@ fn time(flag: &str, value: Option<&str>, seconds: u64) -> Result<Duration, Failu
     value.map_or(Ok(Duration::from_secs(seconds)), |value| go::duration(value).map_err(|why| wrong(value, flag, &why)))
 }
 
-/// Name and password, the latter asked for if it is not given.
+/// Returns the user's name and password, prompting for a missing password.
 pub fn user(user: Option<&str>, given: Option<&str>, prompt: &str) -> Result<Option<(String, String)>, Failure> {
     let Some(user) = user.filter(|user| !user.is_empty()) else { return Ok(None) };
     if let Some(given) = given.filter(|given| !given.is_empty()) {

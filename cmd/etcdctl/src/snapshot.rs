@@ -20,16 +20,16 @@ use super::grammar::{RestoreArgs, SnapshotCommand};
 use super::print::Output;
 use super::{Context, Done, Failure, Restore, go, print};
 
-/// Bytes of the checksum that a snapshot ends with.
+/// The length of the checksum at the end of a snapshot, in bytes.
 const CHECKSUM: usize = 32;
 
 /// The bbolt bucket in which etcd stores the history, by revision.
 const KEY_BUCKET: &[u8] = b"key";
 
 pub const STATUS_HELP: &str = "\
-Reads the whole file, without a server: every page, and the checksum that `snapshot save` puts behind it. A database
+Reads the whole file, without a server: every page, and the checksum that `snapshot save` appends. A database
 copied from a data directory (member/snap/db) has none. The hash is that of `etcdutl snapshot status`: files with the
-same hash hold the same.
+same hash hold the same data.
 
   PROGRAM snapshot status backup.db -w table";
 

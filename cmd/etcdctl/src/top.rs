@@ -29,7 +29,7 @@ struct Row {
 
 pub async fn run(context: &Context, args: TopArgs) -> Done {
     let interval = pintle_common::go_duration::duration(&args.interval).filter(|interval| !interval.is_zero());
-    let interval = interval.ok_or_else(|| Failure::bad_args("--interval is no time, such as 1s"))?;
+    let interval = interval.ok_or_else(|| Failure::bad_args("--interval must be a duration, such as 1s"))?;
     if !(1..=4).contains(&args.depth) {
         return Err(Failure::bad_args("--depth is 1 to 4"));
     }

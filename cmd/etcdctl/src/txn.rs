@@ -1,4 +1,4 @@
-//! `txn`: a transaction typed or piped in, in etcdctl's little language of conditions and requests.
+//! `txn`: reads a transaction from standard input, in etcdctl's syntax for conditions and requests.
 
 use std::ffi::OsString;
 use std::io::BufRead;
@@ -28,7 +28,7 @@ pub async fn run(context: &Context, args: TxnArgs) -> Done {
     context.printer.print(&Output::Txn(&response))
 }
 
-/// The lines up to an empty one.
+/// Parses the lines up to the next empty one.
 fn part<T>(read: fn(&[u8]) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
     let mut items = Vec::new();
     loop {
@@ -47,7 +47,7 @@ fn part<T>(read: fn(&[u8]) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
     }
 }
 
-/// Reads `TARGET("KEY") OP "VALUE"`.
+/// Parses `TARGET("KEY") OP "VALUE"`.
 fn condition(line: &[u8]) -> Result<Compare, Failure> {
     let shown = String::from_utf8_lossy(line);
     let malformed = || Failure::invalid_input(format!("malformed comparison: {shown}"));
@@ -99,7 +99,7 @@ fn condition(line: &[u8]) -> Result<Compare, Failure> {
     })
 }
 
-/// Reads a `get`, `put` or `del` with its flags.
+/// Parses a `get`, `put` or `del` with its flags.
 fn request(line: &[u8]) -> Result<RequestOp, Failure> {
     let shown = String::from_utf8_lossy(line);
     let words = words(line)?;
@@ -150,7 +150,7 @@ pub fn words(line: &[u8]) -> Result<Vec<OsString>, Failure> {
     Ok(words)
 }
 
-/// Where the double quote that `text` starts with is closed.
+/// Returns the position of the double quote that closes the one at the start of `text`.
 fn closing(text: &[u8]) -> Option<usize> {
     let mut escaped = false;
     text.iter().enumerate().skip(1).find_map(|(at, byte)| {

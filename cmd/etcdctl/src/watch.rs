@@ -111,7 +111,8 @@ struct Watch {
 }
 
 impl Watch {
-    /// `range` comes from variables and excludes arguments; `separated` says that `--` was there.
+    /// Builds a watch from its arguments. `range` comes from environment variables, and rules out key arguments.
+    /// `separated` is whether the command line had `--`.
     fn read(args: WatchArgs, range: &[OsString], separated: bool) -> Result<Self, Failure> {
         if separated && args.exec.is_empty() {
             return Err(Failure::bad_args(format!("{MANY} (found separator --, but no commands)")));
@@ -202,7 +203,7 @@ impl ResumingWatch {
                 Ok(response) => {
                     let last =
                         response.events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max();
-                    // Progress says that everything up to it has been sent.
+                    // A progress notification means that all events up to its revision have been sent.
                     let progress = response.events.is_empty() && !response.canceled;
                     let last = last.or(progress.then(|| response.header.unwrap_or_default().revision));
                     let next = last.map_or(0, |last| last + 1);
@@ -237,7 +238,7 @@ impl ResumingWatch {
     fn request_progress(&self) {
         let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
         if let Some(live) = &self.live {
-            // A stream that takes no requests any more ends by itself.
+            // A stream that accepts no more requests ends by itself.
             let _ = live.requests.try_send(request);
         }
     }
@@ -281,7 +282,7 @@ async fn execute(mut command: tokio::process::Command, exec: &[OsString]) -> Don
     Err(Failure::silent(1))
 }
 
-/// Why the server cancelled.
+/// Returns the reason why the server canceled the watch.
 fn why(response: &WatchResponse) -> String {
     if response.compact_revision != 0 {
         "etcdserver: mvcc: required revision has been compacted".to_owned()

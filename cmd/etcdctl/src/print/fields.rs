@@ -1,4 +1,4 @@
-//! One line per field, `"Name" : value`, with text quoted.
+//! The `fields` format: one line per field, as `"Name" : value`, with strings quoted.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use pintle_proto::mvccpb::KeyValue;
 use super::super::go;
 use super::{Output, alarm_type, event_type, permission_type};
 
-/// `None` where etcdctl does not print these fields.
+/// Formats a result. Returns `None` if etcdctl has no `fields` format for it.
 pub fn text(response: &Output<'_>) -> Option<Vec<u8>> {
     let mut text = Fields(String::new());
     match response {
@@ -88,7 +88,7 @@ pub fn text(response: &Output<'_>) -> Option<Vec<u8>> {
     Some(text.0.into_bytes())
 }
 
-/// Writing to a string cannot fail.
+/// The output buffer. Write errors are ignored, because writing to a string cannot fail.
 struct Fields(String);
 
 impl Fields {

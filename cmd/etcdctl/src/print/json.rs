@@ -13,7 +13,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 use super::super::rpc::Response as Named;
 use super::{Encoded, Output};
 
-/// One line. `None` where etcdctl has no JSON.
+/// Formats a result as one line. Returns `None` if etcdctl has no JSON format for it.
 pub fn text(response: &Output<'_>, hex: bool) -> Option<Vec<u8>> {
     let mut text = String::new();
     match response {
@@ -106,7 +106,7 @@ fn header(text: &mut String, header: &Option<e::ResponseHeader>) {
     any(text, &whole);
 }
 
-/// Fields of a lease beside those of the header.
+/// Writes a lease's fields, `own`, into the same object as those of the header.
 fn lease(text: &mut String, head: &Option<e::ResponseHeader>, own: &str) {
     header(text, head);
     text.pop();
@@ -163,7 +163,7 @@ fn any(text: &mut String, whole: &Encoded) {
     static POOL: OnceLock<DescriptorPool> = OnceLock::new();
     let pool =
         POOL.get_or_init(|| DescriptorPool::decode(pintle_proto::ETCD_DESCRIPTORS).expect("descriptors of the build"));
-    let descriptor = pool.get_message_by_name(whole.name).expect("answers are named as in the protocol");
+    let descriptor = pool.get_message_by_name(whole.name).expect("responses are named as in the protocol");
     let decoded = DynamicMessage::decode(descriptor, &whole.bytes[..]).expect("it was encoded here");
     message(text, &decoded);
 }

@@ -20,7 +20,7 @@ use super::rpc::Response as Named;
 use super::snapshot::FileStatus;
 use super::{Done, Failure};
 
-/// 128 and the number of the signal SIGPIPE.
+/// The exit code that a shell reports for SIGPIPE: 128 plus the signal's number.
 const BROKEN_PIPE: u8 = 141;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub enum Output<'a> {
     Health(&'a [Health]),
     Status(&'a [(String, e::StatusResponse)]),
     HashKv(&'a [(String, e::HashKvResponse)]),
-    /// Leader and target.
+    /// The old leader and the new one.
     Moved(u64, u64),
     Alarm(&'a e::AlarmResponse),
     File(&'a FileStatus),
@@ -192,7 +192,7 @@ fn protobuf(response: &Output<'_>) -> Option<Vec<u8>> {
     })
 }
 
-/// The rows of a list of members, as lines and as a table.
+/// Returns the rows of a member list, for the simple and table formats.
 fn member_rows(response: &e::MemberListResponse) -> Vec<Vec<String>> {
     let row = |member: &e::Member| {
         vec![
@@ -271,7 +271,7 @@ fn line(text: &mut Vec<u8>, bytes: &[u8]) {
     text.push(b'\n');
 }
 
-/// Bytes as `\x61\x62`.
+/// Formats bytes as `\x61\x62`.
 fn hexed(bytes: &Bytes) -> Vec<u8> {
     bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect()
 }
