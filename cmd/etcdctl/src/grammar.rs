@@ -352,8 +352,8 @@ pub enum MemberCommand {
     },
     /// Remove a member: remove ID
     ///
-    /// Never remove a server of a Kubernetes cluster: it cannot be added again. To rebuild one, empty its data
-    /// directory and start it while the others run.
+    /// For a server of a Kubernetes cluster, use `pintle member remove` instead; it can then join again. See
+    /// docs/operate/members.md, also for rebuilding a server that has lost its data.
     Remove(Words),
     /// Replace a member with a new one: replace ID|NAME NEWNAME --peer-urls=URLS
     ///

@@ -106,8 +106,8 @@ fn next(dir: &Path, found: &Verified) -> String {
              (for a server of a Kubernetes cluster, follow docs/operate/corruption.md instead)"
         ),
         _ => format!(
-            "for a server of a Kubernetes cluster, empty {dir} and start it while the others run, and never remove it, \
-             since it cannot be added again; for a store without Kubernetes, have the others remove this member \
+            "for a server of a Kubernetes cluster, empty {dir} and start it while the others run, or replace it \
+             (docs/operate/members.md); for a store without Kubernetes, have the others remove this member \
              (member remove {id:x}), empty {dir}, and add it again (member add)"
         ),
     }
@@ -196,6 +196,6 @@ mod tests {
     fn removal_is_advised_only_for_a_store_without_kubernetes() {
         let text = next(Path::new("/data"), &Verified { member_id: 2, members: vec![1, 2, 3], ..Verified::default() });
         let (for_servers, for_stores) = text.split_once("for a store without Kubernetes").expect("both cases");
-        assert!(for_servers.contains("never remove it") && for_stores.contains("member remove 2"), "{text}");
+        assert!(!for_servers.contains("member remove") && for_stores.contains("member remove 2"), "{text}");
     }
 }

@@ -48,7 +48,7 @@ The source goes on serving. Stop its writers first: what they write after that r
   To resume after an interruption, run the same command with --overwrite; existing keys are written again.
 
 Warning: never copy into a running `pintle server`. Its controllers act on half-copied data, and can delete pods, PVCs
-and volumes. Follow \"Restoring a Kubernetes cluster\" in docs/operate/backup.md.
+and volumes. To restore a Kubernetes cluster, follow docs/operate/restore.md.
 
 Global flags are those of the target. Reading a snapshot takes memory for each of its keys, not for their values.
 Exit codes: 0 all there, 1 not, 2 no connection, 128 wrong arguments.";
