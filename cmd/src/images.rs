@@ -46,7 +46,7 @@ pub async fn run(command: ImagesCommand) -> Result<()> {
             join_all(imports).await.into_iter().collect::<Result<Vec<()>>>()?;
         }
         ImagesCommand::List { name } => {
-            println!("{:<8} {:<40} SIZE", "WORKER", "IMAGE");
+            println!("{:<8} {:<40} SIZE", "NODE", "IMAGE");
             for (node, socket) in nodes(&name)? {
                 let runtime = CriRuntime::new(&socket);
                 for image in runtime.images().await.with_context(|| format!("list images of {node}"))? {

@@ -53,7 +53,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
     let leader = up.iter().find(|server| server.role == "leader");
     let ready = status.agents.iter().filter(|agent| agent.ready).count();
     println!(
-        "{}/{} servers up, {}, {}/{} workers Ready. API at https://{}.",
+        "{}/{} servers up, {}, {}/{} nodes Ready. API at https://{}.",
         up.len(),
         status.servers.len(),
         leader.map_or("no leader".to_owned(), |server| format!("{} leads since term {}", server.name, server.term)),
@@ -79,7 +79,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         println!("  the balancer at {} does not run: {}", status.api, state.command("cluster start balancer"));
     }
     for member in down.chain(gone) {
-        println!("  {member} does not run or does not answer: {}", state.command(&format!("cluster start {member}")));
+        println!("  {member} does not run or does not respond: {}", state.command(&format!("cluster start {member}")));
         healthy = false;
     }
     if healthy {

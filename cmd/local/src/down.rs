@@ -39,7 +39,7 @@ pub async fn run(args: DownArgs) -> Result<()> {
         progress.note(&format!("there is no cluster {:?}", args.name));
         return Ok(());
     };
-    let step = progress.begin("workers");
+    let step = progress.begin("nodes");
     let stops = state.agents.iter().map(|agent| nodes::stop(&layout, agent, GRACE));
     join_all(stops).await.into_iter().collect::<Result<Vec<()>>>()?;
     progress.done(step, &format!("{} ended, their containers and mounts removed", state.agents.len()));

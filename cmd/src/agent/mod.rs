@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_reached_or_used_is_refused_before_the_worker_joins() {
+    fn what_cannot_be_reached_or_used_is_refused_before_the_node_joins() {
         let directory = tempfile::tempdir().expect("tempdir");
         let path = directory.path().join("config");
         let refused = |text: &str| {
