@@ -12,11 +12,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use pintle_base::{clock, durable, text};
 use pintle_client::remote::tls::{self, CaPin};
+use pintle_common::admin_api::{self, JoinRequest, JoinResponse};
 use pintle_common::admin_client::refused;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::join_token::ServerToken;
-use pintle_common::wire::{self, JoinRequest, JoinResponse};
 use pintle_common::{https, pki};
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
@@ -246,7 +246,7 @@ struct Cluster {
 impl Cluster {
     async fn request(&self, member: Option<MemberConfig>) -> Result<JoinResponse<Bundle>> {
         let pin = CaPin::parse(&self.token.ca_hash)?;
-        let (tls, path) = (tls::pinned(&pin)?, format!("{}{}", wire::ROOT, wire::MEMBERS));
+        let (tls, path) = (tls::pinned(&pin)?, format!("{}{}", admin_api::ROOT, admin_api::MEMBERS));
         let mut request = JoinRequest { proof: self.token.proof.clone(), member, ..JoinRequest::default() };
         let deadline = clock::now() + RETRY_FOR;
         loop {

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::access::{Access, AccessArgs};
-use crate::amounts;
+use crate::units;
 
 /// The maximum number of lines in one response.
 const PAGE: usize = 5000;
@@ -303,7 +303,7 @@ fn query(args: &LogsArgs, usual_namespace: &str) -> Result<String, String> {
 
 /// Parses a relative or absolute time into Unix nanoseconds.
 fn parse_time(text: &str, now: i64) -> Result<i64, String> {
-    let ago = amounts::duration(text).map(|ago| i128::from(now) - ago.as_nanos() as i128);
+    let ago = units::duration(text).map(|ago| i128::from(now) - ago.as_nanos() as i128);
     let local =
         || Some(text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok()?.timestamp());
     let at = ago.or_else(|| text.parse::<Timestamp>().ok().or_else(local).map(Timestamp::as_nanosecond));

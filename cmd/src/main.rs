@@ -6,7 +6,6 @@
 mod access;
 mod admin;
 mod agent;
-mod amounts;
 mod backup;
 mod bundle;
 mod dashboard;
@@ -17,19 +16,20 @@ mod install;
 mod join;
 mod kubeconfig;
 mod logs;
+mod man_pages;
 mod manifests;
-mod manual;
 mod member;
 mod networks;
 mod plan;
 mod removal;
 mod restore;
 mod server;
-mod service;
 mod status;
 mod store;
+mod systemd_notify;
 mod templates;
 mod token;
+mod units;
 mod why;
 
 use std::ffi::OsString;
@@ -42,7 +42,7 @@ use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use pintle_base::telemetry;
 use pintle_bench::BenchCommand;
-use pintle_common::{exit, output, pasted, signals};
+use pintle_common::{exit, look_alikes, output, signals};
 use pintle_etcdctl::grammar;
 use pintle_local::ClusterCommand;
 
@@ -211,7 +211,7 @@ fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
     let mut words = args.iter().skip(1).filter(|arg| !arg.to_string_lossy().starts_with('-'));
     let of_store = words.next().is_some_and(|word| word == "store");
     if !of_store {
-        let changed = pasted::check(args.get(1..).unwrap_or_default(), "PINTLE_", std::env::vars_os());
+        let changed = look_alikes::check(args.get(1..).unwrap_or_default(), "PINTLE_", std::env::vars_os());
         changed.map_err(|error| exit_code(Err(error)))?;
     }
     let of_client = of_store && words.next().is_none_or(|word| word != "serve");
@@ -326,7 +326,7 @@ fn run(cli: Cli) -> Result<()> {
             clap_complete::generate(shell, &mut Cli::command(), "pintle", &mut std::io::stdout());
             Ok(())
         }
-        Command::ManPages { directory } => manual::write(Cli::command(), &directory),
+        Command::ManPages { directory } => man_pages::write(Cli::command(), &directory),
         Command::Init(args) => init::run(args),
         Command::Version { output } => version(output),
         Command::HelpExitCodes => {
@@ -339,7 +339,7 @@ fn run(cli: Cli) -> Result<()> {
 
 /// Runs one member of a standalone store.
 fn etcd(program: &str, flags: &[OsString]) -> Result<()> {
-    pasted::check(flags, "ETCD_", std::env::vars_os())?;
+    look_alikes::check(flags, "ETCD_", std::env::vars_os())?;
     let flags: Vec<String> = flags.iter().map(|flag| flag.to_string_lossy().into_owned()).collect();
     match store::read(program, &flags).map_err(|error| exit::with(exit::Exit::Usage, format!("{error:#}")))? {
         store::Etcd::Print(text) => {

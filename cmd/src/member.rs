@@ -20,7 +20,7 @@ use pintle_store::{Store, StoreMachine, StoreOptions, etcd};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinHandle;
 
-use crate::{removal, service};
+use crate::{removal, systemd_notify};
 
 /// The time that in-flight requests get to finish at shutdown, after the leadership transfer has had `HAND_OVER`. The
 /// rest of the shutdown depends only on the disk.
@@ -152,7 +152,7 @@ pub async fn run_to_end(
     consensus: &Group,
     fronts: Vec<JoinHandle<()>>,
 ) -> Result<()> {
-    server.spawn_until_stopped("service-manager", service::ready(handle.clone()));
+    server.spawn_until_stopped("service-manager", systemd_notify::ready(handle.clone()));
     removal::watch(handle, server);
     let failure = tokio::select! {
         () = server.stopping() => server.panicked(),
@@ -162,7 +162,7 @@ pub async fn run_to_end(
     if let Some(reason) = failure {
         bail!("server ends: {reason}");
     }
-    service::stopping();
+    systemd_notify::stopping();
     hand_over(handle).await;
     drain(server, fronts).await;
     // If this member leads again, it took over from another that is stopping, so there may be no successor left.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use pintle_base::clock;
+use pintle_common::admin_api::{self, ClusterStatus};
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::plain;
-use pintle_common::wire::{self, ClusterStatus};
 use pintle_local::control;
 use pintle_local::state::{DEFAULT, Layout, command};
 
@@ -98,7 +98,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
 async fn details(layout: &Layout, api: SocketAddr) -> Option<ClusterStatus> {
     let https = control::admin(layout).ok()?;
     let (_, body) =
-        clock::timeout(DETAILS_TIMEOUT, https.get(api, wire::ROOT)).await.ok()?.ok().filter(|it| it.0 == 200)?;
+        clock::timeout(DETAILS_TIMEOUT, https.get(api, admin_api::ROOT)).await.ok()?.ok().filter(|it| it.0 == 200)?;
     serde_json::from_slice(&body).ok()
 }
 

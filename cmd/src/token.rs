@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use http::Method;
 use pintle_api::tokens::bootstrap::{SINGLE_USE, USED_BY};
+use pintle_common::admin_api;
 use pintle_common::admin_client::{self, administrator, refused};
 use pintle_common::exit::{self, Exit};
 use pintle_common::https::Https;
 use pintle_common::join_token::{FOR_SERVERS, SECRETS, TokenOptions, create_with, field, id_of, secret_path};
 use pintle_common::pki::{self, Authority};
-use pintle_common::wire;
 use pintle_local::state::{DEFAULT, Layout};
 use pintle_why::Refusal;
 use serde_json::{Value, json};
@@ -67,7 +67,7 @@ pub async fn run(command: TokenCommand) -> Result<()> {
     match command {
         TokenCommand::Create { cluster, ttl, server: true, .. } => {
             let (path, lifetime) =
-                (format!("{}{}", wire::ROOT, wire::TOKENS), json!({"seconds": ttl.unwrap_or(SERVER_TTL)}));
+                (format!("{}{}", admin_api::ROOT, admin_api::TOKENS), json!({"seconds": ttl.unwrap_or(SERVER_TTL)}));
             let token = Target::find(&cluster).await?.call(Method::POST, &path, &lifetime).await.map_err(refused)?;
             println!("{}", token.as_str().context("the server's response is not a token")?);
         }

@@ -3,6 +3,7 @@
 //!
 //! This crate is part of the `pintle` binary, and has no stable API.
 
+pub mod admin_api;
 pub mod admin_client;
 pub mod builtin_images;
 pub mod config;
@@ -12,10 +13,9 @@ pub mod host;
 pub mod https;
 pub mod join_token;
 pub mod kubeconfig_file;
+pub mod look_alikes;
 pub mod output;
-pub mod pasted;
 pub mod pki;
 pub mod progress;
 pub mod signals;
-pub mod wire;
 pub mod yaml;

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_saphyr::{Error, MessageFormatter, UserMessageFormatter};
 
-use crate::pasted::LookAlike;
+use crate::look_alikes::LookAlike;
 
 /// Reads the settings in the file at `path`.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {

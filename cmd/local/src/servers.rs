@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use pintle_base::clock;
+use pintle_common::admin_api::{self, ClusterStatus, JoinRequest, JoinResponse};
 use pintle_common::admin_client::{refused, segment};
 use pintle_common::config::Runtime;
 use pintle_common::exit::{self, Exit};
 use pintle_common::https::Https;
 use pintle_common::progress::{Output, Progress};
-use pintle_common::wire::{self, ClusterStatus, JoinRequest, JoinResponse};
 use pintle_why::Refusal;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -64,7 +64,7 @@ pub async fn add(args: AddArgs, templates: Templates) -> Result<()> {
         let request =
             JoinRequest { time: jiff::Timestamp::now(), member: Some(server.member()), ..JoinRequest::default() };
         let joined: JoinResponse<IgnoredAny> =
-            call(&https, &state, "POST", wire::MEMBERS, Some(serde_json::to_vec(&request)?)).await?;
+            call(&https, &state, "POST", admin_api::MEMBERS, Some(serde_json::to_vec(&request)?)).await?;
         let member =
             joined.members.iter().find(|member| member.name == server.name).context("the server was not added")?;
         copy_settings(&layout, &state, &server.name)?;
@@ -101,7 +101,7 @@ pub async fn remove(args: RemoveArgs) -> Result<()> {
     }
     let (https, progress) = (control::admin(&layout)?, Progress::new(Output::Text));
     let step = progress.begin("server");
-    let path = format!("{}/{}", wire::MEMBERS, segment(name));
+    let path = format!("{}/{}", admin_api::MEMBERS, segment(name));
     // Send the request to another server: an interrupted command may have removed this one already.
     let others = ClusterState {
         servers: state.servers.iter().filter(|it| it.name != *name).cloned().collect(),
@@ -184,7 +184,7 @@ async fn call<T: DeserializeOwned>(
 ) -> Result<T> {
     for server in state.api_servers() {
         if let Ok(Ok((200, _))) = clock::timeout(Duration::from_secs(3), https.get(server.api, "/readyz")).await {
-            let path = format!("{}{path}", wire::ROOT);
+            let path = format!("{}{path}", admin_api::ROOT);
             let response = clock::timeout(REQUEST_TIMEOUT, https.send(server.api, method, &path, body)).await;
             return match response.with_context(|| format!("{} does not respond", server.name))?? {
                 (200, body) => serde_json::from_slice(&body).context("decode the server's response"),

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use http::Method;
+use pintle_common::admin_api::{self, ClusterStatus};
 use pintle_common::admin_client::segment;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::Format;
-use pintle_common::wire::{self, ClusterStatus};
 use serde_json::json;
 
 use super::{Admin, print_table, report};
@@ -53,7 +53,7 @@ pub(crate) async fn run(command: MemberCommand) -> Result<()> {
             }
         }
         MemberCommand::Remove { name, access } => {
-            let path = format!("{}/{}", wire::MEMBERS, segment(&name));
+            let path = format!("{}/{}", admin_api::MEMBERS, segment(&name));
             let status: ClusterStatus = Admin::open(&access).await?.send(Method::DELETE, &path, &json!({})).await?;
             println!("{name} is removed. If it still runs, it stops within 15 s; then run `pintle uninstall` there.");
             status.quorum_advice().iter().for_each(|text| eprintln!("warning: {text}"));
@@ -68,7 +68,7 @@ async fn settings(admin: &Admin, changes: &[String]) -> Result<()> {
     let changes = parsed.ok_or_else(|| exit::with(Exit::Usage, "write each change as KEY=VALUE".to_owned()))?;
     let settings: BTreeMap<String, String> = match changes.is_empty() {
         true => admin.get::<ClusterStatus>("").await?.settings,
-        false => admin.send(Method::PUT, wire::SETTINGS, &changes).await?,
+        false => admin.send(Method::PUT, admin_api::SETTINGS, &changes).await?,
     };
     print_table(["KEY", "VALUE"], settings.into_iter().map(<[String; 2]>::from));
     if !changes.is_empty() {

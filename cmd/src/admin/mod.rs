@@ -17,10 +17,10 @@ use http::Method;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use pintle_base::clock;
+use pintle_common::admin_api::{self, JobOutcome};
 use pintle_common::admin_client::refused;
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::plain;
-use pintle_common::wire::{self, JobOutcome};
 use pintle_why::Refusal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -39,7 +39,7 @@ impl Admin {
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let body = self.0.json(format!("{}{path}", wire::ROOT)).await.map_err(refused)?;
+        let body = self.0.json(format!("{}{path}", admin_api::ROOT)).await.map_err(refused)?;
         serde_json::from_value(body).context("decode the server's response")
     }
 
@@ -49,7 +49,7 @@ impl Admin {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T> {
-        let response = self.0.send(method, format!("{}{path}", wire::ROOT), &serde_json::to_value(body)?).await;
+        let response = self.0.send(method, format!("{}{path}", admin_api::ROOT), &serde_json::to_value(body)?).await;
         serde_json::from_value(response.map_err(refused)?).context("decode the server's response")
     }
 
@@ -92,7 +92,8 @@ impl Admin {
         body: Vec<u8>,
         sink: &mut (dyn tokio::io::AsyncWrite + Unpin),
     ) -> Result<()> {
-        let request = http::Request::builder().method(method).uri(format!("{}{path}", wire::ROOT)).body(body.into())?;
+        let request =
+            http::Request::builder().method(method).uri(format!("{}{path}", admin_api::ROOT)).body(body.into())?;
         let silent = || exit::with(Exit::Unhealthy, format!("{} does not respond; see: pintle status", self.0.server));
         let response = clock::timeout(IDLE_TIMEOUT, self.0.client.send(request)).await.map_err(|_| silent())?;
         let (head, mut body) = response.map_err(|error| anyhow::Error::new(error).context(silent()))?.into_parts();
@@ -107,7 +108,7 @@ impl Admin {
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    crate::amounts::duration(text).ok_or("write a time such as 30s, 12h or 90d")
+    crate::units::duration(text).ok_or("write a time such as 30s, 12h or 90d")
 }
 
 /// Lists the first three of `names` and counts the rest.

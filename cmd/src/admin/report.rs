@@ -1,8 +1,8 @@
 //! Presents a [`ClusterStatus`] to an operator: the member table and the problems that need attention.
 
 use jiff::{SignedDuration, Timestamp};
+use pintle_common::admin_api::{ClusterStatus, MemberStatus};
 use pintle_common::output::plain;
-use pintle_common::wire::{ClusterStatus, MemberStatus};
 
 use super::{ago, print_table};
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::Result;
 use http::Method;
 use pintle_base::clock::{self, Instant};
+use pintle_common::admin_api::{self, Credentials, RotationRequest, RotationState, RotationStep};
 use pintle_common::exit::{self, Exit};
 use pintle_common::kubeconfig_file;
 use pintle_common::output::plain;
 use pintle_common::pki::rotation::KeyKind;
 use pintle_common::pki::{self, Leaf};
 use pintle_common::progress::{Output, Progress, Step};
-use pintle_common::wire::{self, Credentials, RotationRequest, RotationState, RotationStep};
 use serde_json::json;
 
 use super::{Admin, duration, summarize};
@@ -88,7 +88,7 @@ async fn drive(args: &RotateArgs, view: &mut View) -> Result<Outcome> {
     };
     let mut progressed = Instant::now();
     loop {
-        let state: RotationState = match admin.send(Method::POST, wire::ROTATIONS, &request).await {
+        let state: RotationState = match admin.send(Method::POST, admin_api::ROTATIONS, &request).await {
             Err(error) if exit::code(&error) == Exit::Unhealthy as i32 && progressed.elapsed() < args.timeout => {
                 view.show_error(&error);
                 clock::sleep(POLL).await;
@@ -129,8 +129,8 @@ async fn drive(args: &RotateArgs, view: &mut View) -> Result<Outcome> {
 /// Returns a client with the renewed credentials. The old CA is not retired while that would lock the caller out.
 async fn renew_kubeconfig(admin: Admin, access: &AccessArgs) -> Result<Admin> {
     let reissue =
-        async |admin: &Admin| admin.send::<Option<Credentials>>(Method::POST, wire::CERTIFICATE, &json!({})).await;
-    let (bundle, renewed): (String, _) = (admin.get(wire::CA).await?, reissue(&admin).await?);
+        async |admin: &Admin| admin.send::<Option<Credentials>>(Method::POST, admin_api::CERTIFICATE, &json!({})).await;
+    let (bundle, renewed): (String, _) = (admin.get(admin_api::CA).await?, reissue(&admin).await?);
     let new_ca = pki::as_pem("CERTIFICATE", &pki::certificates(&bundle)?[0]);
     let leaf = renewed.map(|Credentials { certificate, key, .. }| Leaf { certificate, key });
     let subject = |certificate: &_| (pki::common_name(certificate), pki::organizations(certificate));

@@ -11,9 +11,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use pintle_common::admin_api;
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::{Output, Progress};
-use pintle_common::wire;
 use pintle_local::state::{DEFAULT, Layout};
 use regex::Regex;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The API documents to collect, as file name and API path.
 const DOCUMENTS: [(&str, &str); 8] = [
-    ("cluster.json", wire::ROOT),
+    ("cluster.json", admin_api::ROOT),
     ("alerts.json", "/pintle/v1/alerts"),
     ("version.json", "/version"),
     ("readyz.txt", "/readyz?verbose"),

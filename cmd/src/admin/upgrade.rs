@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use http::Method;
+use pintle_common::admin_api;
 use pintle_common::progress::{Output, Progress};
-use pintle_common::wire;
 use serde_json::json;
 
 use super::Admin;
@@ -21,7 +21,7 @@ pub(crate) enum UpgradeCommand {
 pub(crate) async fn run(UpgradeCommand::Confirm { access }: UpgradeCommand) -> Result<()> {
     let (admin, progress) = (Admin::open(&access).await?, Progress::new(Output::Text));
     let step = progress.begin("servers");
-    let confirmed = progress.during(&step, admin.send(Method::POST, wire::UPGRADE, &json!({}))).await;
+    let confirmed = progress.during(&step, admin.send(Method::POST, admin_api::UPGRADE, &json!({}))).await;
     progress.clear();
     match confirmed? {
         true => println!("The upgrade is confirmed. From now on, only a restore leads back to the previous release."),

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use http::Method;
+use pintle_common::admin_api::{self, Credentials, Lifetime, NewUser, UserEntry};
 use pintle_common::admin_client::segment;
 use pintle_common::kubeconfig_file::Access;
 use pintle_common::pki::{Authority, Leaf};
-use pintle_common::wire::{self, Credentials, Lifetime, NewUser, UserEntry};
 use serde_json::{Value, json};
 
 use super::{Admin, duration, print_table};
@@ -64,7 +64,7 @@ pub(crate) async fn run(command: UserCommand) -> Result<()> {
         UserCommand::Add { name, role, namespaces, ttl, access } => {
             let admin = Admin::open(&access).await?;
             let user = NewUser { name, role, namespaces, lifetime: Lifetime { seconds: ttl.as_secs() } };
-            let Credentials { ca, certificate, key } = admin.send(Method::POST, wire::USERS, &user).await?;
+            let Credentials { ca, certificate, key } = admin.send(Method::POST, admin_api::USERS, &user).await?;
             let (context, server) = (format!("pintle-{}", user.name), admin.0.server.to_string());
             let (server, leaf) = (server.trim_end_matches('/'), Leaf { certificate, key });
             let mut document = Access { context: &context, server, authority: &ca, leaf: &leaf }.document();
@@ -74,14 +74,14 @@ pub(crate) async fn run(command: UserCommand) -> Result<()> {
             print!("{}", serde_saphyr::to_string(&document).context("write the kubeconfig as YAML")?);
         }
         UserCommand::List { access } => {
-            let users: Vec<UserEntry> = Admin::open(&access).await?.get(wire::USERS).await?;
+            let users: Vec<UserEntry> = Admin::open(&access).await?.get(admin_api::USERS).await?;
             let row = |user: UserEntry| {
                 [user.name, user.roles.join(", "), user.revoked.map(|time| format!("{time:.0}")).unwrap_or_default()]
             };
             print_table(["NAME", "ROLES", "REVOKED UP TO"], users.into_iter().map(row));
         }
         UserCommand::Revoke { name, access } => {
-            let path = format!("{}/{}", wire::USERS, segment(&name));
+            let path = format!("{}/{}", admin_api::USERS, segment(&name));
             Admin::open(&access).await?.send::<Value>(Method::DELETE, &path, &json!({})).await?;
             println!("All certificates issued to {name} so far are refused.");
             if name == init::ADMINISTRATOR {
@@ -101,7 +101,7 @@ pub(crate) async fn renew(args: RenewArgs) -> Result<()> {
         access = AccessArgs::file(path);
     }
     let lifetime = Lifetime { seconds: args.window.as_secs() };
-    let until: jiff::Timestamp = Admin::open(&access).await?.send(Method::PUT, wire::RENEWAL, &lifetime).await?;
+    let until: jiff::Timestamp = Admin::open(&access).await?.send(Method::PUT, admin_api::RENEWAL, &lifetime).await?;
     if !args.window.is_zero() {
         println!("Until {until:.0}, nodes renew their expired certificates. Watch them return: kubectl get nodes -w");
     }

@@ -30,8 +30,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cni_dir::CONFLIST;
 use self::registration::CloudProvider;
-use crate::amounts::{self, Amount};
 use crate::networks::{self, NodeAddresses};
+use crate::units::{self, Amount};
 
 /// Runs the agent until it receives a stop signal. Its containers keep running.
 pub async fn run(args: AgentArgs) -> Result<()> {
@@ -135,7 +135,7 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
     }
     if config.runtime == Runtime::Cri {
         if let Some(size) = &config.log_spool_size {
-            options.log_spool_bytes = amounts::size("log-spool-size", size, 1 << 20)?;
+            options.log_spool_bytes = units::size("log-spool-size", size, 1 << 20)?;
         }
         options.pressure = pressure(config)?;
         options.reserved = reserved(config)?;

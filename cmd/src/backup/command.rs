@@ -6,10 +6,10 @@ use anyhow::{Context, Result};
 use http::Method;
 use jiff::Timestamp;
 use pintle_backup::name::BackupName;
+use pintle_common::admin_api::{self, BackupEntry, BackupList};
 use pintle_common::exit::{self, Exit};
 use pintle_common::output::Format;
 use pintle_common::progress::{Output, Progress, megabytes};
-use pintle_common::wire::{self, BackupEntry, BackupList};
 use serde_json::json;
 
 use super::source::{self, SourceArgs};
@@ -59,14 +59,14 @@ pub(crate) async fn run(command: BackupCommand) -> Result<()> {
         BackupCommand::List { source, output, access, reading } => {
             let list = match source {
                 Some(location) => list(&[reading.source(&location)?.target]).await,
-                None => Admin::open(&access).await?.get(wire::BACKUPS).await?,
+                None => Admin::open(&access).await?.get(admin_api::BACKUPS).await?,
             };
             print_list(&list, output)
         }
         BackupCommand::Verify { source, reading } => verify(&source, &reading).await,
         BackupCommand::Secret { access } => {
             let secret: String =
-                Admin::open(&access).await?.send(Method::POST, wire::BACKUP_SECRET, &json!({})).await?;
+                Admin::open(&access).await?.send(Method::POST, admin_api::BACKUP_SECRET, &json!({})).await?;
             println!("{secret}");
             Ok(())
         }
@@ -79,11 +79,11 @@ async fn save(admin: &Admin, file: Option<&Path>) -> Result<()> {
     }
     let progress = Progress::new(Output::Text);
     let step = progress.begin("backup");
-    let saved: BackupEntry = progress.during(&step, admin.job(wire::BACKUPS, &json!({}))).await?;
+    let saved: BackupEntry = progress.during(&step, admin.job(admin_api::BACKUPS, &json!({}))).await?;
     progress.done(step, &format!("{} in {}", megabytes(saved.bytes), saved.targets.join(" and ")));
     if let Some(file) = file {
         let step = progress.begin("download");
-        let path = format!("{}/{}", wire::BACKUPS, saved.name);
+        let path = format!("{}/{}", admin_api::BACKUPS, saved.name);
         progress.during(&step, admin.download(&path, file, saved.bytes)).await?;
         progress.done(step, &file.display().to_string());
     }

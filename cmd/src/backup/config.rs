@@ -10,8 +10,8 @@ use pintle_base::text;
 use pintle_common::pki;
 use serde::{Deserialize, Serialize};
 
-use crate::amounts::{self, Amount};
 use crate::server::ServerConfig;
+use crate::units::{self, Amount};
 
 const HOUR: Duration = Duration::from_secs(3600);
 pub(super) const DEFAULT_REGION: &str = "us-east-1";
@@ -98,11 +98,10 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn of(config: &ServerConfig) -> Result<Self> {
         let given = config.backup.clone().unwrap_or_default();
-        let time =
-            |key, given: &Option<Amount>, default| given.as_ref().map_or(Ok(default), |it| amounts::time(key, it));
+        let time = |key, given: &Option<Amount>, default| given.as_ref().map_or(Ok(default), |it| units::time(key, it));
         let interval = time("backup: interval", &given.interval, 12 * HOUR)?;
         let history = time("backup: history", &given.history, if interval.is_zero() { interval } else { 24 * HOUR })?;
-        let size = given.history_size.as_ref().map(|size| amounts::size("backup: history-size", size, 64 << 20));
+        let size = given.history_size.as_ref().map(|size| units::size("backup: history-size", size, 64 << 20));
         let history_bytes = size.transpose()?.unwrap_or(2 << 30);
         let keep = given.keep.unwrap_or(10);
         ensure!(keep > 0, "backup: keep is 0; to take no backups, set interval to 0");

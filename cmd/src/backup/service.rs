@@ -17,7 +17,7 @@ use pintle_backup::{Bucket, Target, retention};
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::task::Group;
-use pintle_common::wire::{BackupEntry, BackupState};
+use pintle_common::admin_api::{BackupEntry, BackupState};
 use pintle_store::Store;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;

@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::Result;
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::admin_api::ClusterStatus;
 use pintle_common::admin_client::administrator;
 use pintle_common::config::MemberConfig;
 use pintle_common::exit::{self, Exit};
 use pintle_common::pki::Authority;
-use pintle_common::wire::ClusterStatus;
 use pintle_node::join::Identity;
 
 use super::Installation;

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use jiff::Timestamp;
+use pintle_common::admin_api::{self, Action, NamespaceRestore, RestoreReport, RestoredObject};
 use pintle_common::exit::{self, Exit};
 use pintle_common::progress::{Output, Progress};
-use pintle_common::wire::{self, Action, NamespaceRestore, RestoreReport, RestoredObject};
 
 use crate::access::AccessArgs;
 use crate::admin::{self, Admin};
@@ -54,7 +54,7 @@ pub(crate) struct RestoreArgs {
 /// `latest` is the end of time.
 fn moment(text: &str) -> Result<Timestamp, &'static str> {
     let now = Timestamp::now();
-    let ago = || now.checked_sub(crate::amounts::duration(text.strip_suffix(" ago").unwrap_or(text))?).ok();
+    let ago = || now.checked_sub(crate::units::duration(text.strip_suffix(" ago").unwrap_or(text))?).ok();
     match text.parse().ok().or_else(ago) {
         _ if text == "latest" => Ok(Timestamp::MAX),
         Some(time) if time > now => Err("this is in the future by this machine's clock"),
@@ -85,7 +85,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<()> {
 async fn restore_namespace(admin: &Admin, request: &NamespaceRestore) -> Result<()> {
     let progress = Progress::new(Output::Text);
     let step = progress.begin("namespace");
-    let RestoreReport { objects } = progress.during(&step, admin.job(wire::RESTORES, request)).await?;
+    let RestoreReport { objects } = progress.during(&step, admin.job(admin_api::RESTORES, request)).await?;
     let count = |action| objects.iter().filter(|object| object.action == action).count();
     let (created, unchanged, failed) = (count(Action::Created), count(Action::Unchanged), count(Action::Failed));
     progress

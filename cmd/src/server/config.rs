@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::acme::Acme;
 use super::security::Security;
-use super::{api_address, check, records};
-use crate::amounts::{self, Amount};
+use super::{api_address, check, observability};
 use crate::backup::BackupConfig;
+use crate::units::{self, Amount};
 
 pub(crate) const SHARED_SETTINGS: [&str; 3] = ["service-cidr", "cluster-cidr", "cluster-domain"];
 const CONFIRM_UPGRADE_AFTER: Duration = Duration::from_secs(7 * 86_400);
@@ -64,10 +64,10 @@ pub struct ServerConfig {
     pub acme: Option<Acme>,
     /// The retention of metrics and logs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub records: Option<records::Retention>,
+    pub records: Option<observability::Retention>,
     /// Alert thresholds and the notification webhook.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub alerts: Option<records::Alerts>,
+    pub alerts: Option<observability::Alerts>,
     /// The schedule and targets of backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupConfig>,
@@ -154,7 +154,7 @@ impl ServerConfig {
     }
 
     pub(super) fn records(&self) -> Result<pintle_records::Options> {
-        records::options(self.records.as_ref(), self.alerts.as_ref())
+        observability::options(self.records.as_ref(), self.alerts.as_ref())
     }
 
     pub(super) fn scheduler(&self) -> Result<pintle_scheduler::Options> {
@@ -169,11 +169,11 @@ impl ServerConfig {
 
     pub(super) fn confirm_upgrade_after(&self) -> Result<Duration> {
         let given = self.confirm_upgrade_after.as_ref();
-        given.map_or(Ok(CONFIRM_UPGRADE_AFTER), |given| amounts::time("confirm-upgrade-after", given))
+        given.map_or(Ok(CONFIRM_UPGRADE_AFTER), |given| units::time("confirm-upgrade-after", given))
     }
 
     pub(super) fn webhook(&self) -> Result<Option<Receiver>> {
-        self.alerts.as_ref().map_or(Ok(None), records::Alerts::receiver)
+        self.alerts.as_ref().map_or(Ok(None), observability::Alerts::receiver)
     }
 
     /// The settings that must be the same on all servers, by key.

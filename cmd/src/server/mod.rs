@@ -12,7 +12,7 @@ pub(crate) mod identity;
 mod keys;
 mod manifests;
 mod membership;
-mod records;
+mod observability;
 mod security;
 mod shared;
 mod upgrade;
@@ -203,7 +203,7 @@ struct Parts {
 fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group: &Group) -> Result<KeyUpdates> {
     let Parts { config, identity, store, raft, .. } = parts;
     let (reflectors, gate, key_updates) = start_controllers(config, identity, api, store, group)?;
-    let myself = records::Server {
+    let myself = observability::Server {
         parts: parts.clone(),
         collector: api.collector(),
         api: api.clone(),
@@ -212,7 +212,7 @@ fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group:
     let clients = Clients::in_process(api.local(component("system:pintle:records")));
     let cluster = Cluster { server: Arc::new(myself), clients, reflectors, gate };
     records.start(&cluster, group);
-    records::mount(api, records, &cluster);
+    observability::mount(api, records, &cluster);
     admin::mount(api, parts, group);
     dashboard::mount(api, store, raft, identity, &cluster.reflectors, group);
     if let Some(directory) = config.manifests_dir.clone() {

@@ -23,8 +23,8 @@ use pintle_apiserver::encryption::{Encryption, NO_KEY};
 use pintle_apiserver::skew;
 use pintle_base::task::Group;
 use pintle_base::{clock, rng};
+use pintle_common::admin_api::BackupState;
 use pintle_common::exit::{self, Exit};
-use pintle_common::wire::BackupState;
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pintle_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,

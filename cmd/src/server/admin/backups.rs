@@ -6,7 +6,7 @@ use axum::body::Body;
 use pintle_api::status::Status;
 use pintle_apiserver::types::Response;
 use pintle_backup::name::BackupName;
-use pintle_common::wire::BackupList;
+use pintle_common::admin_api::BackupList;
 use tokio_util::io::ReaderStream;
 
 use super::{Routes, internal, not_found, streamed};

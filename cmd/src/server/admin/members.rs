@@ -10,9 +10,9 @@ use pintle_api::{kinds, names};
 use pintle_apiserver::cache::Object;
 use pintle_apiserver::{UserInfo, skew};
 use pintle_base::rng;
+use pintle_common::admin_api::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use pintle_common::config::MemberConfig;
 use pintle_common::pki;
-use pintle_common::wire::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use pintle_raft::{ChangeError, PeerStatus};
 
 use super::rotation::agent_version;

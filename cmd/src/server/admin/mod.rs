@@ -26,8 +26,8 @@ use pintle_apiserver::types::{Request, Response};
 use pintle_apiserver::{ApiServer, UserInfo, negotiate};
 use pintle_base::clock;
 use pintle_base::task::Group;
+use pintle_common::admin_api::{self, JobOutcome};
 use pintle_common::admin_client::segment;
-use pintle_common::wire::{self, JobOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -60,41 +60,41 @@ pub(super) fn mount(api: &ApiServer, parts: &Parts, group: &Group) {
             async move { routes.serve(request).await.unwrap_or_else(|status| negotiate::status_response(&status)) },
         )
     };
-    api.mount(Mount { path: wire::ROOT, access: Access::Authenticated, serve: Arc::new(serve) });
+    api.mount(Mount { path: admin_api::ROOT, access: Access::Authenticated, serve: Arc::new(serve) });
 }
 
 impl Routes {
     async fn serve(self: Arc<Self>, request: Request) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
         let user: UserInfo = head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous);
-        let path = head.uri.path().strip_prefix(wire::ROOT).unwrap_or_default().trim_end_matches('/');
+        let path = head.uri.path().strip_prefix(admin_api::ROOT).unwrap_or_default().trim_end_matches('/');
         let (collection, name) = path.rfind('/').filter(|at| *at > 0).map_or((path, "/"), |at| path.split_at(at));
         let name = percent_encoding::percent_decode_str(&name[1..]).decode_utf8_lossy();
         let name = Some(&*name).filter(|name| !name.is_empty());
         let is_allowed = self.api.allows_method(&user, &head.method, head.uri.path());
         match (head.method.as_str(), collection, name) {
-            ("POST", wire::MEMBERS, None) => json(self.join(&user, is_allowed, decode(body).await?).await?),
-            ("GET", wire::CA, None) => json(&self.parts.identity.authority().certificate),
+            ("POST", admin_api::MEMBERS, None) => json(self.join(&user, is_allowed, decode(body).await?).await?),
+            ("GET", admin_api::CA, None) => json(&self.parts.identity.authority().certificate),
             (method, ..) if !is_allowed => {
                 let (verb, path) = (method.to_lowercase(), head.uri.path());
                 Err(forbidden(format!("User {:?} cannot {verb} path {path:?}", user.name)))
             }
             ("GET", "", None) => json(self.status().await),
-            ("DELETE", wire::MEMBERS, Some(name)) => json(self.remove_member(name).await?),
-            ("PUT", wire::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
-            ("POST", wire::TOKENS, None) => json(self.create_token(decode(body).await?).await?),
-            ("GET", wire::BACKUPS, None) => json(self.list_backups().await),
-            ("GET", wire::BACKUPS, Some(name)) => self.download_backup(name).await,
-            ("POST", wire::BACKUPS, None) => Ok(self.save_backup()),
-            ("POST", wire::BACKUP_SECRET, None) => json(self.backup_secret()?),
-            ("POST", wire::RESTORES, None) => self.restore_namespace(user, decode(body).await?),
-            ("GET", wire::USERS, None) => json(self.list_users().await?),
-            ("POST", wire::USERS, None) => json(self.add_user(&user, decode(body).await?).await?),
-            ("DELETE", wire::USERS, Some(name)) => json(self.revoke_user(name).await?),
-            ("PUT", wire::RENEWAL, None) => json(self.allow_renewal(decode(body).await?).await?),
-            ("POST", wire::ROTATIONS, None) => json(self.rotate(decode(body).await?).await?),
-            ("POST", wire::CERTIFICATE, None) => json(self.reissue(head.extensions.get())?),
-            ("POST", wire::UPGRADE, None) => json(upgrade::confirm(&self.parts).await?),
+            ("DELETE", admin_api::MEMBERS, Some(name)) => json(self.remove_member(name).await?),
+            ("PUT", admin_api::SETTINGS, None) => json(self.change_settings(decode(body).await?).await?),
+            ("POST", admin_api::TOKENS, None) => json(self.create_token(decode(body).await?).await?),
+            ("GET", admin_api::BACKUPS, None) => json(self.list_backups().await),
+            ("GET", admin_api::BACKUPS, Some(name)) => self.download_backup(name).await,
+            ("POST", admin_api::BACKUPS, None) => Ok(self.save_backup()),
+            ("POST", admin_api::BACKUP_SECRET, None) => json(self.backup_secret()?),
+            ("POST", admin_api::RESTORES, None) => self.restore_namespace(user, decode(body).await?),
+            ("GET", admin_api::USERS, None) => json(self.list_users().await?),
+            ("POST", admin_api::USERS, None) => json(self.add_user(&user, decode(body).await?).await?),
+            ("DELETE", admin_api::USERS, Some(name)) => json(self.revoke_user(name).await?),
+            ("PUT", admin_api::RENEWAL, None) => json(self.allow_renewal(decode(body).await?).await?),
+            ("POST", admin_api::ROTATIONS, None) => json(self.rotate(decode(body).await?).await?),
+            ("POST", admin_api::CERTIFICATE, None) => json(self.reissue(head.extensions.get())?),
+            ("POST", admin_api::UPGRADE, None) => json(upgrade::confirm(&self.parts).await?),
             _ => Err(Status::no_such_path()),
         }
     }

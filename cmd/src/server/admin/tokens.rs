@@ -9,8 +9,8 @@ use http::Method;
 use pintle_api::status::Status;
 use pintle_api::tokens::bootstrap::USER_PREFIX;
 use pintle_apiserver::UserInfo;
+use pintle_common::admin_api::Lifetime;
 use pintle_common::join_token::{self, ServerToken};
-use pintle_common::wire::Lifetime;
 use ring::hmac;
 use serde_json::Value;
 

@@ -9,9 +9,9 @@ use pintle_api::names;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
 use pintle_base::clock;
+use pintle_common::admin_api::{Credentials, Lifetime, NewUser, UserEntry};
 use pintle_common::admin_client::segment;
 use pintle_common::pki::{Leaf, Subject};
-use pintle_common::wire::{Credentials, Lifetime, NewUser, UserEntry};
 use serde_json::{Value, json};
 
 use super::{Routes, internal, no_quorum, not_found};

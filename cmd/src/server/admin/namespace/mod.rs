@@ -18,8 +18,8 @@ use pintle_apiserver::UserInfo;
 use pintle_apiserver::cache::layout;
 use pintle_apiserver::types::Response;
 use pintle_backup::Target;
+use pintle_common::admin_api::{Action, NamespaceRestore, RestoreReport, RestoredObject};
 use pintle_common::admin_client::segment;
-use pintle_common::wire::{Action, NamespaceRestore, RestoreReport, RestoredObject};
 use serde_json::{Value, json};
 
 use self::plan::Old;

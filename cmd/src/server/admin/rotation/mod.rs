@@ -12,9 +12,9 @@ mod objects;
 
 use pintle_api::status::Status;
 use pintle_apiserver::types::PeerCerts;
+use pintle_common::admin_api::{Credentials, RotationRequest, RotationState, RotationStep};
 use pintle_common::pki::rotation::KeyKind;
 use pintle_common::pki::{self, Leaf};
-use pintle_common::wire::{Credentials, RotationRequest, RotationState, RotationStep};
 
 pub(super) use self::nodes::agent_version;
 use super::{Routes, conflict, internal, no_quorum};

@@ -4,8 +4,8 @@ use futures::future::try_join_all;
 use http::Method;
 use pintle_api::status::Status;
 use pintle_apiserver::UserInfo;
+use pintle_common::admin_api::{RotationState, RotationStep};
 use pintle_common::admin_client::segment;
-use pintle_common::wire::{RotationState, RotationStep};
 use pintle_node::join::rotation::{COMPLETED, REQUESTED};
 use serde_json::{Value, json};
 

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Parts;
 use super::dashboard::Visitor;
-use crate::amounts::{self, Amount};
+use crate::units::{self, Amount};
 
 /// Seconds before expiry at which an alert fires for the cluster's CA, and for a certificate that the server should
 /// have renewed.
@@ -76,10 +76,10 @@ pub fn options(retention: Option<&Retention>, alerts: Option<&Alerts>) -> Result
     let (retention, alerts, defaults) =
         (retention.cloned().unwrap_or_default(), alerts.cloned().unwrap_or_default(), Options::default());
     let size = |key, given: &Option<Amount>, defaults| {
-        given.as_ref().map_or(Ok(defaults), |given| amounts::size(key, given, LEAST_BYTES))
+        given.as_ref().map_or(Ok(defaults), |given| units::size(key, given, LEAST_BYTES))
     };
     let time =
-        |key, given: &Option<Amount>, defaults| given.as_ref().map_or(Ok(defaults), |given| amounts::time(key, given));
+        |key, given: &Option<Amount>, defaults| given.as_ref().map_or(Ok(defaults), |given| units::time(key, given));
     let options = Options {
         metrics_bytes: size("records: metrics-size", &retention.metrics_size, defaults.metrics_bytes)?,
         logs_bytes: size("records: logs-size", &retention.logs_size, defaults.logs_bytes)?,
