@@ -199,12 +199,12 @@ fn lacks_authority(config: &ServerConfig) -> Result<bool> {
 /// Whether the command line names another server, or other members, than the existing file.
 fn differs(args: &InitArgs, config: &ServerConfig) -> Result<bool> {
     let servers = args.servers.iter().map(|server| named_address(server)).collect::<Result<Vec<_>>>()?;
-    let asked: Vec<_> = servers.into_iter().map(|(name, address)| (name, at(address, PEER))).collect();
+    let requested: Vec<_> = servers.into_iter().map(|(name, address)| (name, at(address, PEER))).collect();
     let listed: Vec<_> = config.members.iter().map(|member| (member.name.clone(), member.peer.clone())).collect();
     let has_other_address = args.api_address.is_some() && args.api_address != config.api_address;
     Ok(has_other_address
         || args.name.as_ref().is_some_and(|name| *name != config.name)
-        || (!asked.is_empty() && asked != listed))
+        || (!requested.is_empty() && requested != listed))
 }
 
 /// The configuration of server `name`. Identifiers follow the order of the list, which is the same on every server.

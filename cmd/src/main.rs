@@ -207,7 +207,7 @@ fn exit_code(result: Result<()>) -> ExitCode {
 
 /// Parses the command line. Invalid commands of the store's client are rejected the way etcdctl rejects them.
 fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
-    let command = Cli::command().mut_subcommand("store", pintle_etcdctl::tuned);
+    let command = Cli::command().mut_subcommand("store", pintle_etcdctl::with_etcdctl_rules);
     let mut words = args.iter().skip(1).filter(|arg| !arg.to_string_lossy().starts_with('-'));
     let of_store = words.next().is_some_and(|word| word == "store");
     if !of_store {
@@ -228,7 +228,7 @@ fn parse(args: Vec<OsString>) -> Result<Cli, ExitCode> {
 
 /// Runs the store's client, for a binary that is invoked as `etcdctl`.
 fn etcdctl(args: Vec<OsString>) -> ExitCode {
-    let command = pintle_etcdctl::tuned(grammar::Etcdctl::command());
+    let command = pintle_etcdctl::with_etcdctl_rules(grammar::Etcdctl::command());
     let args = pintle_etcdctl::plain_switches(&command, args);
     let parsed = command.try_get_matches_from(args);
     match parsed.and_then(|matches| grammar::Etcdctl::from_arg_matches(&matches)) {

@@ -103,7 +103,7 @@ fn refused(text: String) -> anyhow::Error {
 mod tests {
     use super::*;
 
-    fn told(line: &str, variables: &[(&str, &str)]) -> String {
+    fn error_of(line: &str, variables: &[(&str, &str)]) -> String {
         let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         let variables = variables.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
         check(&args, "PINTLE_", variables).map_or_else(|error| error.to_string(), |()| String::new())
@@ -119,10 +119,12 @@ mod tests {
             ("token revoke ‘a’", "argument 3 begins or ends with a typographic quote, ‘ (U+2018); write '"),
             ("agent --name a\u{a0}", "a no-break space (U+00A0)"),
         ] {
-            assert!(told(line, &[]).contains(text), "{line}: {}", told(line, &[]));
+            assert!(error_of(line, &[]).contains(text), "{line}: {}", error_of(line, &[]));
         }
-        assert!(!told("agent --token “secret”", &[]).contains("secret"));
-        assert_eq!(told("agent --name zoë --data-dir /it’s/a–b = ", &[("PINTLE_X", "a"), ("OTHER", "“a”")]), "");
-        assert!(told("agent", &[("PINTLE_SERVERS", "“a”")]).starts_with("the variable PINTLE_SERVERS begins or ends"));
+        assert!(!error_of("agent --token “secret”", &[]).contains("secret"));
+        assert_eq!(error_of("agent --name zoë --data-dir /it’s/a–b = ", &[("PINTLE_X", "a"), ("OTHER", "“a”")]), "");
+        assert!(
+            error_of("agent", &[("PINTLE_SERVERS", "“a”")]).starts_with("the variable PINTLE_SERVERS begins or ends")
+        );
     }
 }

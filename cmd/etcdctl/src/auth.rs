@@ -37,7 +37,7 @@ pub async fn auth(context: &Context, command: AuthCommand) -> Done {
 /// Enables authentication. Also grants the root role to the user root, without which nobody could disable it again.
 async fn enable(client: &Client) -> Done {
     match client.send(e::AuthEnableRequest {}).await {
-        Err(error) if error.says("etcdserver: root user does not have root role") => (),
+        Err(error) if error.has_message("etcdserver: root user does not have root role") => (),
         done => return Ok(done.map(drop)?),
     }
     let root = || "root".to_owned();

@@ -32,14 +32,14 @@ const SIZES: [Size; 4] = [
 
 const PERF_TIME: Duration = Duration::from_secs(60);
 /// The limits of `perf`, in seconds: the slowest write, and the standard deviation.
-const SLOWEST: f64 = 0.5;
-const SPREAD: f64 = 0.1;
+const MAX_LATENCY: f64 = 0.5;
+const MAX_STDDEV: f64 = 0.1;
 /// The interval at which writes are released.
 const TICK: Duration = Duration::from_millis(2);
 /// The number of writes that are queued for the clients when there is no rate limit.
-const STOCK: u64 = 1000;
+const QUEUED_WRITES: u64 = 1000;
 /// The timeout of the cleanup, and of each write.
-const CLEAN_UP: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn run(context: &Context, command: CheckCommand) -> Done {
     match command {
@@ -59,7 +59,8 @@ async fn perf(context: &Context, args: &LoadArgs) -> Done {
     let clients = clients(context, size.clients).await?;
     refuse_used(&clients[0], &prefix).await?;
     let began = clock::now();
-    let load = Load { prefix: prefix.clone(), key: 256, value: 1024, most: u64::MAX, until: Some(began + PERF_TIME) };
+    let load =
+        Load { prefix: prefix.clone(), key: 256, value: 1024, max_writes: u64::MAX, until: Some(began + PERF_TIME) };
     let interrupted = tokio::signal::ctrl_c();
     let results = tokio::select! {
         results = load.run(&clients, Some(size.rate)) => results,
@@ -79,7 +80,7 @@ fn verdict(results: &[Result<f64, String>], took: f64, rate: u64) -> Done {
     let mut passed = errors(results)?;
     let per_second = good.len() as f64 / took.max(1e-9);
     let mean = good.iter().sum::<f64>() / good.len().max(1) as f64;
-    let spread = (good.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / good.len().max(1) as f64).sqrt();
+    let stddev = (good.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / good.len().max(1) as f64).sqrt();
     let slowest = good.iter().copied().fold(0.0, f64::max);
     let shown = format!("{:.0}", per_second.ceil());
     let lines = [
@@ -89,11 +90,11 @@ fn verdict(results: &[Result<f64, String>], took: f64, rate: u64) -> Done {
             format!("FAIL: Throughput too low: {shown} writes/s"),
         ),
         (
-            slowest <= SLOWEST,
+            slowest <= MAX_LATENCY,
             format!("PASS: Slowest request took {slowest:.6}s"),
             format!("Slowest request took too long: {slowest:.6}s"),
         ),
-        (spread <= SPREAD, format!("PASS: Stddev is {spread:.6}s"), format!("Stddev too high: {spread:.6}s")),
+        (stddev <= MAX_STDDEV, format!("PASS: Stddev is {stddev:.6}s"), format!("Stddev too high: {stddev:.6}s")),
     ];
     for (fine, good, bad) in lines {
         print::out(format!("{}\n", if fine { good } else { bad }))?;
@@ -128,7 +129,7 @@ async fn datascale(context: &Context, args: &LoadArgs) -> Done {
         "Start data scale check for work load [{keys} key-value pairs, {bytes} bytes per key-value, {} concurrent clients].\n",
         size.clients
     ))?;
-    let load = Load { prefix: prefix.clone(), key: bytes / 2, value: bytes / 2, most: keys, until: None };
+    let load = Load { prefix: prefix.clone(), key: bytes / 2, value: bytes / 2, max_writes: keys, until: None };
     let results = load.run(&clients, None).await;
     let after = memory(&server, "after").await?;
     clean_up(&clients[0], &prefix, args).await?;
@@ -170,7 +171,7 @@ async fn refuse_used(client: &Client, prefix: &str) -> Done {
 }
 
 async fn clean_up(client: &Client, prefix: &str, args: &LoadArgs) -> Done {
-    let deadline = Some(clock::now() + CLEAN_UP);
+    let deadline = Some(clock::now() + REQUEST_TIMEOUT);
     let range_end = go::prefix_end(prefix.as_bytes()).into();
     let request = DeleteRangeRequest { key: prefix.to_owned().into(), range_end, prev_kv: false };
     let deleted = match client.send_until(request, deadline).await {
@@ -197,7 +198,7 @@ struct Load {
     prefix: String,
     key: usize,
     value: usize,
-    most: u64,
+    max_writes: u64,
     until: Option<Instant>,
 }
 
@@ -218,7 +219,7 @@ impl Load {
                     let key = [prefix.as_bytes(), &random].concat().into();
                     let began = clock::now();
                     let request = PutRequest { key, value: value.clone(), ..PutRequest::default() };
-                    let done = client.send_until(request, Some(began + CLEAN_UP)).await;
+                    let done = client.send_until(request, Some(began + REQUEST_TIMEOUT)).await;
                     results.push(done.map(|_| (clock::now() - began).as_secs_f64()).map_err(|error| error.to_string()));
                 }
                 results
@@ -238,15 +239,15 @@ impl Load {
         let began = clock::now();
         let mut ticker = clock::ticker(TICK);
         let mut released = 0;
-        while released < self.most && self.until.is_none_or(|until| clock::now() < until) {
+        while released < self.max_writes && self.until.is_none_or(|until| clock::now() < until) {
             ticker.tick().await;
             let waiting = permits.available_permits() as u64;
             let due = match rate {
                 // Use the elapsed time, so that a late tick does not lower the rate.
                 Some(rate) => u64::try_from((clock::now() - began).as_millis()).unwrap_or(u64::MAX) * rate / 1000,
-                None => released + STOCK.saturating_sub(waiting),
+                None => released + QUEUED_WRITES.saturating_sub(waiting),
             };
-            let batch = due.min(self.most).saturating_sub(released);
+            let batch = due.min(self.max_writes).saturating_sub(released);
             permits.add_permits(usize::try_from(batch).unwrap_or_default());
             released += batch;
         }

@@ -29,14 +29,14 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from
 /// The error of a call.
 #[derive(Debug)]
 pub enum CallError {
-    Late,
+    DeadlineExceeded,
     Refused(Status),
 }
 
 impl std::fmt::Display for CallError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Late => f.write_str("context deadline exceeded"),
+            Self::DeadlineExceeded => f.write_str("context deadline exceeded"),
             Self::Refused(status) => f.write_str(&format_status(status)),
         }
     }
@@ -46,7 +46,7 @@ impl std::error::Error for CallError {}
 
 impl CallError {
     /// Whether the server returned exactly this message.
-    pub fn says(&self, text: &str) -> bool {
+    pub fn has_message(&self, text: &str) -> bool {
         matches!(self, Self::Refused(status) if status.message() == text)
     }
 }
@@ -128,7 +128,9 @@ impl Client {
             let channel = self.channel(deadline).await?;
             let call = self.call(channel, request.clone());
             let response = match deadline {
-                Some(deadline) => tokio::time::timeout_at(deadline, call).await.map_err(|_| CallError::Late)?,
+                Some(deadline) => {
+                    tokio::time::timeout_at(deadline, call).await.map_err(|_| CallError::DeadlineExceeded)?
+                }
                 None => call.await,
             };
             let status = match response {
@@ -165,7 +167,7 @@ impl Client {
     /// Returns the current connection, or opens one; [`Client::next`] drops it.
     ///
     /// # Errors
-    /// [`CallError::Late`] if no member responds before `deadline`.
+    /// [`CallError::DeadlineExceeded`] if no member responds before `deadline`.
     pub async fn channel(&self, deadline: Option<Instant>) -> Result<Channel, CallError> {
         let mut link = self.link.lock().await;
         let (mut pause, mut why) = (BACKOFF.0, String::new());
@@ -223,7 +225,7 @@ impl Client {
     }
 
     /// Whether authentication is enabled and has succeeded.
-    pub async fn is_known(&self) -> bool {
+    pub async fn is_authenticated(&self) -> bool {
         self.link.lock().await.token.is_some()
     }
 
@@ -233,10 +235,10 @@ impl Client {
         let deadline = clock::now() + self.settings.dial_timeout;
         // Drop the old token, so that it is not sent along with the password.
         self.link.lock().await.token = None;
-        let asked = Box::pin(self.send_until(AuthenticateRequest { name, password }, Some(deadline))).await;
-        let token = match asked {
+        let result = Box::pin(self.send_until(AuthenticateRequest { name, password }, Some(deadline))).await;
+        let token = match result {
             Ok(response) => response.token,
-            Err(error) if error.says("etcdserver: authentication is not enabled") => return Ok(()),
+            Err(error) if error.has_message("etcdserver: authentication is not enabled") => return Ok(()),
             Err(error) => return Err(error),
         };
         let token = token.parse().map_err(|_| CallError::Refused(Status::internal("the token is not text")))?;
@@ -256,7 +258,7 @@ async fn wait(pause: &mut Duration, deadline: Option<Instant>) -> Result<(), Cal
     if let Some(deadline) = deadline {
         let left = deadline.saturating_duration_since(clock::now());
         if left.is_zero() {
-            return Err(CallError::Late);
+            return Err(CallError::DeadlineExceeded);
         }
         *pause = (*pause).min(left);
     }

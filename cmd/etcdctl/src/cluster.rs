@@ -165,8 +165,8 @@ async fn endpoints(context: &Context, cluster: bool) -> Result<Vec<String>, Fail
 }
 
 async fn health(context: &Context, endpoints: &[String]) -> Done {
-    let asked = endpoints.iter().map(|endpoint| health_of(context, endpoint));
-    let list = futures::future::join_all(asked).await;
+    let checks = endpoints.iter().map(|endpoint| health_of(context, endpoint));
+    let list = futures::future::join_all(checks).await;
     context.printer.print(&Output::Health(&list))?;
     if list.iter().any(|one| !one.error.is_empty()) {
         return Err(Failure::error("unhealthy cluster"));
@@ -181,11 +181,11 @@ async fn health_of(context: &Context, endpoint: &str) -> Health {
         Ok(client) => client,
         Err(failure) => return Health { endpoint, health: false, took: String::new(), error: failure.text },
     };
-    let asked = clock::now();
+    let started = clock::now();
     let read = client.send(e::RangeRequest { key: "health".into(), ..e::RangeRequest::default() }).await;
-    let took = go::time(clock::now() - asked);
+    let took = go::time(clock::now() - started);
     let error = match read {
-        Err(error) if !error.says("etcdserver: permission denied") => error.to_string(),
+        Err(error) if !error.has_message("etcdserver: permission denied") => error.to_string(),
         // "Permission denied" also shows that the member can serve requests.
         Ok(_) | Err(_) => match client.send(e::AlarmRequest::default()).await {
             Err(_) => "Unable to fetch the alarm list".to_owned(),

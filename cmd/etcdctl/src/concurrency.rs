@@ -27,10 +27,10 @@ pub async fn lock(context: &Context, args: LockArgs) -> Done {
     let client = context.client().await?;
     let session = Session::new(&client, args.ttl).await?;
     let mut end = Signals::new()?;
-    let asked = LockRequest { name: bytes(name), lease: session.lease };
+    let request = LockRequest { name: bytes(name), lease: session.lease };
     let response = tokio::select! {
-        response = client.send_until(asked, None) => response?,
-        () = end.come() => {
+        response = client.send_until(request, None) => response?,
+        () = end.received() => {
             session.end().await;
             return Err(Failure::error("context canceled"));
         }
@@ -63,7 +63,7 @@ pub async fn lock(context: &Context, args: LockArgs) -> Done {
     }
     context.printer.print(&Output::Get(&held))?;
     tokio::select! {
-        () = end.come() => {
+        () = end.received() => {
             let unlocked = client.send(UnlockRequest { key }).await;
             session.end().await;
             unlocked?;
@@ -109,10 +109,10 @@ async fn campaign(context: &Context, name: &OsString, proposal: &OsString) -> Do
     let client = context.client().await?;
     let session = Session::new(&client, CANDIDATE_TTL).await?;
     let mut end = Signals::new()?;
-    let asked = CampaignRequest { name: bytes(name), lease: session.lease, value: bytes(proposal) };
+    let request = CampaignRequest { name: bytes(name), lease: session.lease, value: bytes(proposal) };
     let response = tokio::select! {
-        response = client.send_until(asked, None) => response?,
-        () = end.come() => {
+        response = client.send_until(request, None) => response?,
+        () = end.received() => {
             session.end().await;
             return Err(Failure::error("context canceled"));
         }
@@ -122,7 +122,7 @@ async fn campaign(context: &Context, name: &OsString, proposal: &OsString) -> Do
     let held = client.send(RangeRequest { key, ..RangeRequest::default() }).await?;
     context.printer.print(&Output::Get(&held))?;
     tokio::select! {
-        () = end.come() => {
+        () = end.received() => {
             let resigned = client.send(ResignRequest { leader: response.leader }).await;
             session.end().await;
             resigned?;
@@ -136,7 +136,7 @@ async fn observe(context: &Context, name: &OsString) -> Done {
     let client = context.client().await?;
     let mut end = Signals::new()?;
     tokio::select! {
-        () = end.come() => Ok(()),
+        () = end.received() => Ok(()),
         done = follow(context, &client, name) => done,
     }
 }
@@ -194,10 +194,10 @@ impl<'a> Session<'a> {
         let mut ends = pintle_base::clock::now() + self.ttl;
         loop {
             tokio::time::sleep(self.ttl / 3).await;
-            let asked = pintle_base::clock::now();
+            let sent = pintle_base::clock::now();
             match tokio::time::timeout_at(ends, lease::renewed(self.client, self.lease)).await {
                 Ok(Ok(renewed)) if renewed.ttl <= 0 => return,
-                Ok(Ok(_)) => ends = asked + self.ttl,
+                Ok(Ok(_)) => ends = sent + self.ttl,
                 Ok(Err(_)) if pintle_base::clock::now() < ends => (),
                 Ok(Err(_)) | Err(_) => return,
             }
@@ -222,7 +222,7 @@ impl Signals {
         Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
     }
 
-    async fn come(&mut self) {
+    async fn received(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => (),
             _ = self.terminate.recv() => (),

@@ -35,7 +35,9 @@ pub async fn run(context: &Context, command: LeaseCommand) -> Done {
             let [id] = exactly(&words, "lease timetolive command needs lease ID as argument")?;
             let request = e::LeaseTimeToLiveRequest { id: self::id(&id)?, keys };
             let response = context.client().await?.send(request).await.map_err(connection_failure)?;
-            context.printer.print(&Output::TimeToLive(&response, if keys { Keys::Asked } else { Keys::NotAsked }))
+            context
+                .printer
+                .print(&Output::TimeToLive(&response, if keys { Keys::Requested } else { Keys::NotRequested }))
         }
         LeaseCommand::List(_) => {
             let response = context.client().await?.send(e::LeaseLeasesRequest {}).await.map_err(connection_failure)?;
@@ -100,7 +102,7 @@ pub async fn renewed(client: &Client, id: i64) -> Result<e::LeaseKeepAliveRespon
         let mut leases = LeaseClient::with_interceptor(channel, client.identity().await);
         let once = futures::stream::iter([e::LeaseKeepAliveRequest { id }]);
         let renewing = async { leases.lease_keep_alive(once).await?.into_inner().next().await.transpose() };
-        let status = match tokio::time::timeout_at(deadline, renewing).await.map_err(|_| CallError::Late)? {
+        let status = match tokio::time::timeout_at(deadline, renewing).await.map_err(|_| CallError::DeadlineExceeded)? {
             Ok(Some(response)) => return Ok(response),
             Ok(None) => tonic::Status::unavailable("the stream ended"),
             Err(status) => status,

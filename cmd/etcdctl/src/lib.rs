@@ -36,7 +36,7 @@ use std::path::Path;
 use bytes::Bytes;
 use client::{CallError, Client};
 use grammar::{Command, Globals, RestoreArgs};
-pub use parse::{plain_switches, refused, tuned};
+pub use parse::{plain_switches, refused, with_etcdctl_rules};
 use print::Printer;
 
 /// A command's error, with etcdctl's exit code. An empty text means that it has been reported already.

@@ -43,9 +43,13 @@ pub async fn run(context: &Context, args: MirrorArgs) -> Done {
     let mirror = Mirror {
         from: context.client().await?,
         to: Client::new(settings).await?,
-        there: if args.no_dest_prefix || !args.dest_prefix.is_empty() { args.dest_prefix } else { args.prefix.clone() },
+        dest_prefix: if args.no_dest_prefix || !args.dest_prefix.is_empty() {
+            args.dest_prefix
+        } else {
+            args.prefix.clone()
+        },
         prefix: args.prefix,
-        most: usize::try_from(args.max_txn_ops).unwrap_or(1).max(1),
+        max_txn_ops: usize::try_from(args.max_txn_ops).unwrap_or(1).max(1),
         done: Arc::default(),
     };
     let count = Arc::clone(&mirror.done);
@@ -67,9 +71,9 @@ struct Mirror {
     to: Client,
     prefix: String,
     /// The replacement for `prefix` in the destination.
-    there: String,
+    dest_prefix: String,
     /// The maximum number of changes in one transaction.
-    most: usize,
+    max_txn_ops: usize,
     done: Arc<AtomicI64>,
 }
 
@@ -133,7 +137,7 @@ impl Mirror {
         let mut revision = 0;
         for event in response.events {
             let kv = event.kv.unwrap_or_default();
-            if kv.mod_revision > revision || changes.len() >= self.most {
+            if kv.mod_revision > revision || changes.len() >= self.max_txn_ops {
                 self.commit(std::mem::take(&mut changes)).await?;
             }
             revision = kv.mod_revision;
@@ -160,6 +164,6 @@ impl Mirror {
 
     fn renamed(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(self.prefix.as_bytes()).unwrap_or(key);
-        [self.there.as_bytes(), rest].concat().into()
+        [self.dest_prefix.as_bytes(), rest].concat().into()
     }
 }

@@ -11,7 +11,7 @@ use super::{Failure, go};
 
 /// Applies etcdctl's rules to a command and all its subcommands: a flag may be repeated, its value may start with a
 /// dash, and a command may be abbreviated.
-pub fn tuned(command: clap::Command) -> clap::Command {
+pub fn with_etcdctl_rules(command: clap::Command) -> clap::Command {
     let valued = |arg: &clap::Arg| {
         !arg.is_positional()
             && matches!(arg.get_action(), ArgAction::Set)
@@ -22,12 +22,12 @@ pub fn tuned(command: clap::Command) -> clap::Command {
         .infer_subcommands(true)
         .args_override_self(true)
         .mut_args(move |arg| if valued(&arg) { arg.allow_hyphen_values(true) } else { arg })
-        .mut_subcommands(|sub| if sub.get_name() == "serve" { sub } else { tuned(sub) })
+        .mut_subcommands(|sub| if sub.get_name() == "serve" { sub } else { with_etcdctl_rules(sub) })
 }
 
 /// Parses a line of input to an interactive command.
 pub fn parsed<T: clap::CommandFactory + FromArgMatches>(args: Vec<OsString>) -> Result<T, clap::Error> {
-    let command = tuned(T::command()).disable_help_flag(true).no_binary_name(true);
+    let command = with_etcdctl_rules(T::command()).disable_help_flag(true).no_binary_name(true);
     let args = plain_switches(&command, args);
     T::from_arg_matches(&command.try_get_matches_from(args)?)
 }
@@ -110,7 +110,7 @@ mod tests {
     use clap::CommandFactory;
 
     fn read(line: &str) -> Result<Etcdctl, String> {
-        let command = tuned(Etcdctl::command());
+        let command = with_etcdctl_rules(Etcdctl::command());
         let args = line.split(' ').filter(|word| !word.is_empty()).map(OsString::from).collect();
         let args = plain_switches(&command, args);
         let matches = command.try_get_matches_from(args);
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_grammar_is_sound() {
-        tuned(Etcdctl::command()).debug_assert();
+        with_etcdctl_rules(Etcdctl::command()).debug_assert();
     }
 
     #[test]

@@ -75,12 +75,12 @@ fn same(one: &[String], other: &[String]) -> bool {
 
 /// Whether the error is transient: the new member has yet to catch up, or the others to become reachable.
 fn is_transient(error: &CallError) -> bool {
-    const PASSING: [&str; 3] = [
+    const TRANSIENT: [&str; 3] = [
         "etcdserver: can only promote a learner member which is in sync with leader",
         "etcdserver: unhealthy cluster",
         "etcdserver: re-configuration failed due to not enough started members",
     ];
-    PASSING.iter().any(|text| error.says(text))
+    TRANSIENT.iter().any(|text| error.has_message(text))
 }
 
 /// Takes the missing steps until the new member votes and the old one is gone.
@@ -106,7 +106,7 @@ pub async fn run(context: &Context, wanted: &Replacement) -> Done {
             Step::Promote(id) => match client.send(e::MemberPromoteRequest { id }).await {
                 Ok(_) => continue,
                 // It was promoted automatically in the meantime.
-                Err(error) if error.says("etcdserver: can only promote a learner member") => continue,
+                Err(error) if error.has_message("etcdserver: can only promote a learner member") => continue,
                 Err(error) if is_transient(&error) => format!("member {id:x} to catch up"),
                 Err(error) => return Err(error.into()),
             },

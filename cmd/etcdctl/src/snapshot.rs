@@ -75,9 +75,9 @@ async fn save(context: &Context, path: &Path) -> Done {
     let limit = context.settings.command_timeout_given.then_some(context.settings.command_timeout);
     let fetching = fetch(&client, part);
     let fetched = match limit {
-        Some(limit) => {
-            tokio::time::timeout(limit, fetching).await.unwrap_or_else(|_| Err(interrupted(CallError::Late)))
-        }
+        Some(limit) => tokio::time::timeout(limit, fetching)
+            .await
+            .unwrap_or_else(|_| Err(interrupted(CallError::DeadlineExceeded))),
         None => fetching.await,
     };
     let part = fetched?;

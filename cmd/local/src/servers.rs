@@ -107,8 +107,8 @@ pub async fn remove(args: RemoveArgs) -> Result<()> {
         servers: state.servers.iter().filter(|it| it.name != *name).cloned().collect(),
         ..state.clone()
     };
-    let asked = if others.servers.iter().all(|server| server.witness) { &state } else { &others };
-    match progress.during(&step, call::<ClusterStatus>(&https, asked, "DELETE", &path, None)).await {
+    let targets = if others.servers.iter().all(|server| server.witness) { &state } else { &others };
+    match progress.during(&step, call::<ClusterStatus>(&https, targets, "DELETE", &path, None)).await {
         Err(error) if exit::code(&error) != Exit::NotFound as i32 => return Err(error),
         _ => (),
     }

@@ -330,7 +330,7 @@ impl Up {
             for agent in &state.agents {
                 self.alive(&agent.name)?;
             }
-            let asked = clock::now();
+            let started = clock::now();
             let ready = ready_nodes(https, state.balancer).await.unwrap_or_default();
             let waiting: Vec<&str> =
                 state.agents.iter().filter(|agent| !agent.is_ready(&ready)).map(|agent| agent.name.as_str()).collect();
@@ -339,7 +339,7 @@ impl Up {
             }
             self.progress.waiting(&step, &format!("waiting for {} ({} nodes Ready)", waiting.join(" "), ready.len()));
             // Poll less often with thousands of nodes, because listing them takes CPU time that they need to join.
-            clock::sleep(POLL.max(asked.elapsed() * u32::try_from(ready.len() / 500).unwrap_or(0))).await;
+            clock::sleep(POLL.max(started.elapsed() * u32::try_from(ready.len() / 500).unwrap_or(0))).await;
         }
         let names: Vec<&str> = state.agents.iter().map(|agent| agent.name.as_str()).collect();
         let nodes: u32 = state.agents.iter().map(|agent| u32::from(agent.nodes)).sum();

@@ -48,7 +48,7 @@ pub fn mount(
         raft: raft.clone(),
         identity: identity.clone(),
         terms: Mutex::default(),
-        asked: Default::default(),
+        cached_members: Default::default(),
     });
     group.spawn_until_stopped("terms", Arc::clone(&servers).remember_terms());
     let serve = |request: Request| -> BoxFuture<'static, Response> {
@@ -114,7 +114,7 @@ struct Servers {
     raft: raft::Handle,
     identity: Identity,
     terms: Mutex<VecDeque<Term>>,
-    asked: tokio::sync::Mutex<Option<(clock::Instant, Vec<Member>)>>,
+    cached_members: tokio::sync::Mutex<Option<(clock::Instant, Vec<Member>)>>,
 }
 
 impl Servers {
@@ -160,13 +160,13 @@ impl Servers {
 impl pintle_dashboard::Servers for Servers {
     fn members(&self) -> BoxFuture<'_, Members> {
         Box::pin(async {
-            let mut asked = self.asked.lock().await;
+            let mut cached = self.cached_members.lock().await;
             let status = self.raft.status();
-            let members = match &*asked {
+            let members = match &*cached {
                 Some((at, members)) if at.elapsed() < MEMBERS_AGE => members.clone(),
                 _ => {
                     let members = join_all(status.peers.iter().map(|peer| self.query_member(peer))).await;
-                    asked.insert((clock::now(), members)).1.clone()
+                    cached.insert((clock::now(), members)).1.clone()
                 }
             };
             let terms = self.terms.lock().iter().cloned().collect();

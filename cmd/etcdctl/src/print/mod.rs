@@ -88,8 +88,8 @@ pub enum Output<'a> {
 /// Whether a lease's keys were requested.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Keys {
-    Asked,
-    NotAsked,
+    Requested,
+    NotRequested,
 }
 
 /// An encoded response of any type.
@@ -241,7 +241,7 @@ fn health_rows(list: &[Health]) -> Vec<Vec<String>> {
 }
 
 /// Returns whether a permission allows reading, and whether it allows writing.
-fn lets(permission: &Permission) -> (bool, bool) {
+fn allows(permission: &Permission) -> (bool, bool) {
     (permission.perm_type != 1, permission.perm_type != 0)
 }
 

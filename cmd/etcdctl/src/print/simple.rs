@@ -7,7 +7,7 @@ use pintle_proto::mvccpb::KeyValue;
 
 use super::super::go;
 use super::{
-    Keys, Output, Printer, alarm_type, event_type, file_rows, hash_rows, hexed, lets, line, member_rows, status_rows,
+    Keys, Output, Printer, alarm_type, allows, event_type, file_rows, hash_rows, hexed, line, member_rows, status_rows,
 };
 
 pub fn text(response: &Output<'_>, how: Printer) -> Vec<u8> {
@@ -116,7 +116,7 @@ fn time_to_live(text: &mut Vec<u8>, response: &e::LeaseTimeToLiveResponse, keys:
     }
     let (granted, left) = (response.granted_ttl, response.ttl);
     text.extend_from_slice(format!("lease {id:016x} granted with TTL({granted}s), remaining({left}s)").as_bytes());
-    if keys == Keys::Asked {
+    if keys == Keys::Requested {
         text.extend_from_slice(b", attached keys([");
         text.extend_from_slice(&response.keys.join(&b" "[..]));
         text.extend_from_slice(b"])");
@@ -126,7 +126,9 @@ fn time_to_live(text: &mut Vec<u8>, response: &e::LeaseTimeToLiveResponse, keys:
 
 fn role(text: &mut Vec<u8>, name: &str, response: &e::AuthRoleGetResponse) {
     line(text, format!("Role {name}").as_bytes());
-    for (heading, wanted) in [("KV Read:", (|p| lets(p).0) as fn(&Permission) -> bool), ("KV Write:", |p| lets(p).1)] {
+    for (heading, wanted) in
+        [("KV Read:", (|p| allows(p).0) as fn(&Permission) -> bool), ("KV Write:", |p| allows(p).1)]
+    {
         line(text, heading.as_bytes());
         response.perm.iter().filter(|permission| wanted(permission)).for_each(|permission| range(text, permission));
     }

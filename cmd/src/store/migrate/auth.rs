@@ -42,7 +42,7 @@ impl Auth {
         }
         // etcd 3.4 has no AuthStatus call, but it accepts a password only if authentication is enabled.
         let status_response = client.send(e::AuthStatusRequest {}).await;
-        auth.enabled = client.is_known().await || status_response.is_ok_and(|status| status.enabled);
+        auth.enabled = client.is_authenticated().await || status_response.is_ok_and(|status| status.enabled);
         Ok(auth)
     }
 

@@ -119,10 +119,10 @@ impl Etcd {
             let (granted, remaining) = (response.granted_ttl, Some(response.ttl));
             Ok((response.ttl >= 0).then_some(Lease { id, granted, remaining }))
         };
-        let asked =
+        let lookups =
             futures::stream::iter(leases.leases.iter().map(|lease| read_lease(lease.id))).buffered(LEASES_AT_ONCE);
         let leases: Vec<Option<Lease>> =
-            asked.try_collect().await.map_err(|error: CallError| failed("read a lease", &error))?;
+            lookups.try_collect().await.map_err(|error: CallError| failed("read a lease", &error))?;
         let alarms = self.client.send(e::AlarmRequest::default()).await.map(|response| response.alarms.len());
         Ok(Outline {
             name: self.name.clone(),
@@ -186,13 +186,13 @@ impl<'a> Pages<'a> {
 /// Builds the error for a failed operation. A timeout gets the exit code for "no connection".
 pub fn failed(what: &str, error: &CallError) -> Failure {
     match error {
-        CallError::Late => Failure::bad_connection(format!("{what}: {error}")),
+        CallError::DeadlineExceeded => Failure::bad_connection(format!("{what}: {error}")),
         CallError::Refused(_) => Failure::error(format!("{what}: {error}")),
     }
 }
 
 fn compacted(revision: i64, error: &CallError) -> Failure {
-    if error.says("etcdserver: mvcc: required revision has been compacted") {
+    if error.has_message("etcdserver: mvcc: required revision has been compacted") {
         let text = format!(
             "the source compacted revision {revision} while it was copied; run the same again with --overwrite, \
              and with its automatic compaction set to longer"

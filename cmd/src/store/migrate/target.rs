@@ -141,7 +141,7 @@ impl Target {
         let ttl = remaining.filter(|_| self.mode.remaining).unwrap_or(granted);
         match self.send_with_retry(e::LeaseGrantRequest { id, ttl }).await {
             Ok(_) => Ok((id, true)),
-            Err(error) if error.says("etcdserver: lease already exists") => Ok((id, false)),
+            Err(error) if error.has_message("etcdserver: lease already exists") => Ok((id, false)),
             Err(error) => Err(failed(&format!("grant lease {id:x}"), &error)),
         }
     }
@@ -201,11 +201,11 @@ impl Target {
         match self.send_with_retry(transaction(&batch)).await {
             Ok(_) => batch.iter().for_each(|pair| written.add(pair)),
             // A lease has expired, as it has at the source. Write the keys that are not attached to it.
-            Err(error) if error.says(NO_LEASE) => {
+            Err(error) if error.has_message(NO_LEASE) => {
                 for pair in &batch {
                     match self.send_with_retry(transaction(std::slice::from_ref(pair))).await {
                         Ok(_) => written.add(pair),
-                        Err(error) if error.says(NO_LEASE) => written.ended += 1,
+                        Err(error) if error.has_message(NO_LEASE) => written.ended += 1,
                         Err(error) => return Err(refused(std::slice::from_ref(pair), &error)),
                     }
                 }
@@ -221,7 +221,7 @@ impl Target {
         loop {
             match self.client.send(request.clone()).await {
                 Err(CallError::Refused(status)) if lost(&status) && clock::now() < end => (),
-                Err(CallError::Late) if clock::now() < end => (),
+                Err(CallError::DeadlineExceeded) if clock::now() < end => (),
                 response => return response,
             }
         }
