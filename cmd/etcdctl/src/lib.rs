@@ -35,6 +35,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use client::{CallError, Client};
+use futures::future::LocalBoxFuture;
 use grammar::{Command, Globals, RestoreArgs};
 pub use parse::{plain_switches, refused, with_etcdctl_rules};
 use print::Printer;
@@ -89,7 +90,13 @@ impl From<CallError> for Failure {
 }
 
 /// Runs one command.
-pub async fn run(globals: Globals, command: Command, restore: Restore) -> Done {
+///
+/// The future is boxed so that it is compiled here, and not again in the binary.
+pub fn run(globals: Globals, command: Command, restore: Restore) -> LocalBoxFuture<'static, Done> {
+    Box::pin(dispatch(globals, command, restore))
+}
+
+async fn dispatch(globals: Globals, command: Command, restore: Restore) -> Done {
     if let Command::Version = command {
         return version();
     }

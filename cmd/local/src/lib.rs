@@ -22,6 +22,7 @@ mod up;
 use std::sync::Arc;
 
 use anyhow::Result;
+use futures::future::LocalBoxFuture;
 use pintle_base::task::Group;
 use pintle_common::admin_client::administrator;
 use pintle_common::pki::Authority;
@@ -67,7 +68,13 @@ pub struct BalanceArgs {
 }
 
 /// Runs one `pintle cluster` command.
-pub async fn run(command: ClusterCommand, templates: Templates) -> Result<()> {
+///
+/// The future is boxed so that it is compiled here, and not again in the binary.
+pub fn run(command: ClusterCommand, templates: Templates) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(dispatch(command, templates))
+}
+
+async fn dispatch(command: ClusterCommand, templates: Templates) -> Result<()> {
     match command {
         ClusterCommand::Up(args) => up::run(args, templates).await,
         ClusterCommand::Down(args) => down::run(args).await,

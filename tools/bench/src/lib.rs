@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use futures::future::LocalBoxFuture;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Api;
 use kube::api::{DeleteParams, PostParams};
@@ -48,7 +49,13 @@ pub enum BenchCommand {
 }
 
 /// Runs one `pintle bench` command.
-pub async fn run(command: BenchCommand, templates: Templates) -> Result<()> {
+///
+/// The future is boxed so that it is compiled here, and not again in the binary.
+pub fn run(command: BenchCommand, templates: Templates) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(dispatch(command, templates))
+}
+
+async fn dispatch(command: BenchCommand, templates: Templates) -> Result<()> {
     match command {
         BenchCommand::Scale(args) => scale::run(args).await,
         BenchCommand::Pods(args) => pods::run(args).await,
