@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use pintle_base::durable;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::kubeconfig_file::{self, Access};
+use pintle_common::pki::{self, Authority, Subject};
 
-use crate::exit::{self, Exit};
-use crate::kubeconfig::{self, Access};
 use crate::networks;
-use crate::pki::{self, Authority, Subject};
-use crate::server::{MemberConfig, ServerConfig};
+use crate::server::ServerConfig;
 
 /// The configuration directory of the packaged systemd services.
 pub const SERVICE_DIRECTORY: &str = "/etc/pintle";
@@ -121,7 +122,7 @@ pub(crate) fn write_files(directory: &Path, config: &ServerConfig) -> Result<Wri
 
 /// Whether a rotation, or a restore from before one, has left the kubeconfig at `path` without a valid certificate.
 fn has_retired_ca(path: &Path, authority: &Authority) -> bool {
-    let certificates = kubeconfig::client_certificates(path);
+    let certificates = kubeconfig_file::client_certificates(path);
     let is_valid = |certificate| pki::issuer_position(&authority.certificate, certificate).is_some();
     let was_rotated = authority.certificate_path().with_file_name(pki::KEYRING).exists();
     was_rotated && !certificates.is_empty() && !certificates.iter().any(is_valid)
@@ -198,12 +199,12 @@ fn lacks_authority(config: &ServerConfig) -> Result<bool> {
 /// Whether the command line names another server, or other members, than the existing file.
 fn differs(args: &InitArgs, config: &ServerConfig) -> Result<bool> {
     let servers = args.servers.iter().map(|server| named_address(server)).collect::<Result<Vec<_>>>()?;
-    let asked: Vec<_> = servers.into_iter().map(|(name, address)| (name, at(address, PEER))).collect();
+    let requested: Vec<_> = servers.into_iter().map(|(name, address)| (name, at(address, PEER))).collect();
     let listed: Vec<_> = config.members.iter().map(|member| (member.name.clone(), member.peer.clone())).collect();
     let has_other_address = args.api_address.is_some() && args.api_address != config.api_address;
     Ok(has_other_address
         || args.name.as_ref().is_some_and(|name| *name != config.name)
-        || (!asked.is_empty() && asked != listed))
+        || (!requested.is_empty() && requested != listed))
 }
 
 /// The configuration of server `name`. Identifiers follow the order of the list, which is the same on every server.

@@ -12,17 +12,20 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use pintle_base::{clock, durable, text};
 use pintle_client::remote::tls::{self, CaPin};
+use pintle_common::admin_api::{self, JoinRequest, JoinResponse};
+use pintle_common::admin_client::refused;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::join_token::ServerToken;
+use pintle_common::{https, pki};
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 use pintle_why::Refusal;
 
-use crate::admin::wire::{self, JoinRequest, JoinResponse};
 use crate::bundle::Bundle;
-use crate::exit::{self, Exit};
 use crate::init::{self, SERVICE_DIRECTORY};
-use crate::server::{MemberConfig, ServerConfig};
-use crate::token::ServerToken;
-use crate::{admin, data_dir, https, member, networks, pki};
+use crate::server::ServerConfig;
+use crate::{data_dir, member, networks};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A new token takes a moment to reach every server, and an election a moment to end.
@@ -241,9 +244,9 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn request(&self, member: Option<MemberConfig>) -> Result<JoinResponse> {
+    async fn request(&self, member: Option<MemberConfig>) -> Result<JoinResponse<Bundle>> {
         let pin = CaPin::parse(&self.token.ca_hash)?;
-        let (tls, path) = (tls::pinned(&pin)?, format!("{}{}", wire::ROOT, wire::MEMBERS));
+        let (tls, path) = (tls::pinned(&pin)?, format!("{}{}", admin_api::ROOT, admin_api::MEMBERS));
         let mut request = JoinRequest { proof: self.token.proof.clone(), member, ..JoinRequest::default() };
         let deadline = clock::now() + RETRY_FOR;
         loop {
@@ -258,7 +261,7 @@ impl Cluster {
                     let text = "the token is wrong, expired or revoked; create one with `pintle token create --server`";
                     return Err(exit::with(Exit::Usage, text.to_owned()));
                 }
-                (code, body) => return Err(admin::refused(Refusal::of(code, &body))),
+                (code, body) => return Err(refused(Refusal::of(code, &body))),
             }
         }
     }

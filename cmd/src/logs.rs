@@ -10,15 +10,15 @@ use anyhow::{Context, Result};
 use jiff::Timestamp;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pintle_base::clock;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::{Format, plain};
+use pintle_common::progress::periodic::during;
 use pintle_logs::logql::quote;
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::access::{Access, AccessArgs};
-use crate::amounts;
-use crate::cluster::control::Format;
-use crate::exit::{self, Exit};
-use crate::why::plain;
+use crate::units;
 
 /// The maximum number of lines in one response.
 const PAGE: usize = 5000;
@@ -129,8 +129,7 @@ impl Reader {
         match usize::try_from(args.tail) {
             Ok(0) => start = end,
             Ok(tail) => {
-                let streams =
-                    crate::bench::progress::during("searching", self.query_range(start, end, tail, "backward")).await?;
+                let streams = during("searching", self.query_range(start, end, tail, "backward")).await?;
                 let (count, oldest, _) = self.print(streams, true)?;
                 if count == tail {
                     start = oldest.saturating_add(1);
@@ -304,7 +303,7 @@ fn query(args: &LogsArgs, usual_namespace: &str) -> Result<String, String> {
 
 /// Parses a relative or absolute time into Unix nanoseconds.
 fn parse_time(text: &str, now: i64) -> Result<i64, String> {
-    let ago = amounts::duration(text).map(|ago| i128::from(now) - ago.as_nanos() as i128);
+    let ago = units::duration(text).map(|ago| i128::from(now) - ago.as_nanos() as i128);
     let local =
         || Some(text.parse::<jiff::civil::DateTime>().ok()?.to_zoned(jiff::tz::TimeZone::system()).ok()?.timestamp());
     let at = ago.or_else(|| text.parse::<Timestamp>().ok().or_else(local).map(Timestamp::as_nanosecond));

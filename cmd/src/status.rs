@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use pintle_base::clock;
+use pintle_common::admin_api::{self, ClusterStatus};
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::plain;
+use pintle_local::control;
+use pintle_local::state::{DEFAULT, Layout, command};
 
 use crate::access::AccessArgs;
-use crate::admin::Admin;
-use crate::admin::wire::{self, ClusterStatus};
-use crate::cluster::control;
-use crate::cluster::state::{DEFAULT, Layout, command};
-use crate::exit::{self, Exit};
+use crate::admin::{Admin, report};
 use crate::install::{self, Installation};
-use crate::why::plain;
 
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -53,7 +53,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
     let leader = up.iter().find(|server| server.role == "leader");
     let ready = status.agents.iter().filter(|agent| agent.ready).count();
     println!(
-        "{}/{} servers up, {}, {}/{} workers Ready. API at https://{}.",
+        "{}/{} servers up, {}, {}/{} nodes Ready. API at https://{}.",
         up.len(),
         status.servers.len(),
         leader.map_or("no leader".to_owned(), |server| format!("{} leads since term {}", server.name, server.term)),
@@ -69,8 +69,8 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         return Err(exit::with(Exit::Unhealthy, "the cluster is not healthy".to_owned()));
     }
     if let Some(details) = details(&layout, status.api).await {
-        details.print_details();
-        for problem in details.problems() {
+        report::print_details(&details);
+        for problem in report::problems(&details) {
             println!("  {problem}");
             healthy = false;
         }
@@ -79,7 +79,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         println!("  the balancer at {} does not run: {}", status.api, state.command("cluster start balancer"));
     }
     for member in down.chain(gone) {
-        println!("  {member} does not run or does not answer: {}", state.command(&format!("cluster start {member}")));
+        println!("  {member} does not run or does not respond: {}", state.command(&format!("cluster start {member}")));
         healthy = false;
     }
     if healthy {
@@ -98,7 +98,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
 async fn details(layout: &Layout, api: SocketAddr) -> Option<ClusterStatus> {
     let https = control::admin(layout).ok()?;
     let (_, body) =
-        clock::timeout(DETAILS_TIMEOUT, https.get(api, wire::ROOT)).await.ok()?.ok().filter(|it| it.0 == 200)?;
+        clock::timeout(DETAILS_TIMEOUT, https.get(api, admin_api::ROOT)).await.ok()?.ok().filter(|it| it.0 == 200)?;
     serde_json::from_slice(&body).ok()
 }
 
@@ -112,11 +112,11 @@ fn by_kubeconfig(status: ClusterStatus) -> Result<()> {
     let leads = leader
         .map_or("no leader".to_owned(), |it| format!("{} leads since term {}", plain(&it.member.name), status.term));
     println!("{}/{} servers up, {leads}.", voters().count() - problems.len(), voters().count());
-    status.print_details();
+    report::print_details(&status);
     problems.extend(
         leader.is_none().then(|| "without a leader nothing can be changed; start a majority of the servers".into()),
     );
-    problems.extend(status.problems());
+    problems.extend(report::problems(&status));
     problems.iter().for_each(|problem| println!("  {problem}"));
     match problems.is_empty() {
         true => Ok(()),

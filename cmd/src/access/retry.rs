@@ -115,8 +115,8 @@ mod tests {
 
     use super::super::{Access, AccessArgs};
     use super::*;
-    use crate::kubeconfig;
-    use crate::pki::{Authority, Subject};
+    use pintle_common::kubeconfig_file;
+    use pintle_common::pki::{Authority, Subject};
 
     const NOTHING: &str = "";
     const HALF: &str = "HTTP/1.1 200 OK\r\ncontent-length: 7\r\n\r\n{\"a\"";
@@ -151,8 +151,8 @@ mod tests {
         });
         let path = directory.path().join("kubeconfig");
         let entry =
-            kubeconfig::Access { context: "test", server: &url, authority: &authority.certificate, leaf: &leaf };
-        kubeconfig::write(&path, &entry.document()).expect("kubeconfig");
+            kubeconfig_file::Access { context: "test", server: &url, authority: &authority.certificate, leaf: &leaf };
+        kubeconfig_file::write(&path, &entry.document()).expect("kubeconfig");
         (Access::open(&AccessArgs { kubeconfig: Some(path), context: None }).await.expect("open"), requests)
     }
 

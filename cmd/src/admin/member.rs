@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use http::Method;
+use pintle_common::admin_api::{self, ClusterStatus};
+use pintle_common::admin_client::segment;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::Format;
 use serde_json::json;
 
-use super::wire::{self, ClusterStatus};
-use super::{Admin, print_table, segment};
+use super::{Admin, print_table, report};
 use crate::access::AccessArgs;
-use crate::cluster::control::Format;
-use crate::exit::{self, Exit};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum MemberCommand {
@@ -43,9 +44,8 @@ pub(crate) async fn run(command: MemberCommand) -> Result<()> {
             match output {
                 Format::Json => println!("{}", serde_json::to_string_pretty(&status)?),
                 Format::Table => {
-                    status.print_members();
-                    status
-                        .problems()
+                    report::print_members(&status);
+                    report::problems(&status)
                         .into_iter()
                         .chain(status.quorum_advice())
                         .for_each(|text| eprintln!("warning: {text}"));
@@ -53,7 +53,7 @@ pub(crate) async fn run(command: MemberCommand) -> Result<()> {
             }
         }
         MemberCommand::Remove { name, access } => {
-            let path = format!("{}/{}", wire::MEMBERS, segment(&name));
+            let path = format!("{}/{}", admin_api::MEMBERS, segment(&name));
             let status: ClusterStatus = Admin::open(&access).await?.send(Method::DELETE, &path, &json!({})).await?;
             println!("{name} is removed. If it still runs, it stops within 15 s; then run `pintle uninstall` there.");
             status.quorum_advice().iter().for_each(|text| eprintln!("warning: {text}"));
@@ -68,7 +68,7 @@ async fn settings(admin: &Admin, changes: &[String]) -> Result<()> {
     let changes = parsed.ok_or_else(|| exit::with(Exit::Usage, "write each change as KEY=VALUE".to_owned()))?;
     let settings: BTreeMap<String, String> = match changes.is_empty() {
         true => admin.get::<ClusterStatus>("").await?.settings,
-        false => admin.send(Method::PUT, wire::SETTINGS, &changes).await?,
+        false => admin.send(Method::PUT, admin_api::SETTINGS, &changes).await?,
     };
     print_table(["KEY", "VALUE"], settings.into_iter().map(<[String; 2]>::from));
     if !changes.is_empty() {

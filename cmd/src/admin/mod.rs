@@ -7,7 +7,6 @@ pub(crate) mod rotate;
 pub(crate) mod support;
 pub(crate) mod upgrade;
 pub(crate) mod user;
-pub(crate) mod wire;
 
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -18,15 +17,16 @@ use http::Method;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use pintle_base::clock;
+use pintle_common::admin_api::{self, JobOutcome};
+use pintle_common::admin_client::refused;
+use pintle_common::exit::{self, Exit};
+use pintle_common::output::plain;
 use pintle_why::Refusal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt;
 
-use self::wire::JobOutcome;
 use crate::access::{Access, AccessArgs};
-use crate::exit::{self, Exit};
-use crate::why::plain;
 
 /// A running job sends a blank line more often than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ impl Admin {
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let body = self.0.json(format!("{}{path}", wire::ROOT)).await.map_err(refused)?;
+        let body = self.0.json(format!("{}{path}", admin_api::ROOT)).await.map_err(refused)?;
         serde_json::from_value(body).context("decode the server's response")
     }
 
@@ -49,7 +49,7 @@ impl Admin {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T> {
-        let response = self.0.send(method, format!("{}{path}", wire::ROOT), &serde_json::to_value(body)?).await;
+        let response = self.0.send(method, format!("{}{path}", admin_api::ROOT), &serde_json::to_value(body)?).await;
         serde_json::from_value(response.map_err(refused)?).context("decode the server's response")
     }
 
@@ -92,7 +92,8 @@ impl Admin {
         body: Vec<u8>,
         sink: &mut (dyn tokio::io::AsyncWrite + Unpin),
     ) -> Result<()> {
-        let request = http::Request::builder().method(method).uri(format!("{}{path}", wire::ROOT)).body(body.into())?;
+        let request =
+            http::Request::builder().method(method).uri(format!("{}{path}", admin_api::ROOT)).body(body.into())?;
         let silent = || exit::with(Exit::Unhealthy, format!("{} does not respond; see: pintle status", self.0.server));
         let response = clock::timeout(IDLE_TIMEOUT, self.0.client.send(request)).await.map_err(|_| silent())?;
         let (head, mut body) = response.map_err(|error| anyhow::Error::new(error).context(silent()))?.into_parts();
@@ -106,32 +107,8 @@ impl Admin {
     }
 }
 
-/// An error with the exit code that fits the HTTP status.
-pub(crate) fn refused(refusal: Refusal) -> anyhow::Error {
-    let Refusal { code, message } = refusal;
-    let message = plain(&message);
-    // A server from before these routes responds this way.
-    let is_old = message == pintle_api::status::Status::no_such_path().message || code == 405;
-    match code {
-        404 | 405 if is_old => exit::with(Exit::Usage, "the server does not know this request; upgrade it".to_owned()),
-        401 => {
-            exit::with(Exit::Usage, "the server refuses these credentials: they are wrong, expired or revoked".into())
-        }
-        400 | 403 => exit::with(Exit::Usage, message),
-        404 => exit::with(Exit::NotFound, message),
-        409 => exit::with(Exit::Conflict, message),
-        0 | 429 | 503 | 504 => exit::with(Exit::Unhealthy, message),
-        _ => exit::with(Exit::Failure, message),
-    }
-}
-
-/// Percent-encodes `name` as one path segment.
-pub(crate) fn segment(name: &str) -> String {
-    percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
-}
-
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    crate::amounts::duration(text).ok_or("write a time such as 30s, 12h or 90d")
+    crate::units::duration(text).ok_or("write a time such as 30s, 12h or 90d")
 }
 
 /// Lists the first three of `names` and counts the rest.

@@ -16,6 +16,10 @@ use pintle_api::names;
 use pintle_api::quantity::Quantity;
 use pintle_base::task::Group;
 use pintle_base::text;
+use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, Runtime, node_names};
+use pintle_common::exit::{self, Exit};
+use pintle_common::yaml;
+use pintle_etcdctl::go::duration;
 use pintle_node::options::{INGRESS_PORT, MAX_PODS};
 use pintle_node::pods::admission::Allowed;
 use pintle_node::pressure::Soft;
@@ -26,12 +30,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cni_dir::CONFLIST;
 use self::registration::CloudProvider;
-use crate::amounts::{self, Amount};
-use crate::cluster::state::Runtime;
-use crate::exit::{self, Exit};
 use crate::networks::{self, NodeAddresses};
-use crate::store::ctl::go::duration;
-use crate::yaml;
+use crate::units::{self, Amount};
 
 /// Runs the agent until it receives a stop signal. Its containers keep running.
 pub async fn run(args: AgentArgs) -> Result<()> {
@@ -43,7 +43,7 @@ pub async fn run(args: AgentArgs) -> Result<()> {
     }
     let shutdown = options.shutdown.clone();
     stop_timeout::warn_if_fixed(shutdown.periods.all);
-    crate::signals::stop_after(&group, async move {
+    pintle_common::signals::stop_after(&group, async move {
         if !shutdown.periods.all.is_zero() && is_shutting_down().await {
             stop_timeout::extend(shutdown.periods.all);
             shutdown.prepare().await;
@@ -69,11 +69,6 @@ pub async fn run(args: AgentArgs) -> Result<()> {
 async fn is_shutting_down() -> bool {
     let result = tokio::task::spawn_blocking(|| Command::new("systemctl").arg("is-system-running").output());
     result.await.is_ok_and(|result| result.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping"))
-}
-
-/// Names of the nodes of an agent: its own, or `<name>-1` and so on for several.
-pub fn node_names(name: &str, nodes: u16) -> Vec<String> {
-    if nodes == 1 { vec![name.to_owned()] } else { (1..=nodes).map(|number| format!("{name}-{number}")).collect() }
 }
 
 /// Rejects invalid Node names. A server would reject them too, but only after the agent had waited for its certificate.
@@ -140,7 +135,7 @@ pub(crate) fn options(config: &AgentConfig) -> Result<AgentOptions> {
     }
     if config.runtime == Runtime::Cri {
         if let Some(size) = &config.log_spool_size {
-            options.log_spool_bytes = amounts::size("log-spool-size", size, 1 << 20)?;
+            options.log_spool_bytes = units::size("log-spool-size", size, 1 << 20)?;
         }
         options.pressure = pressure(config)?;
         options.reserved = reserved(config)?;
@@ -438,8 +433,8 @@ impl Default for AgentConfig {
             allowed_unsafe_sysctls: Vec::new(),
             cluster_domain: "cluster.local".into(),
             cluster_dns: IpAddr::from([10, 96, 0, 10]),
-            cluster_cidr: "10.244.0.0/16".into(),
-            service_cidr: "10.96.0.0/16".into(),
+            service_cidr: DEFAULT_SERVICE_CIDR.into(),
+            cluster_cidr: DEFAULT_CLUSTER_CIDR.into(),
             stub_domains: BTreeMap::new(),
         }
     }
@@ -530,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_reached_or_used_is_refused_before_the_worker_joins() {
+    fn what_cannot_be_reached_or_used_is_refused_before_the_node_joins() {
         let directory = tempfile::tempdir().expect("tempdir");
         let path = directory.path().join("config");
         let refused = |text: &str| {

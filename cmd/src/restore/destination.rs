@@ -11,17 +11,18 @@ use futures::future::join_all;
 use nix::fcntl::Flock;
 use pintle_backup::Target;
 use pintle_base::clock;
+use pintle_common::config::MemberConfig;
+use pintle_common::exit::{self, Exit};
+use pintle_common::pki::{self, Authority};
+use pintle_common::progress::{Output, Progress};
 use pintle_raft as raft;
 use pintle_store::snapshot::RAFT_DIR;
 
 use super::snapshot;
 use crate::backup::{Plan, blocking, history};
 use crate::bundle::Bundle;
-use crate::cluster::progress::{Output, Progress};
 use crate::data_dir::{self, Scratch, Stamp};
-use crate::exit::{self, Exit};
 use crate::join::NewServerArgs;
-use crate::pki::{self, Authority};
 use crate::server::{self, ServerConfig};
 use crate::{init, member};
 
@@ -165,7 +166,7 @@ async fn refuse_running_cluster(config: &ServerConfig) -> Result<()> {
     }
     let peering = server::identify(config, me)?.peering()?;
     let others = config.members.iter().filter(|member| member.name != me.name);
-    let probe = async |member: &server::MemberConfig| {
+    let probe = async |member: &MemberConfig| {
         raft::describe_member(&peering, &member.to_peer()).await.is_ok().then(|| member.name.clone())
     };
     let running: Vec<String> = join_all(others.map(probe)).await.into_iter().flatten().collect();

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use pintle_apiserver::webhook::Receiver;
-use pintle_raft as raft;
+use pintle_common::config::{DEFAULT_CLUSTER_CIDR, DEFAULT_SERVICE_CIDR, MemberConfig};
+use pintle_common::exit::{self, Exit};
+use pintle_common::yaml;
 use serde::{Deserialize, Serialize};
 
 use super::acme::Acme;
 use super::security::Security;
-use super::{api_address, check, records};
-use crate::amounts::{self, Amount};
+use super::{api_address, check, observability};
 use crate::backup::BackupConfig;
-use crate::exit::{self, Exit};
-use crate::yaml;
+use crate::units::{self, Amount};
 
 pub(crate) const SHARED_SETTINGS: [&str; 3] = ["service-cidr", "cluster-cidr", "cluster-domain"];
 const CONFIRM_UPGRADE_AFTER: Duration = Duration::from_secs(7 * 86_400);
@@ -64,10 +64,10 @@ pub struct ServerConfig {
     pub acme: Option<Acme>,
     /// The retention of metrics and logs.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub records: Option<records::Retention>,
+    pub records: Option<observability::Retention>,
     /// Alert thresholds and the notification webhook.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub alerts: Option<records::Alerts>,
+    pub alerts: Option<observability::Alerts>,
     /// The schedule and targets of backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupConfig>,
@@ -104,47 +104,6 @@ pub enum LoadBalancers {
     None,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-pub struct MemberConfig {
-    /// The server's name.
-    pub name: String,
-    /// Never reused for another member.
-    pub id: u64,
-    /// `host:port` of its Kubernetes API, as the others reach it. A witness has none.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub api: String,
-    /// `host:port` of its etcd API.
-    pub client: String,
-    /// `host:port` of its Raft listener.
-    pub peer: String,
-    /// A witness only votes and stores data: it runs no API server, scheduler or controllers.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub witness: bool,
-}
-
-impl MemberConfig {
-    pub(crate) fn to_peer(&self) -> raft::Peer {
-        let Self { name, id, api, client, peer, .. } = self.clone();
-        raft::Peer { id, name, peer_addr: peer, client_addr: client, api_addr: api }
-    }
-
-    pub(crate) fn from_peer(peer: &raft::Peer) -> Self {
-        let raft::Peer { id, name, peer_addr, client_addr, api_addr } = peer.clone();
-        Self { name, id, witness: api_addr.is_empty(), api: api_addr, client: client_addr, peer: peer_addr }
-    }
-
-    /// Returns the member's non-empty addresses.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
-        [&self.api, &self.client, &self.peer].into_iter().filter(|address| !address.is_empty())
-    }
-
-    pub(crate) fn ip(&self) -> Result<IpAddr> {
-        let address = if self.witness { &self.peer } else { &self.api };
-        Ok(address.parse::<SocketAddr>().with_context(|| format!("address {address:?} is not IP:port"))?.ip())
-    }
-}
-
 impl Default for ServerConfig {
     fn default() -> Self {
         let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
@@ -159,8 +118,8 @@ impl Default for ServerConfig {
             tls_names: Vec::new(),
             members: Vec::new(),
             join: false,
-            service_cidr: "10.96.0.0/16".into(),
-            cluster_cidr: "10.244.0.0/16".into(),
+            service_cidr: DEFAULT_SERVICE_CIDR.into(),
+            cluster_cidr: DEFAULT_CLUSTER_CIDR.into(),
             cluster_domain: "cluster.local".into(),
             external_ip_ranges: Vec::new(),
             load_balancers: LoadBalancers::Workers,
@@ -195,7 +154,7 @@ impl ServerConfig {
     }
 
     pub(super) fn records(&self) -> Result<pintle_records::Options> {
-        records::options(self.records.as_ref(), self.alerts.as_ref())
+        observability::options(self.records.as_ref(), self.alerts.as_ref())
     }
 
     pub(super) fn scheduler(&self) -> Result<pintle_scheduler::Options> {
@@ -210,11 +169,11 @@ impl ServerConfig {
 
     pub(super) fn confirm_upgrade_after(&self) -> Result<Duration> {
         let given = self.confirm_upgrade_after.as_ref();
-        given.map_or(Ok(CONFIRM_UPGRADE_AFTER), |given| amounts::time("confirm-upgrade-after", given))
+        given.map_or(Ok(CONFIRM_UPGRADE_AFTER), |given| units::time("confirm-upgrade-after", given))
     }
 
     pub(super) fn webhook(&self) -> Result<Option<Receiver>> {
-        self.alerts.as_ref().map_or(Ok(None), records::Alerts::receiver)
+        self.alerts.as_ref().map_or(Ok(None), observability::Alerts::receiver)
     }
 
     /// The settings that must be the same on all servers, by key.

@@ -12,7 +12,7 @@ pub(crate) mod identity;
 mod keys;
 mod manifests;
 mod membership;
-mod records;
+mod observability;
 mod security;
 mod shared;
 mod upgrade;
@@ -31,6 +31,8 @@ use pintle_apiserver::types::{MASTERS, PeerServer, ServiceAccountConfig};
 use pintle_apiserver::{ApiServer, UserInfo};
 use pintle_base::task::Group;
 use pintle_client::{Clients, LeaderGate, Leadership, Recorder, Reflectors};
+use pintle_common::config::MemberConfig;
+use pintle_common::pki::{self, Authority, LEAF_LIFETIME};
 use pintle_controllers::KeyUpdates;
 use pintle_controllers::load_balancer::{Source, pool::Pool};
 use pintle_controllers::node_ipam::plan::Range;
@@ -42,11 +44,10 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::backup::Backups;
-use crate::pki::{self, Authority, LEAF_LIFETIME};
 use crate::{VERSION, data_dir, member, networks};
 use acme::Acme;
 use config::LoadBalancers;
-pub(crate) use config::{MemberConfig, ServerConfig};
+pub(crate) use config::ServerConfig;
 use identity::Identity;
 use keys::KeyUsers;
 use security::{Guards, Security};
@@ -125,7 +126,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let client_listener = member::listen(config.listen_client)?;
 
     let server = Group::new("server");
-    crate::signals::stop_on_signal(&server)?;
+    pintle_common::signals::stop_on_signal(&server)?;
     let retention = config.records()?;
     let records = Records::new(config.data_dir.join("records"), retention.clone());
     let audit_sink = Arc::clone(&records);
@@ -202,7 +203,7 @@ struct Parts {
 fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group: &Group) -> Result<KeyUpdates> {
     let Parts { config, identity, store, raft, .. } = parts;
     let (reflectors, gate, key_updates) = start_controllers(config, identity, api, store, group)?;
-    let myself = records::Server {
+    let myself = observability::Server {
         parts: parts.clone(),
         collector: api.collector(),
         api: api.clone(),
@@ -211,7 +212,7 @@ fn start_services(parts: &Parts, api: &ApiServer, records: &Arc<Records>, group:
     let clients = Clients::in_process(api.local(component("system:pintle:records")));
     let cluster = Cluster { server: Arc::new(myself), clients, reflectors, gate };
     records.start(&cluster, group);
-    records::mount(api, records, &cluster);
+    observability::mount(api, records, &cluster);
     admin::mount(api, parts, group);
     dashboard::mount(api, store, raft, identity, &cluster.reflectors, group);
     if let Some(directory) = config.manifests_dir.clone() {

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use pintle_base::go_duration::parse_unsigned as duration;
 use pintle_store::auth::{JwtOptions, TokenOptions};
 use pintle_store::etcd::Http2;
 use pintle_store::{AuditOptions, AutoCompaction};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use super::flags::{FlagValues, duration};
+use super::flags::FlagValues;
 use super::tls::Files;
 
 /// `http://host:port` or `https://host:port`.

@@ -9,10 +9,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-pub use pintle_base::go_duration::parse_unsigned as duration;
+use pintle_base::go_duration::parse_unsigned as duration;
+use pintle_common::yaml;
 use serde_json::Value;
-
-use crate::yaml;
 
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,17 +10,18 @@ use pintle_api::{kinds, names};
 use pintle_apiserver::cache::Object;
 use pintle_apiserver::{UserInfo, skew};
 use pintle_base::rng;
+use pintle_common::admin_api::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
+use pintle_common::config::MemberConfig;
+use pintle_common::pki;
 use pintle_raft::{ChangeError, PeerStatus};
 
 use super::rotation::agent_version;
 use super::{Routes, conflict, internal, no_quorum, not_found};
-use crate::admin::wire::{ClusterStatus, JoinRequest, JoinResponse, MemberStatus};
 use crate::bundle::Bundle;
 use crate::data_dir::FORMAT;
-use crate::pki;
 use crate::server::config::SHARED_SETTINGS;
 use crate::server::shared::SETTINGS;
-use crate::server::{MemberConfig, ServerConfig, check, upgrade};
+use crate::server::{ServerConfig, check, upgrade};
 
 /// Certificates are backdated by an hour; tokens and leases tolerate less.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
@@ -81,7 +82,7 @@ impl Routes {
         user: &UserInfo,
         is_admin: bool,
         request: JoinRequest,
-    ) -> Result<JoinResponse, Status> {
+    ) -> Result<JoinResponse<Bundle>, Status> {
         if !is_admin {
             self.check_token(user, &request.proof).await?;
         }

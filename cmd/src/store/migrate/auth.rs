@@ -1,13 +1,12 @@
 //! The source's users and roles. They are not copied, since passwords cannot be read; the report lists the commands
 //! that recreate them.
 
+use pintle_etcdctl::client::{CallError, Client};
+use pintle_etcdctl::go;
 use pintle_proto::authpb::{Permission, Role, User};
 use pintle_proto::etcdserverpb as e;
 use pintle_store::bolt::{Bolt, BoltError};
 use prost::Message;
-
-use crate::store::ctl::client::{CallError, Client};
-use crate::store::ctl::go;
 
 /// The maximum number of users, and of roles, that are listed.
 const MAX_LISTED: usize = 1000;
@@ -43,7 +42,7 @@ impl Auth {
         }
         // etcd 3.4 has no AuthStatus call, but it accepts a password only if authentication is enabled.
         let status_response = client.send(e::AuthStatusRequest {}).await;
-        auth.enabled = client.is_known().await || status_response.is_ok_and(|status| status.enabled);
+        auth.enabled = client.is_authenticated().await || status_response.is_ok_and(|status| status.enabled);
         Ok(auth)
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use pintle_base::text;
+use pintle_common::pki;
 use pintle_wire::tls::{ClientAuth, verify_client_with, verify_server_with};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::server::ParsedCertificate;
@@ -19,7 +20,6 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName}
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::files::Allowed;
-use crate::pki;
 
 /// Serial numbers without leading zeros.
 #[derive(Debug, Default)]

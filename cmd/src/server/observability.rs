@@ -1,0 +1,283 @@
+//! The `records` and `alerts` sections of a server's configuration, and the adapter that connects the collector
+//! (`pintle-records`) to the API server, the store and Raft, none of which it may import.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use axum::body::Body;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{Method, StatusCode};
+use pintle_api::status::Status;
+use pintle_apiserver::connect::collecting::Collector;
+use pintle_apiserver::mounts::{Access, Mount};
+use pintle_apiserver::request::Query;
+use pintle_apiserver::types::{Request, Response};
+use pintle_apiserver::webhook::Receiver;
+use pintle_apiserver::{ApiServer, UserInfo, negotiate};
+use pintle_base::clock;
+use pintle_common::pki;
+use pintle_proto::etcdserverpb::AlarmType;
+use pintle_records::{Certificate, Cluster, Health, LEAST_BYTES, Member, Options, PATHS, Records, Target};
+use serde::{Deserialize, Serialize};
+
+use super::Parts;
+use super::dashboard::Visitor;
+use crate::units::{self, Amount};
+
+/// Seconds before expiry at which an alert fires for the cluster's CA, and for a certificate that the server should
+/// have renewed.
+const AUTHORITY_NOTICE: i64 = 180 * 86_400;
+const LEAF_NOTICE: i64 = 30 * 86_400;
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The size limit of a form-encoded query. Grafana puts the names of many pods into one.
+const FORM_BYTES: usize = 1 << 20;
+
+/// The `records` section: retention of metrics and logs. Unset keys have the defaults of [`Options`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Retention {
+    /// Disk space for retained metrics; 0 retains none. Default: `2Gi`.
+    metrics_size: Option<Amount>,
+    /// Disk space for container logs; 0 retains none. Default: `2Gi`.
+    logs_size: Option<Amount>,
+    /// Disk space for the audit log; 0 retains none. Default: `512Mi`.
+    audit_size: Option<Amount>,
+    /// Disk space for events; 0 retains none. Default: `128Mi`.
+    events_size: Option<Amount>,
+    /// The retention period of all of these, at least `1h`. Default: `14d`.
+    age: Option<Amount>,
+    /// Time between metric samples, from `1s` to `60s`. Default: `30s`.
+    interval: Option<Amount>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+pub struct Alerts {
+    /// The URL that receives notifications. It often holds a password, so it is never shown.
+    webhook: Option<String>,
+    /// The CA bundle that verifies the webhook's certificate. Default: the system's roots.
+    ca_file: Option<PathBuf>,
+    /// How long a condition must hold before its alert fires. Default: `30s`.
+    after: Option<Amount>,
+    /// The age of the newest backup at which `BackupTooOld` fires; 0 for never. Default: `2d`.
+    backup_age: Option<Amount>,
+}
+
+impl std::fmt::Debug for Alerts {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Alerts").finish_non_exhaustive()
+    }
+}
+
+pub fn options(retention: Option<&Retention>, alerts: Option<&Alerts>) -> Result<Options> {
+    let (retention, alerts, defaults) =
+        (retention.cloned().unwrap_or_default(), alerts.cloned().unwrap_or_default(), Options::default());
+    let size = |key, given: &Option<Amount>, defaults| {
+        given.as_ref().map_or(Ok(defaults), |given| units::size(key, given, LEAST_BYTES))
+    };
+    let time =
+        |key, given: &Option<Amount>, defaults| given.as_ref().map_or(Ok(defaults), |given| units::time(key, given));
+    let options = Options {
+        metrics_bytes: size("records: metrics-size", &retention.metrics_size, defaults.metrics_bytes)?,
+        logs_bytes: size("records: logs-size", &retention.logs_size, defaults.logs_bytes)?,
+        audit_bytes: size("records: audit-size", &retention.audit_size, defaults.audit_bytes)?,
+        events_bytes: size("records: events-size", &retention.events_size, defaults.events_bytes)?,
+        age: time("records: age", &retention.age, defaults.age)?,
+        interval: time("records: interval", &retention.interval, defaults.interval)?,
+        alert_after: time("alerts: after", &alerts.after, defaults.alert_after)?,
+        backup_age: time("alerts: backup-age", &alerts.backup_age, defaults.backup_age)?,
+    };
+    ensure!(options.age.as_secs() >= 3600, "records: age is less than an hour; a size of 0 retains nothing");
+    ensure!((1..=60).contains(&options.interval.as_secs()), "records: interval must be from 1s to 60s");
+    Ok(options)
+}
+
+impl Alerts {
+    pub fn receiver(&self) -> Result<Option<Receiver>> {
+        let Some(url) = &self.webhook else { return Ok(None) };
+        let read = |path: &PathBuf| {
+            let pem = pintle_base::text::read(path)
+                .map_err(anyhow::Error::from)
+                .and_then(|pem| pki::roots(&pem).map(|_| pem));
+            pem.with_context(|| format!("alerts: read ca-file {}", path.display()))
+        };
+        let bundle = self.ca_file.as_ref().map(read).transpose()?.unwrap_or_default();
+        Receiver::new(url, bundle.into_bytes()).map(Some).map_err(|why| anyhow!("alerts: webhook: {why}"))
+    }
+}
+
+/// The collector's view of a running server.
+pub(super) struct Server {
+    pub parts: Parts,
+    pub api: ApiServer,
+    pub collector: Collector,
+    pub webhook: Option<Receiver>,
+}
+
+impl Server {
+    /// Probes a witness, which serves no HTTP paths. "Not found" signals to the alerts that it is up and follows a
+    /// leader.
+    async fn probe_witness(&self, name: &str) -> Result<Bytes, Status> {
+        let peer = self.parts.raft.members().into_iter().find(|member| member.peer.name == name);
+        let address = peer.map(|member| member.peer.client_addr).unwrap_or_default();
+        match self.parts.identity.member_status(&address).await {
+            Some(status) if status.leader != 0 => Err(Status::no_such_path()),
+            _ => Err(Status::service_unavailable(format!("witness {name} is down or has no leader"))),
+        }
+    }
+}
+
+impl pintle_records::Server for Server {
+    fn name(&self) -> &str {
+        &self.parts.me.name
+    }
+
+    fn members(&self) -> Vec<Member> {
+        self.parts
+            .raft
+            .status()
+            .peers
+            .iter()
+            .map(|one| Member { name: one.peer.name.clone(), is_voter: one.voter })
+            .collect()
+    }
+
+    fn witnesses(&self) -> Vec<String> {
+        let members = self.parts.raft.members().into_iter().map(|member| member.peer);
+        members.filter(|peer| peer.api_addr.is_empty()).map(|peer| peer.name).collect()
+    }
+
+    fn key_conflicts(&self) -> Vec<String> {
+        self.parts.shared.key_conflicts()
+    }
+
+    fn unreadable_keys(&self) -> Vec<String> {
+        self.api.unreadable_keys()
+    }
+
+    fn ask<'a>(&'a self, target: &'a Target, path: &'a str, most: usize) -> BoxFuture<'a, Result<Bytes, Status>> {
+        match target {
+            Target::Node(name) => Box::pin(self.collector.of_node(name, path, most)),
+            Target::Server(name) if self.witnesses().contains(name) => Box::pin(self.probe_witness(name)),
+            Target::Server(name) => Box::pin(self.collector.of_server(name, path, most)),
+        }
+    }
+
+    fn standing(&self) -> Health {
+        let (status, now) = (self.parts.raft.status(), clock::unix_seconds());
+        let alarms = self.parts.store.alarms().into_iter().map(|alarm| {
+            let server = status.peer(alarm.member).map_or("a former server", |peer| &peer.name);
+            format!("{} on {server}", AlarmType::try_from(alarm.kind).unwrap_or_default().as_str_name())
+        });
+        let own = [
+            (&self.parts.identity.authority().certificate, AUTHORITY_NOTICE, "the cluster's authority".to_owned()),
+            (&self.parts.identity.leaf().certificate, LEAF_NOTICE, format!("the server {}", self.parts.me.name)),
+        ]
+        .map(|(pem, notice, of)| pki::end(pem).filter(|ends| ends - now < notice).map(|ends| Certificate { ends, of }));
+        let users = self.api.expiring_certificates().into_iter();
+        let users = users.map(|(user, ends)| Certificate { ends, of: format!("the user {user:?}") });
+        Health {
+            alarms: alarms.collect(),
+            certificates: own.into_iter().flatten().chain(users).collect(),
+            ..Health::default()
+        }
+    }
+
+    fn reaches_leader(&self) -> BoxFuture<'_, bool> {
+        // A follower goes on naming its last leader for as long as it can win no election.
+        Box::pin(async { self.parts.store.read_barrier().await.is_ok() })
+    }
+
+    fn store_metrics(&self) -> String {
+        self.parts.store.metrics_text()
+    }
+
+    fn backups(&self) -> u64 {
+        self.parts.store.snapshots_sent() + self.parts.backups.saved()
+    }
+
+    fn tell(&self, document: Bytes) -> BoxFuture<'_, Result<(), String>> {
+        match &self.webhook {
+            Some(webhook) => Box::pin(webhook.post(document, WEBHOOK_TIMEOUT)),
+            None => Box::pin(std::future::ready(Ok(()))),
+        }
+    }
+}
+
+/// Mounts the metrics, logs and alerts routes on `api`. The dashboard must be mounted later, because it takes
+/// everything else below its path.
+pub fn mount(api: &ApiServer, records: &Arc<Records>, cluster: &Cluster) {
+    for path in PATHS {
+        let (server, records, cluster) = (api.clone(), Arc::clone(records), cluster.clone());
+        let serve = move |request: Request| -> BoxFuture<'static, Response> {
+            let (server, records, cluster) = (server.clone(), Arc::clone(&records), cluster.clone());
+            Box::pin(async move {
+                let result = handle(server, &records, &cluster, request).await;
+                result.unwrap_or_else(|status| negotiate::status_response(&status))
+            })
+        };
+        api.mount(Mount { path, access: Access::Authenticated, serve: Arc::new(serve) });
+    }
+}
+
+async fn handle(api: ApiServer, records: &Records, cluster: &Cluster, request: Request) -> Result<Response, Status> {
+    let (head, body): (_, Body) = request.into_parts();
+    let mut parameters = match head.method {
+        Method::GET => Vec::new(),
+        Method::POST => {
+            let form = axum::body::to_bytes(body, FORM_BYTES).await;
+            let form = form.map_err(|_| Status::bad_request(format!("a form has at most {FORM_BYTES} bytes")))?;
+            Query::parse(Some(&String::from_utf8_lossy(&form))).into_pairs()
+        }
+        _ => return Err(Status::method_not_allowed()),
+    };
+    parameters.extend(Query::parse(head.uri.query()).into_pairs());
+    let visitor = Visitor { api, user: head.extensions.get().cloned().unwrap_or_else(UserInfo::anonymous) };
+    let served = records.serve(cluster, Arc::new(visitor), head.uri.path(), parameters).await?;
+    let code = StatusCode::from_u16(served.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = negotiate::bytes_response(code, served.media_type, served.body);
+    // Errors quote their query, and a browser must not sniff that as HTML.
+    response.headers_mut().insert(http::header::X_CONTENT_TYPE_OPTIONS, http::HeaderValue::from_static("nosniff"));
+    Ok(response)
+}
+
+impl pintle_records::Visitor for Visitor {
+    fn may_get(&self, path: &str) -> bool {
+        self.api.allows(&self.user, path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(retention: &str) -> Result<Options> {
+        options(Some(&serde_saphyr::from_str(retention)?), None)
+    }
+
+    #[test]
+    fn settings_have_units_and_bounds() {
+        let found = read("{logs-size: 10Gi, audit-size: 0, age: 4w}").expect("settings");
+        assert_eq!((found.logs_bytes, found.audit_bytes, found.age.as_secs()), (10 << 30, 0, 28 * 86_400));
+        for (retention, want) in [
+            ("logs-size: 2GB", "records: logs-size is \"2GB\"; write a size of 8Mi or more, such as 2Gi, or 0"),
+            ("logs-size: 100", "records: logs-size is \"100\"; write a size of 8Mi or more, such as 2Gi, or 0"),
+            ("age: 14", "records: age is \"14\"; write a time such as 30s, 12h or 14d"),
+            ("interval: 5m", "records: interval must be from 1s to 60s"),
+        ] {
+            assert_eq!(read(retention).expect_err(retention).to_string(), want);
+        }
+    }
+
+    #[test]
+    fn a_wrong_webhook_is_refused_without_its_password() {
+        for url in ["ftp://chat/secret", "https://me:secret@chat/", "secret", "https://chat/secret word"] {
+            let alerts = Alerts { webhook: Some(url.to_owned()), ..Alerts::default() };
+            let error = alerts.receiver().err().expect(url);
+            assert!(!format!("{error:#} {alerts:?}").contains("secret"), "{error:#}");
+        }
+    }
+}
