@@ -2,9 +2,10 @@
 # The environment of every build. Scripts source this file, so that all of them share one set of compiled crates:
 # a build with another ROCKSDB_LIB_DIR would compile RocksDB and everything above it again.
 
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/pintle
+# shellcheck source=scripts/lib/paths.sh
+. "$(dirname "${BASH_SOURCE[0]}")/lib/paths.sh"
 CARGO_TARGET_DIR=$(realpath -ms "${CARGO_TARGET_DIR:-$cache/target}")
-export CARGO_TARGET_DIR PINTLE_TOOLS=${PINTLE_TOOLS:-$cache/tools}
+export CARGO_TARGET_DIR
 
 # The version of RocksDB that Cargo.lock asks for.
 rocksdb_version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = ".*+\(.*\)"$/\1/p}' \

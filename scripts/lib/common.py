@@ -1,0 +1,68 @@
+"""Paths, subprocess helpers and local clusters for the Python scripts.
+
+PINTLE names the binary (target/release/pintle), and PINTLE_TOOLS the directory that `make setup` fills.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any, TextIO
+
+ROOT = Path(__file__).resolve().parents[2]
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pintle"
+TOOLS = Path(os.environ.get("PINTLE_TOOLS") or CACHE / "tools")
+PINTLE = os.environ.get("PINTLE") or str(ROOT / "target/release/pintle")
+SETUP_KUBECTL = str(TOOLS / "sid/usr/bin/kubectl")
+KUBECTL = shutil.which("kubectl") or SETUP_KUBECTL
+
+
+def log(text: str, stream: TextIO = sys.stderr) -> None:
+    """Prints a progress message, prefixed with the name of the script."""
+    print(f"{Path(sys.argv[0]).name}: {text}", file=stream, flush=True)
+
+
+def run(*command: str | Path, **options: Any) -> None:
+    """Runs a command, and raises an exception if it fails. `options` are those of `subprocess.run`."""
+    subprocess.run(command, check=True, **options)
+
+
+def output(*command: str | Path, **options: Any) -> str:
+    """Like `run`, but returns the command's standard output, unchanged."""
+    return subprocess.check_output(command, text=True, **options)
+
+
+def go(*arguments: str | Path, cwd: str | Path) -> None:
+    """Runs Go without cgo, so that it builds static binaries and all scripts share its compiled packages."""
+    run("go", *arguments, cwd=cwd, env={**os.environ, "CGO_ENABLED": "0"})
+
+
+class Cluster:
+    """A local cluster, managed with `pintle cluster`. If you set PINTLE_HOME, do so before creating this object."""
+
+    def __init__(self, name: str) -> None:
+        data = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local/share")
+        self.name = name
+        self.directory = Path(os.environ.get("PINTLE_HOME") or data / "pintle") / name
+        self.kubeconfig = str(self.directory / "admin.kubeconfig")
+
+    def command(self, *arguments: str, **options: Any) -> str:
+        """Runs a subcommand of `pintle cluster`, and returns its standard output."""
+        return output(PINTLE, "cluster", *arguments, "--name", self.name, **options)
+
+    def up(self, *flags: str) -> str:
+        """Starts the cluster on a free port without changing the user's kubeconfig."""
+        return self.command("up", "--port", "0", "--no-kubeconfig", *flags)
+
+    def down(self) -> str:
+        return self.command("down")
+
+    def status(self) -> dict[str, Any]:
+        """Returns the live status of the servers and agents."""
+        return json.loads(self.command("status", "-o", "json"))
+
+    def state(self) -> dict[str, Any]:
+        """Returns the layout that `up` saved: names, addresses and network namespaces."""
+        return json.loads((self.directory / "cluster.json").read_text())
