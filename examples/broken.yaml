@@ -1,4 +1,4 @@
-# Three workloads that do not work, each for another reason:
+# Three workloads that do not work, each for a different reason:
 #   kubectl apply -f examples/broken.yaml
 #   pintle why deployment/checkout
 apiVersion: apps/v1

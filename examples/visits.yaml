@@ -1,4 +1,4 @@
-# A StatefulSet that keeps its data: each start adds a line to a file, which outlives the pod.
+# A StatefulSet with persistent data: each start appends a line to a file that outlives the pod.
 #   kubectl apply -f examples/visits.yaml
 #   kubectl rollout status statefulset/visits
 #   kubectl delete pod visits-0

@@ -1,4 +1,4 @@
-# Four web servers behind one Service. Each answers with its own name, so that the balancing can be seen:
+# Four web servers behind one Service. Each responds with its own name, which shows the load balancing:
 #   kubectl apply -f examples/web.yaml
 #   kubectl rollout status deployment/web
 #   kubectl exec deploy/web -- wget -qO- http://web

@@ -7,7 +7,7 @@
 CARGO_TARGET_DIR=$(realpath -ms "${CARGO_TARGET_DIR:-$cache/target}")
 export CARGO_TARGET_DIR
 
-# The version of RocksDB that Cargo.lock asks for.
+# The version of RocksDB that Cargo.lock requires.
 rocksdb_version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = ".*+\(.*\)"$/\1/p}' \
     "$(dirname "${BASH_SOURCE[0]}")/../Cargo.lock")
 
@@ -21,6 +21,6 @@ fi
 if [ -z "${ROCKSDB_LIB_DIR:-}" ] || [ "${ROCKSDB_COMPILE:-}" = 1 ]; then
     unset ROCKSDB_LIB_DIR
 elif [[ :${LD_LIBRARY_PATH:-}: != *":$ROCKSDB_LIB_DIR:"* ]]; then
-    # For test programs; pintle and pintle-jepsen have the directory as their run path.
+    # For test binaries; pintle and pintle-jepsen have the directory as their run path.
     export LD_LIBRARY_PATH=$ROCKSDB_LIB_DIR${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}
 fi

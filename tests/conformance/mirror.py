@@ -1,4 +1,4 @@
-"""A registry that serves the archives of images.py, for tests that insist on pulling. Workers know it as a mirror, and ask no other registry."""
+"""A registry mirror that serves the archives of images.py, for tests that always pull. Nodes use no other registry."""
 
 import glob
 import hashlib
@@ -19,7 +19,7 @@ def digest(data):
 
 
 def index(directory):
-    """Manifests by `name:tag` and by digest, and the place of each blob: file, offset, size."""
+    """Manifests by `name:tag` and by digest, and the location of each blob: file, offset, size."""
     manifests, blobs = {}, {}
     for path in glob.glob(os.path.join(directory, "*.image.tar")):
         with tarfile.open(path) as archive:
@@ -43,8 +43,8 @@ def serve(directory, address):
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
-            asked = re.fullmatch(r"/v2/(.+)/(manifests|blobs)/([^/?]+)(\?.*)?", self.path)
-            name, kind, key = asked.groups()[:3] if asked else ("", "", "")
+            request = re.fullmatch(r"/v2/(.+)/(manifests|blobs)/([^/?]+)(\?.*)?", self.path)
+            name, kind, key = request.groups()[:3] if request else ("", "", "")
             text = manifests.get(key) or manifests.get(f"{name}:{key}")
             if kind == "manifests" and text:
                 if self.head(MANIFEST, digest(text), len(text)):
@@ -75,7 +75,7 @@ def serve(directory, address):
 
 
 def announce(url, settings):
-    """Names `url` in a worker's directory of registry settings."""
+    """Configures `url` as the mirror in a node's containerd `certs.d` directory."""
     if os.path.islink(settings):
         os.remove(settings)
     for registry in REGISTRIES:

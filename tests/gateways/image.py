@@ -1,6 +1,6 @@
-"""Makes the image of the suite's pods: the program, alone.
+"""Builds the image of the suite's pods, which contains only the given binary.
 
-Usage: image.py DIRECTORY PROGRAM NAME...     leaves DIRECTORY/echo.image.tar
+Usage: image.py DIRECTORY BINARY NAME...     writes DIRECTORY/echo.image.tar
 """
 
 import os
