@@ -43,9 +43,8 @@ class Cluster:
     """A local cluster, managed with `pintle cluster`. If you set PINTLE_HOME, do so before creating this object."""
 
     def __init__(self, name: str) -> None:
-        data = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local/share")
         self.name = name
-        self.directory = Path(os.environ.get("PINTLE_HOME") or data / "pintle") / name
+        self.directory = Path(os.environ.get("PINTLE_HOME") or Path.home() / ".local/share/pintle") / name
         self.kubeconfig = str(self.directory / "admin.kubeconfig")
 
     def command(self, *arguments: str, **options: Any) -> str:
