@@ -1,4 +1,4 @@
-// Builds the page into ../built, under fixed names: observability/dashboard/src/files.rs lists them.
+// Builds the dashboard into ../built, under fixed names: observability/dashboard/src/files.rs lists them.
 export default {
   base: "./",
   build: {

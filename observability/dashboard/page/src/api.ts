@@ -1,6 +1,6 @@
-// Requests to the server that the page came from, and the login that they carry.
+// HTTP and WebSocket requests to the server that served the dashboard, and their authentication.
 //
-// Always holds: the secret is kept for this tab alone and goes into headers only, never into a cookie or an address.
+// Invariant: the token is stored for this tab only, and is sent only in headers, never in a cookie or a URL.
 
 const SECRET = "pintle.secret";
 
@@ -22,21 +22,21 @@ export function setSecret(value: string | null) {
 
 type Options = { method?: string; accept?: string; type?: string; body?: unknown; signal?: AbortSignal; bearer?: string };
 
-/** Answers that are no success are thrown. A 401 also ends the login. */
+/** Sends a request, and throws unless it succeeds. A 401 also logs the user out. */
 export async function request(path: string, { method, accept, type, body, signal, bearer }: Options = {}): Promise<Response> {
   const headers = new Headers({ accept: accept ?? "application/json" });
   const shown = bearer ?? secret();
   if (shown) headers.set("authorization", `Bearer ${shown}`);
   if (body) headers.set("content-type", type ?? "application/json");
   const response = await fetch(path, { method, headers, signal, body: body ? JSON.stringify(body) : undefined, cache: "no-store" }).catch((error) => {
-    throw signal?.aborted ? error : new Refusal(0, "The server does not answer. If `pintle dashboard` has ended, start it again.");
+    throw signal?.aborted ? error : new Refusal(0, "The server is not responding. If `pintle dashboard` has exited, start it again.");
   });
   if (response.ok) return response;
   if (response.status === 401 && !bearer) dispatchEvent(new Event("pintle:logout"));
-  throw new Refusal(response.status, reason(await response.text().catch(() => "")) || `The server answers ${response.status}.`);
+  throw new Refusal(response.status, reason(await response.text().catch(() => "")) || `The server returned HTTP ${response.status}.`);
 }
 
-/** Characters of an error that is plain text, which may be the whole page of a proxy. */
+/** The maximum length of a plain-text error, which may be a proxy's whole error page. */
 const REASON = 500;
 
 /** Kubernetes gives its reason as `message`, Prometheus as `error`, Loki as plain text. */
@@ -55,13 +55,13 @@ export const patch = (path: string, body: unknown) => request(path, { method: "P
 
 export type Parameters = Record<string, string | number | boolean | undefined>;
 
-/** The path with the parameters that have a value. */
+/** Appends the parameters that have a value to the path. */
 export function withQuery(path: string, parameters: Parameters): string {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== "" && value !== false);
   return given.length ? `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}` : path;
 }
 
-/** Bytes, each a character, as base64url. */
+/** Encodes a binary string (one byte per character) as base64url. */
 export const base64url = (bytes: string) => btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 
 export function socket(path: string, protocol: string): WebSocket {

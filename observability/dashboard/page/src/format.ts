@@ -1,4 +1,4 @@
-// Numbers and times as people read them, and the difference of two texts. Pure.
+// Pure functions that format numbers and times, and diff two texts.
 
 export const count = (number: number, noun: string) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
 
@@ -10,7 +10,7 @@ export function bytes(number: number): string {
 
 export const cores = (number: number) => String(+number.toFixed(2));
 
-/** Three significant digits, and all that stand before the point. */
+/** Formats a number with three significant digits, but never rounds the integer part. */
 export const digits = (number: number) => number.toLocaleString("en", number < 100 ? { maximumSignificantDigits: number < 0.01 ? 2 : 3 } : { maximumFractionDigits: 0 });
 
 export const duration = (seconds: number) => (seconds < 1 ? `${digits(1000 * seconds)} ms` : `${digits(seconds)} s`);
@@ -29,23 +29,23 @@ export const clock = (time: number) => new Date(time).toLocaleTimeString("en-GB"
 
 const DAYS = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
 
-/** With its day, unless that is today. */
+/** Formats a time, with the date unless it is today. */
 export const moment = (time: number) => (new Date(time).toDateString() === new Date().toDateString() ? clock(time) : `${DAYS.format(time)} ${clock(time)}`);
 
 const SUFFIXES: Record<string, number> = { n: 1e-9, u: 1e-6, m: 1e-3, "": 1, k: 1e3, M: 1e6, G: 1e9, Ki: 1024, Mi: 1024 ** 2, Gi: 1024 ** 3, Ti: 1024 ** 4 };
 
-/** An amount as Kubernetes writes it, such as `250m` or `64Mi`. */
+/** Parses a Kubernetes quantity, such as `250m` or `64Mi`. */
 export const amount = (text: string) => parseFloat(text) * (SUFFIXES[text.replace(/^[\d.]+/, "")] ?? NaN);
 
-/** Without colours, and with other characters that steer a terminal or turn the writing shown as signs. */
+/** Strips ANSI colours, and replaces other control characters and bidirectional overrides with U+FFFD. */
 export const plain = (text: string) => text.replace(/\x1b\[[\d;]*m/g, "").replace(/[\x00-\x08\x0b-\x1f\x7f\u202a-\u202e\u2066-\u2069]/g, "\ufffd");
 
 export type Change = { sign: " " | "+" | "-"; line: string };
 
-/** Beyond so many pairs of lines, what lies between the common beginning and end counts as replaced. */
+/** Above this many line pairs, everything between the common prefix and suffix counts as replaced. */
 const PAIRS = 4_000_000;
 
-/** The lines of both texts, by their longest common subsequence. */
+/** Diffs two lists of lines by their longest common subsequence. */
 export function difference(before: string[], after: string[]): Change[] {
   let [start, end] = [0, 0];
   const shorter = Math.min(before.length, after.length);

@@ -1,6 +1,6 @@
-// What views share: the place in the address, and loading that repeats.
+// Hooks that all views share: routing by the URL fragment, and polling.
 //
-// Always holds: a view that is left, or a tab that is hidden, asks the server nothing.
+// Invariant: an unmounted view or a hidden tab sends no requests.
 
 import { createContext } from "preact";
 import { useEffect, useState } from "preact/hooks";
@@ -9,7 +9,7 @@ import type { Kind } from "./objects";
 
 export const Kinds = createContext<Kind[]>([]);
 
-/** All that says what is shown stands in the address, so that it can be passed on. */
+/** The current view and its parameters. All view state is in the URL, so that it can be shared. */
 export type Place = { view: string; get: (name: string) => string; all: Record<string, string> };
 
 function readPlace(): Place {
@@ -34,14 +34,14 @@ export const link = (view: string, parameters: Parameters = {}) => withQuery(`#/
 export const objectLink = (kind: string, namespace: string | undefined, name: string, more: Parameters = {}) =>
   link("object", { kind, namespace, name, ...more });
 
-/** Changes parameters of the present place, without a step for the browser's back button. */
+/** Changes parameters of the current route without adding an entry to the browser's history. */
 export function amend(parameters: Parameters) {
   const { view, all } = readPlace();
   history.replaceState(null, "", link(view, { ...all, ...parameters }));
   dispatchEvent(new Event("hashchange"));
 }
 
-/** For `amend`: another filter begins at its first page. */
+/** Parameters for `amend` that reset pagination, as needed when a filter changes. */
 export const FIRST_PAGE = { offset: "", before: "", after: "" };
 
 export type Loaded<T> = { value?: T; error?: Error; isStale?: boolean };
@@ -55,7 +55,7 @@ export const pause = (milliseconds: number, signal: AbortSignal) =>
     signal.addEventListener("abort", end);
   });
 
-/** Runs `work` until the view is left or one of `keys` changes. */
+/** Runs `work` until the view is unmounted or one of `keys` changes. */
 export function useTask(work: (signal: AbortSignal) => unknown, keys: unknown[]) {
   useEffect(() => {
     const stop = new AbortController();
@@ -64,10 +64,10 @@ export function useTask(work: (signal: AbortSignal) => unknown, keys: unknown[])
   }, keys);
 }
 
-/** Milliseconds without a key after which typing counts as done. */
+/** The debounce delay for typing, in milliseconds. */
 const TYPING = 200;
 
-/** The place once it has stopped changing, for searches that are too costly to start at every key. */
+/** Debounces the route, for searches that are too expensive to run on every keystroke. */
 export function useSettled(place: Place): Place {
   const [settled, setSettled] = useState(place);
   useTask((signal) => pause(TYPING, signal).then(() => signal.aborted || setSettled(place)), [place]);
@@ -75,8 +75,8 @@ export function useSettled(place: Place): Place {
 }
 
 /**
- * Loads now, and again `every` so many milliseconds, which may depend on those that loading took; once if that is 0. While a new `key` is loaded, the old
- * value stays, marked as stale.
+ * Loads a value and reloads it `every` so many milliseconds; 0 loads it once. The interval may be a function of how
+ * long the load took. While the value for a new `key` loads, the old one is returned, marked as stale.
  */
 export function useLoad<T>(key: string, load: (signal: AbortSignal) => Promise<T>, every: number | ((took: number) => number) = REFRESH): Loaded<T> {
   const [state, setState] = useState<Loaded<T> & { key?: string }>({});
@@ -91,7 +91,7 @@ export function useLoad<T>(key: string, load: (signal: AbortSignal) => Promise<T
             if (!every) return;
           } catch (caught) {
             const error = caught as Error;
-            // What was known stays in sight while servers are away, but not after they said no.
+            // The last value stays visible while the servers are unavailable, but not after they reject the request.
             const isAway = error instanceof Refusal && (error.code === 0 || error.code === 429 || error.code >= 500);
             if (!signal.aborted) setState((old) => ({ key, error, value: isAway && old.key === key ? old.value : undefined }));
           }

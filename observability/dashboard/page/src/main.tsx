@@ -1,6 +1,7 @@
-// The frame of the page: login, navigation, and the view that the address names.
+// The dashboard's shell: login, navigation, and the view that the URL selects.
 //
-// Always holds: texts of the cluster become text nodes. Nothing here or below sets HTML from a string, and the server's policy forbids it.
+// Invariant: text from the cluster is rendered only as text nodes. No code sets HTML from a string, and the server's
+// Content Security Policy forbids it.
 
 import { type ComponentChildren, type ComponentType, render } from "preact";
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
@@ -30,7 +31,7 @@ const VIEWS: Record<string, ComponentType<{ place: Place }>> = {
   timeline: Timeline,
 };
 
-/** Title, view, and the kind if it is a table. */
+/** The navigation entries: title, view, and the kind if the view is a table. */
 const NAVIGATION: [string, string, string?][] = [
   ["Health", ""],
   ["Deployments", "objects", "deployments.apps"],
@@ -43,7 +44,7 @@ const NAVIGATION: [string, string, string?][] = [
   ["Timeline", "timeline"],
 ];
 
-/** Who the server takes this tab for; null for nobody. */
+/** Returns the authenticated user's name, or null if the tab is not authenticated. */
 async function identify(bearer?: string): Promise<string | null> {
   const body = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
   const review = json<{ status: { userInfo: { username: string } } }>("/apis/authentication.k8s.io/v1/selfsubjectreviews", { method: "POST", body, bearer });
@@ -53,7 +54,7 @@ async function identify(bearer?: string): Promise<string | null> {
   );
 }
 
-/** Exchanges the code of `pintle dashboard` for a secret, if the address has one. */
+/** Exchanges the one-time code of `pintle dashboard` for a token, if the URL has one. */
 async function enter(): Promise<string | null> {
   const code = /^#login=(\w+)$/.exec(location.hash)?.[1];
   if (code) {
@@ -85,12 +86,12 @@ function Login({ onUser }: { onUser: (user: string) => void }) {
       <h1>You are not logged in</h1>
       {isRelayed ? (
         <p>
-          Open the last address that <code>pintle dashboard</code> has printed. Each one is good for one tab.
+          Open the last URL that <code>pintle dashboard</code> printed. Each URL logs in one tab.
         </p>
       ) : (
         <form onSubmit={submit}>
           <p>
-            Run <code>pintle dashboard</code> where kubectl works, or give a token, such as that of <code>kubectl create token NAME</code>.
+            Run <code>pintle dashboard</code> where kubectl works, or paste a token, for example from <code>kubectl create token NAME</code>.
           </p>
           <input name="token" type="password" aria-label="Token" placeholder="Token" autocomplete="off" required autofocus /> <button>Log in</button>
         </form>

@@ -1,14 +1,15 @@
-// Which charts there are, and the queries of their lines. Pure.
+// The chart definitions and their PromQL queries. Pure.
 //
-// Always holds: a chart's lines do not grow with the number of pods or nodes, and no query reads the containers of the whole cluster.
+// Invariant: the number of series in a chart does not grow with the number of pods or nodes, and no query reads the
+// containers of the whole cluster.
 
 import { bytes, digits, duration } from "./format";
 import type { Workload } from "./objects";
 import { type Span, literal, quoted } from "./records";
 
-/** `steps` are the distances that the marks of an axis may have, `least` is the smallest height of an axis. */
+/** A unit of the y-axis. `steps` are the allowed tick intervals, and `least` is the axis's minimum range. */
 export type Unit = { write: (value: number) => string; least: number; steps?: number[] };
-/** A query gives one line, or one for each value of the label `by`. Lines with `dashes` are bounds, not measurements. */
+/** A query for one series, or one per value of the label `by`. Series with `dashes` are bounds, not measurements. */
 export type Query = { text: string; name?: string; by?: string; dashes?: "dashed" | "dotted" };
 export type Measure = { title: string; unit: Unit; queries: Query[] };
 
@@ -19,9 +20,9 @@ const BYTES: Unit = { write: bytes, least: 4, steps: POWERS };
 const TRAFFIC: Unit = { ...BYTES, write: (value) => `${bytes(value)}/s` };
 const SECONDS: Unit = { write: duration, least: 0.0001 };
 
-/** A rate needs several samples, which are 30 s apart, and covers all the time between two points. */
+/** A rate over a window that holds several samples (30 s apart) and covers the whole step. */
 const rate = (selector: string, { step }: Span) => `rate(${selector}[${Math.max(120, step + 30)}s])`;
-/** The highest value between two points. */
+/** The maximum within one step. */
 const peak = (selector: string, { step }: Span) => (step > 60 ? `max_over_time(${selector}[${step}s])` : selector);
 
 const BOUNDS = [["requests", "requested", "dotted"], ["limits", "limit", "dashed"]] as const;
@@ -32,7 +33,7 @@ export function ofPod(namespace: string, name: string, span: Span): Measure[] {
   const each = (text: string): Query => ({ text: `sum by (container) (${text})`, by: "container" });
   const bounds = (resource: string) => BOUNDS.map(([metric, name, dashes]) => ({ ...each(`kube_pod_container_resource_${metric}{${pod},resource="${resource}"}`), name, dashes }));
   return [
-    { title: "Cores", unit: NUMBER, queries: [each(rate(`container_cpu_usage_seconds_total{${pod}}`, span)), ...bounds("cpu")] },
+    { title: "CPU cores", unit: NUMBER, queries: [each(rate(`container_cpu_usage_seconds_total{${pod}}`, span)), ...bounds("cpu")] },
     { title: "Memory", unit: BYTES, queries: [each(peak(`container_memory_working_set_bytes{${pod}}`, span)), ...bounds("memory")] },
     { title: "Network", unit: TRAFFIC, queries: DIRECTIONS.map(([way, name]) => ({ name, text: `sum(${rate(`container_network_${way}_bytes_total{${pod}}`, span)})` })) },
     { title: "Restarts", unit: WHOLE, queries: [each(`kube_pod_container_status_restarts_total{${pod}}`)] },
@@ -40,23 +41,23 @@ export function ofPod(namespace: string, name: string, span: Span): Measure[] {
 }
 
 export function ofWorkload({ namespace, kind, name, prefix }: Workload, span: Span): Measure[] {
-  // The beginning of their names spares the server the other pods of the namespace.
+  // Matching on the name prefix keeps the server from reading the namespace's other pods.
   const pods = `namespace=${quoted(namespace)},pod=~${quoted(`${literal(prefix)}.*`)}`;
-  // The view writes some kinds in small letters, and others as Kubernetes does.
+  // The label `workload_type` is lower case for some kinds, and the Kubernetes kind for others.
   const owned = `namespace_workload_pod:kube_pod_owner:relabel{${pods},workload=${quoted(name)},workload_type=~${quoted(`${kind}|${kind.toLowerCase()}`)}}`;
   const each = (text: string) => `sum by (pod) (${text}) and on (pod) ${owned}`;
   const memory = `container_memory_working_set_bytes{${pods}}`;
   const use = (text: string, resource: string): Query[] => [
     { name: "all pods", text: `sum(${each(text)})` },
     { name: "highest pod", text: `max(${each(text)})` },
-    // Containers that have ended take nothing, whatever they had requested.
+    // Terminated containers do not count, whatever they requested.
     ...BOUNDS.map(([metric, name, dashes]) => ({ name, dashes, text: `sum(${each(`kube_pod_container_resource_${metric}{${pods},resource="${resource}"} and on (pod, container) ${memory}`)})` })),
   ];
   return [
-    { title: "Cores", unit: NUMBER, queries: use(rate(`container_cpu_usage_seconds_total{${pods}}`, span), "cpu") },
+    { title: "CPU cores", unit: NUMBER, queries: use(rate(`container_cpu_usage_seconds_total{${pods}}`, span), "cpu") },
     { title: "Memory", unit: BYTES, queries: use(memory, "memory") },
     { title: "Network", unit: TRAFFIC, queries: DIRECTIONS.map(([way, name]) => ({ name, text: `sum(${each(rate(`container_network_${way}_bytes_total{${pods}}`, span))})` })) },
-    { title: "Pods", unit: WHOLE, queries: [{ name: "pods", text: `count(${owned})` }, { name: "their restarts", text: `sum(${each(`kube_pod_container_status_restarts_total{${pods}}`)})` }] },
+    { title: "Pods", unit: WHOLE, queries: [{ name: "pods", text: `count(${owned})` }, { name: "restarts", text: `sum(${each(`kube_pod_container_status_restarts_total{${pods}}`)})` }] },
   ];
 }
 
@@ -64,14 +65,14 @@ function load(nodes: string, span: Span): Measure[] {
   const total = `node_memory_MemTotal_bytes{${nodes}}`;
   const cores: Query[] = [
     { name: "used", text: `sum(${rate(`node_cpu_seconds_total{${nodes},mode!~"idle|iowait|steal"}`, span)})` },
-    { name: "all", text: `count(node_cpu_seconds_total{${nodes},mode="idle"})`, dashes: "dashed" },
+    { name: "capacity", text: `count(node_cpu_seconds_total{${nodes},mode="idle"})`, dashes: "dashed" },
   ];
   const memory: Query[] = [
     { name: "used", text: `sum(${total} - node_memory_MemAvailable_bytes{${nodes}})` },
-    { name: "all", text: `sum(${total})`, dashes: "dashed" },
+    { name: "capacity", text: `sum(${total})`, dashes: "dashed" },
   ];
   return [
-    { title: "Cores", unit: NUMBER, queries: cores },
+    { title: "CPU cores", unit: NUMBER, queries: cores },
     { title: "Memory", unit: BYTES, queries: memory },
   ];
 }
@@ -80,7 +81,7 @@ export const ofCluster = (span: Span) => load(`node!=""`, span);
 
 export function ofNode(name: string, span: Span): Measure[] {
   const node = `node=${quoted(name)}`;
-  // What passes the devices of pods passes the node's own, too, or never leaves the node.
+  // Traffic on the pods' interfaces either also crosses the node's own, or never leaves the node.
   const devices = `${node},device!~"lo|veth.*|cni.*"`;
   return [
     ...load(node, span),
@@ -92,14 +93,14 @@ export function ofNode(name: string, span: Span): Measure[] {
 export function ofServers(span: Span): Measure[] {
   const sum = (text: string) => `sum by (instance) (${text})`;
   const each = (title: string, unit: Unit, text: string): Measure => ({ title, unit, queries: [{ text, by: "instance" }] });
-  // A mean: the buckets that a percentile needs are too many series for more than some hours.
+  // A mean, because a percentile needs too many bucket series for more than a few hours.
   const answers = (part: string) => sum(rate(`apiserver_request_duration_seconds_${part}{job="apiserver",verb!~"WATCH|CONNECT"}`, span));
   const syncs = rate(`etcd_disk_wal_fsync_duration_seconds_bucket{job="apiserver"}`, span);
   return [
-    each("Requests a second", NUMBER, sum(rate(`apiserver_request_total{job="apiserver"}`, span))),
-    each("Time to answer, mean", SECONDS, `${answers("sum")} / ${answers("count")}`),
-    each("Time to write to disk, 99th percentile", SECONDS, `histogram_quantile(0.99, sum by (instance, le) (${syncs}))`),
-    each("Size of the store", BYTES, sum(`etcd_mvcc_db_total_size_in_bytes{job="apiserver"}`)),
+    each("Requests per second", NUMBER, sum(rate(`apiserver_request_total{job="apiserver"}`, span))),
+    each("Request latency, mean", SECONDS, `${answers("sum")} / ${answers("count")}`),
+    each("WAL fsync latency, p99", SECONDS, `histogram_quantile(0.99, sum by (instance, le) (${syncs}))`),
+    each("Store size", BYTES, sum(`etcd_mvcc_db_total_size_in_bytes{job="apiserver"}`)),
     each("Free disk", BYTES, sum("pintle_server_disk_available_bytes")),
     each("Memory", BYTES, sum(peak(`process_resident_memory_bytes{job="apiserver"}`, span))),
   ];

@@ -1,4 +1,4 @@
-// Kubernetes objects as far as the page reads them, the kinds that the server has, and their paths.
+// The Kubernetes types that the dashboard reads, API discovery, and resource paths.
 
 import { json } from "./api";
 
@@ -14,7 +14,7 @@ export type Meta = {
   managedFields?: { manager: string; operation: string; subresource?: string; time?: string; fieldsV1?: Fields }[];
 };
 export type Fields = { [field: string]: Fields };
-/** Any kind: what `spec` and `status` hold is known only to who knows the kind. */
+/** An object of any kind, so `spec` and `status` are untyped. */
 export type Resource = { metadata: Meta; spec?: any; status?: any };
 export type List<T = Resource> = { items: T[]; metadata: { remainingItemCount?: number } };
 export type ClusterEvent = Resource & {
@@ -27,13 +27,13 @@ export type ClusterEvent = Resource & {
   involvedObject: { apiVersion?: string; kind: string; namespace?: string; name: string };
 };
 
-/** `id` is what kubectl takes: `pods`, `deployments.apps`. */
+/** A discovered kind. `id` is its name for kubectl: `pods`, `deployments.apps`. */
 export type Kind = { id: string; name: string; group: string; version: string; resource: string; namespaced: boolean };
 
 type Discovered = { resource: string; scope: string; verbs: string[]; responseKind?: { kind: string } };
 type Discovery = { items: { metadata?: { name?: string }; versions: { version: string; resources?: Discovered[] }[] }[] };
 
-/** Every kind that can be listed, in the version that the server prefers. */
+/** Returns every kind that can be listed, in its preferred version. */
 export async function discover(signal: AbortSignal): Promise<Kind[]> {
   const accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
   const lists = await Promise.all(["/api", "/apis"].map((path) => json<Discovery>(path, { accept, signal })));
@@ -53,7 +53,7 @@ export async function discover(signal: AbortSignal): Promise<Kind[]> {
 
 export const PODS: Kind = { id: "pods", name: "Pod", group: "", version: "v1", resource: "pods", namespaced: true };
 
-/** Names come from addresses that anybody can write: none may become another path. */
+/** Encodes a path segment. Names come from untrusted URLs, so they must not be able to change the path. */
 function segment(name: string): string {
   if (/^\.{0,2}$|[/%]/.test(name)) throw new Error(`No object has the name "${name}".`);
   return encodeURIComponent(name);
@@ -77,7 +77,7 @@ const OPERATORS: Record<string, (key: string, values: string) => string> = {
   DoesNotExist: (key) => `!${key}`,
 };
 
-/** The selector of a workload's or Service's pods, as a query writes it; empty if it has none. */
+/** Returns the label selector of a workload or Service as a query string; empty if it has none. */
 export function selectorOf(object: Resource): string {
   const selector = object.spec?.selector ?? {};
   const labels = selector.matchLabels ?? (selector.matchExpressions ? {} : selector);
@@ -86,14 +86,17 @@ export function selectorOf(object: Resource): string {
   return [...pairs, ...expressions.map(({ key, operator, values = [] }) => OPERATORS[operator]?.(key, values.join(",")))].join(",");
 }
 
-/** What kept metrics and logs file pods under. The names of the pods begin with `prefix`; `isPart` if the workload has others, too. */
+/**
+ * The workload under which retained metrics and logs group pods. The pods' names begin with `prefix`. `isPart` is true
+ * if the workload also has other pods.
+ */
 export type Workload = { namespace: string; kind: string; name: string; prefix: string; isPart: boolean };
 
 export const WORKLOADS = ["jobs.batch", "cronjobs.batch", ...["deployments", "statefulsets", "daemonsets", "replicasets"].map((resource) => `${resource}.apps`)];
 
 /** Kinds whose pods count as those of their owner. */
 const OWNERS: Record<string, string> = { ReplicaSet: "Deployment", Job: "CronJob" };
-/** Characters of its owner's name that the name of a pod has at least, however long that is. */
+/** A pod's name has at least this many characters of its owner's name, even if that is truncated. */
 const PREFIX = 50;
 
 export function workloadOf(kind: Kind, { metadata: { namespace = "", name, ownerReferences } }: Resource): Workload {

@@ -1,16 +1,17 @@
-// What the servers keep for two weeks: metrics, asked for as Prometheus is, and lines, asked for as Loki is.
+// Queries for retained metrics (Prometheus API) and logs (Loki API).
 //
-// Always holds: what people type enters a query only through `quoted`. Times of lines are nanoseconds, which only a BigInt holds exactly.
+// Invariant: user input enters a query only through `quoted`. Log timestamps are nanoseconds, which only a BigInt holds
+// exactly.
 
 import { Refusal, json, withQuery } from "./api";
 import type { Place } from "./hooks";
 
 const METRICS = "/pintle/v1/prometheus/api/v1";
 const LINES = "/pintle/v1/loki/api/v1";
-/** The most lines that a server gives in one answer. */
+/** The maximum number of lines in one response. */
 const MOST_LINES = 5000;
 
-/** A time to look back on, with the seconds between two points of its charts. */
+/** A time span to look back over. `step` is the resolution of its charts, in seconds. */
 export type Span = { id: string; title: string; seconds: number; step: number };
 
 export const SPANS: Span[] = [
@@ -23,18 +24,18 @@ export const SPANS: Span[] = [
 
 export const spanOf = (place: Place) => SPANS.find(({ id }) => id === place.get("span")) ?? SPANS[0]!;
 
-/** Whether the server has said that it keeps no such thing. */
+/** Whether an error means that retention is turned off. */
 export const isNotKept = (error: unknown) => error instanceof Refusal && error.code === 404;
 
-/** The pause before a query is repeated, so that a tab takes at most a twentieth of the server's time. */
+/** Returns the delay before a query is repeated, so that a tab uses at most 5% of the server's time. */
 export const restAfter = (took: number) => Math.max(3000, 20 * took);
 
 export const quoted = (text: string) => JSON.stringify(text);
 
-/** A regular expression that matches this text, in the browser and on the server. */
+/** Escapes text for a regular expression, in both the browser's and the server's syntax. */
 export const literal = (text: string) => text.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&");
 
-/** Matchers for the labels that have a value, in which `*` stands for any text. */
+/** Builds matchers for the labels that have a value. `*` is a wildcard. */
 export const matchers = (labels: Record<string, string>) =>
   Object.entries(labels)
     .filter(([, value]) => value)
@@ -43,14 +44,14 @@ export const matchers = (labels: Record<string, string>) =>
 
 export const wordsOf = (search: string) => search.split(/\s+/).filter(Boolean);
 
-/** Filters for the lines that have all the words, in capital or small letters. */
+/** Builds LogQL filters for the lines that contain all the words, ignoring case. */
 export const having = (words: string[]) => words.map((word) => ` |~ ${quoted(`(?i)${literal(word)}`)}`).join("");
 
 export type Labels = Record<string, string | undefined>;
-/** `null` where nothing was measured. */
+/** The values of a series; `null` where there is no sample. */
 export type Values = (number | null)[];
 
-/** The seconds at which a chart has points, up to now. */
+/** Returns the timestamps of a chart's points, in seconds, ending now. */
 export function timesOf({ seconds, step }: Span): number[] {
   const start = Math.floor(Date.now() / 1000) - seconds;
   return Array.from({ length: seconds / step + 1 }, (_, at) => start + at * step);
@@ -67,14 +68,14 @@ export async function series(query: string, times: number[], signal: AbortSignal
 }
 
 export type Entry = { at: bigint; labels: Labels; line: string };
-/** The oldest line first. `older` and `newer` are the `before` and `after` of the neighbouring pages, if there are any. */
+/** A page of lines, oldest first. `older` and `newer` are the `before` and `after` cursors of adjacent pages. */
 export type Page = { entries: Entry[]; older?: string; newer?: string };
-/** From `start` on and before `end`. */
+/** A time range that includes `start` and excludes `end`. */
 type Range = { start: bigint; end: bigint };
 
 export const millisecondsOf = (at: bigint) => Number(at / 1_000_000n);
 
-/** The span that the address names, which ends now or at its `until`. */
+/** Returns the time range that the URL selects, which ends now or at its `until`. */
 export function rangeOf(place: Place): Range {
   const until = Date.parse(place.get("until"));
   const nanoseconds = (time: number) => BigInt(Math.max(0, time)) * 1_000_000n;
@@ -82,7 +83,7 @@ export function rangeOf(place: Place): Range {
   return { start: nanoseconds((until || Date.now()) - 1000 * spanOf(place).seconds), end: nanoseconds(until || Date.now() + 600_000) };
 }
 
-/** The first lines in a direction, in that order. */
+/** Fetches the first `limit` lines in one direction, in that order. */
 async function entries(query: string, { start, end }: Range, isForward: boolean, limit: number, signal: AbortSignal): Promise<Entry[]> {
   if (start >= end) return [];
   const path = withQuery(`${LINES}/query_range`, { query, start: `${start}`, end: `${end}`, limit, direction: isForward ? "forward" : "backward" });
@@ -91,7 +92,10 @@ async function entries(query: string, { start, end }: Range, isForward: boolean,
   return all.sort((one, other) => Number(isForward ? one.at - other.at : other.at - one.at));
 }
 
-/** The newest lines of the address's span, or those next to its `before` or `after`. Lines of one time share a page, so that paging skips and repeats none. */
+/**
+ * Fetches the newest lines of the URL's span, or those next to its `before` or `after` cursor. Lines with equal
+ * timestamps share a page, so that paging skips and repeats none.
+ */
 export async function page(query: string, place: Place, size: number, signal: AbortSignal): Promise<Page> {
   const [before, after] = ["before", "after"].map((name) => (/^\d{1,19}$/.test(place.get(name)) ? BigInt(place.get(name)) : undefined));
   const [{ start, end }, isForward] = [rangeOf(place), after !== undefined];
@@ -106,7 +110,7 @@ export async function page(query: string, place: Place, size: number, signal: Ab
   return { entries: found, older: hasOlder ? `${found[0]?.at ?? range.start}` : undefined, newer: hasNewer ? `${found.at(-1)?.at ?? range.end - 1n}` : undefined };
 }
 
-/** The values that a label has among the streams of a selector. */
+/** Fetches the values of a label among the streams that match a selector. */
 export async function labelValues(label: string, query: string, place: Place, signal: AbortSignal): Promise<string[]> {
   const { start, end } = rangeOf(place);
   return (await json<{ data?: string[] }>(withQuery(`${LINES}/label/${label}/values`, { query, start: `${start}`, end: `${end}` }), { signal })).data ?? [];

@@ -1,7 +1,7 @@
-// What the scripts beside this one share: a Chromium, `pintle dashboard`, and commands against the local cluster that the environment names
-// (PINTLE, KUBECTL, KUBECONFIG, CLUSTER).
+// Helpers for the browser tests: Chromium, `pintle dashboard`, and commands against the local cluster that the
+// environment names (PINTLE, KUBECTL, KUBECONFIG, CLUSTER).
 //
-// Always holds: `within` ends every process that was started here.
+// Invariant: `within` stops every process that was started here.
 
 import { execFileSync, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
@@ -19,7 +19,7 @@ export const create = (...items) => run(KUBECTL, ["create", "-f", "-"], JSON.str
 export const status = () => JSON.parse(pintle("cluster", "status", "-o", "json"));
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
-/** Waits until `check` finds something, and returns that. */
+/** Polls until `check` returns a truthy value, and returns it. */
 export async function until(what, check, seconds = 60) {
   for (const end = Date.now() + 1000 * seconds; ; await sleep(200)) {
     const found = await check();
@@ -28,7 +28,7 @@ export async function until(what, check, seconds = 60) {
   }
 }
 
-/** Starts `pintle dashboard`. `address()` gives the next address that it prints. */
+/** Starts `pintle dashboard`. `address()` returns the next URL that it prints. */
 export function dashboard(...words) {
   const child = spawn(PINTLE, ["dashboard", "--no-open", ...words], { stdio: ["ignore", "pipe", "inherit"] });
   children.push(child);

@@ -1,4 +1,5 @@
-// How quickly each view is there in a large cluster, and what that costs the server. Run by `make bench-page`, with the number of pods.
+// Measures each view's load time in a large cluster, and the server's memory. `make bench-page` runs it with the number
+// of pods.
 
 import { readFileSync } from "node:fs";
 import { create, dashboard, deployment, kubectl, sleep, status, until, within } from "./browser.js";
@@ -11,7 +12,7 @@ function row(title, times, unit = "ms") {
   console.log(`${title.padEnd(46)} ${times[times.length >> 1].toFixed(0).padStart(7)} ${times.at(-1).toFixed(0).padStart(7)} ${unit}`);
 }
 
-/** Runs in the page: milliseconds from `begin` until a frame is drawn that has `text`. */
+/** Runs in the browser. Returns the milliseconds from `begin` until a frame with `text` is drawn. */
 const drawn = ([text, begin]) =>
   new Promise((resolve) => {
     const look = () => (document.body?.textContent.includes(text) ? requestAnimationFrame(() => resolve(performance.now() - begin)) : requestAnimationFrame(look));

@@ -1,5 +1,5 @@
-// People's ways through the page, by what they see and click. Run by tests/tests/dashboard.rs; each journey begins where the last one ended.
-// With SHOTS=DIRECTORY every journey leaves a picture of its end.
+// End-to-end tests of the dashboard, by visible text and clicks. tests/tests/dashboard.rs runs them; each journey
+// begins where the last one ended. With SHOTS=DIRECTORY, each journey ends with a screenshot.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -10,7 +10,7 @@ import { create, dashboard, deployment, inRepository, kubectl, pintle, status, u
 const MARKUP = `<img src=x onerror="document.title='run'"><script>document.title='run'</script>`;
 const alerts = () => JSON.parse(kubectl("get", "--raw", "/pintle/v1/alerts")).alerts;
 /** The disk of the machine that runs the tests may be nearly full. No other alert may fire. */
-const healthy = () => (alerts().some(({ name }) => name === "DiskFilling") ? "The cluster works, with 1 alert." : "The cluster is healthy.");
+const healthy = () => (alerts().some(({ name }) => name === "DiskFilling") ? "The cluster is available, with 1 alert." : "The cluster is healthy.");
 const journeys = [];
 const journey = (name, steps) => journeys.push([name, steps]);
 
@@ -31,14 +31,14 @@ async function open(address, options = {}) {
   return tab;
 }
 
-/** The status code of a request that is no browser's. */
+/** Sends a request outside the browser, and returns the status code. */
 const ask = (address, headers = {}, more = {}) =>
   new Promise((resolve, reject) => (address.startsWith("https") ? https : http).get(address, { headers, agent: false, ...more }, (answer) => resolve(answer.resume().statusCode)).on("error", reject));
 
 journey("the printed address logs in one tab", async () => {
   kubectl("apply", "-f", inRepository("examples/web.yaml"));
   create(deployment("talker", 2, { command: ["sh", "-c", `echo "$0"; head -c 300000 /dev/zero | tr '\\0' x; echo; while sleep 1; do echo "tick $((++n))"; done`, MARKUP] }));
-  // It ends at once, and its lines are with the servers by the time they are wanted.
+  // This pod exits at once, so the servers have collected its lines before a later journey needs them.
   const command = ["sh", "-c", `for n in $(seq 700); do echo "line $n $0"; done; printf 'a\\033[31m red\\007 (end)\\n'`, MARKUP];
   const spec = { restartPolicy: "Never", containers: [{ name: "c", image: "pintle.local/busybox:1", command }] };
   create({ apiVersion: "v1", kind: "Pod", metadata: { name: "mayfly", namespace: "kube-public" }, spec });
@@ -58,14 +58,14 @@ journey("the printed address logs in one tab", async () => {
 journey("a rollout that fails is one click from the log of its pod", async () => {
   kubectl("patch", "deployment/web", "-p", JSON.stringify({ spec: { template: { spec: { containers: [{ name: "httpd", command: ["sh", "-c", "echo no licence; exit 9"] }] } } } }));
   await see("fails with exit code 9");
-  await see(/The cluster works, with \d pods? in trouble/);
+  await see(/The cluster is available, with \d pods? failing/);
   await click("Deployments");
   await click("web");
   await see("fails with exit code 9");
   await click(/^Log of web-/);
   await see("no licence", page.getByRole("log"));
   await page.goBack();
-  await click("Go back to it", "button");
+  await click("Roll back", "button");
   await see("All its pods are ready.");
 });
 
@@ -139,7 +139,7 @@ journey("custom objects have a table, a filter, YAML, owners and managers", asyn
   await click("n1201");
   await click("YAML");
   await see("onerror");
-  await click("Who set what");
+  await click("Field managers");
   await see("kubectl-create");
   await see("spec.word");
   await click("Overview");
@@ -161,7 +161,7 @@ journey("the logs of a deleted pod are searched and paged, and stay text", async
   await see("line 700", page.getByRole("log"));
   kubectl("delete", "pod/mayfly", "--namespace=kube-public");
   await see('"mayfly" not found');
-  await click("Search the kept logs");
+  await click("Search retained logs");
   const log = page.getByRole("log");
   await see("a red\ufffd (end)", log);
   const numbers = async () => [...(await log.innerText()).matchAll(/line (\d+) </g)].map((found) => +found[1]);
@@ -181,7 +181,7 @@ journey("the logs of a deleted pod are searched and paged, and stay text", async
   await log.getByText("delete /api/v1/namespaces/kube-public/pods/mayfly").first().click();
   await see('"auditID"', log);
   await page.goto(`${origin}/ui/#/object?kind=deployments.apps&namespace=default&name=web&tab=logs&search=licence`);
-  await click("Search the kept logs");
+  await click("Search retained logs");
   await see("no licence", log);
 });
 
@@ -207,20 +207,20 @@ journey("pods, workloads, nodes, servers and the cluster have charts", async () 
     for (const [title, name] of lines) await Promise.all([chart(title).getByRole("button", { name }).first().waitFor(), chart(title).locator("canvas").waitFor()]);
   };
   for (const step of [() => go("Deployments"), () => click("web"), () => part("Charts")]) await step();
-  await shows(["Cores", /^all pods [\d.]+$/], ["Memory", /^limit \d+ MiB$/], ["Network", /^sent .*B\/s$/], ["Pods", /^pods \d$/]);
+  await shows(["CPU cores", /^all pods [\d.]+$/], ["Memory", /^limit \d+ MiB$/], ["Network", /^sent .*B\/s$/], ["Pods", /^pods \d$/]);
   await page.goto(`${origin}/ui/#/object?kind=pods&namespace=default&name=${kubectl("get", "pods", "-l", "app=web", "-o", "jsonpath={.items[0].metadata.name}")}&tab=charts`);
   await shows(["Memory", /^httpd [\d.]+ .iB$/], ["Memory", "httpd limit 32 MiB"], ["Restarts", "httpd 0"]);
   await chart("Memory").getByRole("img").press("Home");
   await shows(["Memory", "httpd no value"]);
   for (const step of [() => go("Nodes"), () => click("w1"), () => part("Charts")]) await step();
-  await shows(["Cores", /^used [\d.]+$/], ["Memory", /^all .*iB$/], ["Network", /^received .*B\/s$/], ["Free disk", /iB$/]);
+  await shows(["CPU cores", /^used [\d.]+$/], ["Memory", /^capacity .*iB$/], ["Network", /^received .*B\/s$/], ["Free disk", /iB$/]);
   await go(/^Health/);
-  await shows(["Cores", /^used [\d.]+$/], ["Memory", /^used .*iB$/]);
+  await shows(["CPU cores", /^used [\d.]+$/], ["Memory", /^used .*iB$/]);
   await go("Servers");
   await page.getByLabel("Time span").selectOption("2 weeks");
   assert.match(page.url(), /span=2w/);
-  await shows(["Requests a second", /^s1 [\d.]+$/], ["Time to answer, mean", /^s2 .*s$/], ["Time to write to disk, 99th percentile", /^s3 .*s$/]);
-  await shows(...["Size of the store", "Free disk", "Memory"].map((title) => [title, /^s3 .*iB$/]));
+  await shows(["Requests per second", /^s1 [\d.]+$/], ["Request latency, mean", /^s2 .*s$/], ["WAL fsync latency, p99", /^s3 .*s$/]);
+  await shows(...["Store size", "Free disk", "Memory"].map((title) => [title, /^s3 .*iB$/]));
 });
 
 journey("a backup and the free disk are seen among the servers", async () => {
@@ -228,13 +228,13 @@ journey("a backup and the free disk are seen among the servers", async () => {
   await see("The last backup was saved");
 });
 
-journey("the death of the leader is seen, raises an alert, and is in the timeline", async () => {
+journey("a killed leader is shown, raises an alert, and is in the timeline", async () => {
   const { name } = status().servers.find((server) => server.role === "leader");
   await click("Servers");
-  await see(`${name} leads`);
+  await see(`${name} is the leader`);
   pintle("cluster", "kill", name);
-  await see("silent", page.getByRole("row", { name: new RegExp(`^${name} `) }));
-  await see(new RegExp(`^(?!${name})s\\d leads`));
+  await see("unreachable", page.getByRole("row", { name: new RegExp(`^${name} `) }));
+  await see(new RegExp(`^(?!${name})s\\d is the leader`));
   await see("If one more server fails");
   await go(/^Health \d alerts?$/);
   const { message, next } = await until("the alert", () => alerts().find((alert) => alert.name === "ServerDown"));
@@ -251,20 +251,20 @@ journey("the death of the leader is seen, raises an alert, and is in the timelin
   pintle("cluster", "start", name);
 });
 
-journey("a server that keeps nothing has the events of the last hour, and says what it lacks", async () => {
-  const body = JSON.stringify({ kind: "Status", code: 404, message: "not kept" });
+journey("without retention, the timeline covers the last hour and the views say what is off", async () => {
+  const body = JSON.stringify({ kind: "Status", code: 404, message: "not retained" });
   await page.route(/\/pintle\/v1\/(loki|prometheus)\//, (route) => route.fulfill({ status: 404, body }));
   await page.getByLabel("Warnings only").uncheck();
-  await see("this server keeps no older events");
+  await see("event retention is off");
   await see("leads in term");
   await go("Logs");
-  await see("This server keeps no logs.");
+  await see("Log retention is off.");
   await go("Servers");
-  await see("this server keeps no metrics");
+  await see("metrics retention is off");
   await page.unrouteAll();
 });
 
-journey("a token shows what its rights allow, on a phone in the dark, by keyboard", async () => {
+journey("a token shows what its permissions allow, on a phone in the dark, by keyboard", async () => {
   kubectl("create", "serviceaccount", "guest");
   kubectl("create", "rolebinding", "guest", "--clusterrole=view", "--serviceaccount=default:guest");
   const phone = await open(`https://${status().api}/ui`, { viewport: { width: 375, height: 700 }, colorScheme: "dark" });
@@ -274,7 +274,7 @@ journey("a token shows what its rights allow, on a phone in the dark, by keyboar
   await enter(kubectl("create", "token", "guest"));
   await see("You may not list these pods.", phone);
   await phone.getByLabel("All namespaces").fill("default");
-  await see("What you may see is healthy.", phone);
+  await see("Everything that you can see is healthy.", phone);
   for (const [view, text] of [["Nodes", "right to list nodes"], ["Servers", "/pintle/v1/members"], ["Store", "system:masters"], ["Logs", /tick \d/], ["Pods", /^6 objects/]]) {
     await phone.getByRole("link", { name: view, exact: true }).press("Enter");
     await see(text, phone);
@@ -285,7 +285,7 @@ journey("a token shows what its rights allow, on a phone in the dark, by keyboar
   await phone.close();
 });
 
-journey("strangers, other origins and frames are refused", async () => {
+journey("unauthenticated requests, other origins and frames are rejected", async () => {
   const secret = await page.evaluate(() => sessionStorage.getItem("pintle.secret"));
   const [path, login] = [`${origin}/api/v1/secrets`, { authorization: `Bearer ${secret}` }];
   const asked = [{}, { authorization: "Bearer forged" }, { ...login, origin: "http://evil.example" }, { ...login, host: "evil.example" }, login];
@@ -310,7 +310,7 @@ journey("strangers, other origins and frames are refused", async () => {
   assert.equal(await ask(path, login), 401);
 });
 
-journey("a login ends by itself", async () => {
+journey("a login expires", async () => {
   const { child, address } = dashboard("--ttl", "1s");
   assert.match(await address(), /#login=/);
   await until("the command has ended", () => child.exitCode === 0);

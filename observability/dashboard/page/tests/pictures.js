@@ -1,4 +1,4 @@
-// Takes README's pictures of the page. Run by `make pictures`.
+// Takes the dashboard screenshots for the manual. Run by `make pictures`.
 
 import { dashboard, inRepository, kubectl, within } from "./browser.js";
 

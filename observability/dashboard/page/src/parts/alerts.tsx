@@ -1,4 +1,4 @@
-// The alerts that fire, which the frame loads once for all views, with the servers' disks and the last backup.
+// The firing alerts. The shell loads them once for all views, along with the servers' disk usage and the last backup.
 
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
@@ -8,10 +8,10 @@ import { Badge } from "./basics";
 export type Alert = { name: string; severity: "critical" | "warning"; since: number; message: string; next: string };
 export type Watched = { alerts: Alert[]; servers: { name: string; disk: { size: number; available: number } | null }[]; lastBackup: number | null };
 
-/** Undefined for those who may not know. */
+/** Undefined if the user may not read the alerts. */
 export const Watch = createContext<Watched | undefined>(undefined);
 
-/** Alerts that are shown at once; the others when they are opened. */
+/** The number of alerts that are shown; the rest are collapsed. */
 const SHOWN = 4;
 
 const isCritical = ({ severity }: Alert) => severity === "critical";

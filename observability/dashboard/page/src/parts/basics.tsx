@@ -1,4 +1,4 @@
-// Small parts that every view uses.
+// Small components that every view uses.
 
 import type { ComponentChildren } from "preact";
 import { useContext } from "preact/hooks";
@@ -15,7 +15,7 @@ export const Problem = ({ error }: { error?: Error }) =>
     </p>
   ) : null;
 
-/** What was loaded, under the error of the last attempt. */
+/** Renders a loaded value, below the error of the last attempt. */
 export function Show<T>({ loaded, children }: { loaded: Loaded<T>; children: (value: T) => ComponentChildren }) {
   return (
     <>
@@ -53,7 +53,7 @@ export const Table = ({ titles, children }: { titles: string[]; children: Compon
   </div>
 );
 
-/** A field whose text is a parameter of the address. */
+/** A text input that is bound to a URL parameter. */
 export const Field = ({ place, name, label, list }: { place: Place; name: string; label: string; list?: string }) => (
   <input
     type={name === "search" ? "search" : "text"}
@@ -75,7 +75,7 @@ export const SpanField = ({ place }: { place: Place }) => (
   </select>
 );
 
-/** The ways from a page of kept lines. A button that leads nowhere stays, so that the keyboard keeps its place. */
+/** Pagination for retained logs. Disabled buttons stay focusable, so that keyboard focus is not lost. */
 export function Pager({ older, newer }: Omit<Page, "entries">) {
   const ways = [["Older", older, { before: older }], ["Newer", newer, { after: newer }], ["Newest", newer, {}]] as const;
   if (!older && !newer) return null;
@@ -90,7 +90,7 @@ export function Pager({ older, newer }: Omit<Page, "entries">) {
   );
 }
 
-/** Typed, not chosen: people may use a namespace without the right to list namespaces. */
+/** A text input rather than a select, because a user may access a namespace without permission to list them. */
 export function NamespaceField({ place }: { place: Place }) {
   const namespaces = useJson<List>("/api/v1/namespaces?limit=200", 30_000);
   return (
@@ -101,7 +101,7 @@ export function NamespaceField({ place }: { place: Place }) {
   );
 }
 
-/** Another object by kind and name: a link, if the server has that kind. */
+/** A reference to another object, rendered as a link if the server has that kind. */
 export function Reference({ to }: { to: { apiVersion?: string; kind: string; namespace?: string; name: string } }) {
   const kind = kindNamed(useContext(Kinds), to.kind, to.apiVersion);
   const text = `${to.kind.toLowerCase()}/${to.name}`;

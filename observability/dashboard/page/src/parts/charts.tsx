@@ -1,7 +1,7 @@
-// Charts of the kept metrics, over the span that the address names.
+// Charts of the retained metrics, over the time span in the URL.
 //
-// Always holds: what was not measured is a gap, and every value can be read as text. Charts are asked for one after the other: a browser has only six
-// connections to a server.
+// Invariant: missing samples are gaps, and every value is also available as text. Charts load one after the other,
+// because a browser opens only six connections to a server.
 
 import { useRef, useState } from "preact/hooks";
 import { moment, plain } from "../format";
@@ -10,7 +10,7 @@ import type { Measure, Query, Unit } from "../measures";
 import { type Span, type Values, isNotKept, restAfter, series, spanOf, timesOf } from "../records";
 import { SpanField } from "./basics";
 
-/** Lines of a chart, and colours in style.css. */
+/** The maximum number of series in a chart, and the number of colours in style.css. */
 const LINES = 10;
 
 export type Line = { name: string; tone: number; dashes?: Query["dashes"]; values: Values };
@@ -19,7 +19,7 @@ type Outcome = { span: Span; measured?: Measured; error?: Error };
 
 async function measure({ queries }: Measure, times: number[], signal: AbortSignal): Promise<Measured> {
   const answers = await Promise.all(queries.map(({ text }) => series(text, times, signal)));
-  // The bounds of a container have its colour.
+  // A container's request and limit have the same colour as its usage.
   const subjects: string[] = [];
   const toneOf = (subject: string) => (subjects.includes(subject) ? subjects.indexOf(subject) : subjects.push(subject) - 1) % LINES;
   const lines = queries.flatMap(({ name = "", by, dashes }, at) =>
@@ -31,7 +31,7 @@ async function measure({ queries }: Measure, times: number[], signal: AbortSigna
   return { times, lines };
 }
 
-/** A view that is about something else `isBrief`: its charts are lower, and absent where no metrics are kept. */
+/** A grid of charts. With `isBrief` they are shorter, and are omitted if metrics retention is off. */
 export function Charts({ place, title, of, isBrief }: { place: Place; title?: string; of: (span: Span) => Measure[]; isBrief?: boolean }) {
   const span = spanOf(place);
   const measures = of(span);
@@ -53,13 +53,13 @@ export function Charts({ place, title, of, isBrief }: { place: Place; title?: st
     },
     [JSON.stringify(measures), span],
   );
-  if (Object.values(outcomes).some(({ error }) => isNotKept(error))) return isBrief ? null : <p class="quiet">There are no charts: this server keeps no metrics.</p>;
+  if (Object.values(outcomes).some(({ error }) => isNotKept(error))) return isBrief ? null : <p class="quiet">There are no charts: metrics retention is off.</p>;
   return (
     <section>
       <div class="controls">
         {title && <h2>{title}</h2>}
         <SpanField place={place} />
-        {span.step > 60 && <span class="quiet">A point stands for {span.step / 60} minutes.</span>}
+        {span.step > 60 && <span class="quiet">Resolution: {span.step / 60} minutes.</span>}
       </div>
       <div class={isBrief ? "charts brief" : "charts"}>
         {measures.map(({ title, unit }) => {
@@ -68,7 +68,7 @@ export function Charts({ place, title, of, isBrief }: { place: Place; title?: st
           return (
             <figure key={title} aria-label={title}>
               <figcaption>{title}</figcaption>
-              <p class={`blank ${error ? "bad" : measured ? "" : "loading"}`}>{error ? error.message : measured ? "Nothing has been measured in this time yet, or you may not see it." : "Loading …"}</p>
+              <p class={`blank ${error ? "bad" : measured ? "" : "loading"}`}>{error ? error.message : measured ? "No data in this time span, or no permission to read it." : "Loading …"}</p>
             </figure>
           );
         })}
@@ -88,7 +88,7 @@ function Chart({ title, unit, times, lines: all }: Measured & { title: string; u
   useTask(
     async (signal) => {
       const loaded = await import("./plot").catch(() => setFailed(true));
-      // The frame may have left the page before the signal says so.
+      // The element may be unmounted before the signal is aborted.
       if (!loaded || signal.aborted || !frame.current) return;
       point.current = loaded.draw(frame.current, times, lines.filter(({ name }) => !hidden.includes(name)), unit, setPointed, signal);
       point.current(pointed);
@@ -106,7 +106,7 @@ function Chart({ title, unit, times, lines: all }: Measured & { title: string; u
         {title} <span class="quiet">{pointed === undefined ? "latest" : moment(1000 * times[pointed]!)}</span>
       </figcaption>
       {hasFailed ? (
-        <p class="blank bad">The drawing could not be loaded.</p>
+        <p class="blank bad">The chart could not be loaded.</p>
       ) : (
         <div class="plot" ref={frame} tabIndex={0} role="img" aria-label={`${title} over time; the arrow keys choose a time`} onKeyDown={move} onBlur={() => point.current?.()} />
       )}

@@ -1,6 +1,6 @@
-// Cordoning and draining a node, as kubectl does: by evictions, which disruption budgets may refuse.
+// Cordons and drains a node as kubectl does: with evictions, which disruption budgets may reject.
 //
-// Always holds: nothing is forced. Pods that no controller would make anew stay, and a drain ends when this view is left.
+// Invariant: nothing is forced. Pods that no controller would recreate stay, and leaving the view stops the drain.
 
 import { useState } from "preact/hooks";
 import { Refusal, json, patch, request, withQuery } from "../api";
@@ -11,14 +11,14 @@ import { Problem } from "./basics";
 
 const controllerOf = (pod: Resource) => pod.metadata.ownerReferences?.find((owner) => owner.controller)?.kind;
 
-/** Evicts what can go, until it is gone. */
+/** Evicts the evictable pods, and waits until they are gone. */
 async function drain(node: string, say: (text: string) => void, signal: AbortSignal) {
   while (!signal.aborted) {
     const { items } = await json<List>(withQuery("/api/v1/pods", { fieldSelector: `spec.nodeName=${node},status.phase!=Succeeded,status.phase!=Failed` }), { signal });
     const going = items.filter((pod) => ![undefined, "DaemonSet", "Node"].includes(controllerOf(pod)));
     if (!going.length) {
       const alone = items.filter((pod) => !controllerOf(pod)).map((pod) => pod.metadata.name);
-      return say(alone.length ? `Drained, but for pods that nothing would make anew: ${alone.join(", ")}.` : "Drained.");
+      return say(alone.length ? `Drained, except for pods without a controller: ${alone.join(", ")}.` : "Drained.");
     }
     let refused = "";
     for (const { metadata } of going.filter((pod) => !pod.metadata.deletionTimestamp)) {
@@ -47,7 +47,7 @@ export function Drain({ node, path }: { node: Resource; path: string }) {
     [round],
   );
   const isCordoned = node.spec.unschedulable === true;
-  const question = `Evict the pods of ${name}? What they keep in emptyDir volumes is lost.`;
+  const question = `Evict the pods of ${name}? The data in their emptyDir volumes will be lost.`;
   return (
     <>
       <div class="controls">

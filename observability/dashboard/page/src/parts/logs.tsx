@@ -1,7 +1,7 @@
 // The logs of a pod, or of all pods of a workload, merged by time and followed.
 //
-// Always holds: at most LINES lines of at most WIDTH characters are kept, whatever a container writes. Logs are asked for in turns, not held open:
-// a browser has only six connections to a server.
+// Invariant: at most LINES lines of at most WIDTH characters are held, whatever a container writes. Logs are polled
+// rather than streamed, because a browser opens only six connections to a server.
 
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -14,19 +14,19 @@ import { Field } from "./basics";
 const LINES = 2000;
 export const WIDTH = 4000;
 const BYTES = 1 << 20;
-/** Pods whose logs are shown together, and those asked at once. */
+/** The maximum number of pods whose logs are merged, and of concurrent requests. */
 export const SOURCES = 30;
 const AT_ONCE = 4;
 
 type Line = { id: number; time: string; source: string; text: string };
 type Source = { key: string; label: string; path: string; container: string };
 
-/** A time as the API writes it, with all nine digits, so that texts compare as times do. */
+/** Pads an API timestamp to nine fractional digits, so that timestamps compare as strings. */
 const padded = (time: string) => `${time.slice(0, 19)}.${time.slice(20, -1).padEnd(9, "0")}`;
 
 let lineCount = 0;
 
-/** The lines of one container after the time `last`. */
+/** Fetches one container's lines after the timestamp `last`. */
 async function read(source: Source, last: string | undefined, previous: boolean, tail: number, signal: AbortSignal): Promise<Line[]> {
   const query = { container: source.container, previous, timestamps: true, limitBytes: BYTES, tailLines: tail, sinceTime: last && `${last.slice(0, 19)}Z` };
   const text = await (await request(withQuery(source.path, query), { signal, accept: "*/*" })).text();
@@ -37,7 +37,7 @@ async function read(source: Source, last: string | undefined, previous: boolean,
   });
 }
 
-/** Stays at its end while lines come, unless it is scrolled away from there. */
+/** A log box that follows new lines unless the user has scrolled up. */
 export function LogFrame({ isFromTop, children }: { isFromTop?: boolean; children: ComponentChildren }) {
   const [frame, isAtEnd] = [useRef<HTMLDivElement>(null), useRef(!isFromTop)];
   useLayoutEffect(() => {
@@ -50,8 +50,8 @@ export function LogFrame({ isFromTop, children }: { isFromTop?: boolean; childre
   );
 }
 
-/** `filter` finds the lines of some pods among all that are kept. */
-export const KeptLink = ({ filter }: { filter: Parameters }) => <a href={link("logs", { ...filter, span: "2w" })}>Search the kept logs</a>;
+/** A link to the retained logs that match `filter`. */
+export const KeptLink = ({ filter }: { filter: Parameters }) => <a href={link("logs", { ...filter, span: "2w" })}>Search retained logs</a>;
 
 export function Logs({ pods, total, place, kept }: { pods: Resource[]; total: number; place: Place; kept: Parameters }) {
   const [chosen, previous, search] = [place.get("container"), place.get("previous") === "true", place.get("search").toLowerCase()];
@@ -103,7 +103,7 @@ export function Logs({ pods, total, place, kept }: { pods: Resource[]; total: nu
           ))}
         </select>
         <label>
-          <input type="checkbox" checked={previous} onChange={(event) => amend({ previous: event.currentTarget.checked })} /> Before the last restart
+          <input type="checkbox" checked={previous} onChange={(event) => amend({ previous: event.currentTarget.checked })} /> Previous container
         </label>
         <KeptLink filter={{ ...kept, search: place.get("search") }} />
         {total > pods.length && <span class="quiet">Only the first {pods.length} of {count(total, "pod")}</span>}

@@ -1,4 +1,4 @@
-// The drawing of a chart: uPlot, as large as its frame. Built into a file of its own.
+// Draws a chart with uPlot, sized to its element. Built as a separate, lazily loaded chunk.
 
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
@@ -9,7 +9,7 @@ const DASHES = { dashed: [6, 4], dotted: [2, 3] };
 const FONT = "12px system-ui, sans-serif";
 const DAY = 86400;
 
-/** A canvas knows no variables of a style sheet. */
+/** Resolves a CSS variable, which a canvas cannot do. */
 function colour(frame: HTMLElement, variable: string): string {
   frame.style.color = `var(--${variable})`;
   return getComputedStyle(frame).color;
@@ -20,13 +20,13 @@ const mark = (time: number, distance: number) => {
   return distance >= DAY ? date.toLocaleDateString("en-GB", { day: "numeric", month: "short" }) : date.toLocaleTimeString("en-GB", { timeStyle: "short" });
 };
 
-/** Draws until `signal`, and tells `onPoint` where the pointer is. Returns a way to put it on a point. */
+/** Draws until `signal` aborts, and reports the cursor to `onPoint`. Returns a function that moves the cursor. */
 export function draw(frame: HTMLElement, times: number[], lines: Line[], unit: Unit, onPoint: (at?: number) => void, signal: AbortSignal) {
   const size = () => ({ width: frame.clientWidth, height: frame.clientHeight });
   const axis = { font: FONT, stroke: () => colour(frame, "quiet"), grid: { stroke: () => colour(frame, "line"), width: 1 }, ticks: { show: false } };
   const series = lines.map(({ tone, dashes, values }): uPlot.Series => {
     const stroke = () => colour(frame, `tone${tone}`);
-    // A value between two gaps makes no line.
+    // A value between two gaps has no line, so it is drawn as a point.
     const lone = values.flatMap((value, at) => (value !== null && (values[at - 1] ?? values[at + 1] ?? null) === null ? [at] : []));
     return { stroke, width: dashes ? 1 : 1.5, dash: dashes && DASHES[dashes].map((length) => length * devicePixelRatio), points: { show: false, filter: () => lone, size: 5, fill: stroke } };
   });

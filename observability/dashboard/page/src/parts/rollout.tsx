@@ -1,4 +1,4 @@
-// The rollout of a Deployment: its revisions with their pods, and the ways to pause it and to go back.
+// The rollout of a Deployment: its revisions with their pods, and buttons to pause and roll back.
 
 import { useState } from "preact/hooks";
 import { patch, request, withQuery } from "../api";
@@ -46,7 +46,7 @@ export function Rollout({ deployment, path }: { deployment: Resource; path: stri
                     </td>
                     <td>{set.spec.template.spec.containers.map((one: { image: string }) => one.image).join(", ")}</td>
                     <td>{since(set.metadata.creationTimestamp)}</td>
-                    <td>{at === 0 ? "newest" : <button onClick={() => goBack(set)}>Go back to it</button>}</td>
+                    <td>{at === 0 ? "newest" : <button onClick={() => goBack(set)}>Roll back</button>}</td>
                   </tr>
                 );
               })}

@@ -1,6 +1,6 @@
-// The table of any kind, with the server's own columns. It scrolls through all objects while it holds only those in sight.
+// A virtualized table of any kind, with the server's columns. It scrolls through all objects, but loads only a window.
 //
-// Always holds: searching, selecting and counting are the server's; at most WINDOW rows are in the browser.
+// Invariant: the server searches, filters and counts; the browser holds at most WINDOW rows.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Parameters, json, withQuery } from "../api";
@@ -11,7 +11,7 @@ import { Show } from "./basics";
 
 /** Height of a row, as in style.css. */
 const ROW = 32;
-/** The window moves by so many rows at a time, and begins a step above the first row in sight. */
+/** The window moves by this many rows at a time, and begins one step above the first visible row. */
 const STEP = 30;
 const WINDOW = 4 * STEP;
 
@@ -30,7 +30,7 @@ export function Rows({ kind, namespace, filter }: { kind: Kind; namespace: strin
   const selection = JSON.stringify([kind.id, namespace, filter]);
   useEffect(() => (frame.current?.scrollTo(0, 0), setWanted(0)), [selection]);
   const loaded = useLoad(`${selection} ${wanted}`, async (signal) => {
-    // Version 0 is answered by the server alone, also while there is no leader.
+    // With resourceVersion 0 the server responds from its cache, even while there is no leader.
     const path = withQuery(pathOf(kind, namespace), { ...filter, resourceVersion: 0, limit: WINDOW, "pintle.offset": wanted });
     const answer = await json<Answer>(path, { signal, accept: "application/json;as=Table;v=v1;g=meta.k8s.io" });
     if (!answer.rows?.length && wanted > 0) setWanted(0);

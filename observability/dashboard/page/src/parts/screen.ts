@@ -1,4 +1,4 @@
-// The terminal's screen: xterm.js, as large as its frame. Built into a file of its own.
+// The terminal emulator, xterm.js, sized to its element. Built as a separate, lazily loaded chunk.
 
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";

@@ -1,6 +1,6 @@
 // A shell in a container, over the protocol of `kubectl exec`.
 //
-// Always holds: the shell starts at a click, never by an address, and ends with this view or with the browser.
+// Invariant: only a click starts the shell, never a URL. It ends when the view or the browser closes.
 
 import { useRef, useState } from "preact/hooks";
 import { socket } from "../api";
@@ -8,11 +8,11 @@ import { useTask } from "../hooks";
 import { PODS, type Resource, containersOf, pathOf } from "../objects";
 
 const [INPUT, OUTPUT, STATUS, SIZE] = [0, 1, 3, 4];
-/** Its first line is the number of its process. */
+/** The shell command. It first prints its PID. */
 const SHELL = "echo $$; export TERM=xterm; command -v bash > /dev/null && exec bash; exec sh";
 /**
- * A runtime leaves a process with a terminal running when its client is gone. So a second command, without one, waits for the end of its own input
- * and then hangs up on the shell. A line tells it that the shell has ended by itself.
+ * The runtime leaves a process with a TTY running after its client disconnects. So a second exec, without a TTY, waits
+ * for EOF on its input and then sends SIGHUP to the shell. A line of input means that the shell has already exited.
  */
 const GUARD = "read line || kill -HUP $0";
 
@@ -34,14 +34,14 @@ export function Terminal({ pod }: { pod: Resource }) {
     async (signal) => {
       if (!round) return;
       setSaid("Connecting …");
-      // Most of the page's size is the terminal's, so it is loaded for those who use it.
+      // The terminal emulator is most of the dashboard's size, so it is loaded on demand.
       const loaded = await import("./screen").catch(() => setSaid("The terminal could not be loaded."));
-      // The frame may have left the page before the signal says so.
+      // The element may be unmounted before the signal is aborted.
       if (!loaded || signal.aborted || !frame.current) return;
       const shell = exec(pod, container, ["stdin", "stdout", "tty"], ["sh", "-c", SHELL]);
       const screen = loaded.open(frame.current, signal);
       const tellSize = () => send(shell, SIZE, JSON.stringify({ Width: screen.cols, Height: screen.rows }));
-      let last = "No connection. The container has to run, and you need the rights to get and create pods/exec.";
+      let last = "Cannot connect. The container must be running, and you need permission to get and create pods/exec.";
       let guard: WebSocket | undefined;
       const show = (output: Uint8Array) => {
         const first = !guard && /^(\d+)\r?\n/.exec(new TextDecoder().decode(output.subarray(0, 16)));
@@ -52,19 +52,19 @@ export function Terminal({ pod }: { pod: Resource }) {
         try {
           screen.write(output.subarray(first ? first[0].length : 0));
         } catch {
-          // The screen holds 50 MB that it has not drawn yet.
+          // xterm.js throws once it has 50 MB of unrendered output.
           last = "The container writes faster than can be shown.";
           shell.close();
         }
       };
       screen.onData((text) => send(shell, INPUT, text));
       screen.onResize(tellSize);
-      shell.onopen = () => ((last = "The connection has ended."), tellSize(), screen.focus());
+      shell.onopen = () => ((last = "The connection was closed."), tellSize(), screen.focus());
       shell.onmessage = ({ data }) => {
         const bytes = new Uint8Array(data);
         if (bytes[0] === OUTPUT) show(bytes.subarray(1));
         if (bytes[0] !== STATUS || bytes.length === 1) return;
-        last = JSON.parse(new TextDecoder().decode(bytes.subarray(1))).message ?? "The shell has ended.";
+        last = JSON.parse(new TextDecoder().decode(bytes.subarray(1))).message ?? "The shell has exited.";
         send(guard, INPUT, "\n");
       };
       shell.onclose = () => {

@@ -1,4 +1,4 @@
-// The server's explanation of an object, as `pintle why` prints it.
+// The server's diagnosis of an object, as `pintle why` prints it.
 
 import { withQuery } from "../api";
 import { plain } from "../format";

@@ -1,4 +1,4 @@
-// The first view: the cluster in one sentence, its alerts, what may still fail, why pods wait, and the load of all nodes.
+// The start view: a one-line summary, alerts, failure tolerance, why pods are waiting, and the load of all nodes.
 
 import { withQuery } from "../api";
 import { count } from "../format";
@@ -16,7 +16,7 @@ type Overview = {
   nodes: { total: number; ready: number; unready: string[] } | null;
 };
 
-/** Troubles that are explained at once; the others when they are opened. */
+/** The number of problems that are diagnosed here; the rest only in their pod's view. */
 const EXPLAINED = 6;
 
 function verdict({ pods, nodes }: Overview, alerts: Alert[], membership?: Membership): [Tone, string] {
@@ -24,16 +24,16 @@ function verdict({ pods, nodes }: Overview, alerts: Alert[], membership?: Member
   if (membership && !membership.leader) return ["bad", "The cluster has no leader: nothing can be changed, but pods keep running."];
   const failing = pods ? pods.total - pods.ready - pods.succeeded - pods.starting : 0;
   const wrong = [
-    servers?.silent.length && `${count(servers.silent.length, "server")} silent`,
-    servers?.alarms.length && `${count(servers.alarms.length, "alarm")} of the store`,
+    servers?.silent.length && `${count(servers.silent.length, "server")} unreachable`,
+    servers?.alarms.length && `${count(servers.alarms.length, "store alarm")}`,
     nodes && nodes.ready < nodes.total && `${count(nodes.total - nodes.ready, "node")} not ready`,
-    failing && `${count(failing, "pod")} in trouble`,
+    failing && `${count(failing, "pod")} failing`,
   ].filter(Boolean);
-  // Most alerts say again what is already counted.
+  // Most alerts duplicate what is already counted.
   if (!wrong.length && alerts.length) wrong.push(count(alerts.length, "alert"));
-  if (wrong.length) return [toneOf(alerts), `The cluster works, with ${new Intl.ListFormat("en").format(wrong as string[])}.`];
-  if (!pods) return ["none", "You may not list these pods. Name a namespace that you have rights in."];
-  return ["good", membership && nodes ? "The cluster is healthy." : "What you may see is healthy."];
+  if (wrong.length) return [toneOf(alerts), `The cluster is available, with ${new Intl.ListFormat("en").format(wrong as string[])}.`];
+  if (!pods) return ["none", "You may not list these pods. Enter a namespace in which you have that permission."];
+  return ["good", membership && nodes ? "The cluster is healthy." : "Everything that you can see is healthy."];
 }
 
 const Tile = ({ title, to, part, whole, word }: { title: string; to: string; part: number; whole: number; word: string }) => (
@@ -63,7 +63,7 @@ export function Health({ place }: { place: Place }) {
               </div>
               <Alerts />
               <div class="tiles">
-                {membership && servers && <Tile title="Servers" to={link("members")} part={membership.members.length - servers.silent.length} whole={membership.members.length} word="answer" />}
+                {membership && servers && <Tile title="Servers" to={link("members")} part={membership.members.length - servers.silent.length} whole={membership.members.length} word="reachable" />}
                 {nodes && <Tile title="Nodes" to={link("nodes")} part={nodes.ready} whole={nodes.total} word="ready" />}
                 {pods && <Tile title="Pods" to={link("objects", { kind: "pods", namespace })} part={pods.ready} whole={pods.total - pods.succeeded} word="ready" />}
               </div>
@@ -73,10 +73,10 @@ export function Health({ place }: { place: Place }) {
         }}
       </Show>
       <div class="controls">
-        <h2>Why pods wait</h2>
+        <h2>Why pods are waiting</h2>
         <NamespaceField place={place} />
       </div>
-      {overview.value?.pods?.groups === 0 && <p class="quiet">No pod waits.</p>}
+      {overview.value?.pods?.groups === 0 && <p class="quiet">No pods are waiting.</p>}
       {overview.value?.pods?.troubles.map(({ namespace, pod, reason, count: pods, isStarting }, at) => (
         <article class="trouble" key={`${namespace}/${pod}`}>
           <p>
@@ -86,7 +86,7 @@ export function Health({ place }: { place: Place }) {
           {at < EXPLAINED && <Why kind="pod" namespace={namespace} name={pod} isBrief />}
         </article>
       ))}
-      {(overview.value?.pods?.groups ?? 0) > (overview.value?.pods?.troubles.length ?? 0) && <p class="quiet">There are more. Name a namespace to see them.</p>}
+      {(overview.value?.pods?.groups ?? 0) > (overview.value?.pods?.troubles.length ?? 0) && <p class="quiet">There are more. Enter a namespace to see them.</p>}
       {overview.value?.nodes && <Charts place={place} title="All nodes" of={ofCluster} isBrief />}
     </>
   );

@@ -1,6 +1,6 @@
-// The logs that the servers keep, of containers that may be long gone and of the audit, a page at a time.
+// The retained logs, one page at a time: those of containers, including deleted ones, and the audit log.
 //
-// Always holds: searching is the server's; the browser has one page, and shows at most WIDTH characters of a line.
+// Invariant: the server searches; the browser holds one page, and shows at most WIDTH characters of a line.
 
 import { useState } from "preact/hooks";
 import { count, moment, plain } from "../format";
@@ -10,9 +10,9 @@ import { LogFrame, WIDTH } from "../parts/logs";
 import { type Entry, having, isNotKept, labelValues, literal, matchers, millisecondsOf, page, quoted, restAfter, wordsOf } from "../records";
 
 const PAGE = 300;
-/** Values that a field offers. */
+/** The maximum number of suggestions in a field. */
 const OFFERED = 200;
-/** Characters before a match that are shown with it, where a line is cut at its beginning. */
+/** Characters of context before a match, if the start of the line is truncated. */
 const LEAD = 200;
 
 const isAudit = (place: Place) => place.get("of") === "audit";
@@ -56,7 +56,7 @@ export function Kept({ place }: { place: Place }) {
         </span>
       </div>
       {isNotKept(loaded.error) ? (
-        <p class="quiet">This server keeps no logs. Those of a pod that still exists are on that pod's page.</p>
+        <p class="quiet">Log retention is off. The live logs of a pod are in that pod's view.</p>
       ) : (
         <Show loaded={loaded}>{({ entries, place }) => <Lines key={JSON.stringify(place.all)} entries={entries} place={place} />}</Show>
       )}
@@ -64,7 +64,7 @@ export function Kept({ place }: { place: Place }) {
   );
 }
 
-/** A field for a label, which offers the label's values from when it is first entered. */
+/** An input for a label. It loads its suggestions when it first gets the focus. */
 function LabelField({ place, name, label, among }: { place: Place; name: string; label: string; among: string }) {
   const [isWanted, setWanted] = useState(false);
   const values = useLoad([isWanted, among, place.get("span"), place.get("until")].join(), async (signal) => (isWanted ? labelValues(name, among, place, signal) : []), 60_000);
@@ -80,12 +80,12 @@ function LabelField({ place, name, label, among }: { place: Place; name: string;
 function Lines({ entries, place }: { entries: Entry[]; place: Place }) {
   const words = anyOf(wordsOf(place.get("search")));
   const Line = isAudit(place) ? AuditLine : ContainerLine;
-  const hint = isAudit(place) ? "Servers keep an audit log only if they have an audit policy." : "New ones take up to 5 s to arrive.";
-  // Keys that stay while lines come and go, so that what is opened or selected stays, too.
+  const hint = isAudit(place) ? "Servers write an audit log only if they have an audit policy." : "New ones take up to 5 s to arrive.";
+  // Stable keys, so that expanded and selected lines survive a refresh.
   let same = 0;
   return (
     <LogFrame isFromTop={place.get("after") !== ""}>
-      {!entries.length && <p class="quiet">No lines in this time, of those that you may read. {hint}</p>}
+      {!entries.length && <p class="quiet">No lines in this time span that you may read. {hint}</p>}
       {entries.map((entry, at) => (
         <Line key={`${entry.at} ${(same = entries[at - 1]?.at === entry.at ? same + 1 : 0)}`} entry={entry} words={words} place={place} />
       ))}
@@ -97,7 +97,7 @@ type Shown = { entry: Entry; words: RegExp; place: Place };
 
 function ContainerLine({ entry: { at, labels, line }, words, place }: Shown) {
   const { namespace, pod, container } = labels;
-  // The lines that follow this one in its pod, whatever words they have.
+  // Links to the pod's lines from this one on, without the word filter.
   const onward = link("logs", { namespace, pod, span: place.get("span"), until: place.get("until"), after: `${at - 1n}` });
   return (
     <div>
@@ -107,7 +107,7 @@ function ContainerLine({ entry: { at, labels, line }, words, place }: Shown) {
   );
 }
 
-/** Who did what and how it ended, and the whole event. A line that was cut is no JSON, and stays as it is. */
+/** Returns a summary of an audit event, and the whole event. A truncated line is not JSON, and is left as is. */
 function audited(line: string): [string, string] {
   try {
     const event = JSON.parse(line);
@@ -130,7 +130,7 @@ function AuditLine({ entry: { at, labels, line }, words }: Shown) {
   );
 }
 
-/** Of a long text the part that has its first match. */
+/** Highlights the matches. A long text is truncated around its first match. */
 function Marked({ text, words }: { text: string; words: RegExp }) {
   const whole = plain(text);
   const first = whole.search(words);

@@ -1,4 +1,4 @@
-// The store's keys as folders, and what each version of a key has changed.
+// The store's keys as folders, and the diffs between the versions of a key.
 
 import { base64url, withQuery } from "../api";
 import { bytes, count, difference, plain } from "../format";
@@ -8,7 +8,7 @@ import { Show, Table } from "../parts/basics";
 type Folder = { entries: { key: string; name: string; count?: number; revision?: number }[]; from: string | null };
 type Version = { revision: number; version: number; bytes: number; text: string | null };
 
-/** Lines around a change that are shown with it. */
+/** Lines of context around a change. */
 const AROUND = 3;
 
 export function Keys({ place }: { place: Place }) {
@@ -34,7 +34,7 @@ function Entries({ folder, from }: { folder: string; from: string }) {
     <Show loaded={useJson<Folder>(withQuery("/pintle/v1/keys", { key: folder, from }), 10_000)}>
       {({ entries, from }) => (
         <>
-          <Table titles={["Key", "Holds", "Changed at revision"]}>
+          <Table titles={["Key", "Contains", "Changed at revision"]}>
             {entries.map(({ key, name, count: keys, revision }) => (
               <tr key={key}>
                 <td>
@@ -53,7 +53,7 @@ function Entries({ folder, from }: { folder: string; from: string }) {
 }
 
 function lines({ text, bytes: size }: Version): string[] {
-  if (text === null) return [`(${bytes(size)} that are no text; objects are encrypted like this)`];
+  if (text === null) return [`(${bytes(size)} of binary data, such as an encrypted object)`];
   try {
     return JSON.stringify(JSON.parse(text), null, 2).split("\n");
   } catch {
@@ -70,7 +70,7 @@ function History({ of }: { of: string }) {
         ) : (
           <>
             <details open={versions.length === 1}>
-              <summary>The value now, at revision {versions[0]!.revision}</summary>
+              <summary>Current value, at revision {versions[0]!.revision}</summary>
               <pre tabIndex={0}>{plain(lines(versions[0]!).join("\n"))}</pre>
             </details>
             {versions.slice(0, -1).map((version, at) => {

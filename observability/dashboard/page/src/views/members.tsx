@@ -1,4 +1,4 @@
-// The servers: who leads, how far each one is, the last backup, their charts, and who led before.
+// The servers: the leader, each server's lag, the last backup, their charts, and earlier leaders.
 
 import { useContext } from "preact/hooks";
 import { bytes, count, moment, since, span } from "../format";
@@ -14,18 +14,18 @@ export type Membership = { asked: string; leader: string | null; members: Member
 
 export const useMembers = () => useJson<Membership>("/pintle/v1/members", 2000);
 
-/** What may still fail. */
+/** Summarizes how many more servers may fail, which are unreachable, and their alarms. */
 export function quorum({ members }: Membership) {
   const voters = members.filter((member) => member.isVoter);
   const majority = Math.floor(voters.length / 2) + 1;
   const spare = voters.filter((member) => member.state).length - majority;
   const sentence =
     spare > 0
-      ? `${count(spare, "server")} may fail, and it goes on.`
+      ? `${count(spare, "server")} may fail without losing the quorum.`
       : spare < 0
-        ? `${count(-spare, "more server")} must come back for a majority of ${majority}.`
+        ? `${count(-spare, "more server")} must come back for a quorum of ${majority}.`
         : voters.length === 1
-          ? "It has a single server: if that fails, nothing can be changed."
+          ? "There is only one server: if it fails, nothing can be changed."
           : "If one more server fails, nothing can be changed.";
   return { sentence, silent: members.filter((member) => !member.state), alarms: members.flatMap((member) => member.state?.errors ?? []) };
 }
@@ -45,7 +45,7 @@ export function Members({ place }: { place: Place }) {
         const colour = (name: string | null) => (name ? `s${members.findIndex((member) => member.name === name) % 3}` : "nobody");
         return (
           <>
-            <h1>{leader ? `${leader} leads` : "Nobody leads"}</h1>
+            <h1>{leader ? `${leader} is the leader` : "There is no leader"}</h1>
             <p>{quorum(membership).sentence}</p>
             {watched && <p>{watched.lastBackup ? `The last backup was saved ${since(watched.lastBackup)} ago (${moment(watched.lastBackup)}).` : "No backup is known."}</p>}
             <Table titles={["Server", "Role", "Term", "Entries behind", "Database", "Free disk", "Address"]}>
@@ -53,7 +53,7 @@ export function Members({ place }: { place: Place }) {
                 <tr>
                   <td>{name}</td>
                   <td>
-                    <Badge tone={!state ? "bad" : name === leader ? "good" : "none"}>{!state ? "silent" : name === leader ? "leader" : isVoter ? "follower" : "learner"}</Badge>
+                    <Badge tone={!state ? "bad" : name === leader ? "good" : "none"}>{!state ? "unreachable" : name === leader ? "leader" : isVoter ? "follower" : "learner"}</Badge>
                     {state?.errors.map((error) => <Badge tone="bad">{error}</Badge>)}
                   </td>
                   <td>{state?.term}</td>
@@ -73,7 +73,7 @@ export function Members({ place }: { place: Place }) {
                 </span>
               ))}
             </div>
-            <Table titles={["Since", "Term", "Leader", "For"]}>
+            <Table titles={["Since", "Term", "Leader", "Duration"]}>
               {terms
                 .map(({ since, term, leader }, at) => (
                   <tr>

@@ -1,4 +1,4 @@
-// The nodes, a hundred at a time: what their pods have requested, and what is really used.
+// The nodes, a hundred per page, with their requested and used resources.
 
 import { json, withQuery } from "../api";
 import { amount, bytes, cores, count } from "../format";
@@ -14,7 +14,7 @@ const PAGE = 100;
 export function Nodes({ place }: { place: Place }) {
   const offset = Number(place.get("offset")) || 0;
   const nodes = useJson<Window>(withQuery("/pintle/v1/nodes", { search: place.get("search"), offset }));
-  // Only the agents of the nodes in sight are asked.
+  // Only the agents of the visible nodes are queried.
   const names = nodes.value?.rows.map(({ name }) => name).join() ?? "";
   const path = withQuery("/apis/metrics.k8s.io/v1beta1/nodes", { labelSelector: `kubernetes.io/hostname in (${names})` });
   const used = useLoad(names, async (signal) => (names ? (await json<List<Resource & { usage: Record<string, string> }>>(path, { signal })).items : []), 15_000);
@@ -38,7 +38,7 @@ export function Nodes({ place }: { place: Place }) {
               {offset > 0 && <button onClick={() => amend({ offset: Math.max(0, offset - PAGE) })}>Previous</button>}
               {offset + rows.length < total && <button onClick={() => amend({ offset: offset + PAGE })}>Next</button>}
             </div>
-            <Table titles={["Name", "State", "Pods", "Cores requested", "Cores used", "Memory requested", "Memory used"]}>
+            <Table titles={["Name", "State", "Pods", "CPU requested", "CPU used", "Memory requested", "Memory used"]}>
               {rows.map(({ name, isReady, isCordoned, allocatable, requested }) => (
                 <tr key={name}>
                   <td>

@@ -1,4 +1,4 @@
-// One object: how it is and why, its YAML, its events, who set which field; charts, logs and a shell where it has pods.
+// One object: its status and diagnosis, YAML, events and field managers; also charts, logs and a shell if it has pods.
 
 import type { ComponentChildren } from "preact";
 import { useContext } from "preact/hooks";
@@ -23,14 +23,14 @@ const hasPods = ({ kind, object }: Shown) => EXPLAINED.includes(kind.id) && kind
 
 const isWorkload = ({ kind }: Shown) => WORKLOADS.includes(kind.id);
 
-/** What finds the lines of a pod or a workload in the view of kept logs. */
+/** Returns the filter that selects a pod's or workload's lines in the retained logs. */
 function keptOf({ kind, object }: Shown): Parameters {
   if (kind.id === "pods") return { namespace: object.metadata.namespace, pod: object.metadata.name };
   const { namespace, name, prefix, isPart } = workloadOf(kind, object);
   return { namespace, workload: name, pod: isPart && `${prefix}*` };
 }
 
-/** Name in the address, title, whether an object has the tab, and what it shows. */
+/** The tabs: name in the URL, title, whether an object has the tab, and its content. */
 const TABS: [string, string, (shown: Shown) => boolean, (shown: Shown) => ComponentChildren][] = [
   ["", "Overview", () => true, (shown) => <Overview {...shown} />],
   ["charts", "Charts", ({ kind }) => kind.id === "pods", ({ object, place }) => <Charts place={place} of={(span) => ofPod(object.metadata.namespace!, object.metadata.name, span)} />],
@@ -42,7 +42,7 @@ const TABS: [string, string, (shown: Shown) => boolean, (shown: Shown) => Compon
   ["terminal", "Terminal", ({ kind }) => kind.id === "pods", ({ object }) => <Terminal pod={object} />],
   ["events", "Events", () => true, (shown) => <Events {...shown} />],
   ["yaml", "YAML", () => true, (shown) => <Yaml {...shown} />],
-  ["fields", "Who set what", () => true, (shown) => <Managers {...shown} />],
+  ["fields", "Field managers", () => true, (shown) => <Managers {...shown} />],
 ];
 
 export function ObjectView({ place }: { place: Place }) {
@@ -70,7 +70,7 @@ function Found({ kind, place }: { kind: Kind; place: Place }) {
           const current = tabs.find(([tab]) => tab === place.get("tab")) ?? tabs[0]!;
           return (
             <>
-              <nav class="tabs" aria-label="Parts of the object">
+              <nav class="tabs" aria-label="Tabs of the object">
                 {tabs.map((one) => (
                   <a href={objectLink(kind.id, namespace, name, { tab: one[0] })} aria-current={one === current ? "page" : undefined}>
                     {one[1]}
@@ -87,14 +87,17 @@ function Found({ kind, place }: { kind: Kind; place: Place }) {
   );
 }
 
-/** What is kept of an object that is gone. Who owned a ReplicaSet or a Job is no longer known, so their pods are found by name. */
+/**
+ * The retained data of a deleted object. The owner of a ReplicaSet or Job is unknown by then, so its pods are matched
+ * by name.
+ */
 function Remains({ kind, namespace, name, place }: { kind: Kind; namespace: string; name: string; place: Place }) {
   const filter = kind.id === "pods" ? { pod: name } : ["replicasets.apps", "jobs.batch"].includes(kind.id) ? { pod: `${name}-*` } : WORKLOADS.includes(kind.id) && { workload: name };
   return (
     <>
       <p class="names">
         {filter && <KeptLink filter={{ namespace, ...filter }} />}
-        <a href={link("timeline", { namespace, search: name, span: "2w" })}>What happened to it</a>
+        <a href={link("timeline", { namespace, search: name, span: "2w" })}>Show its events</a>
       </p>
       {kind.id === "pods" && <Charts place={place} title="While it ran" of={(span) => ofPod(namespace, name, span)} isBrief />}
     </>
@@ -153,7 +156,7 @@ function WorkloadLogs(shown: Shown) {
 
 function Events({ kind, object }: Shown) {
   const { namespace, name, uid } = object.metadata;
-  // Agents name their node in place of its uid.
+  // Agents put the node's name into the uid field of their events.
   const fieldSelector = kind.id === "nodes" ? `involvedObject.kind=Node,involvedObject.name=${name}` : `involvedObject.uid=${uid}`;
   const path = withQuery(namespace ? `/api/v1/namespaces/${namespace}/events` : "/api/v1/events", { fieldSelector, limit: 100, "pintle.offset": 0, "pintle.order": "newest" });
   return <Show loaded={useJson<List<ClusterEvent>>(path)}>{({ items }) => <Happenings all={items.map(ofEvent)} none="No events in the last hour. The Timeline has older ones." />}</Show>;
@@ -165,7 +168,7 @@ function Yaml({ path }: Shown) {
   return <Show loaded={text}>{(yaml) => <pre tabIndex={0}>{plain(yaml.replace(/^ {2}managedFields:\n(?: {2}[- ].*\n)+/m, ""))}</pre>}</Show>;
 }
 
-/** The fields that a manager has set, as `spec.containers[name=web].image`. */
+/** Returns the paths of a manager's fields, such as `spec.containers[name=web].image`. */
 function paths(fields: Fields, above = ""): string[] {
   const below = Object.entries(fields).filter(([field]) => field !== ".");
   if (!below.length) return [above.replace(/^\./, "")];
@@ -178,7 +181,7 @@ function paths(fields: Fields, above = ""): string[] {
 
 function Managers({ object }: Shown) {
   const managers = object.metadata.managedFields ?? [];
-  if (!managers.length) return <p class="quiet">The server has no record of who set this object's fields.</p>;
+  if (!managers.length) return <p class="quiet">This object has no managed fields.</p>;
   return (
     <>
       {managers.map(({ manager, operation, subresource, time, fieldsV1 }) => (

@@ -1,4 +1,4 @@
-// The objects of any kind, custom ones too.
+// The objects of any kind, including custom resources.
 
 import { useContext } from "preact/hooks";
 import { Kinds, type Place, amend } from "../hooks";

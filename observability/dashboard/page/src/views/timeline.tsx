@@ -1,6 +1,6 @@
-// What happened, the newest first: the events that the servers keep, or those of the last hour where they keep none.
+// Events, newest first: the retained ones, or those of the last hour if event retention is off.
 //
-// Always holds: an event has one row on a page, however often it was repeated; only what befell the servers has a row each time.
+// Invariant: a repeated event has one row per page, except that each occurrence of a server event has its own.
 
 import type { ComponentChildren } from "preact";
 import { json, withQuery } from "../api";
@@ -12,12 +12,12 @@ import { type Entry, having, isNotKept, matchers, millisecondsOf, page, quoted, 
 import { type Term, useMembers } from "./members";
 
 type Happening = { time: number; isWarning: boolean; reason: string; about: ComponentChildren; text: string };
-/** Some happenings, the time that they cover, and the buttons that lead to the others. */
+/** A page of events, the time range that it covers, and the pagination buttons. */
 type Found = { all: Happening[]; first: number; last: number; ways: ComponentChildren; isKept: boolean };
 type Told = Pick<ClusterEvent, "type" | "reason" | "message" | "count">;
 
 const PAGE = 200;
-/** Kept lines of a page: more than its rows, as each repetition of an event is a line. */
+/** Retained lines per page. This is more than its rows, because each repetition of an event is a line. */
 const KEPT_PAGE = 300;
 /** Milliseconds within which two equal lines are one event. */
 const TWICE = 2000;
@@ -40,7 +40,7 @@ function parsed(line: string): (Told & ClusterEvent["involvedObject"]) | undefin
   }
 }
 
-/** The last state of each event. A line with a lower count than the next of its words is an earlier state of that one. */
+/** Returns the last state of each event. A line is an earlier state if the next matching one has a higher count. */
 function ofEntries(entries: Entry[]): Happening[] {
   const next = new Map<string, { time: number; count: number }>();
   return entries.toReversed().flatMap(({ at, line }) => {
@@ -55,20 +55,20 @@ function ofEntries(entries: Entry[]): Happening[] {
   });
 }
 
-/** Without a leader no event can be written, so only the answering server's memory has these times. */
+/** A row for a time without a leader. No event can be written then, so only the responding server knows of it. */
 const ofVacancy = ({ since }: Term): Happening => ({
-  // Events know only their second, and the next leader's has to stand above this.
+  // Events have a resolution of one second, and the next leader's event must sort above this row.
   time: since - (since % 1000),
   isWarning: true,
   reason: "NoLeader",
   about: <a href={link("members")}>servers</a>,
-  text: "No server is known to lead",
+  text: "No leader is known",
 });
 
 export function Happenings({ all, none }: { all: Happening[]; none: string }) {
   if (!all.length) return <p class="quiet">{none}</p>;
   return (
-    <Table titles={["Time", "What", "Object", "Message"]}>
+    <Table titles={["Time", "Reason", "Object", "Message"]}>
       {all
         .toSorted((one, other) => other.time - one.time)
         .map(({ time, isWarning, reason, about, text }) => (
@@ -114,7 +114,7 @@ async function find(place: Place, signal: AbortSignal): Promise<Found> {
   const found = await kept(place, signal).catch((error) => (isNotKept(error) ? undefined : Promise.reject(error)));
   if (!found) return recent(place, signal);
   if (found.all.length || place.get("before") || place.get("after")) return found;
-  // A server that keeps other lines but no events answers with none, not with 404.
+  // A server that retains logs but not events returns an empty result, not 404.
   return recent(place, signal).then((live) => (live.all.length ? { ...live, isKept: true } : found), () => found);
 }
 
@@ -127,7 +127,7 @@ export function Timeline({ place }: { place: Place }) {
     <>
       <div class="controls">
         <h1>Timeline</h1>
-        {found.value?.isKept === false ? <span class="quiet">The last hour: this server keeps no older events.</span> : <SpanField place={place} />}
+        {found.value?.isKept === false ? <span class="quiet">The last hour: event retention is off.</span> : <SpanField place={place} />}
         <NamespaceField place={place} />
         <Field place={place} name="search" label={found.value?.isKept === false ? "Name of the object" : "Name or words"} />
         <label>
@@ -137,7 +137,7 @@ export function Timeline({ place }: { place: Place }) {
       <Show loaded={found}>
         {({ all, first, last, ways }) => (
           <>
-            <Happenings all={[...all, ...vacancies.filter(({ time }) => time >= first && time <= last)]} none="No events in this time, of those that you may read." />
+            <Happenings all={[...all, ...vacancies.filter(({ time }) => time >= first && time <= last)]} none="No events in this time span that you may read." />
             <div class="controls">{ways}</div>
           </>
         )}
