@@ -4,7 +4,7 @@
 
 const SECRET = "pintle.secret";
 
-export class Refusal extends Error {
+export class ApiError extends Error {
   constructor(
     readonly code: number,
     message: string,
@@ -25,19 +25,19 @@ type Options = { method?: string; accept?: string; type?: string; body?: unknown
 /** Sends a request, and throws unless it succeeds. A 401 also logs the user out. */
 export async function request(path: string, { method, accept, type, body, signal, bearer }: Options = {}): Promise<Response> {
   const headers = new Headers({ accept: accept ?? "application/json" });
-  const shown = bearer ?? secret();
-  if (shown) headers.set("authorization", `Bearer ${shown}`);
+  const token = bearer ?? secret();
+  if (token) headers.set("authorization", `Bearer ${token}`);
   if (body) headers.set("content-type", type ?? "application/json");
   const response = await fetch(path, { method, headers, signal, body: body ? JSON.stringify(body) : undefined, cache: "no-store" }).catch((error) => {
-    throw signal?.aborted ? error : new Refusal(0, "The server is not responding. If `pintle dashboard` has exited, start it again.");
+    throw signal?.aborted ? error : new ApiError(0, "The server is not responding. If `pintle dashboard` has exited, start it again.");
   });
   if (response.ok) return response;
   if (response.status === 401 && !bearer) dispatchEvent(new Event("pintle:logout"));
-  throw new Refusal(response.status, reason(await response.text().catch(() => "")) || `The server returned HTTP ${response.status}.`);
+  throw new ApiError(response.status, reason(await response.text().catch(() => "")) || `The server returned HTTP ${response.status}.`);
 }
 
 /** The maximum length of a plain-text error, which may be a proxy's whole error page. */
-const REASON = 500;
+const MAX_REASON = 500;
 
 /** Kubernetes gives its reason as `message`, Prometheus as `error`, Loki as plain text. */
 function reason(body: string): string | undefined {
@@ -45,7 +45,7 @@ function reason(body: string): string | undefined {
     const { message, error } = JSON.parse(body);
     return message ?? error;
   } catch {
-    return body.trim().slice(0, REASON);
+    return body.trim().slice(0, MAX_REASON);
   }
 }
 
@@ -65,8 +65,8 @@ export function withQuery(path: string, parameters: Parameters): string {
 export const base64url = (bytes: string) => btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 
 export function socket(path: string, protocol: string): WebSocket {
-  const shown = secret();
-  const login = shown ? [`base64url.bearer.authorization.k8s.io.${base64url(shown)}`] : [];
+  const token = secret();
+  const login = token ? [`base64url.bearer.authorization.k8s.io.${base64url(token)}`] : [];
   const opened = new WebSocket(location.origin.replace(/^http/, "ws") + path, [protocol, ...login]);
   opened.binaryType = "arraybuffer";
   return opened;

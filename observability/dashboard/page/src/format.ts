@@ -35,7 +35,7 @@ export const moment = (time: number) => (new Date(time).toDateString() === new D
 const SUFFIXES: Record<string, number> = { n: 1e-9, u: 1e-6, m: 1e-3, "": 1, k: 1e3, M: 1e6, G: 1e9, Ki: 1024, Mi: 1024 ** 2, Gi: 1024 ** 3, Ti: 1024 ** 4 };
 
 /** Parses a Kubernetes quantity, such as `250m` or `64Mi`. */
-export const amount = (text: string) => parseFloat(text) * (SUFFIXES[text.replace(/^[\d.]+/, "")] ?? NaN);
+export const quantity = (text: string) => parseFloat(text) * (SUFFIXES[text.replace(/^[\d.]+/, "")] ?? NaN);
 
 /** Strips ANSI colours, and replaces other control characters and bidirectional overrides with U+FFFD. */
 export const plain = (text: string) => text.replace(/\x1b\[[\d;]*m/g, "").replace(/[\x00-\x08\x0b-\x1f\x7f\u202a-\u202e\u2066-\u2069]/g, "\ufffd");

@@ -4,29 +4,29 @@
 
 import { createContext } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { type Parameters, Refusal, json, withQuery } from "./api";
+import { type Parameters, ApiError, json, withQuery } from "./api";
 import type { Kind } from "./objects";
 
 export const Kinds = createContext<Kind[]>([]);
 
 /** The current view and its parameters. All view state is in the URL, so that it can be shared. */
-export type Place = { view: string; get: (name: string) => string; all: Record<string, string> };
+export type Route = { view: string; get: (name: string) => string; all: Record<string, string> };
 
-function readPlace(): Place {
+function readRoute(): Route {
   const [, view = "", query = ""] = /^#\/([^?]*)\??(.*)/.exec(location.hash) ?? [];
   const parameters = new URLSearchParams(query);
   return { view, get: (name) => parameters.get(name) ?? "", all: Object.fromEntries(parameters) };
 }
 
-export function usePlace(): Place {
-  const [place, setPlace] = useState(readPlace);
+export function useRoute(): Route {
+  const [route, setRoute] = useState(readRoute);
   useEffect(() => {
-    const follow = () => setPlace(readPlace());
+    const follow = () => setRoute(readRoute());
     addEventListener("hashchange", follow);
     follow();
     return () => removeEventListener("hashchange", follow);
   }, []);
-  return place;
+  return route;
 }
 
 export const link = (view: string, parameters: Parameters = {}) => withQuery(`#/${view}`, parameters);
@@ -35,13 +35,13 @@ export const objectLink = (kind: string, namespace: string | undefined, name: st
   link("object", { kind, namespace, name, ...more });
 
 /** Changes parameters of the current route without adding an entry to the browser's history. */
-export function amend(parameters: Parameters) {
-  const { view, all } = readPlace();
+export function updateRoute(parameters: Parameters) {
+  const { view, all } = readRoute();
   history.replaceState(null, "", link(view, { ...all, ...parameters }));
   dispatchEvent(new Event("hashchange"));
 }
 
-/** Parameters for `amend` that reset pagination, as needed when a filter changes. */
+/** Parameters for `updateRoute` that reset pagination, as needed when a filter changes. */
 export const FIRST_PAGE = { offset: "", before: "", after: "" };
 
 export type Loaded<T> = { value?: T; error?: Error; isStale?: boolean };
@@ -65,13 +65,13 @@ export function useTask(work: (signal: AbortSignal) => unknown, keys: unknown[])
 }
 
 /** The debounce delay for typing, in milliseconds. */
-const TYPING = 200;
+const DEBOUNCE = 200;
 
 /** Debounces the route, for searches that are too expensive to run on every keystroke. */
-export function useSettled(place: Place): Place {
-  const [settled, setSettled] = useState(place);
-  useTask((signal) => pause(TYPING, signal).then(() => signal.aborted || setSettled(place)), [place]);
-  return settled;
+export function useDebounced(route: Route): Route {
+  const [debounced, setDebounced] = useState(route);
+  useTask((signal) => pause(DEBOUNCE, signal).then(() => signal.aborted || setDebounced(route)), [route]);
+  return debounced;
 }
 
 /**
@@ -92,8 +92,8 @@ export function useLoad<T>(key: string, load: (signal: AbortSignal) => Promise<T
           } catch (caught) {
             const error = caught as Error;
             // The last value stays visible while the servers are unavailable, but not after they reject the request.
-            const isAway = error instanceof Refusal && (error.code === 0 || error.code === 429 || error.code >= 500);
-            if (!signal.aborted) setState((old) => ({ key, error, value: isAway && old.key === key ? old.value : undefined }));
+            const isUnavailable = error instanceof ApiError && (error.code === 0 || error.code === 429 || error.code >= 500);
+            if (!signal.aborted) setState((old) => ({ key, error, value: isUnavailable && old.key === key ? old.value : undefined }));
           }
         }
         await pause(typeof every === "number" ? every || REFRESH : every(Date.now() - began), signal);

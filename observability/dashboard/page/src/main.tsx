@@ -6,13 +6,13 @@
 import { type ComponentChildren, type ComponentType, render } from "preact";
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
 import { json, request, secret, setSecret } from "./api";
-import { Kinds, type Place, link, useJson, useLoad, usePlace } from "./hooks";
+import { Kinds, type Route, link, useJson, useLoad, useRoute } from "./hooks";
 import { discover } from "./objects";
-import { AlertMark, Watch, type Watched } from "./parts/alerts";
+import { AlertMark, AlertsContext, type AlertsResponse } from "./parts/alerts";
 import { Problem } from "./parts/basics";
 import "./style.css";
 import { Health } from "./views/health";
-import { Kept } from "./views/kept";
+import { RetainedLogs } from "./views/logs";
 import { Keys } from "./views/keys";
 import { Members } from "./views/members";
 import { Nodes } from "./views/nodes";
@@ -20,14 +20,14 @@ import { ObjectView } from "./views/object";
 import { Objects } from "./views/objects";
 import { Timeline } from "./views/timeline";
 
-const VIEWS: Record<string, ComponentType<{ place: Place }>> = {
+const VIEWS: Record<string, ComponentType<{ route: Route }>> = {
   "": Health,
   objects: Objects,
   object: ObjectView,
   nodes: Nodes,
   members: Members,
   keys: Keys,
-  logs: Kept,
+  logs: RetainedLogs,
   timeline: Timeline,
 };
 
@@ -65,7 +65,7 @@ async function enter(): Promise<string | null> {
   return identify();
 }
 
-const isRelayed = location.protocol === "http:";
+const isProxied = location.protocol === "http:";
 
 function Login({ onUser }: { onUser: (user: string) => void }) {
   const [error, setError] = useState<Error>();
@@ -84,7 +84,7 @@ function Login({ onUser }: { onUser: (user: string) => void }) {
   return (
     <main class="login">
       <h1>You are not logged in</h1>
-      {isRelayed ? (
+      {isProxied ? (
         <p>
           Open the last URL that <code>pintle dashboard</code> printed. Each URL logs in one tab.
         </p>
@@ -101,30 +101,30 @@ function Login({ onUser }: { onUser: (user: string) => void }) {
   );
 }
 
-function View({ place }: { place: Place }) {
+function View({ route }: { route: Route }) {
   const [error] = useErrorBoundary();
-  const Shown = Object.hasOwn(VIEWS, place.view) ? VIEWS[place.view]! : Health;
-  return error ? <Problem error={error} /> : <Shown place={place} />;
+  const Shown = Object.hasOwn(VIEWS, route.view) ? VIEWS[route.view]! : Health;
+  return error ? <Problem error={error} /> : <Shown route={route} />;
 }
 
 function Frame({ user }: { user: string }) {
-  const place = usePlace();
+  const route = useRoute();
   const kinds = useLoad("kinds", discover, 60_000);
-  const namespace = place.get("namespace");
+  const namespace = route.get("namespace");
   const leave = async () => {
-    if (isRelayed) await request("/login", { method: "DELETE" }).catch(() => null);
+    if (isProxied) await request("/login", { method: "DELETE" }).catch(() => null);
     dispatchEvent(new Event("pintle:logout"));
   };
   useEffect(() => {
-    document.title = [place.get("name") || place.get("kind") || place.view, "pintle"].filter(Boolean).join(" · ");
-  }, [place]);
+    document.title = [route.get("name") || route.get("kind") || route.view, "pintle"].filter(Boolean).join(" · ");
+  }, [route]);
   return (
     <Kinds.Provider value={kinds.value ?? []}>
       <header>
         <b>pintle</b>
         <nav aria-label="Views">
           {NAVIGATION.map(([title, view, kind]) => (
-            <a href={link(view, { kind, namespace })} aria-current={place.view === view && (!kind || kind === place.get("kind")) ? "page" : undefined}>
+            <a href={link(view, { kind, namespace })} aria-current={route.view === view && (!kind || kind === route.get("kind")) ? "page" : undefined}>
               {title}
               {!view && <AlertMark />}
             </a>
@@ -134,13 +134,13 @@ function Frame({ user }: { user: string }) {
         {secret() && <button onClick={leave}>Log out</button>}
       </header>
       <main>
-        <View key={[place.view, place.get("name"), place.get("name") && place.get("kind") + namespace].join(" ")} place={place} />
+        <View key={[route.view, route.get("name"), route.get("name") && route.get("kind") + namespace].join(" ")} route={route} />
       </main>
     </Kinds.Provider>
   );
 }
 
-const Watching = ({ children }: { children: ComponentChildren }) => <Watch.Provider value={useJson<Watched>("/pintle/v1/alerts").value}>{children}</Watch.Provider>;
+const AlertsProvider = ({ children }: { children: ComponentChildren }) => <AlertsContext.Provider value={useJson<AlertsResponse>("/pintle/v1/alerts").value}>{children}</AlertsContext.Provider>;
 
 function App() {
   const [user, setUser] = useState<string | null>();
@@ -159,9 +159,9 @@ function App() {
   if (user === undefined) return <main>{entered.error ? <Problem error={entered.error} /> : <p class="loading">Loading …</p>}</main>;
   if (user === null) return <Login onUser={setUser} />;
   return (
-    <Watching>
+    <AlertsProvider>
       <Frame user={user} />
-    </Watching>
+    </AlertsProvider>
   );
 }
 

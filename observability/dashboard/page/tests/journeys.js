@@ -32,8 +32,8 @@ async function open(address, options = {}) {
 }
 
 /** Sends a request outside the browser, and returns the status code. */
-const ask = (address, headers = {}, more = {}) =>
-  new Promise((resolve, reject) => (address.startsWith("https") ? https : http).get(address, { headers, agent: false, ...more }, (answer) => resolve(answer.resume().statusCode)).on("error", reject));
+const statusOf = (address, headers = {}, more = {}) =>
+  new Promise((resolve, reject) => (address.startsWith("https") ? https : http).get(address, { headers, agent: false, ...more }, (response) => resolve(response.resume().statusCode)).on("error", reject));
 
 journey("the printed address logs in one tab", async () => {
   kubectl("apply", "-f", inRepository("examples/web.yaml"));
@@ -288,16 +288,16 @@ journey("a token shows what its permissions allow, on a phone in the dark, by ke
 journey("unauthenticated requests, other origins and frames are rejected", async () => {
   const secret = await page.evaluate(() => sessionStorage.getItem("pintle.secret"));
   const [path, login] = [`${origin}/api/v1/secrets`, { authorization: `Bearer ${secret}` }];
-  const asked = [{}, { authorization: "Bearer forged" }, { ...login, origin: "http://evil.example" }, { ...login, host: "evil.example" }, login];
-  assert.deepEqual(await Promise.all(asked.map((headers) => ask(path, headers))), [401, 401, 403, 403, 200]);
-  assert.equal(await ask(origin, {}, { path: "/ui/../api/v1/secrets" }), 401);
+  const cases = [{}, { authorization: "Bearer forged" }, { ...login, origin: "http://evil.example" }, { ...login, host: "evil.example" }, login];
+  assert.deepEqual(await Promise.all(cases.map((headers) => statusOf(path, headers))), [401, 401, 403, 403, 200]);
+  assert.equal(await statusOf(origin, {}, { path: "/ui/../api/v1/secrets" }), 401);
   const config = JSON.parse(kubectl("config", "view", "--raw", "-o", "json"));
   const [cert, key] = ["certificate", "key"].map((part) => Buffer.from(config.users[0].user[`client-${part}-data`], "base64"));
   const ca = Buffer.from(config.clusters[0].cluster["certificate-authority-data"], "base64");
   const server = `https://${status().api}`;
-  const withCertificate = (origin) => ask(`${server}/api/v1/secrets`, { origin, "user-agent": "Mozilla/5.0" }, { ca, cert, key });
-  assert.deepEqual([await withCertificate(server), await withCertificate("https://evil.example"), await ask(`${server}/pintle/v1/overview`, {}, { ca })], [200, 403, 401]);
-  const framing = http.createServer((_, answer) => answer.setHeader("content-type", "text/html").end(`<iframe src="${origin}/ui/"></iframe>`)).listen(0, "127.0.0.1");
+  const withCertificate = (origin) => statusOf(`${server}/api/v1/secrets`, { origin, "user-agent": "Mozilla/5.0" }, { ca, cert, key });
+  assert.deepEqual([await withCertificate(server), await withCertificate("https://evil.example"), await statusOf(`${server}/pintle/v1/overview`, {}, { ca })], [200, 403, 401]);
+  const framing = http.createServer((_, response) => response.setHeader("content-type", "text/html").end(`<iframe src="${origin}/ui/"></iframe>`)).listen(0, "127.0.0.1");
   await new Promise((resolve) => framing.once("listening", resolve));
   const foreign = await browser.newPage();
   const refused = foreign.waitForEvent("console", (message) => message.text().includes("frame-ancestors"));
@@ -307,7 +307,7 @@ journey("unauthenticated requests, other origins and frames are rejected", async
   framing.close();
   await click("Log out", "button");
   await see("You are not logged in");
-  assert.equal(await ask(path, login), 401);
+  assert.equal(await statusOf(path, login), 401);
 });
 
 journey("a login expires", async () => {

@@ -6,10 +6,10 @@ import { count, plain, since } from "../format";
 import { Badge } from "./basics";
 
 export type Alert = { name: string; severity: "critical" | "warning"; since: number; message: string; next: string };
-export type Watched = { alerts: Alert[]; servers: { name: string; disk: { size: number; available: number } | null }[]; lastBackup: number | null };
+export type AlertsResponse = { alerts: Alert[]; servers: { name: string; disk: { size: number; available: number } | null }[]; lastBackup: number | null };
 
 /** Undefined if the user may not read the alerts. */
-export const Watch = createContext<Watched | undefined>(undefined);
+export const AlertsContext = createContext<AlertsResponse | undefined>(undefined);
 
 /** The number of alerts that are shown; the rest are collapsed. */
 const SHOWN = 4;
@@ -17,7 +17,7 @@ const SHOWN = 4;
 const isCritical = ({ severity }: Alert) => severity === "critical";
 export const toneOf = (alerts: Alert[]) => (alerts.some(isCritical) ? "bad" : "warn");
 
-export const useAlerts = () => useContext(Watch)?.alerts ?? [];
+export const useAlerts = () => useContext(AlertsContext)?.alerts ?? [];
 
 export function AlertMark() {
   const alerts = useAlerts();

@@ -2,9 +2,9 @@
 
 import type { ComponentChildren } from "preact";
 import { useContext } from "preact/hooks";
-import { FIRST_PAGE, Kinds, type Loaded, type Place, amend, objectLink, useJson } from "../hooks";
+import { FIRST_PAGE, Kinds, type Loaded, type Route, updateRoute, objectLink, useJson } from "../hooks";
 import { type List, kindNamed } from "../objects";
-import { type Page, SPANS, spanOf } from "../records";
+import { type Page, SPANS, spanOf } from "../retained";
 
 export type Tone = "good" | "warn" | "bad" | "none";
 
@@ -54,7 +54,7 @@ export const Table = ({ titles, children }: { titles: string[]; children: Compon
 );
 
 /** A text input that is bound to a URL parameter. */
-export const Field = ({ place, name, label, list }: { place: Place; name: string; label: string; list?: string }) => (
+export const Field = ({ route, name, label, list }: { route: Route; name: string; label: string; list?: string }) => (
   <input
     type={name === "search" ? "search" : "text"}
     aria-label={label}
@@ -62,13 +62,13 @@ export const Field = ({ place, name, label, list }: { place: Place; name: string
     list={list}
     spellcheck={false}
     autocapitalize="off"
-    value={place.get(name)}
-    onInput={(event) => amend({ [name]: event.currentTarget.value, ...FIRST_PAGE })}
+    value={route.get(name)}
+    onInput={(event) => updateRoute({ [name]: event.currentTarget.value, ...FIRST_PAGE })}
   />
 );
 
-export const SpanField = ({ place }: { place: Place }) => (
-  <select aria-label="Time span" value={spanOf(place).id} onChange={(event) => amend({ span: event.currentTarget.value, ...FIRST_PAGE })}>
+export const SpanField = ({ route }: { route: Route }) => (
+  <select aria-label="Time span" value={spanOf(route).id} onChange={(event) => updateRoute({ span: event.currentTarget.value, ...FIRST_PAGE })}>
     {SPANS.map(({ id, title }) => (
       <option value={id}>{title}</option>
     ))}
@@ -77,12 +77,12 @@ export const SpanField = ({ place }: { place: Place }) => (
 
 /** Pagination for retained logs. Disabled buttons stay focusable, so that keyboard focus is not lost. */
 export function Pager({ older, newer }: Omit<Page, "entries">) {
-  const ways = [["Older", older, { before: older }], ["Newer", newer, { after: newer }], ["Newest", newer, {}]] as const;
+  const buttons = [["Older", older, { before: older }], ["Newer", newer, { after: newer }], ["Newest", newer, {}]] as const;
   if (!older && !newer) return null;
   return (
     <span class="pager">
-      {ways.map(([title, exists, to]) => (
-        <button aria-disabled={!exists} onClick={() => exists && amend({ ...FIRST_PAGE, ...to })}>
+      {buttons.map(([title, exists, to]) => (
+        <button aria-disabled={!exists} onClick={() => exists && updateRoute({ ...FIRST_PAGE, ...to })}>
           {title}
         </button>
       ))}
@@ -91,11 +91,11 @@ export function Pager({ older, newer }: Omit<Page, "entries">) {
 }
 
 /** A text input rather than a select, because a user may access a namespace without permission to list them. */
-export function NamespaceField({ place }: { place: Place }) {
+export function NamespaceField({ route }: { route: Route }) {
   const namespaces = useJson<List>("/api/v1/namespaces?limit=200", 30_000);
   return (
     <>
-      <Field place={place} name="namespace" label="All namespaces" list="namespaces" />
+      <Field route={route} name="namespace" label="All namespaces" list="namespaces" />
       <datalist id="namespaces">{namespaces.value?.items.map(({ metadata }) => <option value={metadata.name} />)}</datalist>
     </>
   );

@@ -5,9 +5,9 @@
 
 import { useRef, useState } from "preact/hooks";
 import { moment, plain } from "../format";
-import { type Place, pause, useTask } from "../hooks";
-import type { Measure, Query, Unit } from "../measures";
-import { type Span, type Values, isNotKept, restAfter, series, spanOf, timesOf } from "../records";
+import { type Route, pause, useTask } from "../hooks";
+import type { ChartSpec, Query, Unit } from "../metrics";
+import { type Span, type Values, isNotRetained, refreshDelay, series, spanOf, timesOf } from "../retained";
 import { SpanField } from "./basics";
 
 /** The maximum number of series in a chart, and the number of colours in style.css. */
@@ -17,13 +17,13 @@ export type Line = { name: string; tone: number; dashes?: Query["dashes"]; value
 type Measured = { times: number[]; lines: Line[] };
 type Outcome = { span: Span; measured?: Measured; error?: Error };
 
-async function measure({ queries }: Measure, times: number[], signal: AbortSignal): Promise<Measured> {
-  const answers = await Promise.all(queries.map(({ text }) => series(text, times, signal)));
+async function measure({ queries }: ChartSpec, times: number[], signal: AbortSignal): Promise<Measured> {
+  const responses = await Promise.all(queries.map(({ text }) => series(text, times, signal)));
   // A container's request and limit have the same colour as its usage.
   const subjects: string[] = [];
   const toneOf = (subject: string) => (subjects.includes(subject) ? subjects.indexOf(subject) : subjects.push(subject) - 1) % LINES;
   const lines = queries.flatMap(({ name = "", by, dashes }, at) =>
-    answers[at]!.filter(({ values }) => values.some((value) => value !== null))
+    responses[at]!.filter(({ values }) => values.some((value) => value !== null))
       .map(({ labels, values }) => ({ subject: plain((by && labels[by]) ?? ""), values }))
       .sort((one, other) => one.subject.localeCompare(other.subject, "en", { numeric: true }))
       .map(({ subject, values }) => ({ name: [subject, name].filter(Boolean).join(" "), tone: toneOf(subject || name), dashes, values })),
@@ -32,37 +32,37 @@ async function measure({ queries }: Measure, times: number[], signal: AbortSigna
 }
 
 /** A grid of charts. With `isBrief` they are shorter, and are omitted if metrics retention is off. */
-export function Charts({ place, title, of, isBrief }: { place: Place; title?: string; of: (span: Span) => Measure[]; isBrief?: boolean }) {
-  const span = spanOf(place);
-  const measures = of(span);
+export function Charts({ route, title, of, isBrief }: { route: Route; title?: string; of: (span: Span) => ChartSpec[]; isBrief?: boolean }) {
+  const span = spanOf(route);
+  const specs = of(span);
   const [outcomes, setOutcomes] = useState<Record<string, Outcome>>({});
   useTask(
     async (signal) => {
       for (let isFirst = true; !signal.aborted; isFirst = false) {
         const [began, times] = [Date.now(), timesOf(span)];
         let isWaiting = document.hidden;
-        for (const one of isFirst || !document.hidden ? measures : []) {
+        for (const one of isFirst || !document.hidden ? specs : []) {
           const outcome: Outcome = await measure(one, times, signal).then((measured) => ({ span, measured }), (error) => ({ span, error }));
           if (signal.aborted) return;
           setOutcomes((old) => ({ ...old, [one.title]: outcome }));
-          if (isNotKept(outcome.error)) return;
+          if (isNotRetained(outcome.error)) return;
           isWaiting ||= !outcome.measured?.lines.some(({ dashes }) => !dashes);
         }
-        await pause(Math.max(restAfter(Date.now() - began), isWaiting ? 0 : Math.min(500 * span.step, 60_000)), signal);
+        await pause(Math.max(refreshDelay(Date.now() - began), isWaiting ? 0 : Math.min(500 * span.step, 60_000)), signal);
       }
     },
-    [JSON.stringify(measures), span],
+    [JSON.stringify(specs), span],
   );
-  if (Object.values(outcomes).some(({ error }) => isNotKept(error))) return isBrief ? null : <p class="quiet">There are no charts: metrics retention is off.</p>;
+  if (Object.values(outcomes).some(({ error }) => isNotRetained(error))) return isBrief ? null : <p class="quiet">There are no charts: metrics retention is off.</p>;
   return (
     <section>
       <div class="controls">
         {title && <h2>{title}</h2>}
-        <SpanField place={place} />
+        <SpanField route={route} />
         {span.step > 60 && <span class="quiet">Resolution: {span.step / 60} minutes.</span>}
       </div>
       <div class={isBrief ? "charts brief" : "charts"}>
-        {measures.map(({ title, unit }) => {
+        {specs.map(({ title, unit }) => {
           const { measured, error }: Partial<Outcome> = outcomes[title]?.span === span ? outcomes[title] : {};
           if (measured?.lines.length) return <Chart key={title} title={title} unit={unit} {...measured} />;
           return (

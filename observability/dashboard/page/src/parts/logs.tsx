@@ -5,9 +5,9 @@
 
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { type Parameters, Refusal, request, withQuery } from "../api";
+import { type Parameters, ApiError, request, withQuery } from "../api";
 import { clock, count, plain } from "../format";
-import { type Place, amend, link, pause, useTask } from "../hooks";
+import { type Route, updateRoute, link, pause, useTask } from "../hooks";
 import { PODS, type Resource, containersOf, pathOf } from "../objects";
 import { Field } from "./basics";
 
@@ -16,7 +16,7 @@ export const WIDTH = 4000;
 const BYTES = 1 << 20;
 /** The maximum number of pods whose logs are merged, and of concurrent requests. */
 export const SOURCES = 30;
-const AT_ONCE = 4;
+const CONCURRENCY = 4;
 
 type Line = { id: number; time: string; source: string; text: string };
 type Source = { key: string; label: string; path: string; container: string };
@@ -51,10 +51,10 @@ export function LogFrame({ isFromTop, children }: { isFromTop?: boolean; childre
 }
 
 /** A link to the retained logs that match `filter`. */
-export const KeptLink = ({ filter }: { filter: Parameters }) => <a href={link("logs", { ...filter, span: "2w" })}>Search retained logs</a>;
+export const RetainedLogsLink = ({ filter }: { filter: Parameters }) => <a href={link("logs", { ...filter, span: "2w" })}>Search retained logs</a>;
 
-export function Logs({ pods, total, place, kept }: { pods: Resource[]; total: number; place: Place; kept: Parameters }) {
-  const [chosen, previous, search] = [place.get("container"), place.get("previous") === "true", place.get("search").toLowerCase()];
+export function Logs({ pods, total, route, logFilter }: { pods: Resource[]; total: number; route: Route; logFilter: Parameters }) {
+  const [chosen, previous, search] = [route.get("container"), route.get("previous") === "true", route.get("search").toLowerCase()];
   const names = [...new Set(pods.flatMap(containersOf))];
   const sources = useRef<Source[]>([]);
   sources.current = pods.flatMap((pod) =>
@@ -78,12 +78,12 @@ export function Logs({ pods, total, place, kept }: { pods: Resource[]; total: nu
         const tail = Math.ceil(LINES / Math.max(1, waiting.length));
         const work = async () => {
           for (let source; (source = waiting.pop()); ) {
-            const found = await read(source, last.get(source.key), previous, tail, signal).catch((error) => (error instanceof Refusal && problems.add(error.message), []));
+            const found = await read(source, last.get(source.key), previous, tail, signal).catch((error) => (error instanceof ApiError && problems.add(error.message), []));
             if (found.length) last.set(source.key, found.at(-1)!.time);
             lines = lines.concat(found);
           }
         };
-        await Promise.all(Array.from({ length: AT_ONCE }, work));
+        await Promise.all(Array.from({ length: CONCURRENCY }, work));
         lines = lines.toSorted((one, other) => (one.time < other.time ? -1 : one.time > other.time ? 1 : one.id - other.id)).slice(-LINES);
         if (!signal.aborted) setShown({ lines, problems: [...problems].slice(0, 3) });
         await pause(1000, signal);
@@ -95,17 +95,17 @@ export function Logs({ pods, total, place, kept }: { pods: Resource[]; total: nu
   return (
     <>
       <div class="controls">
-        <Field place={place} name="search" label="Find in these lines" />
-        <select aria-label="Container" value={chosen} onChange={(event) => amend({ container: event.currentTarget.value })}>
+        <Field route={route} name="search" label="Find in these lines" />
+        <select aria-label="Container" value={chosen} onChange={(event) => updateRoute({ container: event.currentTarget.value })}>
           <option value="">All containers</option>
           {names.map((name) => (
             <option>{name}</option>
           ))}
         </select>
         <label>
-          <input type="checkbox" checked={previous} onChange={(event) => amend({ previous: event.currentTarget.checked })} /> Previous container
+          <input type="checkbox" checked={previous} onChange={(event) => updateRoute({ previous: event.currentTarget.checked })} /> Previous container
         </label>
-        <KeptLink filter={{ ...kept, search: place.get("search") }} />
+        <RetainedLogsLink filter={{ ...logFilter, search: route.get("search") }} />
         {total > pods.length && <span class="quiet">Only the first {pods.length} of {count(total, "pod")}</span>}
       </div>
       {shown?.problems.map((text) => (

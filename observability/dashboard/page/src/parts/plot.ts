@@ -2,7 +2,7 @@
 
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
-import type { Unit } from "../measures";
+import type { Unit } from "../metrics";
 import type { Line } from "./charts";
 
 const DASHES = { dashed: [6, 4], dotted: [2, 3] };

@@ -14,7 +14,7 @@ export function Rollout({ deployment, path }: { deployment: Resource; path: stri
   const sets = useJson<List>(withQuery(`/apis/apps/v1/namespaces/${namespace}/replicasets`, { labelSelector: selectorOf(deployment), limit: 100 }), 1500);
   const [error, setError] = useState<Error>();
   const act = (done: Promise<unknown>) => done.then(() => setError(undefined), setError);
-  const goBack = (set: Resource) => {
+  const rollBack = (set: Resource) => {
     if (!confirm(`Roll ${name} back to revision ${revisionOf(set)}?`)) return;
     const template = structuredClone(set.spec.template);
     delete template.metadata.labels["pod-template-hash"];
@@ -46,7 +46,7 @@ export function Rollout({ deployment, path }: { deployment: Resource; path: stri
                     </td>
                     <td>{set.spec.template.spec.containers.map((one: { image: string }) => one.image).join(", ")}</td>
                     <td>{since(set.metadata.creationTimestamp)}</td>
-                    <td>{at === 0 ? "newest" : <button onClick={() => goBack(set)}>Roll back</button>}</td>
+                    <td>{at === 0 ? "newest" : <button onClick={() => rollBack(set)}>Roll back</button>}</td>
                   </tr>
                 );
               })}

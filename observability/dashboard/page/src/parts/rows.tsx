@@ -15,7 +15,7 @@ const ROW = 32;
 const STEP = 30;
 const WINDOW = 4 * STEP;
 
-type Answer = {
+type TableResponse = {
   columnDefinitions: { name: string; priority: number }[];
   rows?: { cells: unknown[]; object: Resource }[];
   metadata: { remainingItemCount?: number };
@@ -32,9 +32,9 @@ export function Rows({ kind, namespace, filter }: { kind: Kind; namespace: strin
   const loaded = useLoad(`${selection} ${wanted}`, async (signal) => {
     // With resourceVersion 0 the server responds from its cache, even while there is no leader.
     const path = withQuery(pathOf(kind, namespace), { ...filter, resourceVersion: 0, limit: WINDOW, "pintle.offset": wanted });
-    const answer = await json<Answer>(path, { signal, accept: "application/json;as=Table;v=v1;g=meta.k8s.io" });
-    if (!answer.rows?.length && wanted > 0) setWanted(0);
-    return { ...answer, kind, offset: wanted };
+    const response = await json<TableResponse>(path, { signal, accept: "application/json;as=Table;v=v1;g=meta.k8s.io" });
+    if (!response.rows?.length && wanted > 0) setWanted(0);
+    return { ...response, kind, offset: wanted };
   });
   return (
     <Show loaded={loaded}>

@@ -28,26 +28,26 @@ function send(connection: WebSocket | undefined, channel: number, text: string) 
 export function Terminal({ pod }: { pod: Resource }) {
   const [container, setContainer] = useState(containersOf(pod)[0]!);
   const [round, setRound] = useState(0);
-  const [said, setSaid] = useState("");
+  const [status, setStatus] = useState("");
   const frame = useRef<HTMLDivElement>(null);
   useTask(
     async (signal) => {
       if (!round) return;
-      setSaid("Connecting …");
+      setStatus("Connecting …");
       // The terminal emulator is most of the dashboard's size, so it is loaded on demand.
-      const loaded = await import("./screen").catch(() => setSaid("The terminal could not be loaded."));
+      const loaded = await import("./screen").catch(() => setStatus("The terminal could not be loaded."));
       // The element may be unmounted before the signal is aborted.
       if (!loaded || signal.aborted || !frame.current) return;
       const shell = exec(pod, container, ["stdin", "stdout", "tty"], ["sh", "-c", SHELL]);
       const screen = loaded.open(frame.current, signal);
-      const tellSize = () => send(shell, SIZE, JSON.stringify({ Width: screen.cols, Height: screen.rows }));
+      const sendSize = () => send(shell, SIZE, JSON.stringify({ Width: screen.cols, Height: screen.rows }));
       let last = "Cannot connect. The container must be running, and you need permission to get and create pods/exec.";
       let guard: WebSocket | undefined;
       const show = (output: Uint8Array) => {
         const first = !guard && /^(\d+)\r?\n/.exec(new TextDecoder().decode(output.subarray(0, 16)));
         if (first) {
           guard = exec(pod, container, ["stdin", "stdout"], ["sh", "-c", GUARD, first[1]!]);
-          guard.onopen = () => setSaid("Connected. End the shell with Ctrl-D.");
+          guard.onopen = () => setStatus("Connected. End the shell with Ctrl-D.");
         }
         try {
           screen.write(output.subarray(first ? first[0].length : 0));
@@ -58,8 +58,8 @@ export function Terminal({ pod }: { pod: Resource }) {
         }
       };
       screen.onData((text) => send(shell, INPUT, text));
-      screen.onResize(tellSize);
-      shell.onopen = () => ((last = "The connection was closed."), tellSize(), screen.focus());
+      screen.onResize(sendSize);
+      shell.onopen = () => ((last = "The connection was closed."), sendSize(), screen.focus());
       shell.onmessage = ({ data }) => {
         const bytes = new Uint8Array(data);
         if (bytes[0] === OUTPUT) show(bytes.subarray(1));
@@ -70,7 +70,7 @@ export function Terminal({ pod }: { pod: Resource }) {
       shell.onclose = () => {
         guard?.close();
         if (signal.aborted) return;
-        setSaid(last);
+        setStatus(last);
         frame.current?.parentElement?.querySelector("button")?.focus();
       };
       signal.addEventListener("abort", () => (shell.close(), guard?.close()));
@@ -87,7 +87,7 @@ export function Terminal({ pod }: { pod: Resource }) {
         </select>
         <button onClick={() => setRound(round + 1)}>Open a shell</button>
         <span class="quiet" role="status">
-          {said}
+          {status}
         </span>
       </div>
       <div class="screen" ref={frame} hidden={!round} />

@@ -2,8 +2,8 @@
 
 import { withQuery } from "../api";
 import { count } from "../format";
-import { type Place, link, objectLink, useJson } from "../hooks";
-import { ofCluster } from "../measures";
+import { type Route, link, objectLink, useJson } from "../hooks";
+import { ofCluster } from "../metrics";
 import { type Alert, Alerts, toneOf, useAlerts } from "../parts/alerts";
 import { Badge, Bar, NamespaceField, Show, type Tone } from "../parts/basics";
 import { Charts } from "../parts/charts";
@@ -24,7 +24,7 @@ function verdict({ pods, nodes }: Overview, alerts: Alert[], membership?: Member
   if (membership && !membership.leader) return ["bad", "The cluster has no leader: nothing can be changed, but pods keep running."];
   const failing = pods ? pods.total - pods.ready - pods.succeeded - pods.starting : 0;
   const wrong = [
-    servers?.silent.length && `${count(servers.silent.length, "server")} unreachable`,
+    servers?.unreachable.length && `${count(servers.unreachable.length, "server")} unreachable`,
     servers?.alarms.length && `${count(servers.alarms.length, "store alarm")}`,
     nodes && nodes.ready < nodes.total && `${count(nodes.total - nodes.ready, "node")} not ready`,
     failing && `${count(failing, "pod")} failing`,
@@ -43,8 +43,8 @@ const Tile = ({ title, to, part, whole, word }: { title: string; to: string; par
   </a>
 );
 
-export function Health({ place }: { place: Place }) {
-  const namespace = place.get("namespace");
+export function Health({ route }: { route: Route }) {
+  const namespace = route.get("namespace");
   const overview = useJson<Overview>(withQuery("/pintle/v1/overview", { namespace }));
   const membership = useMembers().value;
   const servers = membership && quorum(membership);
@@ -63,7 +63,7 @@ export function Health({ place }: { place: Place }) {
               </div>
               <Alerts />
               <div class="tiles">
-                {membership && servers && <Tile title="Servers" to={link("members")} part={membership.members.length - servers.silent.length} whole={membership.members.length} word="reachable" />}
+                {membership && servers && <Tile title="Servers" to={link("members")} part={membership.members.length - servers.unreachable.length} whole={membership.members.length} word="reachable" />}
                 {nodes && <Tile title="Nodes" to={link("nodes")} part={nodes.ready} whole={nodes.total} word="ready" />}
                 {pods && <Tile title="Pods" to={link("objects", { kind: "pods", namespace })} part={pods.ready} whole={pods.total - pods.succeeded} word="ready" />}
               </div>
@@ -74,7 +74,7 @@ export function Health({ place }: { place: Place }) {
       </Show>
       <div class="controls">
         <h2>Why pods are waiting</h2>
-        <NamespaceField place={place} />
+        <NamespaceField route={route} />
       </div>
       {overview.value?.pods?.groups === 0 && <p class="quiet">No pods are waiting.</p>}
       {overview.value?.pods?.troubles.map(({ namespace, pod, reason, count: pods, isStarting }, at) => (
@@ -87,7 +87,7 @@ export function Health({ place }: { place: Place }) {
         </article>
       ))}
       {(overview.value?.pods?.groups ?? 0) > (overview.value?.pods?.troubles.length ?? 0) && <p class="quiet">There are more. Enter a namespace to see them.</p>}
-      {overview.value?.nodes && <Charts place={place} title="All nodes" of={ofCluster} isBrief />}
+      {overview.value?.nodes && <Charts route={route} title="All nodes" of={ofCluster} isBrief />}
     </>
   );
 }

@@ -2,17 +2,17 @@
 
 import { base64url, withQuery } from "../api";
 import { bytes, count, difference, plain } from "../format";
-import { type Place, link, useJson } from "../hooks";
+import { type Route, link, useJson } from "../hooks";
 import { Show, Table } from "../parts/basics";
 
 type Folder = { entries: { key: string; name: string; count?: number; revision?: number }[]; from: string | null };
 type Version = { revision: number; version: number; bytes: number; text: string | null };
 
 /** Lines of context around a change. */
-const AROUND = 3;
+const CONTEXT = 3;
 
-export function Keys({ place }: { place: Place }) {
-  const key = place.all.key ?? base64url("/registry/");
+export function Keys({ route }: { route: Route }) {
+  const key = route.all.key ?? base64url("/registry/");
   const raw = key === "-" ? "" : atob(key.replaceAll("-", "+").replaceAll("_", "/"));
   const parts = raw.match(/[^/]*\/|[^/]+$/g) ?? [];
   const readable = (part: string) => plain(new TextDecoder().decode(Uint8Array.from(part, (one) => one.charCodeAt(0))));
@@ -21,10 +21,10 @@ export function Keys({ place }: { place: Place }) {
       <h1 class="path">
         <a href={link("keys", { key: "-" })}>Store</a>{" "}
         {parts.map((part, at) => (
-          <a href={link("keys", { key: base64url(parts.slice(0, at + 1).join("")), history: at === parts.length - 1 && place.get("history") })}>{readable(part)}</a>
+          <a href={link("keys", { key: base64url(parts.slice(0, at + 1).join("")), history: at === parts.length - 1 && route.get("history") })}>{readable(part)}</a>
         ))}
       </h1>
-      {place.get("history") ? <History key={key} of={key} /> : <Entries folder={base64url(raw)} from={place.get("from")} />}
+      {route.get("history") ? <History key={key} of={key} /> : <Entries folder={base64url(raw)} from={route.get("from")} />}
     </>
   );
 }
@@ -75,7 +75,7 @@ function History({ of }: { of: string }) {
             </details>
             {versions.slice(0, -1).map((version, at) => {
               const changes = difference(lines(versions[at + 1]!), lines(version));
-              const near = changes.filter((_, at) => changes.slice(Math.max(0, at - AROUND), at + AROUND + 1).some(({ sign }) => sign !== " "));
+              const near = changes.filter((_, at) => changes.slice(Math.max(0, at - CONTEXT), at + CONTEXT + 1).some(({ sign }) => sign !== " "));
               return (
                 <section key={version.revision}>
                   <h2>Changed at revision {version.revision}</h2>

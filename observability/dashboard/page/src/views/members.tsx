@@ -2,9 +2,9 @@
 
 import { useContext } from "preact/hooks";
 import { bytes, count, moment, since, span } from "../format";
-import { type Place, useJson } from "../hooks";
-import { ofServers } from "../measures";
-import { Watch } from "../parts/alerts";
+import { type Route, useJson } from "../hooks";
+import { ofServers } from "../metrics";
+import { AlertsContext } from "../parts/alerts";
 import { Badge, Show, Table } from "../parts/basics";
 import { Charts } from "../parts/charts";
 
@@ -27,13 +27,13 @@ export function quorum({ members }: Membership) {
         : voters.length === 1
           ? "There is only one server: if it fails, nothing can be changed."
           : "If one more server fails, nothing can be changed.";
-  return { sentence, silent: members.filter((member) => !member.state), alarms: members.flatMap((member) => member.state?.errors ?? []) };
+  return { sentence, unreachable: members.filter((member) => !member.state), alarms: members.flatMap((member) => member.state?.errors ?? []) };
 }
 
-export function Members({ place }: { place: Place }) {
-  const watched = useContext(Watch);
+export function Members({ route }: { route: Route }) {
+  const alerts = useContext(AlertsContext);
   const free = (name: string) => {
-    const disk = watched?.servers.find((server) => server.name === name)?.disk;
+    const disk = alerts?.servers.find((server) => server.name === name)?.disk;
     return disk && `${bytes(disk.available)} of ${bytes(disk.size)}`;
   };
   return (
@@ -47,7 +47,7 @@ export function Members({ place }: { place: Place }) {
           <>
             <h1>{leader ? `${leader} is the leader` : "There is no leader"}</h1>
             <p>{quorum(membership).sentence}</p>
-            {watched && <p>{watched.lastBackup ? `The last backup was saved ${since(watched.lastBackup)} ago (${moment(watched.lastBackup)}).` : "No backup is known."}</p>}
+            {alerts && <p>{alerts.lastBackup ? `The last backup was saved ${since(alerts.lastBackup)} ago (${moment(alerts.lastBackup)}).` : "No backup is known."}</p>}
             <Table titles={["Server", "Role", "Term", "Entries behind", "Database", "Free disk", "Address"]}>
               {members.map(({ name, address, isVoter, state }) => (
                 <tr>
@@ -64,7 +64,7 @@ export function Members({ place }: { place: Place }) {
                 </tr>
               ))}
             </Table>
-            <Charts place={place} title="Charts" of={ofServers} />
+            <Charts route={route} title="Charts" of={ofServers} />
             <h2>Leaders since {asked} started</h2>
             <div class="ribbon" aria-hidden>
               {terms.map(({ leader }, at) => (

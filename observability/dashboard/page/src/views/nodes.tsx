@@ -1,8 +1,8 @@
 // The nodes, a hundred per page, with their requested and used resources.
 
 import { json, withQuery } from "../api";
-import { amount, bytes, cores, count } from "../format";
-import { type Place, amend, objectLink, useJson, useLoad } from "../hooks";
+import { quantity, bytes, cores, count } from "../format";
+import { type Route, updateRoute, objectLink, useJson, useLoad } from "../hooks";
 import type { List, Resource } from "../objects";
 import { Badge, Bar, Field, Show, Table } from "../parts/basics";
 
@@ -11,9 +11,9 @@ type Window = { total: number; rows: { name: string; isReady: boolean; isCordone
 
 const PAGE = 100;
 
-export function Nodes({ place }: { place: Place }) {
-  const offset = Number(place.get("offset")) || 0;
-  const nodes = useJson<Window>(withQuery("/pintle/v1/nodes", { search: place.get("search"), offset }));
+export function Nodes({ route }: { route: Route }) {
+  const offset = Number(route.get("offset")) || 0;
+  const nodes = useJson<Window>(withQuery("/pintle/v1/nodes", { search: route.get("search"), offset }));
   // Only the agents of the visible nodes are queried.
   const names = nodes.value?.rows.map(({ name }) => name).join() ?? "";
   const path = withQuery("/apis/metrics.k8s.io/v1beta1/nodes", { labelSelector: `kubernetes.io/hostname in (${names})` });
@@ -26,7 +26,7 @@ export function Nodes({ place }: { place: Place }) {
     <>
       <div class="controls">
         <h1>Nodes</h1>
-        <Field place={place} name="search" label="Name" />
+        <Field route={route} name="search" label="Name" />
       </div>
       <Show loaded={nodes}>
         {({ total, rows }) => (
@@ -35,8 +35,8 @@ export function Nodes({ place }: { place: Place }) {
               <span class="quiet" role="status">
                 {count(total, "node")}
               </span>
-              {offset > 0 && <button onClick={() => amend({ offset: Math.max(0, offset - PAGE) })}>Previous</button>}
-              {offset + rows.length < total && <button onClick={() => amend({ offset: offset + PAGE })}>Next</button>}
+              {offset > 0 && <button onClick={() => updateRoute({ offset: Math.max(0, offset - PAGE) })}>Previous</button>}
+              {offset + rows.length < total && <button onClick={() => updateRoute({ offset: offset + PAGE })}>Next</button>}
             </div>
             <Table titles={["Name", "State", "Pods", "CPU requested", "CPU used", "Memory requested", "Memory used"]}>
               {rows.map(({ name, isReady, isCordoned, allocatable, requested }) => (
@@ -49,9 +49,9 @@ export function Nodes({ place }: { place: Place }) {
                   </td>
                   {bar(requested?.pods, allocatable.pods, String)}
                   {bar(requested?.cpu, allocatable.cpu, cores)}
-                  {bar(amount(usage.get(name)?.cpu ?? ""), allocatable.cpu, cores)}
+                  {bar(quantity(usage.get(name)?.cpu ?? ""), allocatable.cpu, cores)}
                   {bar(requested?.memory, allocatable.memory, bytes)}
-                  {bar(amount(usage.get(name)?.memory ?? ""), allocatable.memory, bytes)}
+                  {bar(quantity(usage.get(name)?.memory ?? ""), allocatable.memory, bytes)}
                 </tr>
               ))}
             </Table>

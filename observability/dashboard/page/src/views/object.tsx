@@ -2,29 +2,29 @@
 
 import type { ComponentChildren } from "preact";
 import { useContext } from "preact/hooks";
-import { type Parameters, Refusal, request, withQuery } from "../api";
+import { type Parameters, ApiError, request, withQuery } from "../api";
 import { plain, since } from "../format";
-import { Kinds, type Place, link, objectLink, useJson, useLoad } from "../hooks";
-import { ofNode, ofPod, ofWorkload } from "../measures";
+import { Kinds, type Route, link, objectLink, useJson, useLoad } from "../hooks";
+import { ofNode, ofPod, ofWorkload } from "../metrics";
 import { type ClusterEvent, type Fields, type Kind, type List, PODS, type Resource, WORKLOADS, pathOf, selectorOf, workloadOf } from "../objects";
 import { Reference, Show, Table } from "../parts/basics";
 import { Charts } from "../parts/charts";
 import { Drain } from "../parts/drain";
-import { KeptLink, Logs, SOURCES } from "../parts/logs";
+import { RetainedLogsLink, Logs, SOURCES } from "../parts/logs";
 import { Rollout } from "../parts/rollout";
 import { Rows } from "../parts/rows";
 import { Terminal } from "../parts/terminal";
 import { EXPLAINED, Why } from "../parts/why";
-import { Happenings, ofEvent } from "./timeline";
+import { EventTable, ofEvent } from "./timeline";
 
-type Shown = { kind: Kind; object: Resource; path: string; place: Place };
+type Shown = { kind: Kind; object: Resource; path: string; route: Route };
 
 const hasPods = ({ kind, object }: Shown) => EXPLAINED.includes(kind.id) && kind.id !== "persistentvolumeclaims" && selectorOf(object) !== "";
 
 const isWorkload = ({ kind }: Shown) => WORKLOADS.includes(kind.id);
 
 /** Returns the filter that selects a pod's or workload's lines in the retained logs. */
-function keptOf({ kind, object }: Shown): Parameters {
+function logFilterOf({ kind, object }: Shown): Parameters {
   if (kind.id === "pods") return { namespace: object.metadata.namespace, pod: object.metadata.name };
   const { namespace, name, prefix, isPart } = workloadOf(kind, object);
   return { namespace, workload: name, pod: isPart && `${prefix}*` };
@@ -33,30 +33,30 @@ function keptOf({ kind, object }: Shown): Parameters {
 /** The tabs: name in the URL, title, whether an object has the tab, and its content. */
 const TABS: [string, string, (shown: Shown) => boolean, (shown: Shown) => ComponentChildren][] = [
   ["", "Overview", () => true, (shown) => <Overview {...shown} />],
-  ["charts", "Charts", ({ kind }) => kind.id === "pods", ({ object, place }) => <Charts place={place} of={(span) => ofPod(object.metadata.namespace!, object.metadata.name, span)} />],
-  ["charts", "Charts", ({ kind }) => kind.id === "nodes", ({ object, place }) => <Charts place={place} of={(span) => ofNode(object.metadata.name, span)} />],
-  ["charts", "Charts", isWorkload, ({ kind, object, place }) => <Charts place={place} of={(span) => ofWorkload(workloadOf(kind, object), span)} />],
-  ["logs", "Logs", ({ kind }) => kind.id === "cronjobs.batch", (shown) => <KeptLink filter={keptOf(shown)} />],
+  ["charts", "Charts", ({ kind }) => kind.id === "pods", ({ object, route }) => <Charts route={route} of={(span) => ofPod(object.metadata.namespace!, object.metadata.name, span)} />],
+  ["charts", "Charts", ({ kind }) => kind.id === "nodes", ({ object, route }) => <Charts route={route} of={(span) => ofNode(object.metadata.name, span)} />],
+  ["charts", "Charts", isWorkload, ({ kind, object, route }) => <Charts route={route} of={(span) => ofWorkload(workloadOf(kind, object), span)} />],
+  ["logs", "Logs", ({ kind }) => kind.id === "cronjobs.batch", (shown) => <RetainedLogsLink filter={logFilterOf(shown)} />],
   ["logs", "Logs", hasPods, (shown) => <WorkloadLogs {...shown} />],
-  ["logs", "Logs", ({ kind }) => kind.id === "pods", (shown) => <Logs pods={[shown.object]} total={1} place={shown.place} kept={keptOf(shown)} />],
+  ["logs", "Logs", ({ kind }) => kind.id === "pods", (shown) => <Logs pods={[shown.object]} total={1} route={shown.route} logFilter={logFilterOf(shown)} />],
   ["terminal", "Terminal", ({ kind }) => kind.id === "pods", ({ object }) => <Terminal pod={object} />],
   ["events", "Events", () => true, (shown) => <Events {...shown} />],
   ["yaml", "YAML", () => true, (shown) => <Yaml {...shown} />],
   ["fields", "Field managers", () => true, (shown) => <Managers {...shown} />],
 ];
 
-export function ObjectView({ place }: { place: Place }) {
+export function ObjectView({ route }: { route: Route }) {
   const kinds = useContext(Kinds);
-  const kind = kinds.find(({ id }) => id === place.get("kind"));
-  if (!kind || !place.get("name")) return <p class={kinds.length ? "quiet" : "loading"}>{kinds.length ? "The server has no such kind." : "Loading …"}</p>;
-  return <Found kind={kind} place={place} />;
+  const kind = kinds.find(({ id }) => id === route.get("kind"));
+  if (!kind || !route.get("name")) return <p class={kinds.length ? "quiet" : "loading"}>{kinds.length ? "The server has no such kind." : "Loading …"}</p>;
+  return <Found kind={kind} route={route} />;
 }
 
-function Found({ kind, place }: { kind: Kind; place: Place }) {
-  const [namespace, name] = [place.get("namespace"), place.get("name")];
+function Found({ kind, route }: { kind: Kind; route: Route }) {
+  const [namespace, name] = [route.get("namespace"), route.get("name")];
   const path = pathOf(kind, namespace, name);
   const loaded = useJson<Resource>(path, 2000);
-  const isGone = loaded.error instanceof Refusal && loaded.error.code === 404;
+  const isGone = loaded.error instanceof ApiError && loaded.error.code === 404;
   return (
     <>
       <p class="quiet">
@@ -65,9 +65,9 @@ function Found({ kind, place }: { kind: Kind; place: Place }) {
       <h1>{name}</h1>
       <Show loaded={loaded}>
         {(object) => {
-          const shown = { kind, object, path, place };
+          const shown = { kind, object, path, route };
           const tabs = TABS.filter(([, , applies]) => applies(shown));
-          const current = tabs.find(([tab]) => tab === place.get("tab")) ?? tabs[0]!;
+          const current = tabs.find(([tab]) => tab === route.get("tab")) ?? tabs[0]!;
           return (
             <>
               <nav class="tabs" aria-label="Tabs of the object">
@@ -82,7 +82,7 @@ function Found({ kind, place }: { kind: Kind; place: Place }) {
           );
         }}
       </Show>
-      {isGone && <Remains kind={kind} namespace={namespace} name={name} place={place} />}
+      {isGone && <DeletedObject kind={kind} namespace={namespace} name={name} route={route} />}
     </>
   );
 }
@@ -91,15 +91,15 @@ function Found({ kind, place }: { kind: Kind; place: Place }) {
  * The retained data of a deleted object. The owner of a ReplicaSet or Job is unknown by then, so its pods are matched
  * by name.
  */
-function Remains({ kind, namespace, name, place }: { kind: Kind; namespace: string; name: string; place: Place }) {
+function DeletedObject({ kind, namespace, name, route }: { kind: Kind; namespace: string; name: string; route: Route }) {
   const filter = kind.id === "pods" ? { pod: name } : ["replicasets.apps", "jobs.batch"].includes(kind.id) ? { pod: `${name}-*` } : WORKLOADS.includes(kind.id) && { workload: name };
   return (
     <>
       <p class="names">
-        {filter && <KeptLink filter={{ namespace, ...filter }} />}
+        {filter && <RetainedLogsLink filter={{ namespace, ...filter }} />}
         <a href={link("timeline", { namespace, search: name, span: "2w" })}>Show its events</a>
       </p>
-      {kind.id === "pods" && <Charts place={place} title="While it ran" of={(span) => ofPod(namespace, name, span)} isBrief />}
+      {kind.id === "pods" && <Charts route={route} title="While it ran" of={(span) => ofPod(namespace, name, span)} isBrief />}
     </>
   );
 }
@@ -148,10 +148,10 @@ function Overview(shown: Shown) {
 }
 
 function WorkloadLogs(shown: Shown) {
-  const { object, place } = shown;
-  const kept = isWorkload(shown) ? keptOf(shown) : { namespace: object.metadata.namespace };
+  const { object, route } = shown;
+  const logFilter = isWorkload(shown) ? logFilterOf(shown) : { namespace: object.metadata.namespace };
   const pods = useJson<List>(withQuery(pathOf(PODS, object.metadata.namespace), { labelSelector: selectorOf(object), limit: SOURCES, "pintle.offset": 0 }));
-  return <Show loaded={pods}>{({ items, metadata }) => <Logs pods={items} total={items.length + (metadata.remainingItemCount ?? 0)} place={place} kept={kept} />}</Show>;
+  return <Show loaded={pods}>{({ items, metadata }) => <Logs pods={items} total={items.length + (metadata.remainingItemCount ?? 0)} route={route} logFilter={logFilter} />}</Show>;
 }
 
 function Events({ kind, object }: Shown) {
@@ -159,7 +159,7 @@ function Events({ kind, object }: Shown) {
   // Agents put the node's name into the uid field of their events.
   const fieldSelector = kind.id === "nodes" ? `involvedObject.kind=Node,involvedObject.name=${name}` : `involvedObject.uid=${uid}`;
   const path = withQuery(namespace ? `/api/v1/namespaces/${namespace}/events` : "/api/v1/events", { fieldSelector, limit: 100, "pintle.offset": 0, "pintle.order": "newest" });
-  return <Show loaded={useJson<List<ClusterEvent>>(path)}>{({ items }) => <Happenings all={items.map(ofEvent)} none="No events in the last hour. The Timeline has older ones." />}</Show>;
+  return <Show loaded={useJson<List<ClusterEvent>>(path)}>{({ items }) => <EventTable all={items.map(ofEvent)} none="No events in the last hour. The Timeline has older ones." />}</Show>;
 }
 
 function Yaml({ path }: Shown) {

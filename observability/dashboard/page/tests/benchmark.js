@@ -60,7 +60,7 @@ await within(async (browser) => {
   ];
   const times = views.map(() => []);
   for (let round = 0; round < ROUNDS; round++) {
-    for (const [at, [, place, text]] of views.entries()) times[at].push(await timed(follow(`#/${place}`), text));
+    for (const [at, [, route, text]] of views.entries()) times[at].push(await timed(follow(`#/${route}`), text));
   }
   views.forEach(([title], at) => row(title, times[at]));
   await timed(follow("#/objects?kind=pods"), views[0][2]);

@@ -3,13 +3,13 @@
 // Invariant: user input enters a query only through `quoted`. Log timestamps are nanoseconds, which only a BigInt holds
 // exactly.
 
-import { Refusal, json, withQuery } from "./api";
-import type { Place } from "./hooks";
+import { ApiError, json, withQuery } from "./api";
+import type { Route } from "./hooks";
 
 const METRICS = "/pintle/v1/prometheus/api/v1";
 const LINES = "/pintle/v1/loki/api/v1";
 /** The maximum number of lines in one response. */
-const MOST_LINES = 5000;
+const MAX_LINES = 5000;
 
 /** A time span to look back over. `step` is the resolution of its charts, in seconds. */
 export type Span = { id: string; title: string; seconds: number; step: number };
@@ -22,13 +22,13 @@ export const SPANS: Span[] = [
   { id: "2w", title: "2 weeks", seconds: 14 * 86400, step: 3600 },
 ];
 
-export const spanOf = (place: Place) => SPANS.find(({ id }) => id === place.get("span")) ?? SPANS[0]!;
+export const spanOf = (route: Route) => SPANS.find(({ id }) => id === route.get("span")) ?? SPANS[0]!;
 
 /** Whether an error means that retention is turned off. */
-export const isNotKept = (error: unknown) => error instanceof Refusal && error.code === 404;
+export const isNotRetained = (error: unknown) => error instanceof ApiError && error.code === 404;
 
 /** Returns the delay before a query is repeated, so that a tab uses at most 5% of the server's time. */
-export const restAfter = (took: number) => Math.max(3000, 20 * took);
+export const refreshDelay = (took: number) => Math.max(3000, 20 * took);
 
 export const quoted = (text: string) => JSON.stringify(text);
 
@@ -76,11 +76,11 @@ type Range = { start: bigint; end: bigint };
 export const millisecondsOf = (at: bigint) => Number(at / 1_000_000n);
 
 /** Returns the time range that the URL selects, which ends now or at its `until`. */
-export function rangeOf(place: Place): Range {
-  const until = Date.parse(place.get("until"));
+export function rangeOf(route: Route): Range {
+  const until = Date.parse(route.get("until"));
   const nanoseconds = (time: number) => BigInt(Math.max(0, time)) * 1_000_000n;
   // The servers' clocks may be ahead of the browser's.
-  return { start: nanoseconds((until || Date.now()) - 1000 * spanOf(place).seconds), end: nanoseconds(until || Date.now() + 600_000) };
+  return { start: nanoseconds((until || Date.now()) - 1000 * spanOf(route).seconds), end: nanoseconds(until || Date.now() + 600_000) };
 }
 
 /** Fetches the first `limit` lines in one direction, in that order. */
@@ -96,14 +96,14 @@ async function entries(query: string, { start, end }: Range, isForward: boolean,
  * Fetches the newest lines of the URL's span, or those next to its `before` or `after` cursor. Lines with equal
  * timestamps share a page, so that paging skips and repeats none.
  */
-export async function page(query: string, place: Place, size: number, signal: AbortSignal): Promise<Page> {
-  const [before, after] = ["before", "after"].map((name) => (/^\d{1,19}$/.test(place.get(name)) ? BigInt(place.get(name)) : undefined));
-  const [{ start, end }, isForward] = [rangeOf(place), after !== undefined];
+export async function page(query: string, route: Route, size: number, signal: AbortSignal): Promise<Page> {
+  const [before, after] = ["before", "after"].map((name) => (/^\d{1,19}$/.test(route.get(name)) ? BigInt(route.get(name)) : undefined));
+  const [{ start, end }, isForward] = [rangeOf(route), after !== undefined];
   const range = after !== undefined ? { start: after + 1n, end } : { start, end: before ?? end };
   let found = await entries(query, range, isForward, size + 1, signal);
   const beyond = found[size]?.at;
   if (beyond !== undefined) {
-    found = found[0]!.at === beyond ? await entries(query, { start: beyond, end: beyond + 1n }, isForward, MOST_LINES, signal) : found.filter(({ at }) => at !== beyond);
+    found = found[0]!.at === beyond ? await entries(query, { start: beyond, end: beyond + 1n }, isForward, MAX_LINES, signal) : found.filter(({ at }) => at !== beyond);
   }
   if (!isForward) found.reverse();
   const [hasOlder, hasNewer] = isForward ? [true, beyond !== undefined] : [beyond !== undefined, before !== undefined];
@@ -111,7 +111,7 @@ export async function page(query: string, place: Place, size: number, signal: Ab
 }
 
 /** Fetches the values of a label among the streams that match a selector. */
-export async function labelValues(label: string, query: string, place: Place, signal: AbortSignal): Promise<string[]> {
-  const { start, end } = rangeOf(place);
+export async function labelValues(label: string, query: string, route: Route, signal: AbortSignal): Promise<string[]> {
+  const { start, end } = rangeOf(route);
   return (await json<{ data?: string[] }>(withQuery(`${LINES}/label/${label}/values`, { query, start: `${start}`, end: `${end}` }), { signal })).data ?? [];
 }

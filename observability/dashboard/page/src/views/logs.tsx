@@ -4,104 +4,104 @@
 
 import { useState } from "preact/hooks";
 import { count, moment, plain } from "../format";
-import { FIRST_PAGE, type Place, amend, link, useLoad, useSettled } from "../hooks";
+import { FIRST_PAGE, type Route, updateRoute, link, useLoad, useDebounced } from "../hooks";
 import { Field, NamespaceField, Pager, Show, SpanField } from "../parts/basics";
 import { LogFrame, WIDTH } from "../parts/logs";
-import { type Entry, having, isNotKept, labelValues, literal, matchers, millisecondsOf, page, quoted, restAfter, wordsOf } from "../records";
+import { type Entry, having, isNotRetained, labelValues, literal, matchers, millisecondsOf, page, quoted, refreshDelay, wordsOf } from "../retained";
 
 const PAGE = 300;
 /** The maximum number of suggestions in a field. */
-const OFFERED = 200;
+const SUGGESTIONS = 200;
 /** Characters of context before a match, if the start of the line is truncated. */
 const LEAD = 200;
 
-const isAudit = (place: Place) => place.get("of") === "audit";
+const isAudit = (route: Route) => route.get("of") === "audit";
 
-const streams = (place: Place, labels: string[]) => `{${matchers({ job: "pods", ...Object.fromEntries(labels.map((label) => [label, place.get(label).trim()])) })}}`;
+const streams = (route: Route, labels: string[]) => `{${matchers({ job: "pods", ...Object.fromEntries(labels.map((label) => [label, route.get(label).trim()])) })}}`;
 
-function queryOf(place: Place): string {
-  const namespace = place.get("namespace").trim();
+function queryOf(route: Route): string {
+  const namespace = route.get("namespace").trim();
   const audit = `{job="audit"}${namespace && ` |= ${quoted(`"namespace":${quoted(namespace)}`)}`}`;
-  return (isAudit(place) ? audit : streams(place, ["namespace", "workload", "pod"])) + having(wordsOf(place.get("search")));
+  return (isAudit(route) ? audit : streams(route, ["namespace", "workload", "pod"])) + having(wordsOf(route.get("search")));
 }
 
 /** Matches any of the words, the longest first; nothing if there are none. */
 const anyOf = (words: string[]) => new RegExp(`(${words.toSorted((one, other) => other.length - one.length).map(literal).join("|") || "(?!)"})`, "iu");
 
-export function Kept({ place }: { place: Place }) {
-  const asked = useSettled(place);
-  const key = JSON.stringify(asked.all);
-  const loaded = useLoad(key, async (signal) => ({ ...(await page(queryOf(asked), asked, PAGE, signal)), place: asked }), restAfter);
+export function RetainedLogs({ route }: { route: Route }) {
+  const debounced = useDebounced(route);
+  const key = JSON.stringify(debounced.all);
+  const loaded = useLoad(key, async (signal) => ({ ...(await page(queryOf(debounced), debounced, PAGE, signal)), route: debounced }), refreshDelay);
   return (
     <>
       <div class="controls">
         <h1>Logs</h1>
-        <select aria-label="Logs of" value={isAudit(place) ? "audit" : ""} onChange={(event) => amend({ of: event.currentTarget.value, ...FIRST_PAGE })}>
+        <select aria-label="Logs of" value={isAudit(route) ? "audit" : ""} onChange={(event) => updateRoute({ of: event.currentTarget.value, ...FIRST_PAGE })}>
           <option value="">Containers</option>
           <option value="audit">Audit</option>
         </select>
-        <NamespaceField place={place} />
-        {!isAudit(place) && <LabelField place={place} name="workload" label="All workloads" among={streams(asked, ["namespace"])} />}
-        {!isAudit(place) && <LabelField place={place} name="pod" label="All pods" among={streams(asked, ["namespace", "workload"])} />}
-        <Field place={place} name="search" label="Words" />
+        <NamespaceField route={route} />
+        {!isAudit(route) && <LabelField route={route} name="workload" label="All workloads" among={streams(debounced, ["namespace"])} />}
+        {!isAudit(route) && <LabelField route={route} name="pod" label="All pods" among={streams(debounced, ["namespace", "workload"])} />}
+        <Field route={route} name="search" label="Words" />
       </div>
       <div class="controls">
-        <SpanField place={place} />
+        <SpanField route={route} />
         <label>
-          until <input type="datetime-local" value={place.get("until")} onChange={(event) => amend({ until: event.currentTarget.value, ...FIRST_PAGE })} />
+          until <input type="datetime-local" value={route.get("until")} onChange={(event) => updateRoute({ until: event.currentTarget.value, ...FIRST_PAGE })} />
         </label>
         {loaded.value && <Pager {...loaded.value} />}
         <span class="quiet" role="status">
           {loaded.value && (loaded.isStale ? <span class="loading">Searching …</span> : count(loaded.value.entries.length, "line"))}
         </span>
       </div>
-      {isNotKept(loaded.error) ? (
+      {isNotRetained(loaded.error) ? (
         <p class="quiet">Log retention is off. The live logs of a pod are in that pod's view.</p>
       ) : (
-        <Show loaded={loaded}>{({ entries, place }) => <Lines key={JSON.stringify(place.all)} entries={entries} place={place} />}</Show>
+        <Show loaded={loaded}>{({ entries, route }) => <Lines key={JSON.stringify(route.all)} entries={entries} route={route} />}</Show>
       )}
     </>
   );
 }
 
 /** An input for a label. It loads its suggestions when it first gets the focus. */
-function LabelField({ place, name, label, among }: { place: Place; name: string; label: string; among: string }) {
+function LabelField({ route, name, label, among }: { route: Route; name: string; label: string; among: string }) {
   const [isWanted, setWanted] = useState(false);
-  const values = useLoad([isWanted, among, place.get("span"), place.get("until")].join(), async (signal) => (isWanted ? labelValues(name, among, place, signal) : []), 60_000);
-  const offered = values.value?.filter((value) => value.includes(place.get(name))).slice(0, OFFERED);
+  const values = useLoad([isWanted, among, route.get("span"), route.get("until")].join(), async (signal) => (isWanted ? labelValues(name, among, route, signal) : []), 60_000);
+  const suggestions = values.value?.filter((value) => value.includes(route.get(name))).slice(0, SUGGESTIONS);
   return (
     <span onFocusIn={() => setWanted(true)}>
-      <Field place={place} name={name} label={label} list={name} />
-      <datalist id={name}>{offered?.map((value) => <option value={value} />)}</datalist>
+      <Field route={route} name={name} label={label} list={name} />
+      <datalist id={name}>{suggestions?.map((value) => <option value={value} />)}</datalist>
     </span>
   );
 }
 
-function Lines({ entries, place }: { entries: Entry[]; place: Place }) {
-  const words = anyOf(wordsOf(place.get("search")));
-  const Line = isAudit(place) ? AuditLine : ContainerLine;
-  const hint = isAudit(place) ? "Servers write an audit log only if they have an audit policy." : "New ones take up to 5 s to arrive.";
+function Lines({ entries, route }: { entries: Entry[]; route: Route }) {
+  const words = anyOf(wordsOf(route.get("search")));
+  const Line = isAudit(route) ? AuditLine : ContainerLine;
+  const hint = isAudit(route) ? "Servers write an audit log only if they have an audit policy." : "New ones take up to 5 s to arrive.";
   // Stable keys, so that expanded and selected lines survive a refresh.
   let same = 0;
   return (
-    <LogFrame isFromTop={place.get("after") !== ""}>
+    <LogFrame isFromTop={route.get("after") !== ""}>
       {!entries.length && <p class="quiet">No lines in this time span that you may read. {hint}</p>}
       {entries.map((entry, at) => (
-        <Line key={`${entry.at} ${(same = entries[at - 1]?.at === entry.at ? same + 1 : 0)}`} entry={entry} words={words} place={place} />
+        <Line key={`${entry.at} ${(same = entries[at - 1]?.at === entry.at ? same + 1 : 0)}`} entry={entry} words={words} route={route} />
       ))}
     </LogFrame>
   );
 }
 
-type Shown = { entry: Entry; words: RegExp; place: Place };
+type Shown = { entry: Entry; words: RegExp; route: Route };
 
-function ContainerLine({ entry: { at, labels, line }, words, place }: Shown) {
+function ContainerLine({ entry: { at, labels, line }, words, route }: Shown) {
   const { namespace, pod, container } = labels;
   // Links to the pod's lines from this one on, without the word filter.
-  const onward = link("logs", { namespace, pod, span: place.get("span"), until: place.get("until"), after: `${at - 1n}` });
+  const onward = link("logs", { namespace, pod, span: route.get("span"), until: route.get("until"), after: `${at - 1n}` });
   return (
     <div>
-      <time>{moment(millisecondsOf(at))}</time> <a href={onward}>{plain([!place.get("namespace") && namespace, pod, container].filter(Boolean).join("/"))}</a>{" "}
+      <time>{moment(millisecondsOf(at))}</time> <a href={onward}>{plain([!route.get("namespace") && namespace, pod, container].filter(Boolean).join("/"))}</a>{" "}
       <Marked text={line.replace(/\r?\n?$/, "")} words={words} />
     </div>
   );
