@@ -1,7 +1,7 @@
-//! A storage driver for one worker (CSI): its volumes are directories, or loop devices, of the machine that the tests run on. It speaks the whole
-//! protocol of the node, and tells what it was asked.
+//! A CSI driver for one node, whose volumes are directories or loop devices on the test machine. It implements the CSI
+//! node service and records the calls that it gets.
 //!
-//! It runs on the machine, not in a pod: what a worker calls `/var/lib/kubelet` is the worker's data directory.
+//! It runs on the host, not in a pod, so it maps `/var/lib/kubelet` to the node's data directory.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -22,14 +22,14 @@ use tonic::{Request, Response, Status};
 
 const KUBELET: &str = "/var/lib/kubelet";
 
-/// Cheap to clone; clones are the same driver.
+/// The driver. Clones share its state.
 #[derive(Clone)]
 pub struct Driver {
     name: String,
     node: String,
-    /// The worker's data directory.
+    /// The node's data directory.
     data: PathBuf,
-    /// Has a directory, or a link to a device, for each volume.
+    /// Contains a directory, or a link to a device, for each volume.
     volumes: PathBuf,
     asked: Arc<Mutex<Vec<String>>>,
     refuses: Arc<AtomicBool>,
@@ -41,7 +41,7 @@ fn internal(error: impl std::fmt::Display) -> Status {
 }
 
 impl Driver {
-    /// Starts a driver beside a worker; it serves until the runtime ends.
+    /// Starts a driver for a node. It serves until the runtime shuts down.
     pub fn start(name: &str, node: &str, data: &Path, volumes: &Path) -> Self {
         let driver = Self {
             name: name.to_owned(),
@@ -59,24 +59,24 @@ impl Driver {
         driver
     }
 
-    /// Puts the socket there by which the worker finds the driver.
+    /// Creates the registration socket through which the agent discovers the driver.
     pub fn announce(&self) {
         let socket = listen(&self.data.join("plugins_registry"), &format!("{}-reg.sock", self.name));
         let serving = tonic::transport::Server::builder().add_service(RegistrationServer::new(self.clone()));
         tokio::spawn(serving.serve_with_incoming(socket));
     }
 
-    /// What was asked since the last time, a word and the volume each.
+    /// Returns and clears the recorded calls, each as an operation and its volume or pod.
     pub fn asked(&self) -> Vec<String> {
         std::mem::take(&mut *self.asked.lock().expect("no panic"))
     }
 
-    /// The next volume is not unstaged when it is asked for.
+    /// Makes the next `NodeUnstageVolume` fail.
     pub fn refuse_to_unstage(&self) {
         self.refuses.store(true, Ordering::Relaxed);
     }
 
-    /// Whether volumes that are to be published get no answer.
+    /// Blocks or unblocks `NodePublishVolume`.
     pub fn hang(&self, hangs: bool) {
         self.hangs.send_replace(hangs);
     }
@@ -105,14 +105,14 @@ impl Driver {
     fn unbind(&self, path: &str) -> Result<(), Status> {
         let path = self.here(path);
         if is_mounted(&path) {
-            // Without force: whoever still uses it is a fault of the worker.
+            // Not forced: a mount that is still in use is a bug in the agent.
             umount2(&path, MntFlags::empty()).map_err(internal)?;
         }
         Ok(())
     }
 }
 
-/// Paths of sockets may have a hundred bytes only: the directory is named by its number.
+/// Binds a socket. Socket paths are limited to about 100 bytes, so the directory is named by its descriptor.
 fn listen(directory: &Path, name: &str) -> UnixListenerStream {
     fs::create_dir_all(directory).expect("a directory");
     let _ = fs::remove_file(directory.join(name));

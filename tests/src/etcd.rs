@@ -1,4 +1,5 @@
-//! One etcd of one member, real or pintle called so, with the real etcdctl as its client; ended when dropped.
+//! A single-member etcd, either the real one or pintle invoked as `etcd`, with the real etcdctl as its client. It is
+//! killed on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -7,10 +8,10 @@ use std::time::{Duration, Instant};
 use crate::{Ran, free_ports, pintle, ran, tool, tools};
 
 const DEADLINE: Duration = Duration::from_secs(30);
-/// No command of a test takes longer.
+/// The timeout of a command.
 const COMMAND_SECONDS: &str = "90";
 
-/// The directory of the real etcd and its tools, or why there is none.
+/// Returns the directory of the real etcd and its tools, or the reason why they are missing.
 pub fn real() -> Result<PathBuf, String> {
     let path = tools().join("sid/usr/bin");
     let missing = ["etcd", "etcdctl", "etcdutl"].into_iter().find(|name| !path.join(name).exists());
@@ -18,7 +19,7 @@ pub fn real() -> Result<PathBuf, String> {
         .map_or(Ok(path.clone()), |name| Err(format!("{name} is not in {}: `make setup` fetches it", path.display())))
 }
 
-/// A program without the variables of whoever runs the tests, and with a deadline.
+/// Builds a command with a timeout and without the caller's `ETCD*` environment variables.
 pub fn command(program: &Path) -> Command {
     let mut command = Command::new("timeout");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
@@ -35,7 +36,7 @@ pub struct Etcd {
     pub peer: String,
 }
 
-/// Ports chosen before the start, for data that names them.
+/// A member's directory and ports, chosen before it starts so that restored data can refer to them.
 pub struct Place {
     pub directory: PathBuf,
     pub address: String,
@@ -54,7 +55,7 @@ impl Place {
         self.directory.join("data")
     }
 
-    /// Starts `program`, which behaves as etcd because it is one or is called so, and waits until it serves.
+    /// Starts `program`, which is etcd or pintle invoked as `etcd`, and waits until it serves.
     pub fn start(self, program: &Path) -> Etcd {
         let log = std::fs::File::create(self.directory.join("log")).expect("create a log");
         let mut command = Command::new(program);
@@ -85,12 +86,12 @@ impl Place {
 }
 
 impl Etcd {
-    /// A real one.
+    /// Starts the real etcd.
     pub fn real(directory: &Path, programs: &Path) -> Self {
         Place::new(directory).start(&programs.join("etcd"))
     }
 
-    /// pintle as one.
+    /// Starts pintle as `etcd`.
     pub fn pintle(directory: &Path) -> Self {
         let place = Place::new(directory);
         let program = directory.join("etcd");
@@ -113,14 +114,14 @@ impl Etcd {
         ran(command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", self.address)).args(arguments))
     }
 
-    /// A client of its own to use the protocol with.
+    /// Opens a gRPC channel to the member.
     pub async fn channel(&self) -> tonic::transport::Channel {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", self.address)).expect("an address");
         endpoint.connect().await.expect("connect")
     }
 
     pub fn kill(&mut self) {
-        let _ = self.child.kill(); // it may have ended
+        let _ = self.child.kill(); // it may have exited
         let _ = self.child.wait();
     }
 }

@@ -1,10 +1,10 @@
-//! The Gateway API for clusters of tests, without its published definitions.
+//! The Gateway API for test clusters, with minimal CRDs instead of the published ones.
 
 use serde_json::json;
 
 use crate::Cluster;
 
-/// Defines the kinds, and waits for the class `pintle`.
+/// Installs the CRDs, and waits for the GatewayClass `pintle`.
 pub fn install(cluster: &Cluster) {
     let file = cluster.file("definitions.json", definitions().as_bytes());
     cluster.kubectl(&["apply", "-f", file.to_str().expect("path")]).ok();
@@ -15,7 +15,7 @@ pub fn install(cluster: &Cluster) {
     });
 }
 
-/// The kinds of the Gateway API, without their schemas.
+/// The Gateway API's CRDs, without their schemas.
 fn definitions() -> String {
     let kinds = [
         ("GatewayClass", "gatewayclasses", "v1", "Cluster"),
@@ -25,13 +25,13 @@ fn definitions() -> String {
     ];
     let define = |(kind, plural, version, scope): (&str, &str, &str, &str)| {
         let (group, singular) = ("gateway.networking.k8s.io", kind.to_lowercase());
-        // As there, a status says that nobody has looked at the object yet.
+        // As in the published CRDs, the status has a default until a controller has processed the object.
         let status =
             json!({ "type": "object", "default": { "conditions": [] }, "x-kubernetes-preserve-unknown-fields": true });
         let schema = json!({ "openAPIV3Schema": {
             "type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": { "status": status } } });
         let version = json!({ "name": version, "served": true, "storage": true, "schema": schema, "subresources": { "status": {} } });
-        // The group is one of Kubernetes' own.
+        // CRDs in a `k8s.io` group need this annotation.
         let approved = json!({ "api-approved.kubernetes.io": "https://github.com/kubernetes-sigs/gateway-api" });
         json!({ "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
             "metadata": { "name": format!("{plural}.{group}"), "annotations": approved },

@@ -1,7 +1,7 @@
-//! Everything that needs more than one crate: the layer test, clusters of real processes, real clients.
+//! Tests that span several crates: the layer test, clusters of real processes, and real clients.
 //!
-//! The library holds what these tests share: [`Cluster`], a local cluster of the built `pintle` with a home, kubeconfig
-//! and name of its own, which is taken down with everything it started when the test ends, however it ends.
+//! This library is their support code. [`Cluster`] is a local cluster of the built `pintle` with its own home,
+//! kubeconfig and name. It is removed, with all its processes, when the test ends or panics.
 
 pub mod driver;
 pub mod etcd;
@@ -19,7 +19,7 @@ use pintle_jepsen::writers::{self, Log};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// No command of a test takes longer; what does is killed and fails the test.
+/// The timeout of a command; one that exceeds it is killed and fails the test.
 const COMMAND_SECONDS: u64 = 90;
 
 /// The binary under test: the one that `PINTLE_BINARY` names, as `scripts/test` sets it, else that of `make build`.
@@ -34,18 +34,18 @@ pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// An empty directory that is removed at the end. By its name `scripts/run-test` finds what a killed test left.
+/// Creates a temporary directory. Its name lets `scripts/run-test` clean up after a killed test.
 pub fn home() -> TempDir {
     let prefix = format!("pintle-test-{}-", std::process::id());
     tempfile::Builder::new().prefix(&prefix).tempdir().expect("make a home")
 }
 
-/// Ports that nobody listens on and that no other caller gets.
+/// Returns unused ports that no other caller gets.
 pub fn free_ports(count: usize) -> Vec<u16> {
     ports::several(count).expect("free ports")
 }
 
-/// Where `make setup` unpacks packages, one directory for each Debian suite.
+/// Returns the directory where `make setup` unpacks packages, with a subdirectory for each Debian suite.
 pub fn tools() -> PathBuf {
     std::env::var_os("PINTLE_TOOLS").map(PathBuf::from).unwrap_or_else(|| {
         let home = PathBuf::from(std::env::var_os("HOME").expect("HOME is set"));
@@ -53,15 +53,15 @@ pub fn tools() -> PathBuf {
     })
 }
 
-/// A binary that `make setup` unpacked from a Debian suite, or why it is not there.
+/// Returns a binary that `make setup` unpacked from a Debian suite, or the reason why it is missing.
 pub fn unpacked(suite: &str, program: &str) -> Result<PathBuf, String> {
     let path = tools().join(suite).join("usr/bin").join(program);
     if path.exists() { Ok(path) } else { Err(format!("{} is missing; `make setup` fetches it", path.display())) }
 }
 
-/// A client in the version of a Debian suite.
+/// Returns a client binary in the version of a Debian suite.
 ///
-/// Without it, as on other distributions, the machine's own version stands in, and a partial skip is recorded.
+/// If it is missing, as on other distributions, returns the installed version and records a partial skip.
 pub fn tool(suite: &str, program: &str) -> PathBuf {
     unpacked(suite, program).unwrap_or_else(|missing| {
         let own = installed(program).unwrap_or_else(|| panic!("{missing}"));
@@ -84,7 +84,7 @@ pub fn can_run_containers() -> Result<(), String> {
     installed("containerd").map(drop).ok_or_else(|| "real containers need containerd; run `make setup`".to_owned())
 }
 
-/// What a command did.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Ran {
     pub code: i32,
@@ -108,7 +108,7 @@ impl Ran {
     }
 }
 
-/// As much of an output as helps in a report.
+/// Truncates output for a failure message.
 fn shorten(text: &str) -> String {
     text.chars().take(2000).collect()
 }
@@ -127,21 +127,21 @@ impl Cluster {
         cluster
     }
 
-    /// A name and a home, nothing that runs.
+    /// Creates the cluster's name and home, without starting it.
     pub fn named(name: &str) -> Self {
         let home = home();
-        // Names are part of interface names and sockets: one per process, so that tests run beside each other.
+        // The name is part of interface and socket names, so each test process needs its own.
         Self { name: format!("{name}-{}", std::process::id() % 100_000), home }
     }
 
-    /// `cluster up`, the first time or again.
+    /// Runs `cluster up`, to start or restart the cluster.
     #[track_caller]
     pub fn bring_up(&self, arguments: &[&str]) {
         let up = self.pintle(&[&["cluster", "up", "--wait", "80"], arguments].concat());
         assert_eq!(up.code, 0, "cluster up: {}\n{}", up.stderr, self.logs());
     }
 
-    /// A command with a deadline, in the cluster's home.
+    /// Builds a command that has a timeout and uses the cluster's home and kubeconfig.
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("timeout");
         command
@@ -192,13 +192,13 @@ impl Cluster {
         result(child.wait_with_output().expect("wait for kubectl"))
     }
 
-    /// Starts kubectl in the background; the caller ends it.
+    /// Starts kubectl in the background; the caller stops it.
     pub fn kubectl_background(&self, arguments: &[&str]) -> Child {
         let mut command = self.command(&tool("sid", "kubectl"));
         command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("start kubectl")
     }
 
-    /// Starts kubectl in the background; what it says can be waited for.
+    /// Starts kubectl in the background, and captures its output.
     pub fn kubectl_follow(&self, arguments: &[&str]) -> Following<'_> {
         let mut command = self.command(&tool("sid", "kubectl"));
         Following::start(self, command.args(arguments))
@@ -210,7 +210,7 @@ impl Cluster {
         self.etcdctl_as(Some((&certificate, &key)), arguments)
     }
 
-    /// Runs etcdctl with the certificate and key of somebody, or with none.
+    /// Runs etcdctl with the given client certificate and key, or with none.
     pub fn etcdctl_as(&self, identity: Option<(&Path, &Path)>, arguments: &[&str]) -> Ran {
         ran(self.etcdctl_command(identity).args(arguments))
     }
@@ -235,21 +235,21 @@ impl Cluster {
         command
     }
 
-    /// A file with `content` in the cluster's home.
+    /// Writes a file into the cluster's home, and returns its path.
     pub fn file(&self, name: &str, content: &[u8]) -> PathBuf {
         let path = self.home.path().join(name);
         std::fs::write(&path, content).expect("write a file");
         path
     }
 
-    /// Asks the API with curl as administrator, the path sent as it is: the status code, and the body.
+    /// Sends an API request with curl as administrator, without normalizing the path. Returns the status code and body.
     pub fn curl(&self, path: &str, arguments: &[&str]) -> (u16, String) {
         let (certificate, key) = self.admin_files();
         let identity = ["--cert", certificate.to_str().expect("path"), "--key", key.to_str().expect("path")];
         self.curl_as_stranger(path, &[&identity[..], arguments].concat())
     }
 
-    /// Asks the API with curl, without a certificate.
+    /// Like [`Self::curl`], but without a client certificate.
     pub fn curl_as_stranger(&self, path: &str, arguments: &[&str]) -> (u16, String) {
         let api = self.status()["api"].as_str().expect("api").to_owned();
         let ran = ran(self
@@ -277,13 +277,13 @@ impl Cluster {
         (certificate, key)
     }
 
-    /// `pintle cluster status -o json`, whatever the cluster's health.
+    /// Returns the output of `pintle cluster status -o json`, even if the cluster is unhealthy.
     pub fn status(&self) -> Value {
         let ran = self.pintle(&["cluster", "status", "-o", "json"]);
         serde_json::from_str(&ran.stdout).unwrap_or_else(|error| panic!("status: {error}: {ran:?}"))
     }
 
-    /// The leader's name; waits for one.
+    /// Waits for a leader, and returns its name.
     pub fn leader(&self) -> String {
         self.until("a leader", 20, || {
             let status = self.status();
@@ -293,7 +293,7 @@ impl Cluster {
         })
     }
 
-    /// Asks `check` again and again until it has an answer.
+    /// Polls `check` until it returns a value. Panics after `seconds`.
     #[track_caller]
     pub fn until<T>(&self, what: &str, seconds: u64, mut check: impl FnMut() -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(seconds);
@@ -307,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until an object such as `service/web` has something at a JSONPath, and returns it word by word.
+    /// Waits until an object such as `service/web` has a value at a JSONPath, and returns it split at spaces.
     #[track_caller]
     pub fn fields(&self, object: &str, path: &str) -> Vec<String> {
         self.until(&format!("{object} has {path}"), 40, || {
@@ -316,7 +316,7 @@ impl Cluster {
         })
     }
 
-    /// Runs a program in the network of a worker.
+    /// Runs a command in a node's network namespace.
     pub fn on_worker(&self, worker: &str, program: &[&str]) -> Ran {
         let state = self.state();
         let agent = state["agents"].as_array().expect("agents").iter().find(|agent| agent["name"] == worker);
@@ -325,26 +325,26 @@ impl Cluster {
         ran(self.command(Path::new("nsenter")).arg(entered).arg("--").args(program))
     }
 
-    /// Everything a member has logged.
+    /// Returns the whole log of a server or agent.
     pub fn log(&self, member: &str) -> String {
         let path = self.home.path().join(&self.name).join(member).join("log");
         String::from_utf8_lossy(&std::fs::read(&path).expect("read a log")).into_owned()
     }
 
-    /// What `up` remembered of the cluster.
+    /// Returns the `cluster.json` that `cluster up` saved.
     pub fn state(&self) -> Value {
         let text = std::fs::read(self.path("cluster.json")).expect("read the state");
         serde_json::from_slice(&text).expect("the state is JSON")
     }
 
-    /// A file of the cluster.
+    /// Returns the path of a file in the cluster's directory.
     pub fn path(&self, file: &str) -> PathBuf {
         self.home.path().join(&self.name).join(file)
     }
 
-    /// The cluster for the parts of fault injection.
+    /// Returns a handle to this cluster for `pintle-jepsen`.
     pub fn as_user(&self) -> pintle_jepsen::cluster::Cluster {
-        // Several tests of one process may be first.
+        // Fails harmlessly if another test of this process has already installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();
         pintle_jepsen::cluster::Cluster {
             pintle: pintle(),
@@ -353,14 +353,15 @@ impl Cluster {
         }
     }
 
-    /// A client of the cluster, its connection kept by `group`.
+    /// Connects an API client, whose connection task runs in `group`.
     pub async fn client(&self, group: &Group) -> kube::Client {
         self.as_user().client(group).await.expect("a client of the cluster")
     }
 
-    /// Clients that create objects in `default`, `per_second` all together, each repeated until it is acknowledged.
+    /// Starts clients that create objects in `default`, at a total rate of `per_second`. Each write is retried until it
+    /// is acknowledged.
     ///
-    /// To be called inside a tokio runtime, not by one of its tasks.
+    /// Call this inside a tokio runtime, but not from one of its tasks.
     pub fn write(&self, clients: u32, per_second: u32, group: &Group) -> Log {
         let (log, handle) = (Log::default(), tokio::runtime::Handle::current());
         for number in 0..clients {
@@ -371,7 +372,7 @@ impl Cluster {
         log
     }
 
-    /// Every process of the cluster with its pid, by name.
+    /// Returns the name and PID of every server and agent.
     pub fn pids(&self) -> Vec<(String, i64)> {
         let status = self.status();
         let members = ["servers", "agents"].into_iter().flat_map(|kind| status[kind].as_array().cloned());
@@ -379,7 +380,7 @@ impl Cluster {
         members.flatten().filter_map(|member| pid(&member)).collect()
     }
 
-    /// The end of every process's log, for a failed test's report.
+    /// Returns the tail of every process's log, for a failure message.
     pub fn logs(&self) -> String {
         let mut text = String::new();
         let members = std::fs::read_dir(self.home.path().join(&self.name)).into_iter().flatten().filter_map(Result::ok);
@@ -401,7 +402,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A command in the background. It ends with this value.
+/// A background command whose output is captured. It is terminated on drop.
 pub struct Following<'a> {
     cluster: &'a Cluster,
     child: Child,
@@ -409,7 +410,7 @@ pub struct Following<'a> {
 }
 
 impl<'a> Following<'a> {
-    /// Starts a command that [`Cluster::command`] made; both its outputs are kept.
+    /// Starts a command from [`Cluster::command`], and captures its standard output and standard error.
     pub fn start(cluster: &'a Cluster, command: &mut Command) -> Self {
         let output = tempfile::NamedTempFile::new_in(cluster.home.path()).expect("make a file");
         // Both handles append, so that neither stream writes over the other.
@@ -422,12 +423,12 @@ impl<'a> Following<'a> {
         Self { cluster, child, output }
     }
 
-    /// Everything it has said.
+    /// Returns the output so far.
     pub fn said(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.output.path()).expect("read the output")).into_owned()
     }
 
-    /// Waits until it has said `what`.
+    /// Waits until the output contains `what`.
     #[track_caller]
     pub fn until_says(&self, what: &str, seconds: u64) {
         let deadline = Instant::now() + Duration::from_secs(seconds);
@@ -441,24 +442,24 @@ impl<'a> Following<'a> {
 
 impl Drop for Following<'_> {
     fn drop(&mut self) {
-        // `timeout` hands this signal on to the command; killed itself, it would leave it behind.
+        // `timeout` forwards SIGTERM to the command. SIGKILL would leave the command running.
         let pid = i32::try_from(self.child.id()).expect("a pid");
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM);
         let _ = self.child.wait();
     }
 }
 
-/// A process that does not outlive the test.
+/// A child process that is killed on drop.
 pub struct Killed(pub Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        let _ = self.0.kill(); // it has mostly ended by itself
+        let _ = self.0.kill(); // it has usually exited already
         let _ = self.0.wait();
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub fn ran(command: &mut Command) -> Ran {
     result(command.output().unwrap_or_else(|error| panic!("run {command:?}: {error}")))
 }

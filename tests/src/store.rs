@@ -1,4 +1,5 @@
-//! Members of a store of their own, run as `etcd` with etcd's flags and used by the real etcdctl; ended and removed when dropped.
+//! A standalone store, run as `etcd` with etcd's flags and accessed with the real etcdctl. Its members are killed and
+//! their data is removed on drop.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -11,15 +12,15 @@ use tempfile::TempDir;
 
 use crate::{Ran, free_ports, home, pintle, ran, tool};
 
-/// Everything a test waits for must have come by then.
+/// The timeout of every wait.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 pub struct Store {
     pub home: TempDir,
     pub members: Vec<Member>,
-    /// The first so many found the cluster, the others are added.
+    /// The number of initial members; the others are added later.
     pub founders: usize,
-    /// What is run: `pintle` called `etcd`, unless it is replaced by another etcd.
+    /// The binary to run: `pintle` invoked as `etcd`, unless a test replaces it with a real etcd.
     pub program: PathBuf,
 }
 
@@ -45,7 +46,7 @@ impl Store {
         Self { founders: members.len(), members, program: home.path().join("etcd"), home }
     }
 
-    /// One founder, and others that are added.
+    /// Creates a store with one initial member; the others are added later.
     pub fn growing(members: usize) -> Self {
         let mut store = Self::new(members);
         store.founders = 1;
@@ -82,7 +83,7 @@ impl Store {
         self.start_in(at, more, &[]);
     }
 
-    /// With these variables.
+    /// Starts a member with additional environment variables.
     pub fn start_in(&mut self, at: usize, more: &[&str], variables: &[(&str, &str)]) {
         let log = std::fs::File::options()
             .create(true)
@@ -109,7 +110,7 @@ impl Store {
         }
     }
 
-    /// The process of a member that runs.
+    /// Returns the PID of a running member.
     pub fn pid(&self, at: usize) -> u32 {
         self.members[at].child.as_ref().expect("it runs").id()
     }
@@ -118,7 +119,7 @@ impl Store {
         kill(Pid::from_raw(i32::try_from(self.pid(at)).expect("a pid")), signal).expect("signal a member");
     }
 
-    /// Waits until the member ended; its exit code.
+    /// Waits until the member has exited, and returns its exit code.
     pub fn ended(&mut self, at: usize) -> Option<i32> {
         let mut child = self.members[at].child.take().expect("it runs");
         let began = Instant::now();
@@ -141,14 +142,14 @@ impl Store {
         }
     }
 
-    /// The exit code of a member that ended by itself, or `None` while it runs. What was killed has no code.
+    /// Returns `None` while the member runs, and then its exit code, which is absent if it was killed.
     pub fn has_ended(&mut self, at: usize) -> Option<Option<i32>> {
         let status = self.members[at].child.as_mut()?.try_wait().expect("wait for a member")?;
         self.members[at].child = None;
         Some(status.code())
     }
 
-    /// The same for what changes the store.
+    /// Like [`Self::until`], for a condition that needs mutable access.
     #[track_caller]
     pub fn until_mut(&mut self, what: &str, mut test: impl FnMut(&mut Self) -> bool) {
         let began = Instant::now();
@@ -171,7 +172,7 @@ impl Store {
         self.etcdctl_of(&all, arguments)
     }
 
-    /// Makes the user `root`, with the password `secret`; from now on users are asked for.
+    /// Creates the user `root` with the password `secret`, and enables authentication.
     #[track_caller]
     pub fn ask_for_root(&self) {
         for arguments in [
@@ -194,7 +195,7 @@ impl Store {
         serde_json::from_str(&text).expect("JSON")
     }
 
-    /// Which member leads.
+    /// Returns the index of the leader.
     pub fn leader(&self) -> usize {
         let status = self.json(&["endpoint", "status"]);
         let leads = |one: &Value| one["Status"]["leader"] == one["Status"]["header"]["member_id"];
@@ -206,11 +207,11 @@ impl Store {
 }
 
 impl Store {
-    /// Ends all members at once, whatever they are at.
+    /// Kills all members with SIGKILL.
     pub fn kill_all(&mut self) {
         for member in &mut self.members {
             if let Some(child) = &mut member.child {
-                let _ = child.kill(); // it may have ended by itself
+                let _ = child.kill(); // it may have exited
                 let _ = child.wait();
             }
             member.child = None;

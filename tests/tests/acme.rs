@@ -1,4 +1,5 @@
-//! Certificates by ACME from Pebble, the authority that Let's Encrypt publishes for tests. It checks hosts at the cluster's addresses, as the real one does.
+//! ACME certificates from Pebble, the test CA of Let's Encrypt. Like the real CA, it validates hosts at the cluster's
+//! addresses.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -24,13 +25,13 @@ fn curl() -> Command {
     curl
 }
 
-/// The authority, with a name server that knows only the hosts that it is told.
+/// The CA, with a DNS server that resolves only the hosts that the test adds.
 struct Pebble {
     _processes: [Killed; 2],
     /// For the servers' configuration.
     setting: String,
     names: String,
-    /// What it signs with.
+    /// The CA's root certificate.
     root: PathBuf,
 }
 
@@ -59,7 +60,7 @@ impl Pebble {
         pebble
             .args(["-strict", "-dnsserver", &dns, "-config"])
             .arg(cluster.file("pebble.json", config.to_string().as_bytes()));
-        // Otherwise it waits, and refuses good requests, at random.
+        // Otherwise Pebble adds random delays and rejects valid nonces.
         pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
         let processes = [resolver, pebble].map(|mut command| Killed(command.spawn().expect("it starts")));
         let root = cluster.until("the authority serves", 60, || {
@@ -80,7 +81,7 @@ impl Pebble {
         ran(curl().args(["-f", "-d", &record, &format!("http://{}/add-a", self.names)])).ok();
     }
 
-    /// Whether `host` is served at `address` with a certificate from here.
+    /// Whether `host` is served at `address` with a certificate from this CA.
     fn vouches(&self, host: &str, address: &str) -> Option<()> {
         let asked = ["--resolve", &format!("{host}:443:{address}"), &format!("https://{host}/"), "--cacert"];
         (ran(curl().args(asked).arg(&self.root)).code == 0).then_some(())
@@ -125,7 +126,7 @@ fn ingresses_and_gateways_get_certificates_that_clients_trust() {
     }
     want();
     for (host, address) in sites {
-        // Time for a second order: on a busy machine an agent may hear of a challenge too late.
+        // Allows for a second order: on a busy machine an agent may get a challenge too late.
         cluster.until(host, 120, || pebble.vouches(host, address));
     }
 

@@ -1,4 +1,4 @@
-//! The address of a load balancer with real containers: reached from outside, and still there when the worker that had it is gone.
+//! A LoadBalancer address with real containers: it is reachable from outside, and fails over when its node dies.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,11 +8,11 @@ use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers, gateways, root};
 use serde_json::json;
 
-/// Longest time without an answer. It is a second and a half where nobody takes the processor away, and the servers, which have nothing to do
-/// with it, would need more than eight.
+/// The longest allowed outage. Failover takes 1.5 s on an idle machine. It does not involve the servers, which would
+/// need more than 8 s.
 const MOVED: Duration = Duration::from_secs(7);
 
-/// The name of the pod that answers at `address`.
+/// The name of the pod that responds at `address`.
 fn answer(address: &str) -> Option<String> {
     let url = format!("http://{address}");
     let output = Command::new("curl").args(["-s", "--max-time", "0.3", &url]).output().expect("curl runs");
@@ -49,7 +49,7 @@ impl Site {
         Self { address, certificate }
     }
 
-    /// The name of the pod that answers; with TLS only if the certificate is right.
+    /// The name of the pod that responds; with TLS, only if the certificate is valid.
     fn answer(&self, scheme: &str) -> Option<String> {
         self.ask(&self.address, scheme, "/", &[])
     }
@@ -103,10 +103,10 @@ fn an_address_outlives_its_worker() {
         Some(cluster.kubectl(&["get", "service", "outside", "-o", status]).ok()).filter(|address| !address.is_empty())
     });
     cluster.until("it answers", 20, || answer(&address));
-    // 10.199.N.220 is of the cluster whose workers are in the namespaces pintleN-w1 and pintleN-w2.
+    // 10.199.N.220 belongs to the cluster whose nodes are in the namespaces pintleN-w1 and pintleN-w2.
     let network = address.split('.').nth(2).expect("an address");
     let holds = |worker: &u8| ip(&["-n", &format!("pintle{network}-w{worker}"), "address"]).contains(&address);
-    // A worker that had no processor for a second was taken for dead.
+    // A node that got no CPU for a second may have been considered dead.
     let holder = cluster.until("one worker has it", 20, || match [1, 2].map(|worker: u8| holds(&worker)) {
         [true, false] => Some(1),
         [false, true] => Some(2),

@@ -1,5 +1,5 @@
-//! `pintle bench store`, small, against a real etcd: every kind of row gives figures of both systems, and nothing is left behind.
-//! No figure is judged here.
+//! A small run of `pintle bench store` against a real etcd: every kind of row has results for both systems, and nothing
+//! is left behind. Performance is not asserted.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -24,7 +24,7 @@ fn real() -> Option<PathBuf> {
     }
 }
 
-/// Processes with something of `directory` in their command line.
+/// Processes whose command line mentions `directory`.
 fn running(directory: &Path) -> Vec<String> {
     let directory = directory.display().to_string();
     let lines = std::fs::read_dir("/proc").expect("read /proc").flatten().filter_map(|entry| {
@@ -70,7 +70,7 @@ fn every_row_has_figures_of_both_and_the_documents_are_written() {
         let figure = |name: &str| row[system][name].as_f64().expect("a figure");
         assert!(figure("per_second") > 0.0 && figure("p50_ms") > 0.0 && figure("p50_ms") <= figure("p999_ms"), "{row}");
         assert!(figure("memory_mb") > 0.0 && figure("disk_mb") > 0.0, "{row}");
-        // Whoever acknowledges writes has them on disk.
+        // A system that acknowledges writes must sync them.
         assert!(row["row"] != "put" || figure("fsyncs_per_second") > 0.0, "{row}");
     }
     let databases = json["databases"].as_array().expect("databases");
@@ -89,7 +89,7 @@ fn every_row_has_figures_of_both_and_the_documents_are_written() {
     assert_eq!(read("svg").matches("<rect").count(), verdicts.len());
 }
 
-/// A benchmark that is ended with the test.
+/// A benchmark process that is killed on drop.
 struct Bench(Child);
 
 impl Drop for Bench {
@@ -102,7 +102,7 @@ impl Drop for Bench {
 #[test]
 fn interrupted_it_ends_its_members_and_removes_their_data() {
     let Some(etcd) = real() else { return };
-    // In the middle of the first system, and of the second.
+    // Interrupts the run during the first system, and during the second.
     for system in ["pintle", "etcd"] {
         let data = home();
         let mut command = Command::new(pintle());

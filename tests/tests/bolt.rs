@@ -1,4 +1,5 @@
-//! Files of bbolt, held against the real etcd: its snapshots are read here, and what is written here serves there.
+//! bbolt files, checked against the real etcd: pintle reads its snapshots, and etcd serves the files that pintle
+//! writes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 
 type Buckets = BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>>;
 
-/// What etcd's own database has.
+/// The buckets of etcd's database.
 const BUCKETS: [&str; 10] =
     ["alarm", "auth", "authRoles", "authUsers", "cluster", "key", "lease", "members", "members_removed", "meta"];
 
@@ -56,7 +57,7 @@ fn status(programs: &Path, path: &Path) -> Value {
     serde_json::from_str(&told).unwrap_or_else(|error| panic!("status: {error}: {told}"))
 }
 
-/// etcd's hash of all that a file holds, and how many items that is.
+/// etcd's hash of a file's contents, and the number of items.
 fn hash(buckets: &Buckets) -> (u32, usize) {
     let mut sum = 0;
     for (name, items) in buckets {
@@ -124,7 +125,7 @@ fn a_snapshot_of_a_real_etcd_is_read_whole() {
     assert_eq!(read(&Bolt::open(&database).expect("a database"))["key"], buckets["key"]);
 }
 
-/// Keys of which each has a value of another length.
+/// Puts keys whose values all differ in length.
 fn fill(etcd: &Etcd, count: usize) {
     use pintle_proto::etcdserverpb::PutRequest;
     use pintle_proto::etcdserverpb::kv_client::KvClient;
@@ -138,12 +139,12 @@ fn fill(etcd: &Etcd, count: usize) {
     });
 }
 
-/// Of the value of a key: most share a page with others, some of them do not fit well.
+/// The length of a key's value: most share a page with others, and some barely fit.
 fn length(n: i64) -> usize {
     usize::try_from(n % 400 + i64::from(n % 5 == 0) * 2000).expect("a length")
 }
 
-/// What an etcd would have after some writes and deletions: its revision is the second.
+/// Returns the buckets that etcd would have after some puts and deletes, and their revision.
 fn made(keys: i64) -> (Buckets, i64) {
     let mut buckets: Buckets = BUCKETS.iter().map(|name| ((*name).to_owned(), BTreeMap::new())).collect();
     let key = buckets.get_mut("key").expect("a bucket");
@@ -210,7 +211,7 @@ fn what_is_written_here_is_a_snapshot_to_etcdutl_and_serves_in_a_real_etcd() {
         let values = etcd.ctl(&["get", "k/", "--prefix", "--print-value-only"]).ok();
         let wanted: usize = (0..keys).map(|n| length(n) + 1).sum();
         assert_eq!(values.len(), wanted);
-        // It goes on from there: pages that were written here are taken apart by bbolt.
+        // etcd keeps writing, so bbolt splits pages that pintle wrote.
         for n in 0..40 {
             etcd.ctl(&["put", &format!("after/{n}"), "1"]).ok();
         }

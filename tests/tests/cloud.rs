@@ -1,5 +1,5 @@
-//! A worker in a cloud: it registers as its configuration says, takes no pods before a cloud controller manager has completed its Node, and leaves the
-//! addresses that this one names. The test does the manager's writes.
+//! A node with an external cloud provider: it registers as configured, gets no pods until a cloud controller manager
+//! has initialized its Node, and keeps the addresses that the manager sets. The test makes the manager's writes.
 
 use pintle_tests::{Cluster, Following, pintle};
 use serde_json::{Value, json};

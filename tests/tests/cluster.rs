@@ -1,5 +1,5 @@
-//! `pintle cluster` and the small commands, as a user meets them: what is repeated changes nothing, what is kept comes back,
-//! what was added to the user's files goes again, and every failure has its exit code.
+//! `pintle cluster` and the small commands: they are idempotent, retained data survives a restart, additions to the
+//! user's files are removed again, and every failure has its exit code.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,7 +16,7 @@ const NOT_FOUND: i32 = 3;
 const CONFLICT: i32 = 4;
 const UNHEALTHY: i32 = 5;
 
-/// What the user had before: a context of some other cluster.
+/// The user's existing kubeconfig, with a context of another cluster.
 const OTHERS: &str = "\
 apiVersion: v1
 kind: Config
@@ -37,7 +37,7 @@ fn step(name: &str) {
     println!("step: {name}");
 }
 
-/// The command failed as it should: with this code, and with one sentence that says `what`.
+/// Asserts that the command failed with this code and a one-sentence message that contains `what`.
 #[track_caller]
 fn fails(ran: Ran, code: i32, what: &str) {
     assert_eq!(ran.code, code, "{ran:?}");
@@ -107,7 +107,7 @@ fn role(cluster: &Cluster, member: &str) -> String {
     server.expect("a member")["role"].as_str().expect("a role").to_owned()
 }
 
-/// A server that does not lead.
+/// A server that is not the leader.
 fn follower(cluster: &Cluster) -> String {
     let leader = cluster.leader();
     ["s1", "s2", "s3"].into_iter().find(|name| *name != leader).expect("a follower").to_owned()
@@ -134,7 +134,7 @@ fn all_workers_are_ready(cluster: &Cluster) -> bool {
     cluster.kubectl(&["get", "nodes", "-o", path]).ok() == "True True"
 }
 
-/// When each worker renewed its Lease last.
+/// The last renewal time of each node's Lease.
 fn renewals(cluster: &Cluster) -> Vec<String> {
     let path = "jsonpath={.items[*].spec.renewTime}";
     let times = cluster.kubectl(&["get", "leases", "-n", "kube-node-lease", "-o", path]).ok();
@@ -154,7 +154,7 @@ fn the_leader_is_frozen(cluster: &Cluster) {
     cluster.until("a write is taken", 15, || {
         (cluster.kubectl_with(&["apply", "-f", "-"], &manifest).code == 0).then_some(())
     });
-    // A worker with a session renews its Lease every 10 seconds; twice, so that both signs came through a living server.
+    // A connected node renews its Lease every 10 s. Waits twice, so that the heartbeats went through a live server.
     for _ in 0..2 {
         let before = renewals(cluster);
         cluster.until("every worker gives a sign of life", 15, || {

@@ -1,4 +1,5 @@
-//! A slice of the official conformance suite of Kubernetes: the tests that judge the API more than they wait for containers.
+//! A subset of the Kubernetes conformance suite: the tests that mostly exercise the API rather than wait for
+//! containers.
 //!
 //! The suite takes half an hour to build, so it runs only where `make conformance` has built it.
 
@@ -7,9 +8,9 @@ use std::process::Command;
 use pintle_base::testing::skip;
 use pintle_tests::{can_run_containers, home, pintle, ran, root, tools};
 
-/// Areas whose tests mostly ask the API.
+/// The areas whose tests mostly use the API.
 const FOCUS: &str = r"\[sig-(api-machinery|auth|architecture|instrumentation)\].*\[Conformance\]";
-/// In seconds, on a slow machine too.
+/// The timeout in seconds, long enough for a slow machine.
 const DEADLINE: &str = "1200";
 
 #[test]

@@ -1,4 +1,5 @@
-//! Volumes of a storage driver with real containers: attached, staged and published once for each that needs it, and taken back in the same way.
+//! CSI volumes with real containers: they are attached, staged and published once for each user, and released in the
+//! same way.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,7 +12,7 @@ use tempfile::TempDir;
 
 const DRIVER: &str = "disks.example";
 
-/// A cluster with the driver on both workers, and what the driver's own controllers would do.
+/// A cluster with the driver on both nodes. The test stands in for the driver's controllers.
 struct World {
     cluster: Cluster,
     drivers: Vec<Driver>,
@@ -53,7 +54,7 @@ impl World {
         self.cluster.kubectl_with(&["apply", "-f", "-"], &object.to_string()).ok();
     }
 
-    /// A volume that somebody made for the driver, and a claim that has it.
+    /// Creates a static PV of the driver, and a PVC that is bound to it.
     fn claim(&self, name: &str, mode: &str) {
         let csi = json!({"driver": DRIVER, "volumeHandle": name, "volumeAttributes": {"a": "b"},
             "nodeStageSecretRef": {"namespace": "kube-public", "name": "disks"}});
@@ -258,7 +259,7 @@ fn read(path: &Path) -> Vec<u8> {
     std::fs::read(path).unwrap_or_default()
 }
 
-/// A loop device, given back when the test ends.
+/// A loop device, detached on drop.
 struct Loop(PathBuf);
 
 impl Drop for Loop {

@@ -1,4 +1,5 @@
-//! The page in a real browser, against three servers and two workers with real containers. The journeys are in `observability/dashboard/page/tests/journeys.js`.
+//! The dashboard in a real browser, against three servers and two nodes with real containers. The scenarios are in
+//! `observability/dashboard/page/tests/journeys.js`.
 
 use std::fs;
 use std::process::Command;
@@ -6,10 +7,10 @@ use std::process::Command;
 use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers, pintle, ran, root, tool};
 
-/// In seconds, on a slow machine too.
+/// The timeout in seconds, long enough for a slow machine.
 const DEADLINE: &str = "600";
 
-/// Servers measure and raise alerts sooner than usual. `cluster up` adds what it decides, its names among `tls-names` too.
+/// Shorter scrape and alert intervals. `cluster up` adds its own settings, including its names in `tls-names`.
 const SETTINGS: &str = "tls-names: []\nrecords: {interval: 2s}\nalerts: {after: 2s}\n";
 const AUDIT_POLICY: &str = "\
 apiVersion: audit.k8s.io/v1

@@ -1,4 +1,5 @@
-//! Devices of a plugin with real containers: counted, given to one pod at a time, and still known after the agent has started again.
+//! A device plugin with real containers: devices are counted, allocated to one pod at a time, and the allocations
+//! survive an agent restart.
 
 use std::collections::HashMap;
 use std::os::fd::AsRawFd;
@@ -18,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 const RESOURCE: &str = "example.com/probe";
 
-/// Looks after devices that are all `/dev/null`.
+/// A device plugin whose devices are all `/dev/null`.
 struct Plugin(watch::Receiver<Vec<(&'static str, bool)>>);
 
 type Devices = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<api::ListAndWatchResponse, Status>> + Send>>;
@@ -78,7 +79,7 @@ impl DevicePlugin for Plugin {
     }
 }
 
-/// Paths of sockets may have a hundred bytes only: the directory is named by its number.
+/// Socket paths are limited to about 100 bytes, so the directory is named by its descriptor.
 fn short(directory: &Path, name: &str) -> (std::fs::File, PathBuf) {
     let opened = std::fs::File::open(directory).expect("opened");
     let path = format!("/proc/self/fd/{}/{name}", opened.as_raw_fd());

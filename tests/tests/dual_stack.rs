@@ -1,4 +1,4 @@
-//! A cluster with addresses of both families, and real containers: what works by IPv4 works by IPv6.
+//! A dual-stack cluster with real containers: whatever works over IPv4 also works over IPv6.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -7,7 +7,8 @@ use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers, gateways, ran};
 use serde_json::json;
 
-/// Longest time without an answer on a busy machine. A neighbour that is not told of the move asks again after more than fifteen seconds.
+/// The longest allowed outage on a busy machine. A neighbour that misses the advertisement of the move needs more than
+/// 15 s to resolve the address again.
 const MOVED: Duration = Duration::from_secs(7);
 
 const WAYS_IN: &str = r#"
@@ -55,7 +56,7 @@ fn pod(name: &str, node: &str) -> String {
     .to_string()
 }
 
-/// Whether this machine gets an answer with `status` at an IPv6 address.
+/// Whether this machine gets a response with `status` from an IPv6 address.
 fn answers(address: &str, port: &str, status: &str) -> Option<()> {
     let mut curl = Command::new("curl");
     curl.args(["-sg", "--noproxy", "*", "--max-time", "0.5", "-o", "/dev/null", "-w", "%{http_code}"]);
@@ -97,7 +98,7 @@ fn pods_and_services_have_addresses_of_both_families() {
         (&worker, &field("service/all", ".spec.healthCheckNodePort"), "200"),
         (&field("service/web", ".status.loadBalancer.ingress[1].ip"), "80", "200"),
         (&field("ingress/web", ".status.loadBalancer.ingress[1].ip"), "80", "200"),
-        // It has no route, and is not taken for the Ingress.
+        // The Gateway has no route, and must not be mistaken for the Ingress.
         (&field("gateway/web", ".status.addresses[1].value"), "80", "404"),
     ] {
         cluster.until(&format!("{address} answers at {port}"), 30, || answers(address, port, status));

@@ -1,4 +1,4 @@
-//! Objects that ask for something pintle cannot provide are not acted on, and their authors learn why.
+//! Objects that request something pintle cannot provide are not acted on, and their authors are told why.
 
 use pintle_tests::{Cluster, Ran};
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! The leader is killed in the middle of a rollout while clients write: nothing acknowledged is lost, no pod is lost or
-//! doubled, and the watches of kubectl and of the agents go on where they were.
+//! The leader is killed during a rollout while clients write: no acknowledged write is lost, no pod is lost or
+//! duplicated, and the watches of kubectl and of the agents resume.
 
 use std::process::Child;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ fn a_rollout_under_load_survives_its_leader() {
     let slowly = r#"{"spec":{"minReadySeconds":2,"template":{"metadata":{"annotations":{"version":"2"}}}}}"#;
     cluster.kubectl(&["patch", "deployment", "web", "-p", slowly]).ok();
     let watchers: Vec<Child> = (0..3).map(|_| rollout_status(&cluster)).collect();
-    // client-go lists anew after a watch that lasted less than a second; these have lasted two when a new pod counts.
+    // client-go relists after a watch that lasted less than a second. These have lasted two once a new pod is
+    // available.
     cluster.until("the rollout is half done", 30, || (available(&cluster) > 0).then_some(()));
     let listed = [cluster.log("w1"), cluster.log("w2")].map(|log| log.matches("\"listing\"").count());
     assert!(listed.iter().all(|count| *count > 0), "agents tell when they list");
@@ -69,7 +70,7 @@ fn a_rollout_under_load_survives_its_leader() {
     assert_eq!(lost.expect("list"), Vec::<String>::new(), "acknowledged writes");
 }
 
-/// The most pods of the example that were there at one time, those that end left out.
+/// Tracks the peak number of the example's pods, not counting terminating ones.
 fn most_pods(cluster: &Cluster, group: &Group) -> Arc<AtomicUsize> {
     let handle = tokio::runtime::Handle::current();
     let client = handle.block_on(cluster.client(group));
@@ -85,7 +86,7 @@ fn most_pods(cluster: &Cluster, group: &Group) -> Arc<AtomicUsize> {
     most
 }
 
-/// Pods of the new template that count: ready for two seconds.
+/// The available pods of the new template: those that have been ready for two seconds.
 fn available(cluster: &Cluster) -> usize {
     let list = cluster.kubectl(&["get", "replicasets", "-l", "app=web", "-o", "json"]).ok();
     let list: Value = serde_json::from_str(&list).expect("replica sets are JSON");
@@ -95,7 +96,7 @@ fn available(cluster: &Cluster) -> usize {
         .map_or(0, |count| usize::try_from(count).expect("small"))
 }
 
-/// kubectl that follows the rollout. The balancer deals connections out in turn, so one of three watches the leader.
+/// Starts `kubectl rollout status`. The load balancer is round-robin, so one of three watches the leader.
 fn rollout_status(cluster: &Cluster) -> Child {
     cluster.kubectl_background(&["rollout", "status", "deployment/web", "--timeout=80s", "-v=6"])
 }

@@ -1,4 +1,5 @@
-//! Incidents of etcd's that need several real members, and clocks that jump; the others, and the list of all, are in `store/src/tests/incidents`.
+//! Regression tests for etcd incidents that need several real members or clock jumps. The others, and the full list,
+//! are in `store/src/tests/incidents`.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use pintle_tests::store::Store;
 use serde_json::Value;
 use tonic::transport::Channel;
 
-/// Times a leader is frozen.
+/// How often the leader is frozen.
 const ROUNDS: i64 = 6;
 const READERS: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -32,7 +33,7 @@ async fn read(kv: &mut KvClient<Channel>) -> Option<i64> {
     Some(value.parse().expect("a number"))
 }
 
-/// Puts `value` by any of these members, as often as it takes.
+/// Puts `value` through any of these members, retrying until it succeeds.
 async fn write(store: &Store, members: &[usize], value: i64) {
     let mut clients: Vec<KvClient<Channel>> = members.iter().map(|at| client(store, *at)).collect();
     let put = || PutRequest {
@@ -52,7 +53,7 @@ async fn write(store: &Store, members: &[usize], value: i64) {
     }
 }
 
-/// Moves the wall clock of a member by so many seconds; the file that says so.
+/// Offsets a member's wall clock, and returns the file that holds the offset.
 fn set_clock(store: &Store, at: usize, seconds: i64) -> String {
     let file = store.home.path().join(format!("clock{at}"));
     std::fs::write(&file, seconds.to_string()).expect("set a clock");
@@ -70,7 +71,7 @@ fn start_with_a_clock(store: &mut Store, at: usize, seconds: i64) {
     store.start_in(at, &[], &[("LD_PRELOAD", &library), ("WALL_CLOCK", &file)]);
 }
 
-/// Reads as root with a token that another member gave.
+/// Reads as root, with a token that another member issued.
 async fn read_with(kv: &mut KvClient<Channel>, token: &str) -> Result<i64, tonic::Status> {
     let mut request =
         tonic::Request::new(RangeRequest { key: Bytes::from_static(b"counter"), ..RangeRequest::default() });
@@ -78,8 +79,7 @@ async fn read_with(kv: &mut KvClient<Channel>, token: &str) -> Result<i64, tonic
     kv.range(request).await.map(|answer| answer.into_inner().count)
 }
 
-/// Leases, logins and the order of things are no matter of what the clocks on the walls say, neither where they differ by hours nor where
-/// they jump.
+/// Leases, authentication and ordering do not depend on wall clocks, even if these differ by hours or jump.
 #[test]
 fn clocks_that_differ_by_hours_and_jump_end_no_lease_and_no_login() {
     const HOUR: i64 = 3600;
@@ -120,16 +120,16 @@ fn clocks_that_differ_by_hours_and_jump_end_no_lease_and_no_login() {
     assert!(left.contains("granted with TTL(600s)"), "{left}");
 }
 
-/// A leader of etcd that was frozen, and woke when others had long gone on without it, answered reads from the time of its sleep with what a
-/// round of before had confirmed. Here a round serves only reads that were there when it began, so its confirmation is younger than they are.
-/// Reads go on at the frozen leader all the time; none may be older than what was acknowledged before it was asked for.
+/// A frozen etcd leader that resumed after it had been replaced served stale reads, confirmed by an earlier ReadIndex
+/// round. In pintle a round serves only the reads that were waiting when it began. The test keeps reading at the frozen
+/// leader; no read may miss a write that was acknowledged before the read was sent.
 #[test]
 fn etcd_20418_a_leader_that_was_frozen_answers_no_read_with_what_was() {
     let mut store = Store::new(3);
     store.start_all();
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     let acknowledged = Arc::new(AtomicI64::new(0));
-    // By round: how many reads that were asked for while the member slept were answered.
+    // Per round, the number of reads that were sent to the frozen member and got a response.
     let answered: Arc<Vec<AtomicU64>> = Arc::new((0..=ROUNDS).map(|_| AtomicU64::default()).collect());
     for round in 1..=ROUNDS {
         let leader = store.leader();
@@ -156,7 +156,7 @@ fn etcd_20418_a_leader_that_was_frozen_answers_no_read_with_what_was() {
             store.signal(leader, Signal::SIGSTOP);
             write(&store, &others, round).await;
             acknowledged.store(round, Ordering::SeqCst);
-            // These wait at the frozen member, and are the first that it finds.
+            // These reads queue at the frozen member, and are the first that it handles.
             let late: Vec<_> = (0..READERS * 4)
                 .map(|_| {
                     let mut kv = client(&store, leader);
@@ -182,7 +182,7 @@ fn etcd_20418_a_leader_that_was_frozen_answers_no_read_with_what_was() {
     }
 }
 
-/// Who is a member, by name, and whether it only learns: as one member tells it.
+/// The member list as one member reports it: each name, and whether it is a learner.
 fn told_by(store: &Store, at: usize) -> Option<Vec<(String, bool)>> {
     let told = store.etcdctl_of(&[at], &["member", "list", "-w", "json"]);
     let list: Value = serde_json::from_str(&told.stdout).ok().filter(|_| told.code == 0)?;
@@ -202,9 +202,9 @@ fn id(store: &Store, name: &str) -> String {
     format!("{:x}", found.expect("a member")["ID"].as_u64().expect("an id"))
 }
 
-/// etcd kept who is a member in two places, wrote some changes to one of them only, and after an upgrade believed the other: members that
-/// had been removed were back, promoted ones only learned again. Here there is one: the log, and what is applied of it, in the same write
-/// as the data. Removed stays removed and promoted stays promoted through restarts, on every member, also once the log is cut.
+/// etcd stored membership in two places, wrote some changes to only one, and used the other after an upgrade: removed
+/// members came back, and promoted ones were learners again. pintle has one source: the log, applied in the same write
+/// as the data. Removals and promotions survive restarts on every member, also after the log is purged.
 #[test]
 fn etcd_19557_20967_removed_members_stay_away_and_promoted_ones_go_on_voting() {
     let mut store = Store::growing(4);
@@ -245,7 +245,7 @@ fn etcd_19557_20967_removed_members_stay_away_and_promoted_ones_go_on_voting() {
             assert_eq!(told_by(&store, at).as_ref(), Some(&expected), "as member {at} tells it, after restart {round}");
         }
     }
-    // The promoted one counts: with it, and without another, there is a majority.
+    // The promoted member votes: the quorum holds with it when another member is down.
     store.signal(0, Signal::SIGKILL);
     store.ended(0);
     store.until("two of three go on", || store.etcdctl_of(&[2, 3], &["put", "a", "1"]).code == 0);

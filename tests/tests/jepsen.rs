@@ -1,4 +1,4 @@
-//! The fault injection program as its users run it: real members, real faults, a verdict, and nothing left behind.
+//! `pintle-jepsen` from the command line: real members, real faults, a verdict, and nothing left behind.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ fn program() -> PathBuf {
     pintle().with_file_name("pintle-jepsen")
 }
 
-/// The program with a directory of its own for what it leaves.
+/// Builds the command, with its own temporary directory.
 fn jepsen(temporary: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(program());
     command.env("TMPDIR", temporary).arg("--pintle").arg(pintle()).args(arguments);
@@ -66,7 +66,7 @@ fn a_store_under_faults_keeps_its_promises_and_the_history_shows_it() {
     let home = home();
     let out = home.path().join("out");
     let mut faults = "kill-leader,pause-leader,cut-leader,kill-all,move-leader".to_owned();
-    // Members are on disks and hosts of their own where that is possible.
+    // Members get their own disks and hosts where possible.
     match hosts::check().and_then(|()| disks::check(home.path())) {
         Ok(()) => faults += ",storm+cut-power-leader,fail-disk-leader",
         Err(why) => skip(format!("in part, no packet or disk faults: {why:#}")),
@@ -87,7 +87,7 @@ fn a_store_under_faults_keeps_its_promises_and_the_history_shows_it() {
     let page = std::fs::read_to_string(out.join("report.html")).expect("a page");
     assert!(page.contains("pid ") && page.contains("polyline") && !page.contains("http"), "only what is in it");
 
-    // The history alone says the same, and shows what is changed in it.
+    // Checking the saved history gives the same verdict, and detects changes to it.
     let history = out.join("pintle.jsonl");
     let again = ran(Command::new(program()).arg("check").arg(&history));
     assert_eq!(again.code, 0, "{again:?}");
@@ -119,7 +119,7 @@ fn a_cluster_keeps_the_promises_of_its_api() {
     let text = std::fs::read_to_string(&history).expect("a history");
     assert!(text.matches("\"lives\":true").count() >= 8, "two versions of four pods");
 
-    // A pod more than was asked for is found, and told without the rest.
+    // A surplus pod is detected, and reported on its own.
     let pod = text.lines().find(|line| line.contains("\"lives\":true")).expect("a pod");
     let mut pod: Value = serde_json::from_str(pod).expect("JSON");
     let mut doubled = String::new();
@@ -159,7 +159,7 @@ fn what_cannot_be_done_is_said_in_a_sentence() {
     let told =
         ran(Command::new(program()).env("TMPDIR", home.path()).args(["--pintle", "/nowhere/pintle", "--out", &out]));
     assert!(told.code == 4 && told.stderr.contains("run /nowhere/pintle"), "{told:?}");
-    // It takes the flags and ends at once.
+    // This binary accepts the flags and exits at once.
     let told = ran(Command::new(program()).env("TMPDIR", home.path()).args(["--pintle", "/bin/true", "--out", &out]));
     assert!(told.code == 4 && told.stderr.contains("m0 ended (exit status: 0)"), "{told:?}");
     let told = ran(Command::new(program()).args(["check", "/etc/passwd"]));
@@ -167,7 +167,7 @@ fn what_cannot_be_done_is_said_in_a_sentence() {
     assert_eq!(left(home.path()), Vec::<PathBuf>::new());
 }
 
-/// The processes that a run has written down.
+/// The PIDs that a run has recorded.
 fn noted(dir: &Path) -> Vec<i32> {
     let notes = left(dir).first().and_then(|run| std::fs::read_to_string(run.join("left")).ok()).unwrap_or_default();
     notes.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect()
@@ -207,14 +207,14 @@ fn a_store_of_ones_own_is_tested_by_its_address() {
     store.start_all();
     let pid = home.path().join("pid");
     std::fs::write(&pid, store.pid(0).to_string()).expect("write");
-    // What its user would have in a script.
+    // A start script, as a user would write it.
     let start = home.path().join("start");
     let flags = store.flags(0).into_iter().map(|flag| format!("'{flag}'")).collect::<Vec<_>>().join(" ");
     let (program, pid) = (store.program.display(), pid.display());
     std::fs::write(&start, format!("setsid {program} {flags} > /dev/null 2>&1 &\necho $! > {pid}\n")).expect("write");
     let (endpoint, out) = (format!("127.0.0.1:{}", store.members[0].client), home.path().join("out"));
     let kill_it = format!("kill -9 $(cat {pid})");
-    // The first start comes to nothing, as it does while the old process still has its ports.
+    // The first start fails, as it does while the old process still holds its ports.
     let start_it = format!("mkdir {0}.tried || sh {0} $MEMBER $ENDPOINT", start.display());
     let mut command = jepsen(home.path(), &["--endpoints", &endpoint, "--kill", &kill_it, "--start", &start_it]);
     let told = ran(command.args(["--time", "6s", "--faults", "kill-leader", "--out"]).arg(&out));

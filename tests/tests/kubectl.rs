@@ -1,4 +1,4 @@
-//! What people do with kubectl, verb by verb, against a cluster with simulated workers.
+//! Everyday kubectl usage, verb by verb, against a cluster with simulated nodes.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! What `/metrics` tells, held against a real etcd: both do the same, and then every measurement of etcd's must be there under its name, of its
-//! kind and with its labels, but for those that [`ABSENT`] gives a reason for; what counts requests must have counted the same.
+//! Compares `/metrics` with a real etcd after the same workload. Every etcd metric must exist with the same name, type
+//! and labels, except those in [`ABSENT`], and request counters must have the same values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,7 +9,7 @@ use pintle_base::testing::skip;
 use pintle_tests::store::Store;
 use pintle_tests::{Killed, etcd, ran, tool};
 
-/// Beginnings of names, and why there is nothing like it.
+/// Prefixes of etcd metrics that pintle lacks, with the reason.
 const ABSENT: &[(&str, &str)] = &[
     ("go_", "of Go's runtime"),
     ("promhttp_", "of Go's library for metrics"),
@@ -23,7 +23,7 @@ const ABSENT: &[(&str, &str)] = &[
     ("etcd_debugging_mvcc_index_compaction_pause_", "no index is in memory that could be compacted"),
 ];
 
-/// Must have the same values. Others depend on time, on sizes, or on what the cluster says to itself.
+/// Metrics that must have the same values. The others depend on time, sizes or peer traffic.
 const SAME: &[&str] = &[
     "etcd_debugging_lease_granted_total",
     "etcd_debugging_lease_revoked_total",
@@ -46,7 +46,7 @@ const SAME: &[&str] = &[
     "etcd_cluster_version",
 ];
 
-/// By a family's name: its kind, the names of its labels, and its values by their labels.
+/// A metric family: its type, its label names, and its values by labels.
 #[derive(Default, Debug)]
 struct Family {
     kind: String,
@@ -115,13 +115,13 @@ fn used(program: Option<&Path>) -> Store {
     let members = store.json_of(&[0], &["member", "list"]);
     let learner = members["members"].as_array().expect("a list").iter().find(|one| one["isLearner"] == true);
     let learner = format!("{:x}", learner.expect("a learner")["ID"].as_u64().expect("an id"));
-    store.etcdctl_of(&[0], &["member", "promote", &learner]).fails(); // it has nothing yet
+    store.etcdctl_of(&[0], &["member", "promote", &learner]).fails(); // it has not caught up
     store.start(1, &[]);
     store.until("the learner votes", || store.etcdctl_of(&[0], &["member", "promote", &learner]).code == 0);
     store
 }
 
-/// Begins a watch in the past, and waits until it was told everything. Each revision changed one key.
+/// Starts a watch at a past revision, and waits until it has caught up. Each revision changed one key.
 fn watching(store: &Store) -> Killed {
     let spawned = Command::new(tool("sid", "etcdctl"))
         .arg(format!("--endpoints=127.0.0.1:{}", store.members[0].client))
@@ -147,7 +147,7 @@ fn everything_is_measured_that_etcd_measures_and_counted_as_it_counts() {
     };
     let stores = [used(Some(&programs.join("etcd"))), used(None)];
     let _watches = stores.each_ref().map(watching);
-    // The way to the other member is measured every few seconds.
+    // The round-trip time to the peer is measured every few seconds.
     let measured = |told: &Told| {
         told.get("etcd_network_active_peers").is_some_and(|family| family.values.values().any(|value| *value > 0.0))
     };

@@ -1,4 +1,4 @@
-//! `pintle store migrate`: from a running etcd and from its snapshots into a store, the programs as users run them.
+//! `pintle store migrate` from a running etcd and from its snapshots, with the real binaries.
 
 use std::path::Path;
 
@@ -103,7 +103,7 @@ fn a_running_etcd_is_copied_with_its_leases() {
     assert!(there["keys"].as_array().is_some_and(|keys| keys.len() == 5), "{there}");
     assert!(there["granted-ttl"].as_i64().is_some_and(|ttl| (900..=1000).contains(&ttl)), "{there}");
 
-    // Again: not by accident, and then with the same end.
+    // A second migration must be requested explicitly, and has the same result.
     let refused = migrate(&from, &target, &[]);
     assert!(refused.code == 1 && refused.stderr.contains("the target has 2509 keys"), "{refused:?}");
     target.ctl(&["put", "own", "1"]).ok();
@@ -148,7 +148,7 @@ fn a_snapshot_is_copied_as_the_etcd_was() {
     same(&source, &target);
     assert_eq!(granted(&target, &lease)["granted-ttl"], 1000);
 
-    // A copied database is taken only on demand.
+    // A copied database is accepted only on request.
     source.kill();
     let database = source.data().join("member/snap/db");
     let database = database.to_str().expect("a path");

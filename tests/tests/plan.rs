@@ -1,9 +1,9 @@
-//! `pintle plan` on simulated workers: it changes nothing, and what it says comes true when the manifests are applied.
+//! `pintle plan` on simulated nodes: it changes nothing, and its prediction holds when the manifests are applied.
 
 use pintle_tests::{Cluster, Ran, pintle, ran};
 use serde_json::{Value, json};
 
-/// Each worker has two of these, and each pod takes one.
+/// An extended resource: each node has two, and each pod requests one.
 const SEAT: &str = "example.com/seat";
 
 fn deployment(namespace: &str, name: &str, replicas: u32, mut spec: Value) -> Value {

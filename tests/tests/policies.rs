@@ -1,9 +1,9 @@
-//! NetworkPolicies with real containers on two workers: who may reach whom, and what stays open.
+//! NetworkPolicies with real containers on two nodes: which connections are allowed and which are denied.
 
 use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers};
 
-/// A server on the first worker, and clients of it there and on the other one.
+/// A server on the first node, and clients on both nodes.
 const PODS: &[(&str, &str, &str)] = &[
     ("server", "w1", "none"),
     ("friend", "w1", "friend"),

@@ -1,7 +1,7 @@
-//! PostgreSQL as a StatefulSet, whose worker loses power under load: no row that was acknowledged is lost.
+//! PostgreSQL as a StatefulSet whose node loses power under load: no acknowledged row is lost.
 //!
-//! The worker's whole directory is on a disk whose power is cut. One database has a local volume there, and waits for the worker. The other has a volume of
-//! a storage driver that both workers reach, and moves.
+//! The node's whole directory is on a disk whose power is cut. One database has a local volume there, and waits for the
+//! node. The other has a CSI volume that both nodes can reach, and moves.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -34,7 +34,7 @@ metadata: {name: shared}
 spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], storageClassName: shared, csi: {driver: disks.example, volumeHandle: shared}}
 "#;
 
-/// Called after the class of its volume.
+/// A database, named after the StorageClass of its volume.
 struct Database<'a> {
     cluster: &'a Cluster,
     name: &'static str,
@@ -64,7 +64,7 @@ impl<'a> Database<'a> {
         }
     }
 
-    /// Asks until the database answers.
+    /// Retries a query until the database responds.
     fn ask(&self, query: &str) -> String {
         self.cluster
             .until(&format!("{} answers", self.name), 150, || {
@@ -117,7 +117,8 @@ fn signal(pid: u64, signal: Signal) {
     let _ = kill(Pid::from_raw(pid.try_into().expect("a pid")), signal);
 }
 
-/// Leaves of the first worker what a machine has after a power cut: no processes, mounts or network, and on its disk what was synced.
+/// Simulates a power cut of the first node: no processes, mounts or network remain, and its disk has only the synced
+/// data.
 fn cut_power(cluster: &Cluster, disk: &Disk) {
     let namespace = cluster.state()["agents"][0]["namespace"].as_str().expect("a namespace").to_owned();
     let settings = fs::read_to_string(disk.at.join("config.yaml")).expect("settings");

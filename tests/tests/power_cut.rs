@@ -1,7 +1,8 @@
-//! Power cuts under load: each member on a file system of its own that is shut down at once, so that what was not synced is lost.
-//! A killed process cannot show that, the kernel still writes for it. Whatever was acknowledged is there afterwards, everywhere.
+//! Power cuts under load. Each member has its own file system, which is shut down abruptly so that unsynced data is
+//! lost. Killing a process cannot test that, because the kernel still flushes its writes. Afterwards every member must
+//! have every acknowledged write.
 //!
-//! Needs root, loop devices, mkfs.ext4, filefrag and perl (for one ioctl); says so where it cannot run.
+//! Needs root, loop devices, mkfs.ext4, filefrag and perl (for one ioctl), and records a skip without them.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -31,7 +32,7 @@ const WRITERS: usize = 12;
 const BEFORE_CUT: usize = 400;
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Members whose power can be cut. However the test ends, nobody runs and nothing is mounted afterwards.
+/// Members whose power can be cut. On drop, they are killed and their disks are unmounted.
 struct Powered {
     store: Store,
     disks: Vec<Disk>,
@@ -56,7 +57,7 @@ impl Powered {
                 }
             }
         }
-        // One that nobody uses yet shows whether the cut can be made at all.
+        // Checks on a disk that is not in use yet whether a cut works at all.
         if let Err(why) = Disk::cut(&[&powered.disks[0]]) {
             skip(format!("the power cannot be cut: {why:#}"));
             return None;
@@ -76,7 +77,7 @@ impl Powered {
         }
     }
 
-    /// Cuts the power of these members at the same time, and gives it back to their disks.
+    /// Cuts the power of these members at the same time, and then restores their disks.
     fn cut(&mut self, members: &[usize]) {
         let disks: Vec<&Disk> = members.iter().map(|at| &self.disks[*at]).collect();
         Disk::cut(&disks).expect("cut the power");
@@ -92,8 +93,9 @@ impl Powered {
         }
     }
 
-    /// The next write of the log goes where the file has content, if only zeros. Where blocks are only set aside, a sync under way while
-    /// its file system stops may be answered as done and show zeros from then on: one of a hundred cuts lost a write by that.
+    /// Asserts that the next log write goes to blocks that were written, if only with zeros. With blocks that are
+    /// merely allocated, a sync during the shutdown may succeed and still read back as zeros: one in a hundred cuts
+    /// lost a write that way.
     fn next_write_is_prepared(&self) {
         for disk in &self.disks {
             let logs = std::fs::read_dir(disk.at.join("raft/log")).expect("the log");
@@ -108,7 +110,7 @@ impl Powered {
         }
     }
 
-    /// All members answer with the same hash at the same revision.
+    /// Asserts that all members return the same hash at the same revision.
     fn agree(&self) {
         let mut seen = Value::Null;
         self.store.until("the members agree", || {
@@ -154,7 +156,7 @@ impl Powered {
                 std::thread::sleep(Duration::from_millis(1));
             }
         };
-        // At another moment of the log and of its snapshots each time.
+        // Cuts at a different position in the log and snapshot cycle each time.
         wait_for(BEFORE_CUT + 37 * round, "load before the cut");
         self.cut(members);
         if members.len() < self.disks.len() {
@@ -174,7 +176,7 @@ impl Powered {
 
 impl Drop for Powered {
     fn drop(&mut self) {
-        // Nobody may use a disk that is unmounted, and the home that the disks are in is removed last.
+        // The members must stop before their disks are unmounted, and the home that holds the disks is removed last.
         self.store.kill_all();
         self.disks.clear();
     }
@@ -192,7 +194,7 @@ fn runtime() -> tokio::runtime::Runtime {
 /// Values by key.
 type Acknowledged = BTreeMap<String, String>;
 
-/// Several writers, each with one write at a time; what they heard to be done.
+/// Runs several writers, each with one write at a time, and returns the acknowledged writes.
 async fn write(round: usize, addresses: Vec<String>, stop: Arc<AtomicBool>, count: Arc<AtomicUsize>) -> Acknowledged {
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
@@ -228,7 +230,7 @@ async fn write_one(
             let value = format!("{key}{}", "v".repeat(number * 31 % 2000));
             let put = PutRequest { key: key.clone().into(), value: value.clone().into(), ..PutRequest::default() };
             let answer = tokio::time::timeout(Duration::from_secs(2), client.put(put)).await;
-            // Whatever else is answered, it may have been done or not.
+            // After any other response, the outcome is unknown.
             let Ok(Ok(_)) = answer else { break };
             written.insert(key, value);
             count.fetch_add(1, Ordering::Relaxed);

@@ -1,6 +1,8 @@
-//! Kept metrics, kept logs and alerts, on three servers and a worker with real containers, while members are killed.
+//! Retained metrics, retained logs and alerts, on three servers and a node with real containers, while members are
+//! killed.
 //!
-//! Each request may reach another server, and each server collects for itself: what one has shown is still waited for on the next.
+//! Each request may reach a different server, and each server collects independently. So data that one server has
+//! returned must still be waited for on the next.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -219,7 +221,7 @@ fn kept(cluster: &Cluster, arguments: &[&str]) -> Vec<String> {
     text.lines().map(line).collect()
 }
 
-/// Its URL, and the documents that it has got at that very URL.
+/// Starts a webhook receiver. Returns its URL, and the documents that are posted to exactly that URL.
 fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
     let (listener, heard) = (TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::<Mutex<Vec<Value>>>::default());
     let (url, told) =

@@ -1,5 +1,5 @@
-//! What a server, an agent and the API refuse: things of another cluster, things that expired, places that are taken,
-//! disks that are full. Each with one clear sentence or the Status of Kubernetes; nothing dies and nothing is stored.
+//! What a server, an agent and the API reject: another cluster's credentials, expired ones, resources that are in use,
+//! and full disks. Each case gets a one-sentence error or a Kubernetes Status; nothing crashes and nothing is stored.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
 
-/// One server is enough to refuse something.
+/// Flags for a cluster of one server, which is enough to test a rejection.
 const SMALL: [&str; 6] = ["--port", "0", "--servers", "1", "--agents", "0"];
 const SIMULATED: [&str; 2] = ["--runtime", "simulated"];
 
@@ -43,7 +43,7 @@ fn changed(cluster: &Cluster, changes: &[(&str, &str)]) -> PathBuf {
     cluster.file("changed.yaml", text.join("\n").as_bytes())
 }
 
-/// The command ended with an error of its own that says `what`, in one line that is not a panic.
+/// Asserts that the command failed with a one-line error that contains `what` and is not a panic.
 #[track_caller]
 fn says(ran: Ran, what: &str) {
     assert_eq!(ran.code, 1, "{ran:?}");
@@ -101,7 +101,7 @@ fn a_server_of_another_cluster_disturbs_nobody() {
     );
     let stranger = Following::start(&cluster, cluster.command(&pintle()).args(["server", "--config"]).arg(file));
     stranger.until_says("server runs", 20);
-    // It says so when it has waited for a leader for seconds; elections last a third of one.
+    // It reports this after waiting seconds for a leader; an election takes a third of a second.
     stranger.until_says("request timed out", 40);
     let asked = ran(Command::new("curl")
         .args(["-sk", "--max-time", "5", "-o", "/dev/null", "-w", "%{http_code}"])
@@ -172,7 +172,7 @@ fn a_worker_without_containerd_is_there_and_not_ready() {
     says_why("w1");
     cluster.pintle(&["cluster", "kill", "w1"]).ok();
 
-    // It was never there. In the network of the worker, where the rules of the agent go with it.
+    // containerd is missing from the start. The agent runs in the node's network namespace, so its rules go with that.
     let token = cluster.pintle(&["token", "create"]).ok();
     let state = cluster.state();
     let text = |value: &Value| value.as_str().expect("text").to_owned();
@@ -208,7 +208,7 @@ fn a_worker_of_another_cluster_is_refused() {
     };
     let foreign = other.pintle(&["token", "create"]).ok();
     says(agent(foreign.trim(), "a1"), "is not the one that the token is for");
-    // The right authority, but a secret that nobody gave out.
+    // The right CA, but a secret that was never issued.
     let token = cluster.pintle(&["token", "create"]).ok();
     let (front, _) = token.trim().rsplit_once('.').expect("a secret");
     says(agent(&format!("{front}.0123456789abcdef"), "a2"), "Unauthorized");
@@ -292,7 +292,7 @@ fn signed(cluster: &Cluster, token: &str, changes: &Value) -> String {
     format!("{body}.{}", URL_SAFE_NO_PAD.encode(signature.as_ref()))
 }
 
-/// A client certificate of an administrator, made by the authority of `authority` for the given time.
+/// Issues an administrator's client certificate from the CA of `authority`, valid for the given period.
 fn mint(cluster: &Cluster, authority: &Cluster, from: &str, until: &str) -> (PathBuf, PathBuf) {
     let name = format!("{}-{from}-{until}", authority.name());
     let path = |end: &str| cluster.path(&format!("{name}.{end}"));
@@ -348,7 +348,7 @@ fn a_full_disk_stops_one_server_and_loses_nothing() {
         let created = cluster.kubectl(&["create", "configmap", &name, &from]);
         match created.code {
             0 => acknowledged.push(name),
-            // The request was at the very server that stops: nothing else disturbs a client.
+            // The request went to the server that stops; nothing else may disturb a client.
             _ => cluster.until(&format!("a server stops that broke off: {}", created.stderr), 5, || {
                 (!runs(&cluster, victim)).then_some(())
             }),
@@ -404,7 +404,7 @@ impl SmallDisk {
         disk
     }
 
-    /// Leaves a megabyte or so: the server writes meanwhile.
+    /// Fills the disk, except for about a megabyte, because the server is still writing.
     fn fill(&self) {
         let mut file = std::fs::File::create(self.ballast()).expect("make the ballast");
         let mut length = 0u64;

@@ -1,9 +1,10 @@
-//! Two workers with a router between them, and real containers: pods reach each other through a tunnel, by IPv4 and by IPv6.
+//! Two nodes with a router between them, and real containers: pods reach each other through a tunnel, over IPv4 and
+//! IPv6.
 
 use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers};
 
-/// Serves a file that needs more packets than one, all of them full.
+/// Pods that serve a file of several full-size packets.
 const PODS: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -34,7 +35,7 @@ fn pods_reach_each_other_behind_a_router() {
     let state = cluster.state();
     let address = |worker: usize| state["agents"][worker]["address"].as_str().expect("address").to_owned();
     let host = format!("{}.1", address(0).rsplit_once('.').expect("an address").0);
-    // The third worker is the router: the other two have nobody beside them any more but it and the server.
+    // The third node is the router; the other two have only it and the server as neighbours.
     for (name, own) in [("w1", address(0)), ("w2", address(1))] {
         let ip = |line: String| {
             cluster.on_worker(name, &[&["ip"], line.split(' ').collect::<Vec<_>>().as_slice()].concat()).ok();
@@ -49,7 +50,7 @@ fn pods_reach_each_other_behind_a_router() {
         ip(format!("address add {}/128 dev eth0 nodad", second(name)));
         ip(format!("route replace {} dev eth0", second("w3")));
         ip(format!("-6 route replace default via {}", second("w3")));
-        // The kernel leaves what it would not take any more.
+        // The kernel keeps routes that it would no longer accept.
         ip("route flush proto 112".to_owned());
         ip("-6 route flush proto 112".to_owned());
     }

@@ -1,4 +1,5 @@
-//! The scheduler as users meet it, on simulated workers: a configuration file with two profiles, an extender, gangs, devices, and the reasons.
+//! The scheduler end to end, on simulated nodes: a configuration with two profiles, an extender, gangs, devices, and
+//! the reasons for unschedulable pods.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,9 +7,9 @@ use std::net::{TcpListener, TcpStream};
 use pintle_tests::{Cluster, pintle, ran};
 use serde_json::{Value, json};
 
-/// Each of the three workers has two of these.
+/// An extended resource: each of the three nodes has two.
 const SEAT: &str = "example.com/seat";
-/// Pods that ask for this are shown to the extender.
+/// Pods that request this resource are sent to the extender.
 const LICENCE: &str = "example.com/licence";
 
 fn configuration(extender: u16) -> String {
@@ -43,7 +44,7 @@ extenders:
     )
 }
 
-/// An extender that agrees to w3 alone, and never answers for a pod called `stuck`.
+/// Starts an extender that accepts only w3, and never responds for a pod called `stuck`.
 fn extender() -> u16 {
     fn serve(stream: &TcpStream) -> Option<()> {
         let mut reader = BufReader::new(stream);

@@ -1,6 +1,7 @@
-//! The whole slice with real parts: three servers, two workers in namespaces of their own, containerd, kubectl, etcdctl.
+//! An end-to-end test with real components: three servers, two nodes in their own namespaces, containerd, kubectl and
+//! etcdctl.
 //!
-//! One cluster serves all steps, in order: bringing it up is what costs.
+//! All steps run in order on one cluster, because starting it is the expensive part.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -53,7 +54,8 @@ fn ready(pod: &Value) -> bool {
         && conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-/// Waits for the end of a rollout, and until the pods it replaced are gone: what is run in "the Deployment" meets a new one.
+/// Waits until a rollout is complete and the replaced pods are gone, so that an exec into the Deployment gets a new
+/// pod.
 #[track_caller]
 fn rolled_out(cluster: &Cluster) {
     cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=80s"]).ok();
@@ -62,7 +64,7 @@ fn rolled_out(cluster: &Cluster) {
     });
 }
 
-/// Distinct answers of the Service, as a pod hears them.
+/// The distinct responses that a pod gets from the Service.
 fn answers(cluster: &Cluster, tries: usize) -> BTreeSet<String> {
     let script = format!("for i in $(seq {tries}); do wget -qO- http://web; done");
     let output = cluster.kubectl(&["exec", "deploy/web", "--", "sh", "-c", &script]).ok();
@@ -141,7 +143,7 @@ fn reached_through_the_api(cluster: &Cluster) {
                 Ok(stream)
             })
         };
-        drop(ask().expect("connected")); // one client hangs up, which is nobody else's matter
+        drop(ask().expect("connected")); // one client disconnects, which must not affect the others
         for mut stream in [ask(), ask()].map(|stream| stream.expect("connected")) {
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("an answer");
@@ -236,7 +238,7 @@ fn image_changed(cluster: &Cluster) {
     });
 }
 
-/// The socket of a worker's containerd, from the configuration that it was started with.
+/// The socket of a node's containerd, read from its configuration.
 fn containerd_socket(cluster: &Cluster, worker: &str) -> String {
     let pid = std::fs::read_to_string(cluster.path(&format!("{worker}-containerd/pid"))).expect("a pid file");
     let pid = pid.split_whitespace().next().expect("a pid").to_owned();
@@ -373,7 +375,7 @@ fn etcd_is_served(cluster: &Cluster) {
     let keys = cluster.etcdctl(&["get", "/registry/deployments/", "--prefix", "--keys-only"]).ok();
     assert!(keys.contains("/registry/deployments/default/web"), "{keys}");
     let watching = cluster.etcdctl_follow(&["watch", "seen"]);
-    // A watch begins when it is there: puts go on until one is seen.
+    // The watch starts at an unknown moment, so puts continue until one is seen.
     cluster.until("the watch tells of a put", 10, || {
         cluster.etcdctl(&["put", "seen", "now"]).ok();
         watching.said().contains("PUT\nseen\nnow\n").then_some(())
@@ -423,7 +425,7 @@ fn etcd_is_for_administrators(cluster: &Cluster) {
     assert_eq!(nobody.stdout, "");
     let said = nobody.fails();
     assert!(said.contains("certificate required"), "{said}");
-    // Certificate and key of a worker are one file.
+    // A node's certificate and key are in one file.
     let worker = cluster.path("w1/data/pki/client.pem");
     let refused = cluster.etcdctl_as(Some((&worker, &worker)), &get);
     assert_eq!(refused.stdout, "", "{}", refused.stderr);
@@ -518,8 +520,8 @@ fn all_servers_die(cluster: &Cluster) {
     });
 }
 
-/// No server runs. Services and names answer on both workers, also after an agent was killed and started again, and that
-/// agent restarts a container that ends.
+/// With all servers down, Services and DNS work on both nodes, even after an agent restart, and that agent restarts a
+/// container that exits.
 fn workers_go_on(cluster: &Cluster, known: &[Value], service: &str) {
     let names: BTreeSet<String> =
         known.iter().map(|pod| pod["metadata"]["name"].as_str().expect("name").to_owned()).collect();
@@ -553,7 +555,7 @@ fn workers_go_on(cluster: &Cluster, known: &[Value], service: &str) {
     all_answer("w1");
 }
 
-/// Processes `httpd` of the pod: its host name is the pod's name.
+/// The PIDs of the pod's `httpd` processes, found by their host name.
 fn web_servers(pod: &str) -> Vec<i32> {
     let pids =
         std::fs::read_dir("/proc").expect("proc").filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());

@@ -1,4 +1,4 @@
-//! The store alone, run as an etcd: the program called `etcd`, with etcd's flags, used by the real etcdctl.
+//! The standalone store, invoked as `etcd` with etcd's flags, and accessed with the real etcdctl.
 
 use std::path::Path;
 use std::process::Command;
@@ -79,7 +79,7 @@ fn members_are_added_vote_once_they_have_caught_up_move_and_go() {
     store.until("it serves", || store.etcdctl_of(&[0], &["put", "a", "1"]).code == 0);
     let url = |store: &Store, at: usize| format!("--peer-urls=http://127.0.0.1:{}", store.members[at].peer);
 
-    // Who was not added is told what to do, and joins nothing.
+    // A member that was not added logs what to do, and does not join.
     store.start(1, &[]);
     assert_eq!(store.ended(1), Some(1));
     assert!(store.log(1).contains("etcdctl member add m1"), "{}", store.log(1));
@@ -87,7 +87,7 @@ fn members_are_added_vote_once_they_have_caught_up_move_and_go() {
     store.etcdctl_of(&[0], &["member", "add", "m1", &url(&store, 1)]).ok();
     let unstarted = listed(&store, 1).expect("it is listed");
     assert_eq!((&unstarted["name"], &unstarted["isLearner"]), (&Value::Null, &json!(true)), "{unstarted}");
-    // Adding a member that is not there yet costs no write.
+    // Adding a member that is not running yet does not block writes.
     assert_eq!(store.etcdctl_of(&[0], &["put", "a", "2"]).ok(), "OK\n");
     let again = store.etcdctl_of(&[0], &["member", "add", "m1", &url(&store, 1)]);
     assert!(again.stderr.contains("etcdserver: Peer URLs already exists"), "{again:?}");
@@ -107,7 +107,7 @@ fn members_are_added_vote_once_they_have_caught_up_move_and_go() {
     let id = format!("{:x}", learner["ID"].as_u64().expect("an id"));
     store.until("it has caught up", || store.etcdctl_of(&[0], &["member", "promote", &id]).code == 0);
 
-    // All three come back as who they were, whatever their flags say of the others.
+    // All three keep their identities, whatever their flags say about the others.
     for at in 0..3 {
         store.signal(at, Signal::SIGKILL);
         store.ended(at);
@@ -125,7 +125,7 @@ fn members_are_added_vote_once_they_have_caught_up_move_and_go() {
     assert_eq!(store.etcdctl_of(&[0, 1], &["put", "a", "3"]).ok(), "OK\n");
 }
 
-/// `pintle store member replace` at members 0 and 1; it is to end well.
+/// Runs `pintle store member replace` at members 0 and 1, and expects it to succeed.
 fn replacing(store: &Store, old: &str, new: &str, at: usize) -> std::thread::JoinHandle<String> {
     let [first, second] = [0, 1].map(|at| format!("http://127.0.0.1:{}", store.members[at].client));
     let urls = format!("--peer-urls=http://127.0.0.1:{}", store.members[at].peer);
@@ -202,7 +202,7 @@ fn nobody_whom_the_others_need_is_removed() {
         .collect();
     store.signal(2, Signal::SIGKILL);
     store.ended(2);
-    // A sign of life is believed for as long as a leader may go without its quorum: two of these elections.
+    // A heartbeat counts for as long as a leader may go without its quorum: two election timeouts.
     std::thread::sleep(Duration::from_millis(2500));
     for needed in [0, 1] {
         let refused = store.etcdctl_of(&[0, 1], &["member", "remove", &ids[needed]]);
@@ -260,7 +260,7 @@ fn users_of_etcdctl_log_in_and_may_do_what_their_roles_say() {
 fn members_reach_each_other_at_whichever_of_their_urls_answers() {
     let mut store = Store::new(3);
     let peers: Vec<u16> = store.members.iter().map(|member| member.peer).collect();
-    // Nobody listens at the first one of each.
+    // Nothing listens at the first URL of each pair.
     let advertised = |port: u16| [1, 3].map(|host| format!("http://127.0.0.{host}:{port}"));
     let urls = |(at, port): (usize, &u16)| advertised(*port).map(|url| format!("m{at}={url}"));
     let cluster: Vec<String> = peers.iter().enumerate().flat_map(urls).collect();

@@ -1,4 +1,4 @@
-//! Snapshots of the store and what is made of them, by this store's tools and by etcd's own; and a cluster that lost its quorum.
+//! Saving and restoring snapshots, with pintle's tools and with etcd's, and recovering from a lost quorum.
 
 use std::path::{Path, PathBuf};
 
@@ -97,7 +97,7 @@ fn a_snapshot_is_restored_into_a_new_cluster_of_three_that_can_grow() {
     assert_eq!(after.etcdctl(&["put", "a", "4"]).ok(), "OK\n");
     assert_eq!(revision(&after, &[0]), at + 2);
 
-    // Who comes later gets what was restored, not only what was logged since.
+    // A member that joins later gets the restored data, not only the log since then.
     let mut grown = Store::new(1);
     let mut new = grown.members.remove(0);
     new.name = "m3".to_owned();
@@ -135,7 +135,7 @@ fn etcd_restores_what_is_saved_here() {
     before.start_all();
     fill(&before, &[0]);
     let endpoint = format!("--endpoints=http://127.0.0.1:{}", before.members[0].client);
-    // What an etcd does not know must not keep it from the rest.
+    // Data that etcd does not know must not keep it from reading the rest.
     tells(&pintle(), &["store", &endpoint, "quota", "set", "a", "--keys=100"]).ok();
     let (saved, at) = (contents(&before, &[0]), revision(&before, &[0]));
     let file = before.home.path().join("backup.db");
@@ -222,7 +222,7 @@ fn the_data_of_an_etcd_is_not_passed_over_and_taken_as_is_said() {
     assert_eq!(contents(&store, &[0]), saved);
 }
 
-/// Members that hold different data would answer by turns one and the other, and nobody would know for weeks.
+/// Members with different data would give inconsistent responses, unnoticed for weeks.
 #[test]
 fn members_that_were_given_different_data_are_found() {
     let mut before = Store::new(1);
@@ -336,7 +336,7 @@ fn the_last_member_of_three_goes_on_alone_and_is_joined_by_new_ones() {
     assert_eq!(members["members"].as_array().expect("members").len(), 1, "{members}");
     assert!(store.log(2).contains("must never start on it again"), "{}", store.log(2));
 
-    // The flag may stay until the next start; the member stays who it is.
+    // The flag may stay set for the next start; the member keeps its identity.
     store.signal(2, Signal::SIGKILL);
     store.ended(2);
     store.start(2, &["--force-new-cluster"]);

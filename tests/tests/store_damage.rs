@@ -1,5 +1,6 @@
-//! Files of a stopped member that are damaged, cut, or gone: whatever it is, the member serves everything it acknowledged, or
-//! says in one sentence why it does not start, or ends at the read that finds the damage. `store verify` says it before.
+//! Corrupt, truncated or missing files of a stopped member. In every case the member serves everything it acknowledged,
+//! or refuses to start with a one-sentence error, or exits at the read that finds the damage. `store verify` predicts
+//! which.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ use pintle_tests::store::Store;
 use pintle_tests::{Ran, pintle, ran};
 use serde_json::Value;
 
-/// Elections of a member that is alone need no patience; snapshots come often, so that there is one and the log begins with it.
+/// A single member needs only a short election timeout. Snapshots are frequent, so that one exists and the log begins
+/// with it.
 const FLAGS: [&str; 4] =
     ["--heartbeat-interval=20", "--election-timeout=100", "--snapshot-count=60", "--snapshot-catchup-entries=20"];
 
@@ -23,7 +25,7 @@ enum Outcome {
     Serves,
     /// It says why it does not start.
     Refused,
-    /// It starts, and a read finds the damage: it answers with an error and ends.
+    /// It starts, but a read finds the damage; it returns an error and exits.
     Stops,
 }
 
@@ -32,7 +34,7 @@ use Outcome::{Refused, Serves, Stops};
 /// A member that holds data, and copies of its directory.
 struct Filled {
     store: Store,
-    /// It was asked to stop.
+    /// A copy after a graceful stop.
     stopped: Copied,
     /// It was killed right after the last acknowledgement.
     killed: Copied,
@@ -85,7 +87,8 @@ impl Filled {
         Self { store, stopped, killed: Copied { dir: killed, all } }
     }
 
-    /// Damages a copy, asks `verify`, starts the member, reads everything, and says how it went; with what `verify` said.
+    /// Damages a copy, runs `verify`, starts the member and reads everything. Returns the outcome and the output of
+    /// `verify`.
     #[track_caller]
     fn after(&mut self, killed: bool, damage: impl FnOnce(&Path)) -> (Outcome, Ran) {
         let from = if killed { &self.killed } else { &self.stopped };
@@ -231,7 +234,7 @@ fn verify(dir: &Path, more: &[&str]) -> Ran {
 }
 
 fn copy(from: &Path, to: &Path) -> PathBuf {
-    // Links between its files are links between the copies: what is damaged is damaged in both places.
+    // Preserves hard links, so that damage shows under both names.
     ran(Command::new("cp").arg("-a").arg(from).arg(to)).ok();
     to.to_owned()
 }
@@ -272,7 +275,7 @@ fn writes(path: &Path) -> (Vec<u64>, u64) {
         }
         begins.push(at as u64);
         at += 24 + length as usize;
-        // A head lies in one sector.
+        // A record header never crosses a sector boundary.
         let left = 512 - at % 512;
         at += if left < 24 { left } else { 0 };
     }

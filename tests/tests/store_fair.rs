@@ -1,5 +1,4 @@
-//! Nobody is starved by somebody else's lists: renewals of leases, puts and short lists go on while many clients list a large prefix without
-//! end.
+//! Fair queueing: lease renewals, puts and short lists are not starved while many clients keep listing a large prefix.
 
 use std::time::{Duration, Instant};
 
@@ -23,10 +22,10 @@ use tonic::{Status, client::Grpc};
 const KEYS: usize = 20_000;
 const VALUE: usize = 400;
 const LISTERS: usize = 24;
-/// Rounds of both kinds, in turns, so that whatever else the machine does slows both.
+/// Rounds with and without the lists alternate, so that other load on the machine slows both.
 const ROUNDS: usize = 4;
 const ROUND: Duration = Duration::from_millis(1500);
-/// No call may take longer.
+/// The timeout of a call.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// What was done in the rounds of one kind.
@@ -39,7 +38,8 @@ struct Done {
     slowest: [Duration; 3],
 }
 
-/// Requests as they are, answers thrown away unread: clients that list must not need the time of the machine themselves.
+/// A codec that sends raw requests and discards responses undecoded, so that the listing clients use little CPU
+/// themselves.
 #[derive(Default)]
 struct Discard;
 
@@ -94,7 +94,7 @@ async fn fill(channel: Channel) {
     }
 }
 
-/// Lists until the time is over; how often.
+/// Lists repeatedly until the deadline, and returns the count.
 async fn list_on(channel: Channel, until: Instant) -> u64 {
     let mut lists = 0;
     let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
@@ -109,7 +109,7 @@ async fn list_on(channel: Channel, until: Instant) -> u64 {
     lists
 }
 
-/// Does the same again and again until the time is over; how often, and how long it took at most.
+/// Repeats a call until the deadline, and returns the count and the longest duration.
 async fn again<F: Future<Output = ()>>(until: Instant, mut one: impl FnMut(u64) -> F) -> (u64, Duration) {
     let (mut count, mut slowest) = (0, Duration::ZERO);
     while Instant::now() < until {
@@ -186,7 +186,7 @@ async fn lists_without_end_leave_everybody_else_at_least_half_of_what_they_had()
     let server = Etcd::pintle(home.path());
     fill(server.channel().await).await;
     let mut others = Others::new(&server).await;
-    // In threads of their own, as programs of their own would be.
+    // On their own threads, as separate processes would be.
     let theirs = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let mut listers = Vec::new();
     for _ in 0..LISTERS {
@@ -195,7 +195,7 @@ async fn lists_without_end_leave_everybody_else_at_least_half_of_what_they_had()
             theirs.spawn(async move { Channel::from_shared(address).expect("an address").connect().await });
         listers.push(connecting.await.expect("it runs").expect("connect"));
     }
-    others.round(&mut Done::default()).await; // everything is warm
+    others.round(&mut Done::default()).await; // warm-up
 
     let (mut alone, mut beside, mut lists) = (Done::default(), Done::default(), 0);
     for _ in 0..ROUNDS {

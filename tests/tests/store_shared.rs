@@ -1,5 +1,4 @@
-//! A store that many share, over real processes: who wrote what (the audit log), how much each may have and do (quotas), and who has and
-//! does most (`top`).
+//! A multi-tenant store with real processes: the audit log, quotas, and the heaviest users (`top`).
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,7 +25,7 @@ fn json_of(ran: Ran) -> Value {
     serde_json::from_str(&ran.ok()).expect("JSON")
 }
 
-/// Users `root` and `alice`, who may write below `a/`; from now on they are asked for.
+/// Creates `root`, and `alice`, who may write below `a/`, and enables authentication.
 fn ask_for_users(store: &Store) {
     for arguments in [
         &["user", "add", "alice:hidden"][..],
@@ -213,7 +212,7 @@ fn a_user_who_asks_too_often_is_told_so_and_others_are_not() {
     let mut store = Store::new(1);
     store.start_all();
     ask_for_users(&store);
-    // Looking needs the right to.
+    // Listing quotas needs permission.
     assert!(client(&store, &[0], &[ALICE, "quota", "list"]).fails().contains("permission denied"));
     assert!(client(&store, &[0], &[ALICE, "top", "--once"]).fails().contains("permission denied"));
     client(&store, &[0], &[ROOT, "quota", "set", "--of-user=alice", "--requests=1"]).ok();

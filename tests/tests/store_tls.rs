@@ -1,5 +1,5 @@
-//! TLS of the store as etcd's users know it, with the real etcdctl and curl: certificates that are renewed, revoked, made by
-//! members themselves or used to log in, and ports for one purpose each.
+//! The store's etcd-compatible TLS, with the real etcdctl and curl: renewed, revoked and self-signed certificates,
+//! certificate authentication, and single-purpose ports.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use rcgen::{
     Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
 };
 
-/// An authority whose files lie in a directory.
+/// A CA whose files are in a directory.
 struct Authority<'a> {
     directory: &'a Path,
     issuer: Issuer<'static, KeyPair>,
@@ -84,7 +84,7 @@ fn served(store: &Store, at: usize) {
     store.until("it serves", || store.log(at).contains("ready to serve client requests"));
 }
 
-/// The flags that show the certificate `name` to clients and want theirs.
+/// The flags for mutual TLS with the server certificate `name`.
 fn mutual(store: &Store, name: &str) -> Vec<String> {
     vec![
         format!("--cert-file={}", file(store, &format!("{name}.crt"))),
@@ -114,7 +114,7 @@ fn curl(arguments: &[&str]) -> Ran {
     ran(Command::new("curl").args(["-sS", "--max-time", "10"]).args(arguments))
 }
 
-/// The serial number of the certificate shown at a port, as the certificate `name` asks for it.
+/// The serial number of the certificate served at a port, requested with the client certificate `name`.
 fn serial(store: &Store, port: u16, name: &str) -> String {
     let shown = Command::new("timeout")
         .args(["10", "openssl", "s_client", "-connect", &format!("127.0.0.1:{port}")])
@@ -294,8 +294,8 @@ fn ports_serve_what_they_are_for() {
     ran(command.args([&format!("--endpoints=http://127.0.0.1:{http}"), "get", "a"])).fails();
 }
 
-/// An etcd with a listener of its own for HTTP looked at the revocation list there only, and let everybody in by gRPC. Here all listeners
-/// for clients have their TLS settings from one place, and follow them as they are renewed.
+/// An etcd with a separate HTTP listener checked the revocation list only there, and accepted revoked clients over
+/// gRPC. In pintle all client listeners share one TLS configuration, and reload it when it changes.
 #[test]
 fn ghsa_3wh4_j44w_pg92_every_listener_refuses_a_revoked_certificate() {
     let mut store = Store::new(1);

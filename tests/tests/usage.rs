@@ -1,4 +1,5 @@
-//! What nodes and pods use, with real containers: `kubectl top`, an autoscaler that follows it, and the end of pods that take too much disk.
+//! Resource usage with real containers: `kubectl top`, an autoscaler that follows it, and the eviction of pods that use
+//! too much disk.
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -40,7 +41,7 @@ spec:
   behavior: {scaleDown: {stabilizationWindowSeconds: 0}}
 "#;
 
-/// Writes more than it may.
+/// A pod that exceeds its storage limit.
 const GREEDY: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -96,7 +97,7 @@ fn a_busy_deployment_is_seen_and_scaled() {
     pods_end_with_the_machine(&cluster);
 }
 
-/// Starts the worker anew with other settings, on a machine that says of itself that it is being shut down.
+/// Restarts the node with other settings, on a machine that reports that it is shutting down.
 fn restart(cluster: &Cluster) {
     cluster.pintle(&["cluster", "kill", "w1", "--signal", "TERM"]).ok();
     let path = cluster.path("w1/config.yaml");
@@ -125,7 +126,7 @@ fn restart(cluster: &Cluster) {
 }
 
 fn another_plugin_makes_the_network(cluster: &Cluster) {
-    // A manifest in the worker's own directory.
+    // A static pod's manifest, in the node's own directory.
     let manifest = cluster.kubectl(&[
         "run",
         "other",
@@ -154,7 +155,7 @@ fn pods_end_with_the_machine(cluster: &Cluster) {
     });
 }
 
-/// Prometheus asks kubelets in this way: by address and port of the Node, with a token.
+/// Scrapes a node as Prometheus scrapes a kubelet: at the Node's address and port, with a token.
 fn a_worker_is_asked_directly(cluster: &Cluster) {
     cluster.kubectl(&["create", "serviceaccount", "scraper"]).ok();
     cluster.kubectl(&["create", "clusterrole", "scraper", "--verb=get", "--resource=nodes/metrics"]).ok();

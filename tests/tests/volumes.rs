@@ -1,4 +1,5 @@
-//! Claims and volumes with real containers: data outlives pods, goes with its claim, and what cannot be had says why.
+//! PVCs and volumes with real containers: data outlives pods, is deleted with its PVC, and a PVC that cannot be bound
+//! says why.
 
 use std::path::{Path, PathBuf};
 
@@ -130,7 +131,7 @@ fn a_pod_brings_its_own_claim(cluster: &Cluster) {
     cluster.kubectl(&["delete", "pod", "scratch"]).ok();
     cluster.until("the claim and its volume are gone", 30, || {
         let left = json(cluster, &["pvc,pv"])["items"].as_array().expect("items").len();
-        (left == 1).then_some(()) // the volume by hand
+        (left == 1).then_some(()) // the static PV
     });
 }
 

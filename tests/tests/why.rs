@@ -1,4 +1,5 @@
-//! `pintle why` against workloads that are broken in all the usual ways, with real containers: each gets its cause, and words that name the culprit.
+//! `pintle why` against workloads that are broken in all the usual ways, with real containers: each gets the right
+//! cause and a message that names the culprit.
 
 use pintle_base::testing::skip;
 use pintle_tests::{Cluster, Ran, can_run_containers, pintle, ran};

@@ -1,11 +1,13 @@
-//! pintle's store and a real etcd get the same random operations, and must answer the same.
+//! Differential test: pintle's store and a real etcd get the same random operations, and must respond identically.
 //!
-//! A run is made from a seed: [`generate`] makes steps, [`pair`] does each to both systems and compares, [`permitted`] says what may
-//! differ. A run that differs prints its seed, the step, both answers and how to run it again:
-//!   PINTLE_DIFF_SEED=<seed>   this one seed (and those that follow, if there are operations left)
-//!   PINTLE_DIFF_OPS=<count>   operations in all (50,000; `make differential` does 1,000,000)
-//!   PINTLE_DIFF_AUTH=1        users and roles too
-//! A seed is good for the same reference only: what comes next hangs on its answers.
+//! A run is derived from a seed: [`generate`] produces steps, [`pair`] applies each to both systems and compares, and
+//! [`permitted`] lists what may differ. A failing run prints its seed, the step, both responses and how to repeat it:
+//!
+//! - `PINTLE_DIFF_SEED=<seed>`: this seed (and the following ones, if operations are left)
+//! - `PINTLE_DIFF_OPS=<count>`: total operations (50,000; `make differential` does 1,000,000)
+//! - `PINTLE_DIFF_AUTH=1`: users and roles too
+//!
+//! A seed reproduces only with the same reference etcd, because each step depends on its responses.
 
 mod generate;
 mod pair;
@@ -28,14 +30,14 @@ use pintle_base::testing::skip;
 use step::Step;
 use system::Program;
 
-/// No answer and no event takes longer.
+/// The timeout for a response or an event.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Operations of one seed: then both systems begin anew.
+/// Operations per seed; then both systems start from empty.
 const STEPS: u64 = 6_250;
 const OPERATIONS: u64 = 50_000;
-/// Runs at a time: the answers of one are waited for while another goes on.
+/// Concurrent runs, so that one proceeds while another waits for responses.
 const RUNS: usize = 4;
-/// Steps before the one that differed, in the report.
+/// The number of preceding steps that a failure report shows.
 const SHOWN: usize = 12;
 
 #[test]
@@ -103,7 +105,7 @@ struct Programs {
 
 impl Programs {
     fn new(path: PathBuf, reference: Reference) -> Self {
-        // Only here: what is compared is what is answered, not what outlives the machine.
+        // Safe here, because only responses are compared, not durability.
         const UNSAFE: &[&str] = &["--unsafe-no-fsync", "--bcrypt-cost=4"];
         let (theirs, test) = match reference {
             Reference::V3_5 => (Program { name: "etcd 3.5", path, flags: UNSAFE }, "pintle_answers_as_etcd_3_5_does"),
@@ -116,7 +118,7 @@ impl Programs {
     }
 }
 
-/// One seed; the report of the first difference.
+/// Runs one seed. The error is the report of the first difference.
 async fn run(programs: &Programs, seed: u64, steps: u64, auth: bool) -> Result<Seen, String> {
     let mut pair = Pair::start(&programs.ours, &programs.theirs, programs.reference).await;
     let mut generator = Generator::new(seed, auth);

@@ -1,6 +1,6 @@
-//! The two systems side by side: does each step to both, and holds what they answer against each other.
+//! Applies each step to both systems and compares their responses.
 //!
-//! The reference's answers alone steer what comes next, so a seed gives the same steps whatever pintle answers.
+//! Only the reference's responses steer the next steps, so a seed gives the same steps whatever pintle responds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,9 +21,9 @@ pub struct Pair {
     theirs: System,
     reference: Reference,
     pub world: World,
-    /// Watches that live in both, by stream and id.
+    /// Watches that are active in both systems, by stream and ID.
     watches: BTreeMap<(usize, i64), Watched>,
-    /// How often each kind of call was answered, and how often each refusal came.
+    /// Counts of each kind of call and each error.
     pub seen: Seen,
 }
 
@@ -31,11 +31,11 @@ pub type Seen = BTreeMap<String, u64>;
 
 struct Watched {
     request: WatchCreateRequest,
-    /// Events before it were compared, or are none of its own.
+    /// Events before this revision were compared already, or precede the watch.
     from: i64,
 }
 
-/// What the two did not do alike.
+/// A difference between the two systems.
 pub struct Difference {
     pub step: String,
     pub ours: String,
@@ -69,7 +69,7 @@ impl Pair {
 
     async fn call(&mut self, step: &Step, call: &Call, user: Option<&str>) -> Outcome {
         if let Call::Compact(_) = call {
-            self.sync().await?; // a watch that lags would be ended by it, or not
+            self.sync().await?; // a compaction may or may not cancel a lagging watch
         }
         let (mut ours, mut theirs) = tokio::join!(self.ours.call(call, user), self.theirs.call(call, user));
         *self.seen.entry(theirs.summary()).or_default() += 1;
@@ -87,7 +87,7 @@ impl Pair {
         let mut watched = Watched { request: request.clone(), from: start };
         let silent = late && !self.world.history.iter().any(|event| watched.wants(event));
         if silent && self.reference == Reference::V3_4 {
-            return Ok(()); // nothing would tell when it has caught up
+            return Ok(()); // nothing would show when it has caught up
         }
         let (ours, theirs) = (&self.ours.streams[stream], &self.theirs.streams[stream]);
         let (one, other) = tokio::join!(ours.create(request), theirs.create(request));
@@ -122,8 +122,8 @@ impl Pair {
         Ok(())
     }
 
-    /// Nothing is said of a stream without watches, nor while one waits for a revision to come. What 3.4 says is not compared: it
-    /// tells progress whether the watches have caught up or not.
+    /// Compares progress notifications. A stream sends none without watches, or while a watch waits for a future
+    /// revision. Those of 3.4 are not compared: it reports progress whether or not the watches have caught up.
     async fn progress(&mut self, step: &Step, stream: usize) -> Outcome {
         let mut of_stream = self.watches.iter().filter(|((at, _), _)| *at == stream).peekable();
         let none = of_stream.peek().is_none();
@@ -140,9 +140,9 @@ impl Pair {
         if one.is_ok() { Ok(()) } else { Err(Difference::new(step, &one, &other)) }
     }
 
-    /// The reference's live watch on everything says what each watch must get.
+    /// Compares each watch's events with those of the reference's live watch on all keys.
     async fn sync(&mut self) -> Outcome {
-        // Not every answer tells the revision of what it wrote.
+        // Not every response has the revision that it wrote.
         let read = Call::Range(RangeRequest { key: "x".into(), ..RangeRequest::default() });
         let mut answer = self.theirs.call(&read, Some(ROOT)).await;
         self.world.learn(&read, &mut answer);

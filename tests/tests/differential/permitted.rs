@@ -19,17 +19,17 @@ use tonic::Code;
 
 use super::step::{Answer, Call, Refused};
 
-/// The line of etcd that is compared with.
+/// The etcd release series to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reference {
     V3_4,
     V3_5,
 }
 
-/// A permitted difference: it takes out of both answers what may differ.
+/// A permitted difference, which removes from both responses what may differ.
 struct Permitted {
     why: &'static str,
-    /// The lines of etcd that differ so.
+    /// The etcd release series that have this difference.
     lines: &'static [Reference],
     settle: fn(&Call, &mut Answer),
 }
@@ -175,12 +175,12 @@ const PERMITTED: &[Permitted] = &[
     },
 ];
 
-/// The reasons why answers may differ from this line's.
+/// The reasons why responses may differ from this release series.
 pub fn reasons(reference: Reference) -> impl Iterator<Item = &'static str> {
     PERMITTED.iter().filter(move |permitted| permitted.lines.contains(&reference)).map(|permitted| permitted.why)
 }
 
-/// Takes out of both answers what may differ.
+/// Removes from both responses what may differ.
 pub fn settle(reference: Reference, call: &Call, ours: &mut Answer, theirs: &mut Answer) {
     for permitted in PERMITTED.iter().filter(|permitted| permitted.lines.contains(&reference)) {
         (permitted.settle)(call, ours);
@@ -188,8 +188,8 @@ pub fn settle(reference: Reference, call: &Call, ours: &mut Answer, theirs: &mut
     }
 }
 
-/// Of what was written at the compacted revision itself etcd has lost what was there before; pintle tells it for as long as its
-/// memory reaches.
+/// For writes at the compacted revision itself, etcd has lost the previous value, whereas pintle reports it while it is
+/// still in memory.
 pub fn settle_events(compacted: i64, events: &mut [Event]) {
     for event in events {
         if event.kv.as_ref().is_some_and(|kv| kv.mod_revision <= compacted) {

@@ -1,7 +1,7 @@
-//! What is done to both systems, and what they answer: one table of calls makes the request type, the answer type and the call.
+//! The steps and their responses. One table of calls generates the request type, the response type and the dispatch.
 //!
-//! Lease ids that a server chose differ between the systems: the generator knows them as [`chosen_lease`] and each [`Leases`] turns
-//! them into the system's own and back.
+//! Server-chosen lease IDs differ between the systems. The generator refers to them as [`chosen_lease`], and each
+//! [`Leases`] translates them to the system's own IDs and back.
 
 use std::collections::BTreeMap;
 
@@ -24,16 +24,16 @@ pub enum Step {
     Call(Call),
     /// A call with the token that `Authenticate` gave this user last; an unknown user's is no token at all.
     CallAs(String, Call),
-    /// Asks one of the streams for a watch.
+    /// Creates a watch on one of the streams.
     Watch(usize, WatchCreateRequest),
     Cancel(usize, i64),
-    /// Asks until the stream says that everything was delivered.
+    /// Requests progress until the stream reports that everything was delivered.
     Progress(usize),
     /// Waits until all watches have what they must get, and compares it.
     Sync,
 }
 
-/// Answers are numbered by the transport's codes; the text is what clients map to typed errors.
+/// A gRPC error code, and the message, which clients map to typed errors.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refused {
     pub code: Code,
@@ -63,7 +63,7 @@ macro_rules! calls {
         }
 
         impl Answer {
-            /// Its kind, or the text of the refusal without its numbers.
+            /// The kind of response, or the error message without its numbers.
             pub fn summary(&self) -> String {
                 match self {
                     Self::Refused(refused) => refused.text.replace(|letter: char| letter.is_ascii_digit(), ""),
@@ -205,7 +205,7 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// The call as this system understands it.
+    /// Translates the call's lease IDs to this system's.
     pub fn for_own(&self, call: &Call) -> Call {
         let mut call = call.clone();
         let id = match &mut call {
@@ -221,7 +221,7 @@ impl Leases {
         call
     }
 
-    /// The answer as both systems would give it.
+    /// Translates the response to the form that both systems share.
     pub fn in_common(&mut self, call: &Call, answer: &mut Answer) {
         match (call, &mut *answer) {
             (Call::Grant(request), Answer::Grant(granted)) if request.id == 0 => {

@@ -1,4 +1,4 @@
-//! One system of the two: a process with one member and an empty directory, its clients and its watch streams.
+//! One of the two systems: a single-member process with an empty directory, its clients and its watch streams.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ pub const STREAMS: usize = 3;
 /// Stands for the id of the system's one member.
 pub const OWN: u64 = u64::MAX;
 
-/// What is run.
+/// The binary to run.
 #[derive(Clone, Debug)]
 pub struct Program {
     pub name: &'static str,
@@ -35,7 +35,7 @@ struct Process {
     url: String,
 }
 
-/// One of the two, ready to answer.
+/// A running system, ready for requests.
 pub struct System {
     pub name: &'static str,
     process: Process,
@@ -91,7 +91,7 @@ impl System {
         answer
     }
 
-    /// The end of what the process said.
+    /// The tail of the process's log.
     pub fn log(&self) -> String {
         self.process.log()
     }
@@ -103,7 +103,7 @@ impl Process {
         let urls: Vec<String> =
             pintle_tests::free_ports(2).into_iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
         let (client, peer) = (&urls[0], &urls[1]);
-        // pintle is an etcd when it is called so.
+        // pintle behaves as etcd when it is invoked under that name.
         let link = home.path().join("etcd");
         std::os::unix::fs::symlink(&program.path, &link).expect("link the program");
         let log = std::fs::File::create(home.path().join("log")).expect("create a log");
@@ -113,7 +113,7 @@ impl Process {
             .args([format!("--listen-client-urls={client}"), format!("--advertise-client-urls={client}")])
             .args([format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")])
             .arg(format!("--initial-cluster=m0={peer}"))
-            // The shortest lease is one and a half elections: long enough to be revoked before it ends by itself.
+            // The minimum TTL is 1.5 election timeouts: long enough to revoke a lease before it expires.
             .args(["--heartbeat-interval=500", "--election-timeout=5000", "--logger=zap", "--log-level=warn"])
             .args(program.flags)
             .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH)
@@ -156,7 +156,7 @@ impl Drop for Process {
     }
 }
 
-/// In memory where that can be had: what is compared is not how disks are written.
+/// Creates a home, in memory if possible, because disk writes are not compared.
 fn home() -> TempDir {
     let prefix = format!("pintle-test-{}-", std::process::id());
     let memory = Path::new("/dev/shm");

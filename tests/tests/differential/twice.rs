@@ -1,8 +1,9 @@
-//! Transactions that would change a key twice in one revision, and that etcd lets through.
+//! Transactions that change a key twice in one revision, and that etcd accepts.
 //!
-//! Both refuse a key that is put twice, or put and deleted. etcd's check takes a delete with an open end for one of nothing, and
-//! does not hold the puts of a nested transaction against the deletes of those after it; such a transaction then makes two events
-//! of one key at one revision. In pintle a key changes at most once in a revision, so it refuses these too. They are not sent.
+//! Both systems reject a key that is put twice, or put and deleted. But etcd's check treats an open-ended delete as
+//! empty, and does not check the puts of a nested transaction against later deletes. Such a transaction produces two
+//! events for one key at one revision. In pintle a key changes at most once per revision, so it rejects these too. They
+//! are not sent.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use pintle_proto::etcdserverpb::request_op::Request;
 use pintle_proto::etcdserverpb::{RequestOp, TxnRequest};
 
-/// True if pintle refuses it by its own rule, and etcd takes it.
+/// Whether pintle rejects the transaction although etcd accepts it.
 pub fn only_etcd_takes(txn: &TxnRequest) -> bool {
     let clashes = |rule| branch(&txn.success, rule).is_none() || branch(&txn.failure, rule).is_none();
     clashes(Rule::Pintle) && !clashes(Rule::Etcd)

@@ -1,7 +1,7 @@
-//! A watch stream: a task takes in what comes, this end sends requests and waits for what must have come.
+//! A watch stream: a task receives the messages, and this handle sends requests and waits for the expected messages.
 //!
-//! What no watch may ever do is held while it is taken in: events in the order of revisions, none twice, no revision in two
-//! messages unless they are marked as fragments, and no header behind the events it comes with.
+//! The task checks the invariants of a watch: events are in revision order and not duplicated, no revision spans two
+//! messages unless they are fragments, and no header is older than its events.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 
 use super::DEADLINE;
 
-/// Progress is asked for again after this, as a server says nothing while a watch lags.
+/// The interval for repeating a progress request, because a server ignores it while a watch lags.
 const PROGRESS_RETRY: Duration = Duration::from_millis(30);
 
 pub struct WatchStream {
@@ -34,10 +34,10 @@ struct Inbox {
     changed: Notify,
 }
 
-/// What came and was not taken yet.
+/// The messages that were received but not yet consumed.
 #[derive(Default)]
 pub struct Received {
-    /// Answers that make or end watches.
+    /// Responses that create or cancel watches.
     control: VecDeque<WatchResponse>,
     watches: BTreeMap<i64, Events>,
     /// The revisions that the whole stream was said to have delivered.
@@ -82,13 +82,13 @@ impl WatchStream {
         self.create(&all).await.expect("a watch on everything");
     }
 
-    /// The answer to the request for a watch.
+    /// Creates a watch, and returns the response.
     pub async fn create(&self, request: &WatchCreateRequest) -> Result<WatchResponse, String> {
         self.send(RequestUnion::CreateRequest(request.clone())).await;
         self.control().await
     }
 
-    /// The answer to the request to end a watch that there is.
+    /// Cancels an existing watch, and returns the response.
     pub async fn cancel(&self, watch_id: i64) -> Result<WatchResponse, String> {
         self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })).await;
         let answer = self.control().await;
@@ -96,12 +96,12 @@ impl WatchStream {
         answer
     }
 
-    /// The next answer that makes or ends a watch.
+    /// Returns the next response that creates or cancels a watch.
     pub async fn control(&self) -> Result<WatchResponse, String> {
         self.until("an answer about a watch", |received| received.control.pop_front()).await
     }
 
-    /// Asks until the stream says that all up to `revision` was delivered, and returns what it said.
+    /// Requests progress until the stream reports at least `revision`, and returns the reported revision.
     pub async fn progress(&self, revision: i64) -> Result<i64, String> {
         let asked = async {
             loop {

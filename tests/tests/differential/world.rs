@@ -1,4 +1,4 @@
-//! What the generator knows of the reference: enough to aim at revisions, keys, leases and watches that are there, or nearly.
+//! The generator's model of the reference: enough to target revisions, keys, leases and watches that exist, or nearly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ pub struct World {
     pub compactions: BTreeSet<i64>,
     /// Up to here [`Self::history`] and [`Self::keys`] are known.
     pub synced: i64,
-    /// All that ever happened; a watch may begin anywhere in it.
+    /// All events; a watch may start anywhere in them.
     pub history: Vec<Event>,
     /// Keys as they were at [`Self::synced`], and what single puts did since.
     pub keys: BTreeMap<Bytes, KeyValue>,
@@ -26,7 +26,7 @@ pub struct World {
     pub chosen: i64,
     /// Ids of the watches of each stream.
     pub watches: BTreeSet<(usize, i64)>,
-    /// Keys that a lock or an election gave, with the lease each hangs on.
+    /// Keys that a lock or an election returned, with their leases.
     pub owned: Vec<Owned>,
     pub auth_enabled: bool,
 }

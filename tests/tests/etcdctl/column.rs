@@ -1,4 +1,4 @@
-//! One column of the comparison: a client, a server of its own, and what of their doings can be compared.
+//! One column of the comparison: a client, its own server, and the normalization of their output.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub struct Column {
     added: String,
 }
 
-/// What a line did, without what differs between two servers.
+/// The result of a command line, without what differs between two servers.
 #[derive(Debug, PartialEq)]
 pub struct Did {
     pub code: Option<i32>,
@@ -60,7 +60,7 @@ impl Column {
         column
     }
 
-    /// Until it serves.
+    /// Waits until the server is ready.
     pub fn wait(&mut self) {
         let began = Instant::now();
         loop {
@@ -147,7 +147,7 @@ impl Column {
         (code, output.join().expect("output"), complaints.join().expect("complaints"))
     }
 
-    /// Lines of standard error that scripts look at; not logs and hints.
+    /// The lines of standard error that scripts depend on; not logs and hints.
     fn complaints(&self, text: &str) -> String {
         const HINTS: [&str; 8] =
             ["{", "warning: ", "Run '", "fetched snapshot", "In etcd v3.6", "Did you mean", "Deprecated: ", "\t"];
@@ -195,7 +195,7 @@ impl Column {
     }
 }
 
-/// A message, field by field, ids and terms aside. `None` if it is none.
+/// Decodes a protobuf message field by field, masking IDs and terms. `None` if it is not a message.
 fn decoded(mut bytes: &[u8], depth: usize) -> Option<String> {
     const ID: u64 = 1 << 40;
     fn number(bytes: &mut &[u8]) -> Option<u64> {
@@ -273,7 +273,7 @@ pub fn read(mut stream: impl Read + Send + 'static) -> (std::thread::JoinHandle<
     (reader, counted)
 }
 
-/// A program without the variables of whoever runs the tests.
+/// Builds a command without the caller's environment variables.
 pub fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD")) {
@@ -295,7 +295,7 @@ pub fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// One etcd, whoever made it.
+/// An etcd server, real or pintle.
 pub struct Server {
     process: Killed,
     program: PathBuf,

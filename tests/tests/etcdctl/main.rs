@@ -1,9 +1,9 @@
-//! The client half of the store's command line, held against the real etcdctl: the same lines through both, each with a
-//! fresh server, must print the same and end with the same code.
+//! Compares the store's client commands with the real etcdctl: the same command lines, each with a fresh server, must
+//! have the same output and exit code.
 //!
-//! Three columns run side by side: the real etcdctl with a real etcd, which is the reference; pintle called as `etcdctl`
-//! with another real etcd; and the same with pintle called as `etcd`. Without a real etcd the reference is the real etcdctl
-//! with a pintle of its own.
+//! Three columns run in parallel: the real etcdctl with a real etcd, which is the reference; pintle invoked as
+//! `etcdctl` with another real etcd; and the same with pintle invoked as `etcd`. Without a real etcd, the reference is
+//! the real etcdctl with its own pintle.
 
 mod column;
 mod rows;
@@ -145,7 +145,7 @@ fn certificates_are_shown_and_checked() {
     }
     let half = ask("https://", &me[..1], "1s");
     assert!(half.code == 128 && half.stderr.contains("KeyFile and CertFile must both be present"), "{half:?}");
-    // The same as a variable and as a flag: one of them is not meant.
+    // Setting an option both as a variable and as a flag is an error.
     let both = ask("https://", &[format!("--endpoints={}", server.address)], "1s");
     assert!(both.code == 1 && both.stderr.contains("ETCDCTL_ENDPOINTS is shadowed"), "{both:?}");
 }
@@ -251,7 +251,7 @@ impl Authority {
     }
 }
 
-/// pintle under the name of a program it stands in for.
+/// Links pintle under the name of a binary that it replaces.
 fn link(home: &TempDir, name: &str) -> PathBuf {
     let path = home.path().join(name);
     if !path.exists() {
@@ -265,7 +265,7 @@ fn real_etcd() -> Result<PathBuf, String> {
     pintle_tests::etcd::real().map(|directory| directory.join("etcd"))
 }
 
-/// Runs all rows in all columns. Tells every difference, not only the first.
+/// Runs all rows in all columns, and reports every difference, not only the first.
 #[track_caller]
 fn compare(rows: &[Row]) {
     // The output of etcdctl differs between versions, so the machine's own is no reference.

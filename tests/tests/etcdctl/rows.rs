@@ -7,7 +7,7 @@ pub struct Row {
     pub input: &'static [u8],
     /// Interrupted after so many lines of output; 0 lets it end by itself.
     pub lines: usize,
-    /// Not asked of pintle's own server, which does not support it yet.
+    /// Not run against pintle's server, which does not support it yet.
     pub etcd_only: bool,
     pub how: How,
 }
@@ -15,15 +15,15 @@ pub struct Row {
 /// What has to be the same.
 #[derive(Clone, Copy, PartialEq)]
 pub enum How {
-    /// Output, complaints and exit code; ids and addresses aside.
+    /// Output, errors and exit code, except for IDs and addresses.
     Whole,
-    /// The same, numbers aside: they say how busy a server was.
+    /// The same, except for numbers, which depend on the server's load.
     Shape,
-    /// The same, the order of items aside: members come in that of their ids.
+    /// The same, in any order, because members are sorted by ID.
     Sorted,
-    /// Complaints and exit code: the output is help, which both have their own of.
+    /// Errors and exit code; the output is each client's own help.
     Usage,
-    /// Output and exit code: the complaint is pintle's own.
+    /// Output and exit code; the error message is pintle's own.
     Output,
 }
 
@@ -296,7 +296,7 @@ pub const CLUSTER: &[Row] = &[
     row("member list").how(How::Sorted),
     row("member promote {added}"),
     row("member update {added} --peer-urls=http://127.0.0.1:11,http://127.0.0.1:12").etcd_only(),
-    // etcd refuses a voter that is not there yet; pintle takes it in as one that learns.
+    // etcd rejects a voter that is not running yet; pintle adds it as a learner.
     row("member add new --peer-urls=http://127.0.0.1:11").etcd_only(),
     row("member remove {added}"),
     row("member remove {added}"),

@@ -1,5 +1,5 @@
-//! Attacks on a port, each until it is dropped: on one thread of its own, so that its work is not mistaken for the client's it shall not
-//! disturb.
+//! Attacks on a port. Each runs until it is dropped, on its own thread, so that it does not slow the measured client
+//! directly.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -23,23 +23,23 @@ use crate::http2::{
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// What a peer that does not read is given before the attacker takes another connection.
+/// How long a write may block before the attacker opens another connection.
 const STUCK: Duration = Duration::from_millis(200);
 
 type Counter = Arc<AtomicU64>;
 
-/// Something that goes on until it is dropped.
+/// A running attack, stopped on drop.
 pub struct Attack {
-    /// Attempts, whatever became of them.
+    /// The number of attempts, whatever their outcome.
     pub done: Counter,
-    /// So many make it one.
+    /// The number of attempts from which it counts as an attack.
     enough: u64,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Attack {
-    /// `attacker` is run so many times at once, each with its number, again and again.
+    /// Runs `count` instances of `attacker` concurrently and repeatedly, each with its number.
     fn start<F>(count: usize, enough: u64, attacker: impl Fn(usize, Counter) -> F + Send + 'static) -> Self
     where
         F: Future<Output = std::io::Result<()>> + 'static,
@@ -253,7 +253,7 @@ pub fn idle(port: u16, count: usize) -> Attack {
     })
 }
 
-/// Every attacker asks for everything under `prefix` so many times at once, and takes nothing of the answers.
+/// Each attacker requests all keys under `prefix` `each` times at once, and never reads the responses.
 pub fn slow_readers(port: u16, readers: usize, each: u32, prefix: &'static str) -> Attack {
     let enough = readers as u64 * u64::from(each);
     Attack::start(readers, enough, move |_, done| async move {
@@ -272,7 +272,7 @@ pub fn slow_readers(port: u16, readers: usize, each: u32, prefix: &'static str) 
     })
 }
 
-/// Connections with streams of watches of everything, whose events nobody takes.
+/// Connections with streams that watch all keys and never read their events.
 pub fn deaf_watchers(port: u16, connections: usize, each: u32) -> Attack {
     let enough = connections as u64 * u64::from(each);
     Attack::start(connections, enough, move |_, done| async move {
@@ -296,7 +296,7 @@ pub fn deaf_watchers(port: u16, connections: usize, each: u32) -> Attack {
     })
 }
 
-/// One stream of watches of one key, whose client takes little, and asks how far they are once there were events.
+/// One slowly read stream of watches on one key, which requests progress after there were events.
 pub fn late_progress(port: u16, watches: u32) -> Attack {
     Attack::start(1, u64::from(watches), move |_, done| async move {
         let mut stream = connect(port, Some(65_535)).await?;

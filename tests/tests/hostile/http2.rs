@@ -1,4 +1,4 @@
-//! HTTP/2 by hand: frames as an attacker writes them.
+//! Raw HTTP/2 frames, as an attacker writes them.
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -22,7 +22,7 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// Settings of a client; with a window of nothing, no answer's body is ever sent to it.
+/// A client's SETTINGS frame. With a zero window, no response body is ever sent to it.
 pub fn settings(window: Option<u32>) -> Vec<u8> {
     let payload = window.map_or_else(Vec::new, |window| [&[0, 4][..], &window.to_be_bytes()].concat());
     frame(SETTINGS, 0, 0, &payload)
@@ -77,7 +77,7 @@ pub fn message(bytes: &[u8]) -> Vec<u8> {
     [&[0][..], &length.to_be_bytes(), bytes].concat()
 }
 
-/// What is no message, or none of the kind that `good` is.
+/// Malformed variants of the message `good`.
 pub fn broken_messages(good: &[u8]) -> Vec<Vec<u8>> {
     vec![
         Vec::new(),

@@ -1,8 +1,8 @@
-//! Clients that mean harm, against a real member: what is malformed is refused, floods and laggards take no memory without end, and while
-//! they go on another client's puts come at no less than half their rate.
+//! Hostile clients against a real member: malformed requests are rejected, floods and slow readers use bounded memory,
+//! and meanwhile another client's puts keep at least half their rate.
 //!
-//! Rates are compared within a test, just before an attack and during it, and the best of a few tries counts: the attacker shares the
-//! machine with the member, which it would not elsewhere.
+//! Rates are compared within a test, just before an attack and during it. The best of a few tries counts, because the
+//! attacker shares the machine with the member, which it would not in production.
 
 mod attack;
 mod http2;
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// Tests here measure: one at a time.
+/// Serializes these tests, because they measure rates.
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// How long puts are counted.
@@ -48,7 +48,7 @@ impl Target {
     fn start() -> Self {
         let alone = ALONE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let mut store = Store::new(1);
-        // As a service manager starts it: with few files, and leave to have more.
+        // As a service manager starts it: with a low soft limit on open files, and a higher hard limit.
         let program = store.home.path().join("limited");
         let text = format!("#!/bin/sh\nulimit -Sn 1024\nexec '{}' \"$@\"\n", store.program.display());
         std::fs::write(&program, text).expect("write a script");
@@ -102,7 +102,8 @@ impl Target {
         line.split_whitespace().nth(1).and_then(|size| size.parse::<u64>().ok()).expect("a number") / 1024
     }
 
-    /// Puts go on at half their rate or more while `attack` does, and it makes the member grow by no more than `mebibytes`.
+    /// Asserts that puts keep at least half their rate during `attack`, and that the member grows by at most
+    /// `mebibytes`.
     #[track_caller]
     fn bears(&self, what: &str, mebibytes: u64, attack: impl Fn(u16) -> Attack) {
         let memory = self.memory();
@@ -237,7 +238,7 @@ fn post(port: u16, path: &str, body: &[u8]) -> Ran {
     ]))
 }
 
-/// What a gRPC call with this body, as it is, is answered.
+/// Sends a gRPC call with this raw body, and returns its status.
 fn grpc_status(port: u16, path: &str, body: &[u8]) -> Option<u32> {
     let file = tempfile::NamedTempFile::new().expect("make a file");
     std::fs::write(file.path(), body).expect("write");

@@ -1,4 +1,5 @@
-//! Backups on disk, and every way back: a file, a moment, the last survivor, one namespace.
+//! Backups on disk, and every kind of restore: from a file, to a point in time, from the last survivor, and of one
+//! namespace.
 
 use pintle_base::testing::skip;
 

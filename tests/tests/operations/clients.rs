@@ -110,7 +110,7 @@ impl Clients {
         self.watch.list().iter().any(|it| it.metadata.name.as_deref() == Some(config_map))
     }
 
-    /// Runs `work` while the checker judges requests, watches and a rollout at each of `hosts`.
+    /// Runs `work` while the checker validates requests, watches and a rollout at each of `hosts`.
     pub fn checked(&self, servers: &Servers, hosts: &[String], work: impl FnOnce()) {
         let _entered = self.runtime.enter();
         let [load, watches, connections] = ["load", "watches", "connections"].map(Group::new);

@@ -1,8 +1,8 @@
-//! A cluster of a real kube-apiserver on etcd is imported.
+//! Imports the cluster of a real kube-apiserver on etcd.
 //!
-//! The gate uses a recording, `tests/data/kubeadm.tar.gz`, whose keys were made for it. With `PINTLE_CORPUS` (a folder of
-//! manifests), the test records a cluster with these first, by the programs that `make bench-api` builds; with `PINTLE_RECORD`,
-//! it replaces the recording.
+//! `make test` uses a recording, `tests/data/kubeadm.tar.gz`, whose keys were generated for it. With `PINTLE_CORPUS` (a
+//! folder of manifests), the test first records a cluster with these, using the binaries that `make bench-api` builds.
+//! With `PINTLE_RECORD`, it replaces the recording.
 
 use std::collections::BTreeMap;
 

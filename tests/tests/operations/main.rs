@@ -1,7 +1,7 @@
-//! Operating a cluster for years, with the commands of the manual: servers join and leave, backups restore, keys
-//! rotate, users and certificates end, and versions change.
+//! Day-2 operations with the commands of the manual: servers join and leave, backups are restored, keys rotate, users
+//! are revoked, certificates expire, and versions change.
 //!
-//! `PINTLE_KILLS` is the number of commands that [`interrupted`] kills; `make operations` has 200.
+//! `PINTLE_KILLS` is the number of commands that [`interrupted`] kills; `make operations` sets 200.
 
 mod address;
 mod backups;

@@ -62,7 +62,7 @@ fn a_bad_or_abandoned_join_leaves_the_quorum_alone() {
         2,
         "not a token for servers",
     );
-    // All that somebody learns who may read the Secrets of kube-system.
+    // This is all that someone who may read the Secrets of kube-system can learn.
     refused(with(&format!("{rest}.{}", "0".repeat(64))), 2, "not a token for servers");
     refused(with(rest), 2, "incomplete or mistyped");
     refused(with(&foreign.at('a', "token create --server").ok()), 2, "for another cluster");

@@ -1,4 +1,4 @@
-//! `pintle rotate`: what ends with the old key, what goes on, and what a join or a restore gets afterwards.
+//! `pintle rotate`: what stops working with the old key, what continues, and what a later join or restore gets.
 
 use crate::backups::until_recorded;
 use crate::credentials::store;

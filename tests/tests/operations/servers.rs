@@ -32,7 +32,7 @@ pub struct Servers {
     first: Ipv4Addr,
     /// Each server runs in the network namespace of the process with its name in capitals.
     has_namespaces: bool,
-    /// What `init`, `server` and `agent` run.
+    /// The binary that `init`, `server` and `agent` run.
     program: RefCell<PathBuf>,
 }
 
@@ -116,7 +116,8 @@ impl Servers {
         }
     }
 
-    /// Moves a server from the default ports to this cluster's, and in the gate gives it timeouts for a loaded machine.
+    /// Moves a server from the default ports to this cluster's. Under `make test`, also sets timeouts for a loaded
+    /// machine.
     pub fn use_own_ports(&self, name: char) {
         for (usual, port) in [":6443", ":2379", ":2380"].into_iter().zip(&self.ports) {
             // A free port may begin with the digits of a usual one.

@@ -1,4 +1,4 @@
-//! Users, roles, permissions and logins: behind the switch `auth`.
+//! Users, roles, permissions and authentication; generated only with `auth`.
 
 use pintle_proto::authpb::permission::Type;
 use pintle_proto::authpb::{Permission, UserAddOptions};

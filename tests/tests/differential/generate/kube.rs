@@ -1,4 +1,4 @@
-//! What a kube-apiserver and its compactor send, in their exact shapes.
+//! The exact requests that kube-apiserver and its compactor send.
 
 use bytes::Bytes;
 use pintle_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

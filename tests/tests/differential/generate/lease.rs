@@ -1,4 +1,4 @@
-//! Leases: ids of the client and of the server, those that live and those that do not.
+//! Leases: with client-chosen and server-chosen IDs, both existing and missing.
 
 use pintle_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
@@ -25,7 +25,7 @@ impl Generator {
         // With users it may not be allowed to end it in time.
         let ttl = if self.auth && ttl < LONG { LONG } else { ttl };
         if ttl < LONG && !world.leases.contains(&id) {
-            // Raised to the shortest one. It is ended before it ends by itself, which is at another time in each system.
+            // The TTL is raised to the minimum. The lease is revoked first, because it would expire at different times.
             let id = if id == 0 { chosen_lease(world.chosen) } else { id };
             let look = Call::TimeToLive(LeaseTimeToLiveRequest { id, keys: true });
             self.next.extend([Step::Call(look), Step::Call(Call::Revoke(LeaseRevokeRequest { id }))]);

@@ -1,7 +1,7 @@
-//! Random steps from a seed: what is done, and how often, stands in [`MIX`].
+//! Generates random steps from a seed. [`MIX`] lists the kinds of step and their weights.
 //!
-//! Arguments aim at what is there and just beside it: revisions around the compacted and the current one, compares that are just
-//! true or just false, leases and watches that live or have just ended, and requests that must be refused.
+//! Arguments target boundaries: revisions around the compacted and the current one, compares that are barely true or
+//! false, leases and watches that are active or have just ended, and requests that must be rejected.
 
 mod access;
 mod kube;
@@ -22,7 +22,7 @@ use super::world::World;
 /// The user that may do everything.
 pub const ROOT: &str = "root";
 
-/// How often each kind of step comes, in parts of the whole.
+/// Each kind of step with its weight.
 const MIX: &[(u64, fn(&mut Generator, &World) -> Step)] = &[
     (2500, |generator, world| Step::Call(Call::Range(generator.range(world)))),
     (2000, |generator, world| Step::Call(Call::Put(generator.put(world)))),
@@ -158,7 +158,7 @@ impl Generator {
     }
 }
 
-/// A generator of numbers that stays as it is, so that a seed is good for ever (splitmix64).
+/// A fixed random number generator (splitmix64), so that a seed always reproduces.
 struct Random(u64);
 
 impl Random {

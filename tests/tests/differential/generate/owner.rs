@@ -1,4 +1,4 @@
-//! Locks and elections. Only calls that are answered at once: nobody waits for a name that somebody holds.
+//! Locks and elections. Only calls that return at once: none waits for a name that is held.
 
 use bytes::Bytes;
 use pintle_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};

@@ -1,4 +1,4 @@
-//! Transactions of every shape: nested, read-only, refused at the door and refused when applied.
+//! Transactions of every shape: nested, read-only, rejected by validation, and rejected when applied.
 
 use pintle_proto::etcdserverpb::compare::TargetUnion;
 use pintle_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest, request_op};
@@ -53,7 +53,7 @@ impl Generator {
         RequestOp { request: Some(request) }
     }
 
-    /// As many as are taken, and one more; in one list or spread over a nested transaction.
+    /// The maximum number of operations, or one more; in one list or spread over a nested transaction.
     fn many_operations(&mut self, world: &World) -> TxnRequest {
         let count = self.random.of(&[64, 127, 128, 129]);
         let range = RangeRequest { key: self.key(), ..RangeRequest::default() };

@@ -7,7 +7,7 @@ use crate::permitted::Reference;
 use crate::system::STREAMS;
 use crate::world::World;
 
-/// The stream of those that wait for a revision to come.
+/// The stream for watches that start at a future revision.
 pub(super) const WAITING: usize = STREAMS - 1;
 /// Watches that live at a time, of all streams.
 const MOST: usize = 24;
@@ -31,7 +31,7 @@ impl Generator {
             15 => world.revision + self.random.between(2, 20),
             _ => 0,
         };
-        // A stream with one that waits for a revision to come tells no progress, by which a late one is known to have caught up.
+        // A stream with a future watch reports no progress, which is needed to know that a past watch has caught up.
         match request.start_revision {
             start if start > world.revision => stream = WAITING,
             start if start > 0 && start <= world.revision && stream == WAITING => stream = 0,
