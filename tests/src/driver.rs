@@ -31,7 +31,7 @@ pub struct Driver {
     data: PathBuf,
     /// Contains a directory, or a link to a device, for each volume.
     volumes: PathBuf,
-    asked: Arc<Mutex<Vec<String>>>,
+    calls: Arc<Mutex<Vec<String>>>,
     refuses: Arc<AtomicBool>,
     hangs: watch::Sender<bool>,
 }
@@ -48,27 +48,27 @@ impl Driver {
             node: node.to_owned(),
             data: data.to_owned(),
             volumes: volumes.to_owned(),
-            asked: Arc::default(),
+            calls: Arc::default(),
             refuses: Arc::default(),
             hangs: watch::Sender::default(),
         };
         let calls = listen(&data.join("plugins").join(name), "csi.sock");
         let serving = tonic::transport::Server::builder().add_service(NodeServer::new(driver.clone()));
         tokio::spawn(serving.serve_with_incoming(calls));
-        driver.announce();
+        driver.register();
         driver
     }
 
     /// Creates the registration socket through which the agent discovers the driver.
-    pub fn announce(&self) {
+    pub fn register(&self) {
         let socket = listen(&self.data.join("plugins_registry"), &format!("{}-reg.sock", self.name));
         let serving = tonic::transport::Server::builder().add_service(RegistrationServer::new(self.clone()));
         tokio::spawn(serving.serve_with_incoming(socket));
     }
 
     /// Returns and clears the recorded calls, each as an operation and its volume or pod.
-    pub fn asked(&self) -> Vec<String> {
-        std::mem::take(&mut *self.asked.lock().expect("no panic"))
+    pub fn calls(&self) -> Vec<String> {
+        std::mem::take(&mut *self.calls.lock().expect("no panic"))
     }
 
     /// Makes the next `NodeUnstageVolume` fail.
@@ -81,16 +81,16 @@ impl Driver {
         self.hangs.send_replace(hangs);
     }
 
-    fn note(&self, what: &str, volume: &str) {
-        self.asked.lock().expect("no panic").push(format!("{what} {volume}"));
+    fn record(&self, what: &str, volume: &str) {
+        self.calls.lock().expect("no panic").push(format!("{what} {volume}"));
     }
 
-    fn here(&self, path: &str) -> PathBuf {
+    fn host_path(&self, path: &str) -> PathBuf {
         Path::new(path).strip_prefix(KUBELET).map_or_else(|_| PathBuf::from(path), |rest| self.data.join(rest))
     }
 
     fn bind(&self, from: &Path, to: &str) -> Result<(), Status> {
-        let to = self.here(to);
+        let to = self.host_path(to);
         if is_mounted(&to) {
             return Ok(());
         }
@@ -103,7 +103,7 @@ impl Driver {
     }
 
     fn unbind(&self, path: &str) -> Result<(), Status> {
-        let path = self.here(path);
+        let path = self.host_path(path);
         if is_mounted(&path) {
             // Not forced: a mount that is still in use is a bug in the agent.
             umount2(&path, MntFlags::empty()).map_err(internal)?;
@@ -140,10 +140,10 @@ impl Registration for Driver {
 
     async fn notify_registration_status(
         &self,
-        told: Request<plugin::RegistrationStatus>,
+        status: Request<plugin::RegistrationStatus>,
     ) -> Result<Response<plugin::RegistrationStatusResponse>, Status> {
-        let told = told.into_inner();
-        self.note(if told.plugin_registered { "registered" } else { "refused" }, &told.error);
+        let status = status.into_inner();
+        self.record(if status.plugin_registered { "registered" } else { "refused" }, &status.error);
         Ok(Response::new(plugin::RegistrationStatusResponse {}))
     }
 }
@@ -180,7 +180,7 @@ impl Node for Driver {
         let request = request.into_inner();
         let secret = request.secrets.get("key").map_or("", String::as_str);
         let device = request.publish_context.get("device").cloned().unwrap_or_default();
-        self.note("stage", &format!("{} {device}{secret}", request.volume_id));
+        self.record("stage", &format!("{} {device}{secret}", request.volume_id));
         let volume = self.volumes.join(&request.volume_id);
         if volume.is_dir() {
             self.bind(&volume, &request.staging_target_path)?;
@@ -194,11 +194,11 @@ impl Node for Driver {
     ) -> Result<Response<api::NodeUnstageVolumeResponse>, Status> {
         let request = request.into_inner();
         if self.refuses.swap(false, Ordering::Relaxed) {
-            self.note("keep", &request.volume_id);
+            self.record("keep", &request.volume_id);
             return Err(Status::internal("the volume is busy"));
         }
         self.unbind(&request.staging_target_path)?;
-        self.note("unstage", &request.volume_id);
+        self.record("unstage", &request.volume_id);
         Ok(Response::new(api::NodeUnstageVolumeResponse {}))
     }
 
@@ -209,15 +209,15 @@ impl Node for Driver {
         let request = request.into_inner();
         self.hangs.subscribe().wait_for(|hangs| !hangs).await.map_err(internal)?;
         let pod = request.volume_context.get("csi.storage.k8s.io/pod.name").cloned().unwrap_or_default();
-        let is_own = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|own| own == "true");
-        let volume = self.volumes.join(if is_own { &pod } else { &request.volume_id });
-        if is_own {
+        let is_ephemeral = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|own| own == "true");
+        let volume = self.volumes.join(if is_ephemeral { &pod } else { &request.volume_id });
+        if is_ephemeral {
             fs::create_dir_all(&volume).map_err(internal)?;
             fs::write(volume.join("told"), request.volume_context.get("word").cloned().unwrap_or_default())
                 .map_err(internal)?;
         }
-        self.note("publish", &pod);
-        let from = if volume.is_dir() && !is_own { self.here(&request.staging_target_path) } else { volume };
+        self.record("publish", &pod);
+        let from = if volume.is_dir() && !is_ephemeral { self.host_path(&request.staging_target_path) } else { volume };
         self.bind(&from, &request.target_path)?;
         Ok(Response::new(api::NodePublishVolumeResponse {}))
     }
@@ -228,7 +228,7 @@ impl Node for Driver {
     ) -> Result<Response<api::NodeUnpublishVolumeResponse>, Status> {
         let request = request.into_inner();
         self.unbind(&request.target_path)?;
-        self.note("unpublish", &request.volume_id);
+        self.record("unpublish", &request.volume_id);
         Ok(Response::new(api::NodeUnpublishVolumeResponse {}))
     }
 
@@ -245,7 +245,7 @@ impl Node for Driver {
     ) -> Result<Response<api::NodeExpandVolumeResponse>, Status> {
         let request = request.into_inner();
         let capacity_bytes = request.capacity_range.map_or(0, |range| range.required_bytes);
-        self.note("expand", &format!("{} {capacity_bytes}", request.volume_id));
+        self.record("expand", &format!("{} {capacity_bytes}", request.volume_id));
         Ok(Response::new(api::NodeExpandVolumeResponse { capacity_bytes }))
     }
 }

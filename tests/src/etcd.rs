@@ -37,13 +37,13 @@ pub struct Etcd {
 }
 
 /// A member's directory and ports, chosen before it starts so that restored data can refer to them.
-pub struct Place {
+pub struct MemberConfig {
     pub directory: PathBuf,
     pub address: String,
     pub peer: String,
 }
 
-impl Place {
+impl MemberConfig {
     pub fn new(directory: &Path) -> Self {
         std::fs::create_dir_all(directory).expect("make a directory");
         let ports = free_ports(2);
@@ -88,15 +88,15 @@ impl Place {
 impl Etcd {
     /// Starts the real etcd.
     pub fn real(directory: &Path, programs: &Path) -> Self {
-        Place::new(directory).start(&programs.join("etcd"))
+        MemberConfig::new(directory).start(&programs.join("etcd"))
     }
 
     /// Starts pintle as `etcd`.
     pub fn pintle(directory: &Path) -> Self {
-        let place = Place::new(directory);
+        let config = MemberConfig::new(directory);
         let program = directory.join("etcd");
         std::os::unix::fs::symlink(pintle(), &program).expect("link");
-        place.start(&program)
+        config.start(&program)
     }
 
     pub fn data(&self) -> PathBuf {

@@ -6,7 +6,7 @@ use crate::Cluster;
 
 /// Installs the CRDs, and waits for the GatewayClass `pintle`.
 pub fn install(cluster: &Cluster) {
-    let file = cluster.file("definitions.json", definitions().as_bytes());
+    let file = cluster.file("definitions.json", crds().as_bytes());
     cluster.kubectl(&["apply", "-f", file.to_str().expect("path")]).ok();
     cluster.until("a class", 30, || {
         let class =
@@ -16,7 +16,7 @@ pub fn install(cluster: &Cluster) {
 }
 
 /// The Gateway API's CRDs, without their schemas.
-fn definitions() -> String {
+fn crds() -> String {
     let kinds = [
         ("GatewayClass", "gatewayclasses", "v1", "Cluster"),
         ("Gateway", "gateways", "v1", "Namespaced"),

@@ -199,9 +199,9 @@ impl Cluster {
     }
 
     /// Starts kubectl in the background, and captures its output.
-    pub fn kubectl_follow(&self, arguments: &[&str]) -> Following<'_> {
+    pub fn kubectl_follow(&self, arguments: &[&str]) -> Background<'_> {
         let mut command = self.command(&tool("sid", "kubectl"));
-        Following::start(self, command.args(arguments))
+        Background::start(self, command.args(arguments))
     }
 
     /// Runs etcdctl against all servers, as the cluster's administrator.
@@ -216,9 +216,9 @@ impl Cluster {
     }
 
     /// Starts etcdctl in the background as administrator.
-    pub fn etcdctl_follow(&self, arguments: &[&str]) -> Following<'_> {
+    pub fn etcdctl_follow(&self, arguments: &[&str]) -> Background<'_> {
         let (certificate, key) = self.admin_files();
-        Following::start(self, self.etcdctl_command(Some((&certificate, &key))).args(arguments))
+        Background::start(self, self.etcdctl_command(Some((&certificate, &key))).args(arguments))
     }
 
     fn etcdctl_command(&self, identity: Option<(&Path, &Path)>) -> Command {
@@ -246,11 +246,11 @@ impl Cluster {
     pub fn curl(&self, path: &str, arguments: &[&str]) -> (u16, String) {
         let (certificate, key) = self.admin_files();
         let identity = ["--cert", certificate.to_str().expect("path"), "--key", key.to_str().expect("path")];
-        self.curl_as_stranger(path, &[&identity[..], arguments].concat())
+        self.curl_anonymous(path, &[&identity[..], arguments].concat())
     }
 
     /// Like [`Self::curl`], but without a client certificate.
-    pub fn curl_as_stranger(&self, path: &str, arguments: &[&str]) -> (u16, String) {
+    pub fn curl_anonymous(&self, path: &str, arguments: &[&str]) -> (u16, String) {
         let api = self.status()["api"].as_str().expect("api").to_owned();
         let ran = ran(self
             .command(Path::new("curl"))
@@ -317,9 +317,9 @@ impl Cluster {
     }
 
     /// Runs a command in a node's network namespace.
-    pub fn on_worker(&self, worker: &str, program: &[&str]) -> Ran {
+    pub fn on_node(&self, node: &str, program: &[&str]) -> Ran {
         let state = self.state();
-        let agent = state["agents"].as_array().expect("agents").iter().find(|agent| agent["name"] == worker);
+        let agent = state["agents"].as_array().expect("agents").iter().find(|agent| agent["name"] == node);
         let namespace = agent.expect("a worker")["namespace"].as_str().expect("a namespace").to_owned();
         let entered = format!("--net=/run/netns/{namespace}");
         ran(self.command(Path::new("nsenter")).arg(entered).arg("--").args(program))
@@ -343,7 +343,7 @@ impl Cluster {
     }
 
     /// Returns a handle to this cluster for `pintle-jepsen`.
-    pub fn as_user(&self) -> pintle_jepsen::cluster::Cluster {
+    pub fn jepsen_handle(&self) -> pintle_jepsen::cluster::Cluster {
         // Fails harmlessly if another test of this process has already installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();
         pintle_jepsen::cluster::Cluster {
@@ -355,7 +355,7 @@ impl Cluster {
 
     /// Connects an API client, whose connection task runs in `group`.
     pub async fn client(&self, group: &Group) -> kube::Client {
-        self.as_user().client(group).await.expect("a client of the cluster")
+        self.jepsen_handle().client(group).await.expect("a client of the cluster")
     }
 
     /// Starts clients that create objects in `default`, at a total rate of `per_second`. Each write is retried until it
@@ -403,13 +403,13 @@ impl Drop for Cluster {
 }
 
 /// A background command whose output is captured. It is terminated on drop.
-pub struct Following<'a> {
+pub struct Background<'a> {
     cluster: &'a Cluster,
     child: Child,
     output: tempfile::NamedTempFile,
 }
 
-impl<'a> Following<'a> {
+impl<'a> Background<'a> {
     /// Starts a command from [`Cluster::command`], and captures its standard output and standard error.
     pub fn start(cluster: &'a Cluster, command: &mut Command) -> Self {
         let output = tempfile::NamedTempFile::new_in(cluster.home.path()).expect("make a file");
@@ -424,23 +424,23 @@ impl<'a> Following<'a> {
     }
 
     /// Returns the output so far.
-    pub fn said(&self) -> String {
+    pub fn output(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.output.path()).expect("read the output")).into_owned()
     }
 
     /// Waits until the output contains `what`.
     #[track_caller]
-    pub fn until_says(&self, what: &str, seconds: u64) {
+    pub fn until_prints(&self, what: &str, seconds: u64) {
         let deadline = Instant::now() + Duration::from_secs(seconds);
-        while !self.said().contains(what) {
+        while !self.output().contains(what) {
             let late = Instant::now() > deadline;
-            assert!(!late, "not said within {seconds} s: {what:?}\n{}\n{}", self.said(), self.cluster.logs());
+            assert!(!late, "not printed within {seconds} s: {what:?}\n{}\n{}", self.output(), self.cluster.logs());
             std::thread::park_timeout(Duration::from_millis(20));
         }
     }
 }
 
-impl Drop for Following<'_> {
+impl Drop for Background<'_> {
     fn drop(&mut self) {
         // `timeout` forwards SIGTERM to the command. SIGKILL would leave the command running.
         let pid = i32::try_from(self.child.id()).expect("a pid");
@@ -450,9 +450,9 @@ impl Drop for Following<'_> {
 }
 
 /// A child process that is killed on drop.
-pub struct Killed(pub Child);
+pub struct KillOnDrop(pub Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill(); // it has usually exited already
         let _ = self.0.wait();

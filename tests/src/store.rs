@@ -80,11 +80,11 @@ impl Store {
     }
 
     pub fn start(&mut self, at: usize, more: &[&str]) {
-        self.start_in(at, more, &[]);
+        self.start_with_env(at, more, &[]);
     }
 
     /// Starts a member with additional environment variables.
-    pub fn start_in(&mut self, at: usize, more: &[&str], variables: &[(&str, &str)]) {
+    pub fn start_with_env(&mut self, at: usize, more: &[&str], variables: &[(&str, &str)]) {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
@@ -143,7 +143,7 @@ impl Store {
     }
 
     /// Returns `None` while the member runs, and then its exit code, which is absent if it was killed.
-    pub fn has_ended(&mut self, at: usize) -> Option<Option<i32>> {
+    pub fn try_wait(&mut self, at: usize) -> Option<Option<i32>> {
         let status = self.members[at].child.as_mut()?.try_wait().expect("wait for a member")?;
         self.members[at].child = None;
         Some(status.code())
@@ -174,7 +174,7 @@ impl Store {
 
     /// Creates the user `root` with the password `secret`, and enables authentication.
     #[track_caller]
-    pub fn ask_for_root(&self) {
+    pub fn enable_auth(&self) {
         for arguments in [
             &["user", "add", "root:secret"][..],
             &["role", "add", "root"],

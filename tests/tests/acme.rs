@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use pintle_base::testing::skip;
-use pintle_tests::{Cluster, Killed, can_run_containers, free_ports, gateways, ran, tool};
+use pintle_tests::{Cluster, KillOnDrop, can_run_containers, free_ports, gateways, ran, tool};
 use serde_json::json;
 
 const GATEWAY: &str = r#"
@@ -27,7 +27,7 @@ fn curl() -> Command {
 
 /// The CA, with a DNS server that resolves only the hosts that the test adds.
 struct Pebble {
-    _processes: [Killed; 2],
+    _processes: [KillOnDrop; 2],
     /// For the servers' configuration.
     setting: String,
     names: String,
@@ -62,7 +62,7 @@ impl Pebble {
             .arg(cluster.file("pebble.json", config.to_string().as_bytes()));
         // Otherwise Pebble adds random delays and rejects valid nonces.
         pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
-        let processes = [resolver, pebble].map(|mut command| Killed(command.spawn().expect("it starts")));
+        let processes = [resolver, pebble].map(|mut command| KillOnDrop(command.spawn().expect("it starts")));
         let root = cluster.until("the authority serves", 60, || {
             Some(ran(curl().arg("--cacert").arg(&certificate).arg(format!("https://{admin}/roots/0"))).stdout)
                 .filter(|root| !root.is_empty())

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use pintle_base::testing::skip;
 use pintle_proto::mvccpb::KeyValue;
 use pintle_store::bolt::{Bolt, BoltError, Layout};
-use pintle_tests::etcd::{self, Etcd, Place};
+use pintle_tests::etcd::{self, Etcd, MemberConfig};
 use pintle_tests::{Ran, ran};
 use prost::Message;
 use serde_json::{Value, json};
@@ -191,17 +191,17 @@ fn what_is_written_here_is_a_snapshot_to_etcdutl_and_serves_in_a_real_etcd() {
         assert_eq!((&told["totalKey"], &told["revision"]), (&json!(items), &json!(revision)));
         assert_eq!(told["totalSize"], std::fs::metadata(&path).expect("the file").len());
 
-        let place = Place::new(&home.path().join(format!("restored{keys}")));
+        let config = MemberConfig::new(&home.path().join(format!("restored{keys}")));
         let flags = [
             "--skip-hash-check=true".to_owned(),
             "--name=m".to_owned(),
-            format!("--data-dir={}", place.data().display()),
-            format!("--initial-cluster=m=http://{}", place.peer),
-            format!("--initial-advertise-peer-urls=http://{}", place.peer),
+            format!("--data-dir={}", config.data().display()),
+            format!("--initial-cluster=m=http://{}", config.peer),
+            format!("--initial-advertise-peer-urls=http://{}", config.peer),
         ];
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         etcdutl(&programs, &[&["snapshot", "restore", path.to_str().expect("a path")], &flags[..]].concat()).ok();
-        let etcd = place.start(&programs.join("etcd"));
+        let etcd = config.start(&programs.join("etcd"));
         assert_eq!(etcd.ctl(&["get", "twice"]).ok(), "twice\nnew\n");
         assert_eq!(etcd.ctl(&["get", "twice", &format!("--rev={}", keys + 2)]).ok(), "twice\nold\n");
         assert_eq!(etcd.ctl(&["get", "gone"]).ok(), "");

@@ -1,7 +1,7 @@
 //! A node with an external cloud provider: it registers as configured, gets no pods until a cloud controller manager
 //! has initialized its Node, and keeps the addresses that the manager sets. The test makes the manager's writes.
 
-use pintle_tests::{Cluster, Following, pintle};
+use pintle_tests::{Background, Cluster, pintle};
 use serde_json::{Value, json};
 
 #[test]
@@ -14,7 +14,7 @@ fn a_node_waits_for_its_cloud_and_keeps_what_the_cloud_says() {
         "node-labels": {"disk": "fast"}, "node-taints": ["team=a:PreferNoSchedule"],
     });
     let file = cluster.file("vm.yaml", settings.to_string().as_bytes());
-    let start = || Following::start(&cluster, cluster.command(&pintle()).args(["agent", "--config"]).arg(&file));
+    let start = || Background::start(&cluster, cluster.command(&pintle()).args(["agent", "--config"]).arg(&file));
     let node = || {
         serde_json::from_str::<Value>(&cluster.kubectl(&["get", "node", "vm", "-o", "json"]).stdout).unwrap_or_default()
     };

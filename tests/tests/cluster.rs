@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use pintle_base::testing::skip;
-use pintle_tests::{Cluster, Following, Ran, pintle, ran};
+use pintle_tests::{Background, Cluster, Ran, pintle, ran};
 use serde_json::{Value, json};
 
 const ARGUMENTS: [&str; 4] = ["--port", "0", "--runtime", "simulated"];
@@ -243,8 +243,8 @@ fn the_kubeconfig_that_is_printed_works() {
     let stranger = list(&["--user", "jane", "--group", "readers"]).fails();
     assert!(stranger.contains("User \"jane\" cannot list resource \"namespaces\""), "{stranger}");
     let following =
-        Following::start(&cluster, cluster.command(&pintle()).args(["cluster", "env", "--name", cluster.name()]));
-    following.until_says("ETCDCTL_ENDPOINTS=https://127.0.0.1:", 10);
+        Background::start(&cluster, cluster.command(&pintle()).args(["cluster", "env", "--name", cluster.name()]));
+    following.until_prints("ETCDCTL_ENDPOINTS=https://127.0.0.1:", 10);
 }
 
 /// Runs `pintle` with a home that is empty.

@@ -139,17 +139,17 @@ impl World {
         self.runs("two");
         let written = |name: &str| std::fs::read_to_string(self.volumes.path().join("disk/deep").join(name)).ok();
         self.cluster.until("both have written", 20, || written("one").and(written("two")));
-        let mut asked = self.drivers[0].asked();
-        asked.retain(|one| !one.starts_with("registered"));
-        asked.dedup();
-        assert_eq!(asked.iter().filter(|one| one.starts_with("publish")).count(), 2, "{asked:?}");
-        assert!(asked.contains(&"stage disk sdbopen".to_owned()), "{asked:?}");
+        let mut calls = self.drivers[0].calls();
+        calls.retain(|one| !one.starts_with("registered"));
+        calls.dedup();
+        assert_eq!(calls.iter().filter(|one| one.starts_with("publish")).count(), 2, "{calls:?}");
+        assert!(calls.contains(&"stage disk sdbopen".to_owned()), "{calls:?}");
         let in_use = json!([format!("kubernetes.io/csi/{DRIVER}^disk")]);
         assert_eq!(self.get(&["node", "w1"])["status"]["volumesInUse"], in_use);
 
         step("it is unstaged with the last pod, after that pod's end");
         self.cluster.kubectl(&["delete", "pod", "one", "--timeout=60s"]).ok();
-        assert_eq!(self.drivers[0].asked(), ["unpublish disk"]);
+        assert_eq!(self.drivers[0].calls(), ["unpublish disk"]);
         assert_eq!(self.attached("disk"), ["w1"]);
     }
 
@@ -162,17 +162,17 @@ impl World {
             events.contains("Multi-Attach error").then_some(())
         });
         self.cluster.kubectl(&["delete", "pod", "two", "--timeout=60s"]).ok();
-        assert_eq!(self.drivers[0].asked(), ["unpublish disk", "unstage disk"]);
+        assert_eq!(self.drivers[0].calls(), ["unpublish disk", "unstage disk"]);
         self.attach("disk", "w2");
         self.runs("three");
         assert_eq!(self.cluster.kubectl(&["logs", "three"]).ok(), "two\n");
 
         step("a driver that refuses once is asked again, and the volume is detached then");
-        self.drivers[1].asked();
+        self.drivers[1].calls();
         self.drivers[1].refuse_to_unstage();
         self.cluster.kubectl(&["delete", "pod/three", "pvc/disk", "pv/disk", "--timeout=60s"]).ok();
         self.cluster.until("it is detached", 30, || self.attached("disk").is_empty().then_some(()));
-        assert_eq!(self.drivers[1].asked(), ["unpublish disk", "keep disk", "unstage disk"]);
+        assert_eq!(self.drivers[1].calls(), ["unpublish disk", "keep disk", "unstage disk"]);
     }
 
     fn a_volume_of_a_pod(&self) {
@@ -192,13 +192,13 @@ impl World {
 
     fn a_volume_that_is_used_later(&self) {
         step("a volume that no container uses is mounted when an ephemeral one comes for it");
-        self.drivers[0].asked();
+        self.drivers[0].calls();
         let container = |name: &str, script: &str| json!({"name": name, "image": "pintle.local/busybox:1", "command": ["sh", "-c", script]});
         let volume = json!({"name": "data", "csi": {"driver": DRIVER, "volumeAttributes": {"word": "later"}}});
         let spec = json!({"nodeName": "w1", "terminationGracePeriodSeconds": 1, "containers": [container("c", "exec sleep 100000")], "volumes": [volume]});
         self.apply(&json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "idle"}, "spec": spec}));
         self.runs("idle");
-        assert_eq!(self.drivers[0].asked(), [""; 0]);
+        assert_eq!(self.drivers[0].calls(), [""; 0]);
         let mut debugger = container("debug", "cat /data/told");
         debugger["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
         let patch = json!({"spec": {"ephemeralContainers": [debugger]}}).to_string();

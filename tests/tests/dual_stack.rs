@@ -117,10 +117,10 @@ fn pods_and_services_have_addresses_of_both_families() {
     cluster.until("it answers", 20, || answers(&moving, "80", "200"));
     let holder = cluster.until("one worker has it", 20, || {
         let mut workers = vec!["w1", "w2"];
-        workers.retain(|worker| cluster.on_worker(worker, &["ip", "address"]).ok().contains(&moving));
+        workers.retain(|worker| cluster.on_node(worker, &["ip", "address"]).ok().contains(&moving));
         (workers.len() == 1).then(|| workers[0])
     });
-    cluster.on_worker(holder, &["ip", "link", "set", "eth0", "down"]).ok();
+    cluster.on_node(holder, &["ip", "link", "set", "eth0", "down"]).ok();
     let cut = Instant::now();
     cluster.until("the other one answers", 30, || answers(&moving, "80", "200"));
     println!("answered again after {:?}", cut.elapsed());

@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 /// How often the leader is frozen.
 const ROUNDS: i64 = 6;
 const READERS: usize = 8;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(30);
 
 fn client(store: &Store, at: usize) -> KvClient<Channel> {
@@ -28,7 +28,7 @@ fn client(store: &Store, at: usize) -> KvClient<Channel> {
 
 async fn read(kv: &mut KvClient<Channel>) -> Option<i64> {
     let request = RangeRequest { key: Bytes::from_static(b"counter"), ..RangeRequest::default() };
-    let answer = tokio::time::timeout(PATIENCE, kv.range(request)).await.ok()?.ok()?.into_inner();
+    let answer = tokio::time::timeout(TIMEOUT, kv.range(request)).await.ok()?.ok()?.into_inner();
     let value = answer.kvs.first().map_or("0", |kv| std::str::from_utf8(&kv.value).expect("text"));
     Some(value.parse().expect("a number"))
 }
@@ -68,7 +68,7 @@ fn start_with_a_clock(store: &mut Store, at: usize, seconds: i64) {
         assert!(compiled.expect("run cc").success());
     }
     let library = library.display().to_string();
-    store.start_in(at, &[], &[("LD_PRELOAD", &library), ("WALL_CLOCK", &file)]);
+    store.start_with_env(at, &[], &[("LD_PRELOAD", &library), ("WALL_CLOCK", &file)]);
 }
 
 /// Reads as root, with a token that another member issued.
@@ -92,7 +92,7 @@ fn clocks_that_differ_by_hours_and_jump_end_no_lease_and_no_login() {
     let (long, short) = (granted("600"), granted("8"));
     store.etcdctl(&["put", "long", "1", &format!("--lease={long}")]).ok();
     store.etcdctl(&["put", "short", "1", &format!("--lease={short}")]).ok();
-    store.ask_for_root();
+    store.enable_auth();
     let root = |arguments: &[&str]| store.etcdctl(&[&["--user=root:secret"], arguments].concat());
     let runtime = tokio::runtime::Runtime::new().expect("runtime");
     let _inside = runtime.enter();
@@ -183,7 +183,7 @@ fn etcd_20418_a_leader_that_was_frozen_answers_no_read_with_what_was() {
 }
 
 /// The member list as one member reports it: each name, and whether it is a learner.
-fn told_by(store: &Store, at: usize) -> Option<Vec<(String, bool)>> {
+fn members_seen_by(store: &Store, at: usize) -> Option<Vec<(String, bool)>> {
     let told = store.etcdctl_of(&[at], &["member", "list", "-w", "json"]);
     let list: Value = serde_json::from_str(&told.stdout).ok().filter(|_| told.code == 0)?;
     let name = |member: &Value| member["name"].as_str().unwrap_or_default().to_owned();
@@ -217,12 +217,14 @@ fn etcd_19557_20967_removed_members_stay_away_and_promoted_ones_go_on_voting() {
         let learns: &[&str] = if at == 3 { &["--learner"] } else { &[] };
         store.etcdctl_of(&[0], &[&["member", "add", &name, &url], learns].concat()).ok();
         store.start(at, &short);
-        store.until("it is told of", || told_by(&store, 0).is_some_and(|all| all.iter().any(|(one, _)| *one == name)));
+        store.until("it is told of", || {
+            members_seen_by(&store, 0).is_some_and(|all| all.iter().any(|(one, _)| *one == name))
+        });
         if at == 3 {
             let id = id(&store, &name);
             store.until("it is promoted", || store.etcdctl_of(&[0], &["member", "promote", &id]).code == 0);
         }
-        store.until("it votes", || told_by(&store, 0).is_some_and(|all| all.contains(&(name.clone(), false))));
+        store.until("it votes", || members_seen_by(&store, 0).is_some_and(|all| all.contains(&(name.clone(), false))));
     }
     let gone = id(&store, "m1");
     store.etcdctl_of(&[0], &["member", "remove", &gone]).ok();
@@ -241,8 +243,12 @@ fn etcd_19557_20967_removed_members_stay_away_and_promoted_ones_go_on_voting() {
         }
         [0, 2, 3].into_iter().for_each(|at| store.start(at, &short));
         for at in [0, 2, 3] {
-            store.until("it tells who is a member", || told_by(&store, at).is_some());
-            assert_eq!(told_by(&store, at).as_ref(), Some(&expected), "as member {at} tells it, after restart {round}");
+            store.until("it tells who is a member", || members_seen_by(&store, at).is_some());
+            assert_eq!(
+                members_seen_by(&store, at).as_ref(),
+                Some(&expected),
+                "as member {at} tells it, after restart {round}"
+            );
         }
     }
     // The promoted member votes: the quorum holds with it when another member is down.

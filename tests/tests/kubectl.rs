@@ -289,12 +289,12 @@ fn a_drain_leaves_what_the_budget_wants(cluster: &Cluster) {
         "{.metadata.name} {.status.conditions[?(@.type==\"Ready\")].status} {.metadata.deletionTimestamp}{\"\\n\"}";
     let watch = ["get", "pods", "-l", "app=kept", "--watch", "-o", &format!("jsonpath={shown}")];
     let changes = cluster.kubectl_follow(&watch);
-    cluster.until("all pods are seen", 20, || (changes.said().lines().count() >= 4).then_some(()));
+    cluster.until("all pods are seen", 20, || (changes.output().lines().count() >= 4).then_some(()));
     cluster.kubectl(&["uncordon", "w2"]).ok();
     cluster.kubectl(&["drain", "w1", "--timeout=60s"]).ok();
     cluster.kubectl(&["wait", "--for=condition=Available", "deployment/kept", "--timeout=60s"]).ok();
     let (mut ready, mut fewest) = (BTreeSet::new(), usize::MAX);
-    for (line, text) in changes.said().lines().enumerate() {
+    for (line, text) in changes.output().lines().enumerate() {
         let words: Vec<&str> = text.split_whitespace().collect();
         match words[..] {
             [name, "True"] => drop(ready.insert(name.to_owned())),
@@ -305,7 +305,7 @@ fn a_drain_leaves_what_the_budget_wants(cluster: &Cluster) {
             fewest = fewest.min(ready.len());
         }
     }
-    assert!((2..4).contains(&fewest), "{fewest} were ready at worst: {}", changes.said());
+    assert!((2..4).contains(&fewest), "{fewest} were ready at worst: {}", changes.output());
     drop(changes);
     cluster.kubectl(&["uncordon", "w1"]).ok();
     cluster.kubectl(&["delete", "deployment,pdb", "kept"]).ok();

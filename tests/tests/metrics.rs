@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use pintle_base::testing::skip;
 use pintle_tests::store::Store;
-use pintle_tests::{Killed, etcd, ran, tool};
+use pintle_tests::{KillOnDrop, etcd, ran, tool};
 
 /// Prefixes of etcd metrics that pintle lacks, with the reason.
 const ABSENT: &[(&str, &str)] = &[
@@ -54,10 +54,10 @@ struct Family {
     values: BTreeMap<String, f64>,
 }
 
-type Told = BTreeMap<String, Family>;
+type Families = BTreeMap<String, Family>;
 
-fn told(store: &Store, at: usize) -> Told {
-    let mut told = Told::new();
+fn told(store: &Store, at: usize) -> Families {
+    let mut told = Families::new();
     let mut current = String::new();
     for line in get(store, at, "/metrics").lines() {
         if let Some(kind) = line.strip_prefix("# TYPE ") {
@@ -122,14 +122,14 @@ fn used(program: Option<&Path>) -> Store {
 }
 
 /// Starts a watch at a past revision, and waits until it has caught up. Each revision changed one key.
-fn watching(store: &Store) -> Killed {
+fn watching(store: &Store) -> KillOnDrop {
     let spawned = Command::new(tool("sid", "etcdctl"))
         .arg(format!("--endpoints=127.0.0.1:{}", store.members[0].client))
         .args(["watch", "", "--prefix", "--rev=5"])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn();
-    let watch = Killed(spawned.expect("start a watch"));
+    let watch = KillOnDrop(spawned.expect("start a watch"));
     store.until("the watch was told everything", || {
         let told = told(store, 0);
         let value = |name: &str| told[name].values[name];
@@ -148,7 +148,7 @@ fn everything_is_measured_that_etcd_measures_and_counted_as_it_counts() {
     let stores = [used(Some(&programs.join("etcd"))), used(None)];
     let _watches = stores.each_ref().map(watching);
     // The round-trip time to the peer is measured every few seconds.
-    let measured = |told: &Told| {
+    let measured = |told: &Families| {
         told.get("etcd_network_active_peers").is_some_and(|family| family.values.values().any(|value| *value > 0.0))
     };
     for store in &stores {

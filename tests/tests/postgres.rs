@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use pintle_base::testing::skip;
 use pintle_jepsen::disks::{self, Disk};
 use pintle_tests::driver::Driver;
-use pintle_tests::{Cluster, Killed, can_run_containers, ran, root};
+use pintle_tests::{Cluster, KillOnDrop, can_run_containers, ran, root};
 use serde_json::json;
 
 const DRIVER: &str = "disks.example";
@@ -75,13 +75,13 @@ impl<'a> Database<'a> {
     }
 
     /// Inserts rows one by one; the number of each that is acknowledged goes into a file.
-    fn write(&self) -> Killed {
+    fn write(&self) -> KillOnDrop {
         let script = self
             .cluster
             .file(&format!("{}.sql", self.name), b"insert into rows default values returning id \\watch 0.002\n");
         let mut psql = Command::new(&self.psql);
         psql.args(["-XAtq", &self.url, "-f"]).arg(script).stdin(Stdio::null());
-        Killed(psql.stdout(File::create(self.cluster.path(self.name)).expect("a file")).spawn().expect("psql"))
+        KillOnDrop(psql.stdout(File::create(self.cluster.path(self.name)).expect("a file")).spawn().expect("psql"))
     }
 
     fn acknowledged(&self) -> BTreeSet<u64> {
@@ -125,7 +125,7 @@ fn cut_power(cluster: &Cluster, disk: &Disk) {
     let socket = settings.split_whitespace().find(|word| word.ends_with("containerd.sock")).expect("a socket");
     let run = Path::new(socket).parent().expect("a directory");
     let processes = freeze(&namespace);
-    cluster.on_worker("w1", &["ip", "link", "delete", "eth0"]).ok();
+    cluster.on_node("w1", &["ip", "link", "delete", "eth0"]).ok();
     Disk::cut(&[disk]).expect("cut");
     processes.iter().for_each(|pid| signal(*pid, Signal::SIGKILL));
     cluster.until("they have ended", 30, || {

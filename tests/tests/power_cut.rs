@@ -83,7 +83,7 @@ impl Powered {
         Disk::cut(&disks).expect("cut the power");
         for at in members {
             // Its process may have ended by itself, as its disk failed.
-            if self.store.has_ended(*at).is_none() {
+            if self.store.try_wait(*at).is_none() {
                 self.store.signal(*at, Signal::SIGKILL);
                 self.store.ended(*at);
             }

@@ -121,7 +121,7 @@ fn rights_decide_what_is_seen(cluster: &Cluster) {
     let token =
         format!("Authorization: Bearer {}", cluster.kubectl(&["create", "token", "-n", "shop", "default"]).ok().trim());
     let values = |path: &str| -> Vec<String> {
-        let (code, body) = cluster.curl_as_stranger(&format!("/pintle/v1/{path}/values"), &["-H", &token]);
+        let (code, body) = cluster.curl_anonymous(&format!("/pintle/v1/{path}/values"), &["-H", &token]);
         assert_eq!(code, 200, "{body}");
         serde_json::from_value(serde_json::from_str::<Value>(&body).expect("JSON")["data"].take()).expect("texts")
     };
@@ -140,7 +140,7 @@ fn rights_decide_what_is_seen(cluster: &Cluster) {
         ["/pintle/v1/alerts", "/pintle/v1/records/audit", "/pintle/v1/records/metrics?start=0&end=9", "/metrics/state"]
     {
         assert_eq!(
-            [cluster.curl_as_stranger(path, &["-H", &token]).0, cluster.curl_as_stranger(path, &[]).0],
+            [cluster.curl_anonymous(path, &["-H", &token]).0, cluster.curl_anonymous(path, &[]).0],
             [403, 401],
             "{path}"
         );

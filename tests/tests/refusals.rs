@@ -8,7 +8,7 @@ use std::process::Command;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use pintle_base::testing::skip;
-use pintle_tests::{Cluster, Following, Ran, can_run_containers, pintle, ran};
+use pintle_tests::{Background, Cluster, Ran, can_run_containers, pintle, ran};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
@@ -99,19 +99,19 @@ fn a_server_of_another_cluster_disturbs_nobody() {
             ("listen-peer", "127.0.0.1:0"),
         ],
     );
-    let stranger = Following::start(&cluster, cluster.command(&pintle()).args(["server", "--config"]).arg(file));
-    stranger.until_says("server runs", 20);
+    let stranger = Background::start(&cluster, cluster.command(&pintle()).args(["server", "--config"]).arg(file));
+    stranger.until_prints("server runs", 20);
     // It reports this after waiting seconds for a leader; an election takes a third of a second.
-    stranger.until_says("request timed out", 40);
+    stranger.until_prints("request timed out", 40);
     let asked = ran(Command::new("curl")
         .args(["-sk", "--max-time", "5", "-o", "/dev/null", "-w", "%{http_code}"])
         .arg(format!("https://{free}/readyz")));
-    assert_ne!(asked.stdout, "200", "it serves nothing: {}", stranger.said());
+    assert_ne!(asked.stdout, "200", "it serves nothing: {}", stranger.output());
     assert_eq!(terms(), before, "no term moved, nobody changed its role");
     assert!(before.iter().any(|(role, _)| role == "leader"));
     cluster.kubectl(&["create", "configmap", "written"]).ok();
     assert_eq!(cluster.curl("/readyz", &[]).0, 200);
-    assert!(!stranger.said().contains("panicked"), "{}", stranger.said());
+    assert!(!stranger.output().contains("panicked"), "{}", stranger.output());
 }
 
 #[test]
@@ -184,9 +184,9 @@ fn a_worker_without_containerd_is_there_and_not_ready() {
     let more = ["--node-ip", &address, "--runtime", "cri", "--runtime-endpoint", &socket];
     let namespace = format!("--net=/run/netns/{}", text(&agent["namespace"]));
     let mut lonely = cluster.command(Path::new("nsenter"));
-    let lonely = Following::start(&cluster, lonely.arg(namespace).arg("--").arg(pintle()).args(given).args(more));
+    let lonely = Background::start(&cluster, lonely.arg(namespace).arg("--").arg(pintle()).args(given).args(more));
     says_why("lonely");
-    assert!(!lonely.said().contains("panicked"), "{}", lonely.said());
+    assert!(!lonely.output().contains("panicked"), "{}", lonely.output());
     drop(lonely);
 
     cluster.pintle(&["cluster", "start", "w1"]).ok();
@@ -255,15 +255,15 @@ fn certificates_and_tokens_that_are_foreign_or_expired_are_unauthorized() {
     ] {
         let (certificate, key) = mint(&cluster, authority, from, until);
         let identity = ["--cert", certificate.to_str().expect("path"), "--key", key.to_str().expect("path")];
-        unauthorized(cluster.curl_as_stranger(pods, &identity));
+        unauthorized(cluster.curl_anonymous(pods, &identity));
     }
     let (certificate, key) = mint(&cluster, &cluster, "20200101000000Z", "20990101000000Z");
     let identity = ["--cert", certificate.to_str().expect("path"), "--key", key.to_str().expect("path")];
-    assert_eq!(cluster.curl_as_stranger(pods, &identity).0, 200, "the same with the right authority and time");
+    assert_eq!(cluster.curl_anonymous(pods, &identity).0, 200, "the same with the right authority and time");
 
     let token = cluster.kubectl(&["create", "token", "default"]).ok();
     let bearer =
-        |token: &str| cluster.curl_as_stranger(pods, &["-H", &format!("Authorization: Bearer {}", token.trim())]);
+        |token: &str| cluster.curl_anonymous(pods, &["-H", &format!("Authorization: Bearer {}", token.trim())]);
     assert_eq!(bearer(&token).0, 403, "a good token of one who may nothing");
     unauthorized(bearer(&other.kubectl(&["create", "token", "default"]).ok()));
     unauthorized(bearer(&signed(&cluster, &token, &json!({"exp": 1_600_000_000}))));

@@ -38,7 +38,7 @@ fn pods_reach_each_other_behind_a_router() {
     // The third node is the router; the other two have only it and the server as neighbours.
     for (name, own) in [("w1", address(0)), ("w2", address(1))] {
         let ip = |line: String| {
-            cluster.on_worker(name, &[&["ip"], line.split(' ').collect::<Vec<_>>().as_slice()].concat()).ok();
+            cluster.on_node(name, &[&["ip"], line.split(' ').collect::<Vec<_>>().as_slice()].concat()).ok();
         };
         ip(format!("address replace {own}/32 dev eth0"));
         ip(format!("route replace {host} dev eth0 src {own}"));
@@ -58,9 +58,9 @@ fn pods_reach_each_other_behind_a_router() {
     cluster.kubectl(&["wait", "--for=condition=Ready", "--timeout=60s", "pod", "--all"]).ok();
     for worker in ["w1", "w2"] {
         cluster.until("there is a tunnel", 20, || {
-            let routes = cluster.on_worker(worker, &["ip", "route"]).ok();
+            let routes = cluster.on_node(worker, &["ip", "route"]).ok();
             let straight = format!("via {} dev eth0 proto 112", address(2));
-            let second = cluster.on_worker(worker, &["ip", "-6", "route", "show", "proto", "112"]).ok();
+            let second = cluster.on_node(worker, &["ip", "-6", "route", "show", "proto", "112"]).ok();
             (routes.contains("dev pintle-vx") && second.contains("dev pintle-vx") && routes.contains(&straight))
                 .then_some(())
         });

@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pintle_base::task::Group;
 use pintle_base::testing::skip;
-use pintle_tests::{Cluster, Following, can_run_containers, ran, root, tool};
+use pintle_tests::{Background, Cluster, can_run_containers, ran, root, tool};
 use serde_json::Value;
 
 #[test]
@@ -132,9 +132,9 @@ fn reached_through_the_api(cluster: &Cluster) {
             command.args(arguments);
             command
         };
-        let forwarding = Following::start(cluster, &mut kubectl(&["port-forward", &format!("pod/{name}"), ":80"]));
-        forwarding.until_says("Forwarding from 127.0.0.1:", 20);
-        let said = forwarding.said();
+        let forwarding = Background::start(cluster, &mut kubectl(&["port-forward", &format!("pod/{name}"), ":80"]));
+        forwarding.until_prints("Forwarding from 127.0.0.1:", 20);
+        let said = forwarding.output();
         let port = said.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next()).expect("a port");
         let ask = || {
             TcpStream::connect(format!("127.0.0.1:{port}")).and_then(|mut stream| {
@@ -167,19 +167,19 @@ fn reached_through_the_api(cluster: &Cluster) {
 fn followed(cluster: &Cluster) {
     step("get -w sees a pod come, logs -f a line that is written later");
     let watching = cluster.kubectl_follow(&["get", "pods", "-w"]);
-    watching.until_says("web-", 20);
+    watching.until_prints("web-", 20);
     let script = "echo first; while [ ! -e /go ]; do sleep 0.1; done; echo second; exec sleep 1000";
     let image = "--image=pintle.local/busybox:1";
     cluster.kubectl(&["run", "talker", image, "--", "sh", "-c", script]).ok();
-    watching.until_says("talker", 20);
+    watching.until_prints("talker", 20);
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/talker", "--timeout=30s"]).ok();
     let running = |line: &str| line.starts_with("talker") && line.contains("1/1") && line.contains("Running");
-    cluster.until("the watch tells that it runs", 10, || watching.said().lines().any(running).then_some(()));
+    cluster.until("the watch tells that it runs", 10, || watching.output().lines().any(running).then_some(()));
     let reading = cluster.kubectl_follow(&["logs", "-f", "talker"]);
-    reading.until_says("first\n", 20);
-    assert!(!reading.said().contains("second"), "{}", reading.said());
+    reading.until_prints("first\n", 20);
+    assert!(!reading.output().contains("second"), "{}", reading.output());
     cluster.kubectl(&["exec", "talker", "--", "touch", "/go"]).ok();
-    reading.until_says("second\n", 10);
+    reading.until_prints("second\n", 10);
     cluster.kubectl(&["delete", "pod", "talker", "--now"]).ok();
 }
 
@@ -329,7 +329,7 @@ fn reached_in_other_ways(cluster: &Cluster) {
     for (worker, other) in [("w1", address(1)), ("w2", address(0))] {
         cluster.until("all pods answer at the other worker's port", 20, || {
             let url = format!("http://{other}:{port}");
-            let answers = (0..12).map(|_| cluster.on_worker(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
+            let answers = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
             (answers.map(|answer| answer.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
         });
     }
@@ -378,10 +378,10 @@ fn etcd_is_served(cluster: &Cluster) {
     // The watch starts at an unknown moment, so puts continue until one is seen.
     cluster.until("the watch tells of a put", 10, || {
         cluster.etcdctl(&["put", "seen", "now"]).ok();
-        watching.said().contains("PUT\nseen\nnow\n").then_some(())
+        watching.output().contains("PUT\nseen\nnow\n").then_some(())
     });
     cluster.etcdctl(&["del", "seen"]).ok();
-    watching.until_says("DELETE\nseen\n", 10);
+    watching.until_prints("DELETE\nseen\n", 10);
 
     let revision = || {
         let found = cluster.etcdctl(&["put", "counted", "x", "-w", "json"]).ok();
@@ -463,10 +463,10 @@ fn bad_input_is_refused(cluster: &Cluster) {
     assert_eq!(code, 413, "a body of 4 MiB");
     let (code, _) = cluster.curl(maps, &[&json[..], &["{\"metadata\": {\"name\": \"bad\""]].concat());
     assert_eq!(code, 400, "broken JSON");
-    let (code, _) = cluster.curl_as_stranger(maps, &["-H", "Authorization: Bearer abc"]);
+    let (code, _) = cluster.curl_anonymous(maps, &["-H", "Authorization: Bearer abc"]);
     assert_eq!(code, 401, "a token of nobody");
-    assert_eq!(cluster.curl_as_stranger(maps, &[]).0, 403, "nobody at all");
-    assert_eq!(cluster.curl_as_stranger("/readyz", &[]).0, 200, "health is for everybody");
+    assert_eq!(cluster.curl_anonymous(maps, &[]).0, 403, "nobody at all");
+    assert_eq!(cluster.curl_anonymous("/readyz", &[]).0, 200, "health is for everybody");
     let nothing = cluster.kubectl(&["get", "configmap", "bad"]).fails();
     assert!(nothing.contains("NotFound"), "nothing was stored: {nothing}");
 }
@@ -528,12 +528,12 @@ fn workers_go_on(cluster: &Cluster, known: &[Value], service: &str) {
     let all_answer = |worker: &str| {
         cluster.until("the Service answers without a server", 20, || {
             let url = format!("http://{service}");
-            let answers = (0..12).map(|_| cluster.on_worker(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
+            let answers = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
             (answers.map(|answer| answer.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
         });
         cluster.until("names are resolved without a server", 20, || {
             let asked = ["busybox", "nslookup", "web.default.svc.cluster.local", "10.96.0.10"];
-            cluster.on_worker(worker, &asked).stdout.contains(service).then_some(())
+            cluster.on_node(worker, &asked).stdout.contains(service).then_some(())
         });
     };
     all_answer("w1");

@@ -69,7 +69,7 @@ spec: {podSelector: {matchLabels: {name: server}}}
 fn reaches(cluster: &Cluster, from: &str, target: &str) -> bool {
     let url = format!("http://{target}");
     let ran = match from {
-        "w1" | "w2" => cluster.on_worker(from, &["curl", "-sg", "--noproxy", "*", "--max-time", "2", &url]),
+        "w1" | "w2" => cluster.on_node(from, &["curl", "-sg", "--noproxy", "*", "--max-time", "2", &url]),
         _ => cluster.kubectl(&["exec", from, "--", "timeout", "2", "wget", "-qO-", &url]),
     };
     ran.stdout == "hello\n"
@@ -86,7 +86,7 @@ fn pods_work_on_a_machine_that_others_manage_too() {
     let cluster = Cluster::up("stock", &["--port", "0", "--servers", "1", "--agents", "2", "--dual-stack"]);
     cluster.kubectl_with(&["apply", "-f", "-"], PODS).ok();
     cluster.kubectl(&["wait", "--for=condition=Ready", "--timeout=80s", "pod", "--all"]).ok();
-    let sh = |node: &str, script: &str| cluster.on_worker(node, &["sh", "-ec", script]).ok();
+    let sh = |node: &str, script: &str| cluster.on_node(node, &["sh", "-ec", script]).ok();
     let addresses = |node: &str| cluster.fields(&format!("node/{node}"), ".status.addresses[0:2].address");
     let (node, other, pod) = (addresses("w1"), addresses("w2"), cluster.fields("pod/server", ".status.podIPs[*].ip"));
     let paths = [

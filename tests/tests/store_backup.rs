@@ -176,7 +176,7 @@ fn what_an_etcd_saved_is_restored_here() {
     theirs.start(0, &[]);
     theirs.until("etcd serves", || theirs.etcdctl(&["get", "a"]).code == 0);
     fill(&theirs, &[0]);
-    theirs.ask_for_root();
+    theirs.enable_auth();
     let root = |store: &Store, arguments: &[&str]| store.etcdctl(&[&["--user=root:secret"], arguments].concat());
     let file = theirs.home.path().join("backup.db");
     root(&theirs, &["snapshot", "save", &text(&file)]).ok();

@@ -109,7 +109,7 @@ impl Filled {
     fn outcome(&mut self, all: &Value) -> Outcome {
         let mut ended = None;
         self.store.until_mut("it serves, or ends", |store| {
-            ended = store.has_ended(0);
+            ended = store.try_wait(0);
             ended.is_some() || store.log(0).contains("ready to serve client requests")
         });
         if let Some(code) = ended {

@@ -26,7 +26,7 @@ const LISTERS: usize = 24;
 const ROUNDS: usize = 4;
 const ROUND: Duration = Duration::from_millis(1500);
 /// The timeout of a call.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What was done in the rounds of one kind.
 #[derive(Debug, Default)]
@@ -102,7 +102,7 @@ async fn list_on(channel: Channel, until: Instant) -> u64 {
         grpc.ready().await.expect("connected");
         let path = "/etcdserverpb.KV/Range".parse().expect("a path");
         let asked = grpc.unary(tonic::Request::new(list()), path, Discard);
-        let bytes = tokio::time::timeout(PATIENCE, asked).await.expect("in time").expect("a list").into_inner();
+        let bytes = tokio::time::timeout(TIMEOUT, asked).await.expect("in time").expect("a list").into_inner();
         assert!(bytes > KEYS * VALUE, "a list of {bytes} bytes");
         lists += 1;
     }
@@ -114,7 +114,7 @@ async fn again<F: Future<Output = ()>>(until: Instant, mut one: impl FnMut(u64) 
     let (mut count, mut slowest) = (0, Duration::ZERO);
     while Instant::now() < until {
         let began = Instant::now();
-        tokio::time::timeout(PATIENCE, one(count)).await.expect("in time");
+        tokio::time::timeout(TIMEOUT, one(count)).await.expect("in time");
         slowest = slowest.max(began.elapsed());
         count += 1;
     }
@@ -165,7 +165,7 @@ impl Others {
             while Instant::now() < until {
                 let began = Instant::now();
                 self.renew.send(LeaseKeepAliveRequest { id: self.lease }).await.expect("the stream is open");
-                let answer = tokio::time::timeout(PATIENCE, self.renewed.message()).await.expect("in time");
+                let answer = tokio::time::timeout(TIMEOUT, self.renewed.message()).await.expect("in time");
                 assert!(answer.expect("an answer").expect("renewed").ttl > 0);
                 slowest = slowest.max(began.elapsed());
                 count += 1;

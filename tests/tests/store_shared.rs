@@ -26,7 +26,7 @@ fn json_of(ran: Ran) -> Value {
 }
 
 /// Creates `root`, and `alice`, who may write below `a/`, and enables authentication.
-fn ask_for_users(store: &Store) {
+fn enable_auth_with_users(store: &Store) {
     for arguments in [
         &["user", "add", "alice:hidden"][..],
         &["role", "add", "writer"],
@@ -35,7 +35,7 @@ fn ask_for_users(store: &Store) {
     ] {
         store.etcdctl(arguments).ok();
     }
-    store.ask_for_root();
+    store.enable_auth();
 }
 
 fn lines(path: &Path) -> Vec<Value> {
@@ -58,7 +58,7 @@ fn the_audit_log_says_who_wrote_what_and_no_secrets() {
     let flag = format!("--audit-log={}", log.display());
     store.start(0, &[&flag]);
     store.until("it serves", || store.etcdctl(&["put", "before", "nobody-asked"]).code == 0);
-    ask_for_users(&store);
+    enable_auth_with_users(&store);
     store.etcdctl(&[ALICE, "put", "a/1", "a-secret-value"]).ok();
     store.etcdctl(&[ALICE, "get", "a/1"]).ok();
     store.etcdctl(&[ALICE, "put", "b/1", "a-secret-value"]).fails();
@@ -111,7 +111,7 @@ fn the_files_of_the_audit_log_are_bounded_and_a_restart_goes_on_with_them() {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     store.start(0, &flags);
     store.until("it serves", || store.etcdctl(&["put", "a", "1"]).code == 0);
-    ask_for_users(&store);
+    enable_auth_with_users(&store);
     let txn: String = (0..20).map(|number| format!("put a/{number} value\n")).collect();
     let input = store.home.path().join("txn");
     std::fs::write(&input, format!("\n{txn}\n\n")).expect("write a file");
@@ -211,7 +211,7 @@ fn quotas_of_prefixes_hold_at_every_member_through_restarts_and_restores() {
 fn a_user_who_asks_too_often_is_told_so_and_others_are_not() {
     let mut store = Store::new(1);
     store.start_all();
-    ask_for_users(&store);
+    enable_auth_with_users(&store);
     // Listing quotas needs permission.
     assert!(client(&store, &[0], &[ALICE, "quota", "list"]).fails().contains("permission denied"));
     assert!(client(&store, &[0], &[ALICE, "top", "--once"]).fails().contains("permission denied"));

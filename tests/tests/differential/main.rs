@@ -75,8 +75,8 @@ fn compare(reference: Reference, suite: &str, operations: u64) {
             let steps = STEPS.min(operations - nth * STEPS);
             let run = runtime.block_on(run(&programs, first + nth, steps, with_users(first + nth)));
             let answers = run.inspect_err(|_| failed.store(true, Ordering::Relaxed))?;
-            for (answer, count) in answers {
-                *seen.lock().expect("no run panics with it").entry(answer).or_default() += count;
+            for (response, count) in answers {
+                *seen.lock().expect("no run panics with it").entry(response).or_default() += count;
             }
             done.fetch_add(steps, Ordering::Relaxed);
         }
@@ -86,8 +86,8 @@ fn compare(reference: Reference, suite: &str, operations: u64) {
         runs.into_iter().filter_map(|run| run.join().expect("a run does not panic").err()).collect()
     });
     assert!(reports.is_empty(), "{}", reports.join("\n\n"));
-    for (answer, count) in seen.into_inner().expect("no run panics with it") {
-        println!("{count:>8} {answer}");
+    for (response, count) in seen.into_inner().expect("no run panics with it") {
+        println!("{count:>8} {response}");
     }
     for reason in permitted::reasons(reference) {
         println!("may differ: {reason}");

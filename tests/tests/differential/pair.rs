@@ -144,8 +144,8 @@ impl Pair {
     async fn sync(&mut self) -> Outcome {
         // Not every response has the revision that it wrote.
         let read = Call::Range(RangeRequest { key: "x".into(), ..RangeRequest::default() });
-        let mut answer = self.theirs.call(&read, Some(ROOT)).await;
-        self.world.learn(&read, &mut answer);
+        let mut response = self.theirs.call(&read, Some(ROOT)).await;
+        self.world.learn(&read, &mut response);
         let revision = self.world.revision;
         if self.world.synced < revision {
             let (one, other) =
@@ -206,8 +206,8 @@ fn same_watch_answer(
     mut ours: WatchAnswer,
     mut theirs: WatchAnswer,
 ) -> Result<pintle_proto::etcdserverpb::WatchResponse, Box<Difference>> {
-    for answer in [&mut ours, &mut theirs].into_iter().flatten() {
-        permitted::without_ids(answer.header.as_mut());
+    for response in [&mut ours, &mut theirs].into_iter().flatten() {
+        permitted::without_ids(response.header.as_mut());
     }
     same(step, &ours, &theirs)?;
     theirs.clone().map_err(|_| Difference::new(step, &ours, &theirs))

@@ -17,7 +17,7 @@ use pintle_proto::etcdserverpb::{
 use pintle_proto::mvccpb::{Event, KeyValue};
 use tonic::Code;
 
-use super::step::{Answer, Call, Refused};
+use super::step::{Call, Refused, Response};
 
 /// The etcd release series to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ struct Permitted {
     why: &'static str,
     /// The etcd release series that have this difference.
     lines: &'static [Reference],
-    settle: fn(&Call, &mut Answer),
+    settle: fn(&Call, &mut Response),
 }
 
 const ALL: &[Reference] = &[Reference::V3_4, Reference::V3_5];
@@ -42,43 +42,43 @@ const PERMITTED: &[Permitted] = &[
     Permitted {
         why: "ids of cluster and member are of the cluster, terms of its elections",
         lines: ALL,
-        settle: |_, answer| without_ids(answer.header()),
+        settle: |_, response| without_ids(response.header()),
     },
     Permitted {
         why: "a lease's remaining time is the clock's: it must be positive, and not above what was granted",
         lines: ALL,
-        settle: |_, answer| {
-            if let Answer::TimeToLive(answer) = answer
-                && (answer.granted_ttl.saturating_sub(60)..=answer.granted_ttl).contains(&answer.ttl)
-                && answer.ttl > 0
+        settle: |_, response| {
+            if let Response::TimeToLive(response) = response
+                && (response.granted_ttl.saturating_sub(60)..=response.granted_ttl).contains(&response.ttl)
+                && response.ttl > 0
             {
-                answer.ttl = answer.granted_ttl;
+                response.ttl = response.granted_ttl;
             }
         },
     },
     Permitted {
         why: "leases are listed, and their keys told, in no order",
         lines: ALL,
-        settle: |_, answer| match answer {
-            Answer::Leases(answer) => answer.leases.sort_by_key(|lease| lease.id),
-            Answer::TimeToLive(answer) => answer.keys.sort(),
+        settle: |_, response| match response {
+            Response::Leases(response) => response.leases.sort_by_key(|lease| lease.id),
+            Response::TimeToLive(response) => response.keys.sort(),
             _ => (),
         },
     },
     Permitted {
         why: "etcd's sort keeps no order among more than twelve keys that are equal in what is sorted by; pintle's is by key",
         lines: ALL,
-        settle: |call, answer| match (call, answer) {
-            (Call::Range(request), Answer::Range(answer)) => unordered(request, answer),
-            (Call::Txn(request), Answer::Txn(answer)) => unordered_within(request, answer),
+        settle: |call, response| match (call, response) {
+            (Call::Range(request), Response::Range(response)) => unordered(request, response),
+            (Call::Txn(request), Response::Txn(response)) => unordered_within(request, response),
             _ => (),
         },
     },
     Permitted {
         why: "etcd tells a winner the revision of its first try, pintle the one at which it was seen to have won",
         lines: ALL,
-        settle: |call, answer| {
-            if let (Call::Campaign(_), Some(header)) = (call, answer.header()) {
+        settle: |call, response| {
+            if let (Call::Campaign(_), Some(header)) = (call, response.header()) {
                 header.revision = 0;
             }
         },
@@ -86,12 +86,12 @@ const PERMITTED: &[Permitted] = &[
     Permitted {
         why: "sizes, indexes and the version are of the implementation",
         lines: ALL,
-        settle: |_, answer| {
-            if let Answer::Status(answer) = answer {
-                *answer = StatusResponse {
-                    header: answer.header,
-                    errors: std::mem::take(&mut answer.errors),
-                    is_learner: answer.is_learner,
+        settle: |_, response| {
+            if let Response::Status(response) = response {
+                *response = StatusResponse {
+                    header: response.header,
+                    errors: std::mem::take(&mut response.errors),
+                    is_learner: response.is_learner,
                     ..StatusResponse::default()
                 };
             }
@@ -100,9 +100,9 @@ const PERMITTED: &[Permitted] = &[
     Permitted {
         why: "members have ids and addresses of their own",
         lines: ALL,
-        settle: |_, answer| {
-            if let Answer::MemberList(answer) = answer {
-                for member in &mut answer.members {
+        settle: |_, response| {
+            if let Response::MemberList(response) = response {
+                for member in &mut response.members {
                     member.id = 0;
                     member.peer_ur_ls.truncate(1);
                     member.client_ur_ls.truncate(1);
@@ -114,8 +114,8 @@ const PERMITTED: &[Permitted] = &[
     Permitted {
         why: "etcd refuses strangers these calls without a code that clients would log in again for",
         lines: ALL,
-        settle: |call, answer| {
-            if let (Call::HashKv(_) | Call::Defragment(_), Answer::Refused(refused)) = (call, answer)
+        settle: |call, response| {
+            if let (Call::HashKv(_) | Call::Defragment(_), Response::Refused(refused)) = (call, response)
                 && let Some(text) = refused.text.strip_prefix("auth: ").or(refused.text.strip_prefix("etcdserver: "))
                 && ["user name is empty", "invalid auth token", "permission denied"].contains(&text)
             {
@@ -127,8 +127,8 @@ const PERMITTED: &[Permitted] = &[
         why: "etcd takes a stranger, whose name is empty, for the user with an empty name, who may ask for itself and does not exist; \
               here strangers are told to log in",
         lines: ALL,
-        settle: |call, answer| {
-            if let (Call::UserGet(request), Answer::Refused(refused)) = (call, answer)
+        settle: |call, response| {
+            if let (Call::UserGet(request), Response::Refused(refused)) = (call, response)
                 && request.name.is_empty()
                 && refused.text == "etcdserver: user name is empty"
             {
@@ -140,26 +140,26 @@ const PERMITTED: &[Permitted] = &[
     Permitted {
         why: "etcd sorts the permissions of a role by their keys alone, and keeps no order among equals",
         lines: ALL,
-        settle: |_, answer| {
-            if let Answer::RoleGet(answer) = answer {
-                answer.perm.sort_by(|a, b| (&a.key, &a.range_end).cmp(&(&b.key, &b.range_end)));
+        settle: |_, response| {
+            if let Response::RoleGet(response) = response {
+                response.perm.sort_by(|a, b| (&a.key, &a.range_end).cmp(&(&b.key, &b.range_end)));
             }
         },
     },
     Permitted {
         why: "3.4 answers about alarms without a header",
         lines: OLD,
-        settle: |_, answer| {
-            if let Answer::Alarm(answer) = answer {
-                answer.header = None;
+        settle: |_, response| {
+            if let Response::Alarm(response) = response {
+                response.header = None;
             }
         },
     },
     Permitted {
         why: "etcd tells the hashed revision from 3.6 on, as pintle does",
         lines: ALL,
-        settle: |_, answer| {
-            if let Answer::HashKv(HashKvResponse { hash_revision, .. }) = answer {
+        settle: |_, response| {
+            if let Response::HashKv(HashKvResponse { hash_revision, .. }) = response {
                 *hash_revision = 0;
             }
         },
@@ -167,8 +167,8 @@ const PERMITTED: &[Permitted] = &[
     Permitted {
         why: "after a compaction the hash of 3.4 is another than that of 3.5 and pintle, which agree",
         lines: OLD,
-        settle: |_, answer| {
-            if let Answer::HashKv(HashKvResponse { hash, compact_revision: 1.., .. }) = answer {
+        settle: |_, response| {
+            if let Response::HashKv(HashKvResponse { hash, compact_revision: 1.., .. }) = response {
                 *hash = 0;
             }
         },
@@ -181,7 +181,7 @@ pub fn reasons(reference: Reference) -> impl Iterator<Item = &'static str> {
 }
 
 /// Removes from both responses what may differ.
-pub fn settle(reference: Reference, call: &Call, ours: &mut Answer, theirs: &mut Answer) {
+pub fn settle(reference: Reference, call: &Call, ours: &mut Response, theirs: &mut Response) {
     for permitted in PERMITTED.iter().filter(|permitted| permitted.lines.contains(&reference)) {
         (permitted.settle)(call, ours);
         (permitted.settle)(call, theirs);
@@ -207,8 +207,8 @@ pub fn without_ids(header: Option<&mut ResponseHeader>) {
 /// Up to so many elements Go sorts by insertion, which keeps the order of equals.
 const SORTED_BY_INSERTION: i64 = 12;
 
-fn unordered(request: &RangeRequest, answer: &mut RangeResponse) {
-    if request.sort_target == i32::from(SortTarget::Key) || answer.count <= SORTED_BY_INSERTION {
+fn unordered(request: &RangeRequest, response: &mut RangeResponse) {
+    if request.sort_target == i32::from(SortTarget::Key) || response.count <= SORTED_BY_INSERTION {
         return;
     }
     let target = request.sort_target;
@@ -220,9 +220,9 @@ fn unordered(request: &RangeRequest, answer: &mut RangeResponse) {
         Ok(SortTarget::Value) if !request.keys_only => (0, kv.value.clone()),
         _ => (0, bytes::Bytes::new()),
     };
-    let last = answer.kvs.last().map(sorted_by);
-    for equals in answer.kvs.chunk_by_mut(|a, b| sorted_by(a) == sorted_by(b)) {
-        if answer.more && Some(sorted_by(&equals[0])) == last {
+    let last = response.kvs.last().map(sorted_by);
+    for equals in response.kvs.chunk_by_mut(|a, b| sorted_by(a) == sorted_by(b)) {
+        if response.more && Some(sorted_by(&equals[0])) == last {
             equals.fill(KeyValue::default()); // which of them were cut off is as open
         } else {
             equals.sort_by(|a, b| a.key.cmp(&b.key));

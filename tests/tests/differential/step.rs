@@ -16,7 +16,7 @@ use pintle_proto::v3electionpb::*;
 use pintle_proto::v3lockpb::lock_client::LockClient;
 use pintle_proto::v3lockpb::*;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Status};
 
 /// One step of a run.
 #[derive(Clone, Debug)]
@@ -56,13 +56,13 @@ macro_rules! calls {
         }
 
         #[derive(Clone, Debug, PartialEq)]
-        pub enum Answer {
+        pub enum Response {
             Refused(Refused),
             KeepAlive(LeaseKeepAliveResponse),
             $($name($response),)*
         }
 
-        impl Answer {
+        impl Response {
             /// The kind of response, or the error message without its numbers.
             pub fn summary(&self) -> String {
                 match self {
@@ -76,19 +76,19 @@ macro_rules! calls {
             pub fn header(&mut self) -> Option<&mut ResponseHeader> {
                 match self {
                     Self::Refused(_) => None,
-                    Self::KeepAlive(answer) => answer.header.as_mut(),
-                    $(Self::$name(answer) => answer.header.as_mut(),)*
+                    Self::KeepAlive(response) => response.header.as_mut(),
+                    $(Self::$name(response) => response.header.as_mut(),)*
                 }
             }
         }
 
         impl Clients {
             /// Sends the call; `token` is an authenticated user's.
-            pub async fn call(&self, call: &Call, token: Option<&str>) -> Answer {
+            pub async fn call(&self, call: &Call, token: Option<&str>) -> Response {
                 match call {
-                    Call::KeepAlive(request) => answer(self.keep_alive(request, token).await, Answer::KeepAlive),
+                    Call::KeepAlive(request) => response(self.keep_alive(request, token).await, Response::KeepAlive),
                     $(Call::$name(request) => {
-                        answer(self.$client.clone().$method(with(request.clone(), token)).await, Answer::$name)
+                        response(self.$client.clone().$method(with(request.clone(), token)).await, Response::$name)
                     })*
                 }
             }
@@ -168,11 +168,11 @@ impl Clients {
         &self,
         request: &LeaseKeepAliveRequest,
         token: Option<&str>,
-    ) -> Result<Response<LeaseKeepAliveResponse>, Status> {
+    ) -> Result<tonic::Response<LeaseKeepAliveResponse>, Status> {
         let requests = tokio_stream::once(*request);
         let answers = self.lease.clone().lease_keep_alive(with(requests, token)).await?;
         let first = answers.into_inner().message().await?;
-        first.map(Response::new).ok_or_else(|| Status::unknown("the stream ended without an answer"))
+        first.map(tonic::Response::new).ok_or_else(|| Status::unknown("the stream ended without an answer"))
     }
 }
 
@@ -185,10 +185,10 @@ fn with<T>(message: T, token: Option<&str>) -> Request<T> {
     request
 }
 
-fn answer<T>(outcome: Result<Response<T>, Status>, wrap: fn(T) -> Answer) -> Answer {
+fn answer<T>(outcome: Result<tonic::Response<T>, Status>, wrap: fn(T) -> Response) -> Response {
     match outcome {
         Ok(response) => wrap(response.into_inner()),
-        Err(status) => Answer::Refused(status.into()),
+        Err(status) => Response::Refused(status.into()),
     }
 }
 
@@ -222,9 +222,9 @@ impl Leases {
     }
 
     /// Translates the response to the form that both systems share.
-    pub fn in_common(&mut self, call: &Call, answer: &mut Answer) {
-        match (call, &mut *answer) {
-            (Call::Grant(request), Answer::Grant(granted)) if request.id == 0 => {
+    pub fn in_common(&mut self, call: &Call, response: &mut Response) {
+        match (call, &mut *response) {
+            (Call::Grant(request), Response::Grant(granted)) if request.id == 0 => {
                 assert!(granted.id > 0, "a chosen lease id is positive: {granted:?}");
                 self.known.insert(granted.id, chosen_lease(i64::try_from(self.own.len()).expect("few leases")));
                 self.own.push(granted.id);
@@ -232,11 +232,11 @@ impl Leases {
             _ => (),
         }
         let common = |id: &mut i64| *id = *self.known.get(id).unwrap_or(id);
-        match answer {
-            Answer::Grant(answer) => common(&mut answer.id),
-            Answer::TimeToLive(answer) => common(&mut answer.id),
-            Answer::KeepAlive(answer) => common(&mut answer.id),
-            Answer::Leases(answer) => answer.leases.iter_mut().for_each(|lease| common(&mut lease.id)),
+        match response {
+            Response::Grant(response) => common(&mut response.id),
+            Response::TimeToLive(response) => common(&mut response.id),
+            Response::KeepAlive(response) => common(&mut response.id),
+            Response::Leases(response) => response.leases.iter_mut().for_each(|lease| common(&mut lease.id)),
             _ => (),
         }
     }

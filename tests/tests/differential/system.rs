@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 use super::DEADLINE;
-use super::step::{Answer, Call, Clients, Leases};
+use super::step::{Call, Clients, Leases, Response};
 use super::watching::WatchStream;
 
 /// Streams that watches are spread over.
@@ -75,7 +75,7 @@ impl System {
     }
 
     /// Makes the call as `user`, or as nobody.
-    pub async fn call(&mut self, call: &Call, user: Option<&str>) -> Answer {
+    pub async fn call(&mut self, call: &Call, user: Option<&str>) -> Response {
         let token = user.and_then(|user| self.tokens.get(user));
         let own = match call {
             Call::MoveLeader(MoveLeaderRequest { target_id: OWN }) => {
@@ -83,12 +83,12 @@ impl System {
             }
             call => self.leases.for_own(call),
         };
-        let mut answer = self.clients.call(&own, token.map(String::as_str)).await;
-        self.leases.in_common(call, &mut answer);
-        if let (Call::Authenticate(request), Answer::Authenticate(given)) = (call, &mut answer) {
+        let mut response = self.clients.call(&own, token.map(String::as_str)).await;
+        self.leases.in_common(call, &mut response);
+        if let (Call::Authenticate(request), Response::Authenticate(given)) = (call, &mut response) {
             self.tokens.insert(request.name.clone(), std::mem::take(&mut given.token));
         }
-        answer
+        response
     }
 
     /// The tail of the process's log.
@@ -133,11 +133,11 @@ impl Process {
         let call = Call::Range(RangeRequest { key: "x".into(), ..RangeRequest::default() });
         let began = Instant::now();
         loop {
-            let answer = clients.call(&call, None).await;
-            if matches!(answer, Answer::Range(_)) {
+            let response = clients.call(&call, None).await;
+            if matches!(response, Response::Range(_)) {
                 return channel;
             }
-            assert!(began.elapsed() < DEADLINE, "{name} does not serve: {answer:?}\n{}", self.log());
+            assert!(began.elapsed() < DEADLINE, "{name} does not serve: {response:?}\n{}", self.log());
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     }

@@ -91,9 +91,9 @@ impl WatchStream {
     /// Cancels an existing watch, and returns the response.
     pub async fn cancel(&self, watch_id: i64) -> Result<WatchResponse, String> {
         self.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id })).await;
-        let answer = self.control().await;
+        let response = self.control().await;
         self.inbox.received().watches.remove(&watch_id);
-        answer
+        response
     }
 
     /// Returns the next response that creates or cancels a watch.

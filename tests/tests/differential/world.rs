@@ -7,7 +7,7 @@ use pintle_proto::mvccpb::event::EventType;
 use pintle_proto::mvccpb::{Event, KeyValue};
 
 use super::permitted::Reference;
-use super::step::{Answer, Call};
+use super::step::{Call, Response};
 
 pub struct World {
     pub reference: Reference,
@@ -58,12 +58,12 @@ impl World {
         }
     }
 
-    pub fn learn(&mut self, call: &Call, answer: &mut Answer) {
-        if let Some(header) = answer.header() {
+    pub fn learn(&mut self, call: &Call, response: &mut Response) {
+        if let Some(header) = response.header() {
             self.revision = self.revision.max(header.revision);
         }
-        match (call, answer) {
-            (Call::Put(request), Answer::Put(_)) => {
+        match (call, response) {
+            (Call::Put(request), Response::Put(_)) => {
                 let revision = self.revision;
                 let known = self.keys.entry(request.key.clone()).or_default();
                 if known.version == 0 {
@@ -76,30 +76,30 @@ impl World {
                     known.value = request.value.clone();
                 }
             }
-            (Call::Compact(request), Answer::Compact(_)) => {
+            (Call::Compact(request), Response::Compact(_)) => {
                 self.compacted = request.revision;
                 self.compactions.insert(request.revision);
             }
-            (Call::Grant(request), Answer::Grant(granted)) => {
+            (Call::Grant(request), Response::Grant(granted)) => {
                 self.leases.insert(granted.id);
                 self.chosen += i64::from(request.id == 0);
             }
-            (Call::Revoke(request), Answer::Revoke(_)) => {
+            (Call::Revoke(request), Response::Revoke(_)) => {
                 self.leases.remove(&request.id);
                 self.owned.retain(|owned| owned.lease != request.id);
             }
-            (Call::Lock(request), Answer::Lock(locked)) => {
+            (Call::Lock(request), Response::Lock(locked)) => {
                 let (name, key) = (request.name.clone(), locked.key.clone());
                 self.owned.push(Owned { name, key, revision: self.revision, lease: request.lease });
             }
-            (Call::Campaign(request), Answer::Campaign(won)) => {
+            (Call::Campaign(request), Response::Campaign(won)) => {
                 if let Some(leader) = &won.leader {
                     let (name, key) = (leader.name.clone(), leader.key.clone());
                     self.owned.push(Owned { name, key, revision: leader.rev, lease: request.lease });
                 }
             }
-            (Call::AuthEnable(_), Answer::AuthEnable(_)) => self.auth_enabled = true,
-            (Call::AuthDisable(_), Answer::AuthDisable(_)) => self.auth_enabled = false,
+            (Call::AuthEnable(_), Response::AuthEnable(_)) => self.auth_enabled = true,
+            (Call::AuthDisable(_), Response::AuthDisable(_)) => self.auth_enabled = false,
             _ => (),
         }
     }

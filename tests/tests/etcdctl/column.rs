@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pintle_tests::Killed;
+use pintle_tests::KillOnDrop;
 use tempfile::TempDir;
 
 use crate::rows::{How, Row, row};
@@ -116,7 +116,7 @@ impl Column {
         if !line.contains("--endpoints") {
             command.arg(format!("--endpoints={}", self.server.address));
         }
-        let mut child = Killed(command.args(words(&line)).spawn().expect("start a client"));
+        let mut child = KillOnDrop(command.args(words(&line)).spawn().expect("start a client"));
         let mut input = child.0.stdin.take().expect("standard input");
         // It may end without reading.
         let _ = input.write_all(row.input);
@@ -297,7 +297,7 @@ pub fn words(line: &str) -> Vec<String> {
 
 /// An etcd server, real or pintle.
 pub struct Server {
-    process: Killed,
+    process: KillOnDrop,
     program: PathBuf,
     arguments: Vec<String>,
     pub address: String,
@@ -328,7 +328,7 @@ impl Server {
         Self { process, program: program.to_owned(), arguments, address, peer, log }
     }
 
-    fn spawn(program: &Path, arguments: &[String], log: &Path) -> Killed {
+    fn spawn(program: &Path, arguments: &[String], log: &Path) -> KillOnDrop {
         let file = std::fs::File::options().create(true).append(true).open(log).expect("open a log");
         let process = command(program)
             .args(arguments)
@@ -336,7 +336,7 @@ impl Server {
             .stdout(file.try_clone().expect("share the log"))
             .stderr(file)
             .spawn();
-        Killed(process.expect("start a server"))
+        KillOnDrop(process.expect("start a server"))
     }
 
     /// Kills it, and starts it with the same data.

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use column::{Column, DEADLINE, Server, command, read, words};
 use pintle_base::testing::skip;
-use pintle_tests::{Killed, pintle, tool};
+use pintle_tests::{KillOnDrop, pintle, tool};
 use rows::{AUTH, CLUSTER, HOLDING, KEYS, LEASES, Row, TRANSACTIONS, WATCHES, row};
 use tempfile::TempDir;
 
@@ -62,7 +62,7 @@ fn a_watch_goes_on_where_it_was_when_its_member_comes_back() {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn();
-    let mut watch = Killed(spawned.expect("start a watch"));
+    let mut watch = KillOnDrop(spawned.expect("start a watch"));
     let (output, lines) = read(watch.0.stdout.take().expect("standard output"));
     let until = |wanted: usize| {
         let began = Instant::now();
@@ -89,7 +89,7 @@ fn a_mirror_has_what_there_was_and_what_comes() {
     }
     let arguments = ["--endpoints", &from.server.address, "make-mirror", "--prefix=a/", "--dest-prefix=m/"];
     let spawned = command(&client).args(arguments).arg(&to.server.address).stdin(Stdio::null()).spawn();
-    let _mirror = Killed(spawned.expect("start a mirror"));
+    let _mirror = KillOnDrop(spawned.expect("start a mirror"));
     let mut until = |wanted: &str| {
         let began = Instant::now();
         while to.run(&row("get '' --prefix")).output != wanted {

@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use pintle_base::rng;
-use pintle_tests::{Killed, pintle};
+use pintle_tests::{KillOnDrop, pintle};
 
 use crate::servers::{Servers, now};
 
@@ -22,14 +22,14 @@ struct Killer<'a> {
 
 impl Killer<'_> {
     /// Starts `pintle LINE`, and returns it at a random point of its usual duration.
-    fn begin(&mut self, kind: &'static str, line: &str) -> Killed {
+    fn begin(&mut self, kind: &'static str, line: &str) -> KillOnDrop {
         let mut command = self.servers.bare(&pintle());
         command
             .args(line.split_whitespace())
             .env("KUBECONFIG", "a/admin.kubeconfig")
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        let mut child = Killed(command.spawn().expect("start"));
+        let mut child = KillOnDrop(command.spawn().expect("start"));
         let usual = self.took.get(kind).copied().unwrap_or(Duration::from_millis(100));
         std::thread::park_timeout(usual.mul_f64(rng::below(1000) as f64 / 1000.0));
         self.interrupted += usize::from(child.0.try_wait().expect("wait").is_none());

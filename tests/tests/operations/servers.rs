@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pintle_tests::{Killed, Ran, free_ports, home, pintle, ran, tool};
+use pintle_tests::{KillOnDrop, Ran, free_ports, home, pintle, ran, tool};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -25,7 +25,7 @@ pub const ENCRYPTION: &str = "---\n{apiVersion: apiserver.config.k8s.io/v1, kind
 /// `a/` has the configuration of `a`, and `a/data` its data.
 pub struct Servers {
     /// Dropped, and so killed, before their directories go.
-    processes: RefCell<BTreeMap<char, Killed>>,
+    processes: RefCell<BTreeMap<char, KillOnDrop>>,
     home: TempDir,
     ports: Vec<u16>,
     /// The address of `a`.
@@ -242,7 +242,7 @@ impl Servers {
         let log = fs::File::options().create(true).append(true).open(self.path(&format!("{name}.log"))).expect("log");
         let mut command = self.bare(program);
         command.args(line.split_whitespace()).stdout(log.try_clone().expect("log")).stderr(log);
-        self.processes.borrow_mut().insert(name, Killed(command.spawn().expect("start")));
+        self.processes.borrow_mut().insert(name, KillOnDrop(command.spawn().expect("start")));
     }
 
     /// Starts the servers, and waits until each is ready.
