@@ -1,4 +1,4 @@
-// What a program does with etcd3, against the server at $ENDPOINT. Every test has a namespace of its own.
+// Typical uses of etcd3, against the server at $ENDPOINT. Every test has a namespace of its own.
 const { test, after } = require('node:test');
 const assert = require('node:assert/strict');
 const { once } = require('node:events');

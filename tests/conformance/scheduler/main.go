@@ -48,7 +48,7 @@ func is(command string, arguments int) bool {
 	return len(os.Args) == 2+arguments && os.Args[1] == command
 }
 
-// check ends the program on an error: half a comparison is of no use.
+// check exits on an error: half a comparison is of no use.
 func check(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "upstream:", err)

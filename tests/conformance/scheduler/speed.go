@@ -1,4 +1,4 @@
-// Measures upstream's whole scheduler, with its default configuration, against a client that answers from memory.
+// Measures upstream's whole scheduler, with its default configuration, against an in-memory client.
 //
 // The clock runs from the creation of the first measured pod to the binding of the last. With the variable CPU_PROFILE, a
 // profile of that time is written to the file that it names.
