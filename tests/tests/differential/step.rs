@@ -86,9 +86,9 @@ macro_rules! calls {
             /// Sends the call; `token` is an authenticated user's.
             pub async fn call(&self, call: &Call, token: Option<&str>) -> Response {
                 match call {
-                    Call::KeepAlive(request) => response(self.keep_alive(request, token).await, Response::KeepAlive),
+                    Call::KeepAlive(request) => to_response(self.keep_alive(request, token).await, Response::KeepAlive),
                     $(Call::$name(request) => {
-                        response(self.$client.clone().$method(with(request.clone(), token)).await, Response::$name)
+                        to_response(self.$client.clone().$method(with(request.clone(), token)).await, Response::$name)
                     })*
                 }
             }
@@ -185,7 +185,7 @@ fn with<T>(message: T, token: Option<&str>) -> Request<T> {
     request
 }
 
-fn answer<T>(outcome: Result<tonic::Response<T>, Status>, wrap: fn(T) -> Response) -> Response {
+fn to_response<T>(outcome: Result<tonic::Response<T>, Status>, wrap: fn(T) -> Response) -> Response {
     match outcome {
         Ok(response) => wrap(response.into_inner()),
         Err(status) => Response::Refused(status.into()),
