@@ -1,12 +1,15 @@
-# pintle's task runner: a table of contents. `make` lists the targets.
+# pintle's task runner. `make` lists the targets.
 #
-# One Cargo profile (release) serves every target, so that dependencies are compiled once; scripts/env.sh chooses RocksDB for all of them.
-# Compiled code is kept outside the clone unless CARGO_TARGET_DIR says otherwise; `target` is a link to it.
+# All targets use Cargo's release profile, so that dependencies are compiled once. For check, test and fuzz,
+# scripts/quick.toml overrides it for the workspace's own crates: less optimisation, debug assertions and overflow
+# checks. scripts/env.sh chooses the RocksDB library. Build output goes outside the clone unless CARGO_TARGET_DIR says
+# otherwise; `target` is a link to it.
 
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/pintle/target
 export PINTLE_TOOLS ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/pintle/tools
 CARGO := scripts/cargo
 PINTLE := target/release/pintle
+BENCH_SCRIPTS := tools/bench/scripts
 DEB = $(shell scripts/package --deb-path)
 
 .DEFAULT_GOAL := help
@@ -24,9 +27,9 @@ setup: ## Install what building, running, testing and linting need, with apt or 
 setup-%: # One group of scripts/setup
 	@scripts/setup $*
 
-link: # `target` in the clone leads to where compiled code is kept
+link: # Links `target` in the clone to the build directory
 	@[ "$$CARGO_TARGET_DIR" = "$(CURDIR)/target" ] || [ -L target ] || [ ! -e target ] || \
-		{ echo "build: target is a directory of its own, made by cargo without make; remove it, it becomes a link to $$CARGO_TARGET_DIR" >&2; exit 1; }
+		{ echo "build: target is a directory, created by cargo without make; remove it, so that it can become a link to $$CARGO_TARGET_DIR" >&2; exit 1; }
 	@mkdir -p "$$CARGO_TARGET_DIR" && { [ "$$CARGO_TARGET_DIR" = "$(CURDIR)/target" ] || ln -sfn "$$CARGO_TARGET_DIR" target; }
 
 build: setup-build link ## Build target/release/pintle and pintle-jepsen
@@ -42,7 +45,7 @@ up: setup-run build ## Start three servers and two nodes, and point kubectl at t
 down: ## Stop that cluster and remove it
 	$(PINTLE) cluster down
 
-check: setup-build setup-check link ## Formatting, lints, types, licences, advisories
+check: setup-build setup-check link ## Check formatting, lints, types and licences (ADVISORIES=1 adds security advisories; needs the internet)
 	@scripts/skips clear check
 	$(CARGO) fmt --all --check
 	@scripts/part "lint scripts and dependencies" scripts/lint
@@ -50,7 +53,7 @@ check: setup-build setup-check link ## Formatting, lints, types, licences, advis
 	@scripts/part "compile and lint" scripts/compile > /dev/null
 	@scripts/skips list check
 
-test: setup-build setup-run setup-test link ## Every test, and each fuzz target for a moment; lists what was skipped
+test: setup-build setup-run setup-test link ## Run every test, and each fuzz target briefly; list what was skipped
 	@scripts/test || { scripts/skips list test; exit 1; }
 ifeq ($(TEST_ONLY),)
 	@scripts/part "examples in doc comments" scripts/compile --doc
@@ -61,7 +64,7 @@ endif
 machines: setup-machines package ## Install the package on Debian 13 under qemu and test it there; needs root
 	tests/machines/run $(DEB)
 
-release-check: previous rust-api setup-run setup-test setup-upgrade setup-machines package ## Cluster, upgrade and machine tests against the package (PREVIOUS=last.deb); needs root
+release-check: previous rust-api setup-run setup-test setup-upgrade setup-machines package ## Run the cluster, upgrade and machine tests against the package (PREVIOUS=last.deb); needs root
 	scripts/release-check "$(PREVIOUS)" $(DEB)
 
 previous: # Fails before an hour of building, not after it
@@ -74,72 +77,72 @@ reference: setup-build link ## Write the command and configuration references, a
 	@scripts/compile > /dev/null
 	scripts/gen-reference.py target/test/release/pintle
 
-page: ## Build observability/dashboard/built from observability/dashboard/page, after a change there
+page: ## Rebuild the dashboard, after a change in observability/dashboard/page
 	@scripts/page build
 
-pictures: setup-run setup-test build ## Take README's pictures of the page; needs root
-	scripts/bench-page pictures
+pictures: setup-run setup-test build ## Take the manual's screenshots of the dashboard; needs root
+	$(BENCH_SCRIPTS)/bench-page pictures
 
-parts: ## How long each part of the last `make check test` took
+parts: ## Show how long each step of the last `make check test` took
 	@scripts/part
 
-fuzz: setup-build ## Every decoder, and applying, under a coverage-guided fuzzer (FUZZ_SECONDS=600 for each target)
+fuzz: setup-build ## Fuzz every decoder and the state machine (FUZZ_SECONDS=600 per target)
 	FUZZ_SECONDS=$${FUZZ_SECONDS:-60} scripts/fuzz
 
-differential: setup-tools build ## A million random operations on the store and on a real etcd; `make test` does 50,000
+differential: setup-tools build ## Compare the store with etcd on a million random operations; `make test` does 50,000
 	PINTLE_DIFF_OPS=$${PINTLE_DIFF_OPS:-1000000} $(CARGO) test --release --locked --workspace --test differential -- --nocapture --test-threads=1
 
-foreign-clients: build ## Suites of clients that others wrote: Go, Rust, Node, Python
+foreign-clients: build ## Run the test suites of etcd clients for Go, Rust, Node.js and Python
 	scripts/foreign-clients
 
 failover: setup-run build ## Kill the leader twenty times under load; print write gaps and losses
 	@$(PINTLE) cluster status > /dev/null || $(PINTLE) cluster up
-	scripts/figures failover target/release/pintle-jepsen failover
+	$(BENCH_SCRIPTS)/save-results failover target/release/pintle-jepsen failover
 
-operations: setup-run setup-test build ## Operations at length: 200 commands killed, 10,000 objects from S3, an upgrade and back (PREVIOUS=binary)
+operations: setup-run setup-test build ## Run the long operations tests: 200 killed commands, 10,000 objects from S3, upgrade and rollback (PREVIOUS=binary)
 	$(if $(PREVIOUS),PINTLE_PREVIOUS="$(abspath $(PREVIOUS))") PINTLE_KILLS=200 PINTLE_OBJECTS=10000 $(CARGO) test --release --locked --workspace --test operations -- --nocapture --test-threads=1
 
-jepsen: setup-run setup-tools build ## Faults at length: a store beside an etcd, a cluster, simulated members (JEPSEN_TIME=1m for each run)
+jepsen: setup-run setup-tools build ## Inject faults into the store and etcd, a cluster, and simulated members (JEPSEN_TIME=1m per run)
 	ETCD=$(ETCD) scripts/jepsen
 
-conformance: setup-run setup-tools build ## The official conformance suite of Kubernetes v1.36 (FOCUS=expression), and docs/reference/conformance.md
+conformance: setup-run setup-tools build ## Run the Kubernetes v1.36 conformance suite (FOCUS=regex), and write docs/reference/conformance.md
 	scripts/conformance $(if $(FOCUS),--focus '$(FOCUS)')
 
-cel-conformance: setup-build ## The conformance cases of the CEL specification; needs Go
+cel-conformance: setup-build ## Run the conformance cases of the CEL specification; needs Go
 	scripts/cel-conformance
 
-gateways: setup-run setup-tools build ## The conformance suite of the Gateway API (TEST=HTTPRouteWeight)
+gateways: setup-run setup-tools build ## Run the Gateway API conformance suite (TEST=HTTPRouteWeight)
 	scripts/gateways $(TEST)
 
-operators: setup-run setup-tools build ## Operators made with controller-runtime and kube-rs, and helm, against a cluster
+operators: setup-run setup-tools build ## Test a controller-runtime operator, a kube-rs operator and Helm against a cluster
 	scripts/operators
 
 corpus: setup-run setup-tools build ## Apply sets of public manifests and delete them again (CORPUS=/folder)
 	scripts/corpus $(CORPUS)
 
-bench: setup-run setup-tools build ## 500 simulated nodes with 5,000 pods; start of real pods; cost when idle
-	scripts/figures cluster scripts/bench
+bench: setup-run setup-tools build ## Benchmark 500 simulated nodes with 5,000 pods, real pod startup, and idle resource use
+	$(BENCH_SCRIPTS)/save-results cluster $(BENCH_SCRIPTS)/bench
 
-bench-api: setup-run setup-tools build ## The API against a kube-apiserver (BENCH_API="--only create"), which is built the first time
-	scripts/bench-api $(BENCH_API)
+bench-api: setup-run setup-tools build ## Benchmark the API against kube-apiserver (BENCH_API="--only create"), which is built the first time
+	$(BENCH_SCRIPTS)/bench-api $(BENCH_API)
 
-bench-services: setup-run setup-tools build ## The service proxy against a kube-proxy, which is built the first time; needs root
-	scripts/figures services scripts/bench-services
+bench-services: setup-run setup-tools build ## Benchmark the service proxy against kube-proxy, which is built the first time; needs root
+	$(BENCH_SCRIPTS)/save-results services $(BENCH_SCRIPTS)/bench-services
 
-bench-page: setup-run setup-test build ## The page in a browser, with 500 simulated nodes and 10,000 pods
-	scripts/figures page scripts/bench-page
+bench-page: setup-run setup-test build ## Benchmark the dashboard in a browser, with 500 simulated nodes and 10,000 pods
+	$(BENCH_SCRIPTS)/save-results page $(BENCH_SCRIPTS)/bench-page
 
-bench-logs: setup-run setup-tools build ## 50 million kept lines at 10,000 a second, 83 minutes (FLUENT_BIT=/path/to/fluent-bit); needs root
-	scripts/figures logs scripts/bench-logs
+bench-logs: setup-run setup-tools build ## Benchmark log retention: 50 million lines at 10,000 per second, 83 minutes (FLUENT_BIT=/path/to/fluent-bit); needs root
+	$(BENCH_SCRIPTS)/save-results logs $(BENCH_SCRIPTS)/bench-logs
 
-bench-scheduler: setup-build ## The scheduler against upstream's code, built the first time: 2,000 decisions, and speed on 5,000 nodes
-	scripts/figures decisions scripts/bench-scheduler equal
-	scripts/figures scheduler scripts/bench-scheduler speed
+bench-scheduler: setup-build ## Compare the scheduler with upstream's code, built the first time: 2,000 decisions, and speed on 5,000 nodes
+	$(BENCH_SCRIPTS)/save-results decisions $(BENCH_SCRIPTS)/bench-scheduler equal
+	$(BENCH_SCRIPTS)/save-results scheduler $(BENCH_SCRIPTS)/bench-scheduler speed
 
-bench-scale: setup-run setup-tools build ## 5,000 simulated nodes with 100,000 pods: 20 minutes, 10 GB (SERVERS=3 adds a failover)
-	scripts/figures scale scripts/bench-scale
+bench-scale: setup-run setup-tools build ## Benchmark 5,000 simulated nodes with 100,000 pods: 20 minutes, 10 GB (SERVERS=3 adds a failover)
+	$(BENCH_SCRIPTS)/save-results scale $(BENCH_SCRIPTS)/bench-scale
 
 ETCD ?= $(PINTLE_TOOLS)/sid/usr/bin/etcd
 BENCH_STORE ?=
-bench-store: setup-tools build ## The store against an etcd (ETCD=/path/to/etcd, BENCH_STORE=--quick): every figure, goals, docs/reference/benchmarks.md
-	scripts/figures --page docs/.store.md store $(PINTLE) bench store --against $(ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md
+bench-store: setup-tools build ## Benchmark the store against etcd (ETCD=/path/to/etcd, BENCH_STORE=--quick); writes docs/reference/benchmarks/store.md
+	$(BENCH_SCRIPTS)/save-results --page docs/.store.md store $(PINTLE) bench store --against $(ETCD) $(BENCH_STORE) --svg docs/reference/bench-store.svg --markdown docs/.store.md

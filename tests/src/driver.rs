@@ -1,7 +1,7 @@
-//! A storage driver for one worker (CSI): its volumes are directories, or loop devices, of the machine that the tests run on. It speaks the whole
-//! protocol of the node, and tells what it was asked.
+//! A CSI driver for one node, whose volumes are directories or loop devices on the test machine. It implements the CSI
+//! node service and records the calls that it gets.
 //!
-//! It runs on the machine, not in a pod: what a worker calls `/var/lib/kubelet` is the worker's data directory.
+//! It runs on the host, not in a pod, so it maps `/var/lib/kubelet` to the node's data directory.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -22,16 +22,16 @@ use tonic::{Request, Response, Status};
 
 const KUBELET: &str = "/var/lib/kubelet";
 
-/// Cheap to clone; clones are the same driver.
+/// The driver. Clones share its state.
 #[derive(Clone)]
 pub struct Driver {
     name: String,
     node: String,
-    /// The worker's data directory.
+    /// The node's data directory.
     data: PathBuf,
-    /// Has a directory, or a link to a device, for each volume.
+    /// Contains a directory, or a link to a device, for each volume.
     volumes: PathBuf,
-    asked: Arc<Mutex<Vec<String>>>,
+    calls: Arc<Mutex<Vec<String>>>,
     refuses: Arc<AtomicBool>,
     hangs: watch::Sender<bool>,
 }
@@ -41,56 +41,56 @@ fn internal(error: impl std::fmt::Display) -> Status {
 }
 
 impl Driver {
-    /// Starts a driver beside a worker; it serves until the runtime ends.
+    /// Starts a driver for a node. It serves until the runtime shuts down.
     pub fn start(name: &str, node: &str, data: &Path, volumes: &Path) -> Self {
         let driver = Self {
             name: name.to_owned(),
             node: node.to_owned(),
             data: data.to_owned(),
             volumes: volumes.to_owned(),
-            asked: Arc::default(),
+            calls: Arc::default(),
             refuses: Arc::default(),
             hangs: watch::Sender::default(),
         };
         let calls = listen(&data.join("plugins").join(name), "csi.sock");
         let serving = tonic::transport::Server::builder().add_service(NodeServer::new(driver.clone()));
         tokio::spawn(serving.serve_with_incoming(calls));
-        driver.announce();
+        driver.register();
         driver
     }
 
-    /// Puts the socket there by which the worker finds the driver.
-    pub fn announce(&self) {
+    /// Creates the registration socket through which the agent discovers the driver.
+    pub fn register(&self) {
         let socket = listen(&self.data.join("plugins_registry"), &format!("{}-reg.sock", self.name));
         let serving = tonic::transport::Server::builder().add_service(RegistrationServer::new(self.clone()));
         tokio::spawn(serving.serve_with_incoming(socket));
     }
 
-    /// What was asked since the last time, a word and the volume each.
-    pub fn asked(&self) -> Vec<String> {
-        std::mem::take(&mut *self.asked.lock().expect("no panic"))
+    /// Returns and clears the recorded calls, each as an operation and its volume or pod.
+    pub fn calls(&self) -> Vec<String> {
+        std::mem::take(&mut *self.calls.lock().expect("no panic"))
     }
 
-    /// The next volume is not unstaged when it is asked for.
+    /// Makes the next `NodeUnstageVolume` fail.
     pub fn refuse_to_unstage(&self) {
         self.refuses.store(true, Ordering::Relaxed);
     }
 
-    /// Whether volumes that are to be published get no answer.
+    /// Blocks or unblocks `NodePublishVolume`.
     pub fn hang(&self, hangs: bool) {
         self.hangs.send_replace(hangs);
     }
 
-    fn note(&self, what: &str, volume: &str) {
-        self.asked.lock().expect("no panic").push(format!("{what} {volume}"));
+    fn record(&self, what: &str, volume: &str) {
+        self.calls.lock().expect("no panic").push(format!("{what} {volume}"));
     }
 
-    fn here(&self, path: &str) -> PathBuf {
+    fn host_path(&self, path: &str) -> PathBuf {
         Path::new(path).strip_prefix(KUBELET).map_or_else(|_| PathBuf::from(path), |rest| self.data.join(rest))
     }
 
     fn bind(&self, from: &Path, to: &str) -> Result<(), Status> {
-        let to = self.here(to);
+        let to = self.host_path(to);
         if is_mounted(&to) {
             return Ok(());
         }
@@ -103,16 +103,16 @@ impl Driver {
     }
 
     fn unbind(&self, path: &str) -> Result<(), Status> {
-        let path = self.here(path);
+        let path = self.host_path(path);
         if is_mounted(&path) {
-            // Without force: whoever still uses it is a fault of the worker.
+            // Not forced: a mount that is still in use is a bug in the agent.
             umount2(&path, MntFlags::empty()).map_err(internal)?;
         }
         Ok(())
     }
 }
 
-/// Paths of sockets may have a hundred bytes only: the directory is named by its number.
+/// Binds a socket. Socket paths are limited to about 100 bytes, so the directory is named by its descriptor.
 fn listen(directory: &Path, name: &str) -> UnixListenerStream {
     fs::create_dir_all(directory).expect("a directory");
     let _ = fs::remove_file(directory.join(name));
@@ -140,10 +140,10 @@ impl Registration for Driver {
 
     async fn notify_registration_status(
         &self,
-        told: Request<plugin::RegistrationStatus>,
+        status: Request<plugin::RegistrationStatus>,
     ) -> Result<Response<plugin::RegistrationStatusResponse>, Status> {
-        let told = told.into_inner();
-        self.note(if told.plugin_registered { "registered" } else { "refused" }, &told.error);
+        let status = status.into_inner();
+        self.record(if status.plugin_registered { "registered" } else { "refused" }, &status.error);
         Ok(Response::new(plugin::RegistrationStatusResponse {}))
     }
 }
@@ -180,7 +180,7 @@ impl Node for Driver {
         let request = request.into_inner();
         let secret = request.secrets.get("key").map_or("", String::as_str);
         let device = request.publish_context.get("device").cloned().unwrap_or_default();
-        self.note("stage", &format!("{} {device}{secret}", request.volume_id));
+        self.record("stage", &format!("{} {device}{secret}", request.volume_id));
         let volume = self.volumes.join(&request.volume_id);
         if volume.is_dir() {
             self.bind(&volume, &request.staging_target_path)?;
@@ -194,11 +194,11 @@ impl Node for Driver {
     ) -> Result<Response<api::NodeUnstageVolumeResponse>, Status> {
         let request = request.into_inner();
         if self.refuses.swap(false, Ordering::Relaxed) {
-            self.note("keep", &request.volume_id);
+            self.record("keep", &request.volume_id);
             return Err(Status::internal("the volume is busy"));
         }
         self.unbind(&request.staging_target_path)?;
-        self.note("unstage", &request.volume_id);
+        self.record("unstage", &request.volume_id);
         Ok(Response::new(api::NodeUnstageVolumeResponse {}))
     }
 
@@ -209,15 +209,15 @@ impl Node for Driver {
         let request = request.into_inner();
         self.hangs.subscribe().wait_for(|hangs| !hangs).await.map_err(internal)?;
         let pod = request.volume_context.get("csi.storage.k8s.io/pod.name").cloned().unwrap_or_default();
-        let is_own = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|own| own == "true");
-        let volume = self.volumes.join(if is_own { &pod } else { &request.volume_id });
-        if is_own {
+        let is_ephemeral = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|own| own == "true");
+        let volume = self.volumes.join(if is_ephemeral { &pod } else { &request.volume_id });
+        if is_ephemeral {
             fs::create_dir_all(&volume).map_err(internal)?;
             fs::write(volume.join("told"), request.volume_context.get("word").cloned().unwrap_or_default())
                 .map_err(internal)?;
         }
-        self.note("publish", &pod);
-        let from = if volume.is_dir() && !is_own { self.here(&request.staging_target_path) } else { volume };
+        self.record("publish", &pod);
+        let from = if volume.is_dir() && !is_ephemeral { self.host_path(&request.staging_target_path) } else { volume };
         self.bind(&from, &request.target_path)?;
         Ok(Response::new(api::NodePublishVolumeResponse {}))
     }
@@ -228,7 +228,7 @@ impl Node for Driver {
     ) -> Result<Response<api::NodeUnpublishVolumeResponse>, Status> {
         let request = request.into_inner();
         self.unbind(&request.target_path)?;
-        self.note("unpublish", &request.volume_id);
+        self.record("unpublish", &request.volume_id);
         Ok(Response::new(api::NodeUnpublishVolumeResponse {}))
     }
 
@@ -245,7 +245,7 @@ impl Node for Driver {
     ) -> Result<Response<api::NodeExpandVolumeResponse>, Status> {
         let request = request.into_inner();
         let capacity_bytes = request.capacity_range.map_or(0, |range| range.required_bytes);
-        self.note("expand", &format!("{} {capacity_bytes}", request.volume_id));
+        self.record("expand", &format!("{} {capacity_bytes}", request.volume_id));
         Ok(Response::new(api::NodeExpandVolumeResponse { capacity_bytes }))
     }
 }

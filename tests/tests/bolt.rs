@@ -1,4 +1,5 @@
-//! Files of bbolt, held against the real etcd: its snapshots are read here, and what is written here serves there.
+//! bbolt files, checked against the real etcd: pintle reads its snapshots, and etcd serves the files that pintle
+//! writes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,14 +9,14 @@ use bytes::Bytes;
 use pintle_base::testing::skip;
 use pintle_proto::mvccpb::KeyValue;
 use pintle_store::bolt::{Bolt, BoltError, Layout};
-use pintle_tests::etcd::{self, Etcd, Place};
+use pintle_tests::etcd::{self, Etcd, MemberConfig};
 use pintle_tests::{Ran, ran};
 use prost::Message;
 use serde_json::{Value, json};
 
 type Buckets = BTreeMap<String, BTreeMap<Vec<u8>, Vec<u8>>>;
 
-/// What etcd's own database has.
+/// The buckets of etcd's database.
 const BUCKETS: [&str; 10] =
     ["alarm", "auth", "authRoles", "authUsers", "cluster", "key", "lease", "members", "members_removed", "meta"];
 
@@ -56,7 +57,7 @@ fn status(programs: &Path, path: &Path) -> Value {
     serde_json::from_str(&told).unwrap_or_else(|error| panic!("status: {error}: {told}"))
 }
 
-/// etcd's hash of all that a file holds, and how many items that is.
+/// etcd's hash of a file's contents, and the number of items.
 fn hash(buckets: &Buckets) -> (u32, usize) {
     let mut sum = 0;
     for (name, items) in buckets {
@@ -124,7 +125,7 @@ fn a_snapshot_of_a_real_etcd_is_read_whole() {
     assert_eq!(read(&Bolt::open(&database).expect("a database"))["key"], buckets["key"]);
 }
 
-/// Keys of which each has a value of another length.
+/// Puts keys whose values all differ in length.
 fn fill(etcd: &Etcd, count: usize) {
     use pintle_proto::etcdserverpb::PutRequest;
     use pintle_proto::etcdserverpb::kv_client::KvClient;
@@ -138,12 +139,12 @@ fn fill(etcd: &Etcd, count: usize) {
     });
 }
 
-/// Of the value of a key: most share a page with others, some of them do not fit well.
+/// The length of a key's value: most share a page with others, and some barely fit.
 fn length(n: i64) -> usize {
     usize::try_from(n % 400 + i64::from(n % 5 == 0) * 2000).expect("a length")
 }
 
-/// What an etcd would have after some writes and deletions: its revision is the second.
+/// Returns the buckets that etcd would have after some puts and deletes, and their revision.
 fn made(keys: i64) -> (Buckets, i64) {
     let mut buckets: Buckets = BUCKETS.iter().map(|name| ((*name).to_owned(), BTreeMap::new())).collect();
     let key = buckets.get_mut("key").expect("a bucket");
@@ -190,17 +191,17 @@ fn what_is_written_here_is_a_snapshot_to_etcdutl_and_serves_in_a_real_etcd() {
         assert_eq!((&told["totalKey"], &told["revision"]), (&json!(items), &json!(revision)));
         assert_eq!(told["totalSize"], std::fs::metadata(&path).expect("the file").len());
 
-        let place = Place::new(&home.path().join(format!("restored{keys}")));
+        let config = MemberConfig::new(&home.path().join(format!("restored{keys}")));
         let flags = [
             "--skip-hash-check=true".to_owned(),
             "--name=m".to_owned(),
-            format!("--data-dir={}", place.data().display()),
-            format!("--initial-cluster=m=http://{}", place.peer),
-            format!("--initial-advertise-peer-urls=http://{}", place.peer),
+            format!("--data-dir={}", config.data().display()),
+            format!("--initial-cluster=m=http://{}", config.peer),
+            format!("--initial-advertise-peer-urls=http://{}", config.peer),
         ];
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         etcdutl(&programs, &[&["snapshot", "restore", path.to_str().expect("a path")], &flags[..]].concat()).ok();
-        let etcd = place.start(&programs.join("etcd"));
+        let etcd = config.start(&programs.join("etcd"));
         assert_eq!(etcd.ctl(&["get", "twice"]).ok(), "twice\nnew\n");
         assert_eq!(etcd.ctl(&["get", "twice", &format!("--rev={}", keys + 2)]).ok(), "twice\nold\n");
         assert_eq!(etcd.ctl(&["get", "gone"]).ok(), "");
@@ -210,7 +211,7 @@ fn what_is_written_here_is_a_snapshot_to_etcdutl_and_serves_in_a_real_etcd() {
         let values = etcd.ctl(&["get", "k/", "--prefix", "--print-value-only"]).ok();
         let wanted: usize = (0..keys).map(|n| length(n) + 1).sum();
         assert_eq!(values.len(), wanted);
-        // It goes on from there: pages that were written here are taken apart by bbolt.
+        // etcd keeps writing, so bbolt splits pages that pintle wrote.
         for n in 0..40 {
             etcd.ctl(&["put", &format!("after/{n}"), "1"]).ok();
         }

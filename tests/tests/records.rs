@@ -1,6 +1,8 @@
-//! Kept metrics, kept logs and alerts, on three servers and a worker with real containers, while members are killed.
+//! Retained metrics, retained logs and alerts, on three servers and a node with real containers, while members are
+//! killed.
 //!
-//! Each request may reach another server, and each server collects for itself: what one has shown is still waited for on the next.
+//! Each request may reach a different server, and each server collects independently. So data that one server has
+//! returned must still be waited for on the next.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -119,7 +121,7 @@ fn rights_decide_what_is_seen(cluster: &Cluster) {
     let token =
         format!("Authorization: Bearer {}", cluster.kubectl(&["create", "token", "-n", "shop", "default"]).ok().trim());
     let values = |path: &str| -> Vec<String> {
-        let (code, body) = cluster.curl_as_stranger(&format!("/pintle/v1/{path}/values"), &["-H", &token]);
+        let (code, body) = cluster.curl_anonymous(&format!("/pintle/v1/{path}/values"), &["-H", &token]);
         assert_eq!(code, 200, "{body}");
         serde_json::from_value(serde_json::from_str::<Value>(&body).expect("JSON")["data"].take()).expect("texts")
     };
@@ -138,7 +140,7 @@ fn rights_decide_what_is_seen(cluster: &Cluster) {
         ["/pintle/v1/alerts", "/pintle/v1/records/audit", "/pintle/v1/records/metrics?start=0&end=9", "/metrics/state"]
     {
         assert_eq!(
-            [cluster.curl_as_stranger(path, &["-H", &token]).0, cluster.curl_as_stranger(path, &[]).0],
+            [cluster.curl_anonymous(path, &["-H", &token]).0, cluster.curl_anonymous(path, &[]).0],
             [403, 401],
             "{path}"
         );
@@ -219,7 +221,7 @@ fn kept(cluster: &Cluster, arguments: &[&str]) -> Vec<String> {
     text.lines().map(line).collect()
 }
 
-/// Its URL, and the documents that it has got at that very URL.
+/// Starts a webhook receiver. Returns its URL, and the documents that are posted to exactly that URL.
 fn webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
     let (listener, heard) = (TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::<Mutex<Vec<Value>>>::default());
     let (url, told) =

@@ -1,5 +1,5 @@
-//! What a server, an agent and the API refuse: things of another cluster, things that expired, places that are taken,
-//! disks that are full. Each with one clear sentence or the Status of Kubernetes; nothing dies and nothing is stored.
+//! What a server, an agent and the API reject: another cluster's credentials, expired ones, resources that are in use,
+//! and full disks. Each case gets a one-sentence error or a Kubernetes Status; nothing crashes and nothing is stored.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -8,12 +8,12 @@ use std::process::Command;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use pintle_base::testing::skip;
-use pintle_tests::{Cluster, Following, Ran, can_run_containers, pintle, ran};
+use pintle_tests::{Background, Cluster, Ran, can_run_containers, pintle, ran};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
 
-/// One server is enough to refuse something.
+/// Flags for a cluster of one server, which is enough to test a rejection.
 const SMALL: [&str; 6] = ["--port", "0", "--servers", "1", "--agents", "0"];
 const SIMULATED: [&str; 2] = ["--runtime", "simulated"];
 
@@ -43,7 +43,7 @@ fn changed(cluster: &Cluster, changes: &[(&str, &str)]) -> PathBuf {
     cluster.file("changed.yaml", text.join("\n").as_bytes())
 }
 
-/// The command ended with an error of its own that says `what`, in one line that is not a panic.
+/// Asserts that the command failed with a one-line error that contains `what` and is not a panic.
 #[track_caller]
 fn says(ran: Ran, what: &str) {
     assert_eq!(ran.code, 1, "{ran:?}");
@@ -99,19 +99,19 @@ fn a_server_of_another_cluster_disturbs_nobody() {
             ("listen-peer", "127.0.0.1:0"),
         ],
     );
-    let stranger = Following::start(&cluster, cluster.command(&pintle()).args(["server", "--config"]).arg(file));
-    stranger.until_says("server runs", 20);
-    // It says so when it has waited for a leader for seconds; elections last a third of one.
-    stranger.until_says("request timed out", 40);
+    let stranger = Background::start(&cluster, cluster.command(&pintle()).args(["server", "--config"]).arg(file));
+    stranger.until_prints("server runs", 20);
+    // It reports this after waiting seconds for a leader; an election takes a third of a second.
+    stranger.until_prints("request timed out", 40);
     let asked = ran(Command::new("curl")
         .args(["-sk", "--max-time", "5", "-o", "/dev/null", "-w", "%{http_code}"])
         .arg(format!("https://{free}/readyz")));
-    assert_ne!(asked.stdout, "200", "it serves nothing: {}", stranger.said());
+    assert_ne!(asked.stdout, "200", "it serves nothing: {}", stranger.output());
     assert_eq!(terms(), before, "no term moved, nobody changed its role");
     assert!(before.iter().any(|(role, _)| role == "leader"));
     cluster.kubectl(&["create", "configmap", "written"]).ok();
     assert_eq!(cluster.curl("/readyz", &[]).0, 200);
-    assert!(!stranger.said().contains("panicked"), "{}", stranger.said());
+    assert!(!stranger.output().contains("panicked"), "{}", stranger.output());
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_worker_without_containerd_is_there_and_not_ready() {
     says_why("w1");
     cluster.pintle(&["cluster", "kill", "w1"]).ok();
 
-    // It was never there. In the network of the worker, where the rules of the agent go with it.
+    // containerd is missing from the start. The agent runs in the node's network namespace, so its rules go with that.
     let token = cluster.pintle(&["token", "create"]).ok();
     let state = cluster.state();
     let text = |value: &Value| value.as_str().expect("text").to_owned();
@@ -184,9 +184,9 @@ fn a_worker_without_containerd_is_there_and_not_ready() {
     let more = ["--node-ip", &address, "--runtime", "cri", "--runtime-endpoint", &socket];
     let namespace = format!("--net=/run/netns/{}", text(&agent["namespace"]));
     let mut lonely = cluster.command(Path::new("nsenter"));
-    let lonely = Following::start(&cluster, lonely.arg(namespace).arg("--").arg(pintle()).args(given).args(more));
+    let lonely = Background::start(&cluster, lonely.arg(namespace).arg("--").arg(pintle()).args(given).args(more));
     says_why("lonely");
-    assert!(!lonely.said().contains("panicked"), "{}", lonely.said());
+    assert!(!lonely.output().contains("panicked"), "{}", lonely.output());
     drop(lonely);
 
     cluster.pintle(&["cluster", "start", "w1"]).ok();
@@ -208,7 +208,7 @@ fn a_worker_of_another_cluster_is_refused() {
     };
     let foreign = other.pintle(&["token", "create"]).ok();
     says(agent(foreign.trim(), "a1"), "is not the one that the token is for");
-    // The right authority, but a secret that nobody gave out.
+    // The right CA, but a secret that was never issued.
     let token = cluster.pintle(&["token", "create"]).ok();
     let (front, _) = token.trim().rsplit_once('.').expect("a secret");
     says(agent(&format!("{front}.0123456789abcdef"), "a2"), "Unauthorized");
@@ -255,15 +255,15 @@ fn certificates_and_tokens_that_are_foreign_or_expired_are_unauthorized() {
     ] {
         let (certificate, key) = mint(&cluster, authority, from, until);
         let identity = ["--cert", certificate.to_str().expect("path"), "--key", key.to_str().expect("path")];
-        unauthorized(cluster.curl_as_stranger(pods, &identity));
+        unauthorized(cluster.curl_anonymous(pods, &identity));
     }
     let (certificate, key) = mint(&cluster, &cluster, "20200101000000Z", "20990101000000Z");
     let identity = ["--cert", certificate.to_str().expect("path"), "--key", key.to_str().expect("path")];
-    assert_eq!(cluster.curl_as_stranger(pods, &identity).0, 200, "the same with the right authority and time");
+    assert_eq!(cluster.curl_anonymous(pods, &identity).0, 200, "the same with the right authority and time");
 
     let token = cluster.kubectl(&["create", "token", "default"]).ok();
     let bearer =
-        |token: &str| cluster.curl_as_stranger(pods, &["-H", &format!("Authorization: Bearer {}", token.trim())]);
+        |token: &str| cluster.curl_anonymous(pods, &["-H", &format!("Authorization: Bearer {}", token.trim())]);
     assert_eq!(bearer(&token).0, 403, "a good token of one who may nothing");
     unauthorized(bearer(&other.kubectl(&["create", "token", "default"]).ok()));
     unauthorized(bearer(&signed(&cluster, &token, &json!({"exp": 1_600_000_000}))));
@@ -292,7 +292,7 @@ fn signed(cluster: &Cluster, token: &str, changes: &Value) -> String {
     format!("{body}.{}", URL_SAFE_NO_PAD.encode(signature.as_ref()))
 }
 
-/// A client certificate of an administrator, made by the authority of `authority` for the given time.
+/// Issues an administrator's client certificate from the CA of `authority`, valid for the given period.
 fn mint(cluster: &Cluster, authority: &Cluster, from: &str, until: &str) -> (PathBuf, PathBuf) {
     let name = format!("{}-{from}-{until}", authority.name());
     let path = |end: &str| cluster.path(&format!("{name}.{end}"));
@@ -348,7 +348,7 @@ fn a_full_disk_stops_one_server_and_loses_nothing() {
         let created = cluster.kubectl(&["create", "configmap", &name, &from]);
         match created.code {
             0 => acknowledged.push(name),
-            // The request was at the very server that stops: nothing else disturbs a client.
+            // The request went to the server that stops; nothing else may disturb a client.
             _ => cluster.until(&format!("a server stops that broke off: {}", created.stderr), 5, || {
                 (!runs(&cluster, victim)).then_some(())
             }),
@@ -404,7 +404,7 @@ impl SmallDisk {
         disk
     }
 
-    /// Leaves a megabyte or so: the server writes meanwhile.
+    /// Fills the disk, except for about a megabyte, because the server is still writing.
     fn fill(&self) {
         let mut file = std::fs::File::create(self.ballast()).expect("make the ballast");
         let mut length = 0u64;

@@ -1,9 +1,10 @@
-//! Two workers with a router between them, and real containers: pods reach each other through a tunnel, by IPv4 and by IPv6.
+//! Two nodes with a router between them, and real containers: pods reach each other through a tunnel, over IPv4 and
+//! IPv6.
 
 use pintle_base::testing::skip;
 use pintle_tests::{Cluster, can_run_containers};
 
-/// Serves a file that needs more packets than one, all of them full.
+/// Pods that serve a file of several full-size packets.
 const PODS: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -34,10 +35,10 @@ fn pods_reach_each_other_behind_a_router() {
     let state = cluster.state();
     let address = |worker: usize| state["agents"][worker]["address"].as_str().expect("address").to_owned();
     let host = format!("{}.1", address(0).rsplit_once('.').expect("an address").0);
-    // The third worker is the router: the other two have nobody beside them any more but it and the server.
+    // The third node is the router; the other two have only it and the server as neighbours.
     for (name, own) in [("w1", address(0)), ("w2", address(1))] {
         let ip = |line: String| {
-            cluster.on_worker(name, &[&["ip"], line.split(' ').collect::<Vec<_>>().as_slice()].concat()).ok();
+            cluster.on_node(name, &[&["ip"], line.split(' ').collect::<Vec<_>>().as_slice()].concat()).ok();
         };
         ip(format!("address replace {own}/32 dev eth0"));
         ip(format!("route replace {host} dev eth0 src {own}"));
@@ -49,7 +50,7 @@ fn pods_reach_each_other_behind_a_router() {
         ip(format!("address add {}/128 dev eth0 nodad", second(name)));
         ip(format!("route replace {} dev eth0", second("w3")));
         ip(format!("-6 route replace default via {}", second("w3")));
-        // The kernel leaves what it would not take any more.
+        // The kernel keeps routes that it would no longer accept.
         ip("route flush proto 112".to_owned());
         ip("-6 route flush proto 112".to_owned());
     }
@@ -57,9 +58,9 @@ fn pods_reach_each_other_behind_a_router() {
     cluster.kubectl(&["wait", "--for=condition=Ready", "--timeout=60s", "pod", "--all"]).ok();
     for worker in ["w1", "w2"] {
         cluster.until("there is a tunnel", 20, || {
-            let routes = cluster.on_worker(worker, &["ip", "route"]).ok();
+            let routes = cluster.on_node(worker, &["ip", "route"]).ok();
             let straight = format!("via {} dev eth0 proto 112", address(2));
-            let second = cluster.on_worker(worker, &["ip", "-6", "route", "show", "proto", "112"]).ok();
+            let second = cluster.on_node(worker, &["ip", "-6", "route", "show", "proto", "112"]).ok();
             (routes.contains("dev pintle-vx") && second.contains("dev pintle-vx") && routes.contains(&straight))
                 .then_some(())
         });

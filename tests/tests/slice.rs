@@ -1,6 +1,7 @@
-//! The whole slice with real parts: three servers, two workers in namespaces of their own, containerd, kubectl, etcdctl.
+//! An end-to-end test with real components: three servers, two nodes in their own namespaces, containerd, kubectl and
+//! etcdctl.
 //!
-//! One cluster serves all steps, in order: bringing it up is what costs.
+//! All steps run in order on one cluster, because starting it is the expensive part.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -12,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pintle_base::task::Group;
 use pintle_base::testing::skip;
-use pintle_tests::{Cluster, Following, can_run_containers, ran, root, tool};
+use pintle_tests::{Background, Cluster, can_run_containers, ran, root, tool};
 use serde_json::Value;
 
 #[test]
@@ -53,7 +54,8 @@ fn ready(pod: &Value) -> bool {
         && conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
-/// Waits for the end of a rollout, and until the pods it replaced are gone: what is run in "the Deployment" meets a new one.
+/// Waits until a rollout is complete and the replaced pods are gone, so that an exec into the Deployment gets a new
+/// pod.
 #[track_caller]
 fn rolled_out(cluster: &Cluster) {
     cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=80s"]).ok();
@@ -62,7 +64,7 @@ fn rolled_out(cluster: &Cluster) {
     });
 }
 
-/// Distinct answers of the Service, as a pod hears them.
+/// The distinct responses that a pod gets from the Service.
 fn answers(cluster: &Cluster, tries: usize) -> BTreeSet<String> {
     let script = format!("for i in $(seq {tries}); do wget -qO- http://web; done");
     let output = cluster.kubectl(&["exec", "deploy/web", "--", "sh", "-c", &script]).ok();
@@ -130,9 +132,9 @@ fn reached_through_the_api(cluster: &Cluster) {
             command.args(arguments);
             command
         };
-        let forwarding = Following::start(cluster, &mut kubectl(&["port-forward", &format!("pod/{name}"), ":80"]));
-        forwarding.until_says("Forwarding from 127.0.0.1:", 20);
-        let said = forwarding.said();
+        let forwarding = Background::start(cluster, &mut kubectl(&["port-forward", &format!("pod/{name}"), ":80"]));
+        forwarding.until_prints("Forwarding from 127.0.0.1:", 20);
+        let said = forwarding.output();
         let port = said.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next()).expect("a port");
         let ask = || {
             TcpStream::connect(format!("127.0.0.1:{port}")).and_then(|mut stream| {
@@ -141,7 +143,7 @@ fn reached_through_the_api(cluster: &Cluster) {
                 Ok(stream)
             })
         };
-        drop(ask().expect("connected")); // one client hangs up, which is nobody else's matter
+        drop(ask().expect("connected")); // one client disconnects, which must not affect the others
         for mut stream in [ask(), ask()].map(|stream| stream.expect("connected")) {
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("an answer");
@@ -165,19 +167,19 @@ fn reached_through_the_api(cluster: &Cluster) {
 fn followed(cluster: &Cluster) {
     step("get -w sees a pod come, logs -f a line that is written later");
     let watching = cluster.kubectl_follow(&["get", "pods", "-w"]);
-    watching.until_says("web-", 20);
+    watching.until_prints("web-", 20);
     let script = "echo first; while [ ! -e /go ]; do sleep 0.1; done; echo second; exec sleep 1000";
     let image = "--image=pintle.local/busybox:1";
     cluster.kubectl(&["run", "talker", image, "--", "sh", "-c", script]).ok();
-    watching.until_says("talker", 20);
+    watching.until_prints("talker", 20);
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/talker", "--timeout=30s"]).ok();
     let running = |line: &str| line.starts_with("talker") && line.contains("1/1") && line.contains("Running");
-    cluster.until("the watch tells that it runs", 10, || watching.said().lines().any(running).then_some(()));
+    cluster.until("the watch tells that it runs", 10, || watching.output().lines().any(running).then_some(()));
     let reading = cluster.kubectl_follow(&["logs", "-f", "talker"]);
-    reading.until_says("first\n", 20);
-    assert!(!reading.said().contains("second"), "{}", reading.said());
+    reading.until_prints("first\n", 20);
+    assert!(!reading.output().contains("second"), "{}", reading.output());
     cluster.kubectl(&["exec", "talker", "--", "touch", "/go"]).ok();
-    reading.until_says("second\n", 10);
+    reading.until_prints("second\n", 10);
     cluster.kubectl(&["delete", "pod", "talker", "--now"]).ok();
 }
 
@@ -236,7 +238,7 @@ fn image_changed(cluster: &Cluster) {
     });
 }
 
-/// The socket of a worker's containerd, from the configuration that it was started with.
+/// The socket of a node's containerd, read from its configuration.
 fn containerd_socket(cluster: &Cluster, worker: &str) -> String {
     let pid = std::fs::read_to_string(cluster.path(&format!("{worker}-containerd/pid"))).expect("a pid file");
     let pid = pid.split_whitespace().next().expect("a pid").to_owned();
@@ -327,7 +329,7 @@ fn reached_in_other_ways(cluster: &Cluster) {
     for (worker, other) in [("w1", address(1)), ("w2", address(0))] {
         cluster.until("all pods answer at the other worker's port", 20, || {
             let url = format!("http://{other}:{port}");
-            let answers = (0..12).map(|_| cluster.on_worker(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
+            let answers = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
             (answers.map(|answer| answer.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
         });
     }
@@ -373,13 +375,13 @@ fn etcd_is_served(cluster: &Cluster) {
     let keys = cluster.etcdctl(&["get", "/registry/deployments/", "--prefix", "--keys-only"]).ok();
     assert!(keys.contains("/registry/deployments/default/web"), "{keys}");
     let watching = cluster.etcdctl_follow(&["watch", "seen"]);
-    // A watch begins when it is there: puts go on until one is seen.
+    // The watch starts at an unknown moment, so puts continue until one is seen.
     cluster.until("the watch tells of a put", 10, || {
         cluster.etcdctl(&["put", "seen", "now"]).ok();
-        watching.said().contains("PUT\nseen\nnow\n").then_some(())
+        watching.output().contains("PUT\nseen\nnow\n").then_some(())
     });
     cluster.etcdctl(&["del", "seen"]).ok();
-    watching.until_says("DELETE\nseen\n", 10);
+    watching.until_prints("DELETE\nseen\n", 10);
 
     let revision = || {
         let found = cluster.etcdctl(&["put", "counted", "x", "-w", "json"]).ok();
@@ -423,7 +425,7 @@ fn etcd_is_for_administrators(cluster: &Cluster) {
     assert_eq!(nobody.stdout, "");
     let said = nobody.fails();
     assert!(said.contains("certificate required"), "{said}");
-    // Certificate and key of a worker are one file.
+    // A node's certificate and key are in one file.
     let worker = cluster.path("w1/data/pki/client.pem");
     let refused = cluster.etcdctl_as(Some((&worker, &worker)), &get);
     assert_eq!(refused.stdout, "", "{}", refused.stderr);
@@ -461,10 +463,10 @@ fn bad_input_is_refused(cluster: &Cluster) {
     assert_eq!(code, 413, "a body of 4 MiB");
     let (code, _) = cluster.curl(maps, &[&json[..], &["{\"metadata\": {\"name\": \"bad\""]].concat());
     assert_eq!(code, 400, "broken JSON");
-    let (code, _) = cluster.curl_as_stranger(maps, &["-H", "Authorization: Bearer abc"]);
+    let (code, _) = cluster.curl_anonymous(maps, &["-H", "Authorization: Bearer abc"]);
     assert_eq!(code, 401, "a token of nobody");
-    assert_eq!(cluster.curl_as_stranger(maps, &[]).0, 403, "nobody at all");
-    assert_eq!(cluster.curl_as_stranger("/readyz", &[]).0, 200, "health is for everybody");
+    assert_eq!(cluster.curl_anonymous(maps, &[]).0, 403, "nobody at all");
+    assert_eq!(cluster.curl_anonymous("/readyz", &[]).0, 200, "health is for everybody");
     let nothing = cluster.kubectl(&["get", "configmap", "bad"]).fails();
     assert!(nothing.contains("NotFound"), "nothing was stored: {nothing}");
 }
@@ -518,20 +520,20 @@ fn all_servers_die(cluster: &Cluster) {
     });
 }
 
-/// No server runs. Services and names answer on both workers, also after an agent was killed and started again, and that
-/// agent restarts a container that ends.
+/// With all servers down, Services and DNS work on both nodes, even after an agent restart, and that agent restarts a
+/// container that exits.
 fn workers_go_on(cluster: &Cluster, known: &[Value], service: &str) {
     let names: BTreeSet<String> =
         known.iter().map(|pod| pod["metadata"]["name"].as_str().expect("name").to_owned()).collect();
     let all_answer = |worker: &str| {
         cluster.until("the Service answers without a server", 20, || {
             let url = format!("http://{service}");
-            let answers = (0..12).map(|_| cluster.on_worker(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
+            let answers = (0..12).map(|_| cluster.on_node(worker, &["curl", "-s", "--max-time", "2", &url]).stdout);
             (answers.map(|answer| answer.trim().to_owned()).collect::<BTreeSet<_>>() == names).then_some(())
         });
         cluster.until("names are resolved without a server", 20, || {
             let asked = ["busybox", "nslookup", "web.default.svc.cluster.local", "10.96.0.10"];
-            cluster.on_worker(worker, &asked).stdout.contains(service).then_some(())
+            cluster.on_node(worker, &asked).stdout.contains(service).then_some(())
         });
     };
     all_answer("w1");
@@ -553,7 +555,7 @@ fn workers_go_on(cluster: &Cluster, known: &[Value], service: &str) {
     all_answer("w1");
 }
 
-/// Processes `httpd` of the pod: its host name is the pod's name.
+/// The PIDs of the pod's `httpd` processes, found by their host name.
 fn web_servers(pod: &str) -> Vec<i32> {
     let pids =
         std::fs::read_dir("/proc").expect("proc").filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());

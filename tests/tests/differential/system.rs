@@ -1,4 +1,4 @@
-//! One system of the two: a process with one member and an empty directory, its clients and its watch streams.
+//! One of the two systems: a single-member process with an empty directory, its clients and its watch streams.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 use super::DEADLINE;
-use super::step::{Answer, Call, Clients, Leases};
+use super::step::{Call, Clients, Leases, Response};
 use super::watching::WatchStream;
 
 /// Streams that watches are spread over.
@@ -19,7 +19,7 @@ pub const STREAMS: usize = 3;
 /// Stands for the id of the system's one member.
 pub const OWN: u64 = u64::MAX;
 
-/// What is run.
+/// The binary to run.
 #[derive(Clone, Debug)]
 pub struct Program {
     pub name: &'static str,
@@ -35,7 +35,7 @@ struct Process {
     url: String,
 }
 
-/// One of the two, ready to answer.
+/// A running system, ready for requests.
 pub struct System {
     pub name: &'static str,
     process: Process,
@@ -75,7 +75,7 @@ impl System {
     }
 
     /// Makes the call as `user`, or as nobody.
-    pub async fn call(&mut self, call: &Call, user: Option<&str>) -> Answer {
+    pub async fn call(&mut self, call: &Call, user: Option<&str>) -> Response {
         let token = user.and_then(|user| self.tokens.get(user));
         let own = match call {
             Call::MoveLeader(MoveLeaderRequest { target_id: OWN }) => {
@@ -83,15 +83,15 @@ impl System {
             }
             call => self.leases.for_own(call),
         };
-        let mut answer = self.clients.call(&own, token.map(String::as_str)).await;
-        self.leases.in_common(call, &mut answer);
-        if let (Call::Authenticate(request), Answer::Authenticate(given)) = (call, &mut answer) {
+        let mut response = self.clients.call(&own, token.map(String::as_str)).await;
+        self.leases.in_common(call, &mut response);
+        if let (Call::Authenticate(request), Response::Authenticate(given)) = (call, &mut response) {
             self.tokens.insert(request.name.clone(), std::mem::take(&mut given.token));
         }
-        answer
+        response
     }
 
-    /// The end of what the process said.
+    /// The tail of the process's log.
     pub fn log(&self) -> String {
         self.process.log()
     }
@@ -103,7 +103,7 @@ impl Process {
         let urls: Vec<String> =
             pintle_tests::free_ports(2).into_iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
         let (client, peer) = (&urls[0], &urls[1]);
-        // pintle is an etcd when it is called so.
+        // pintle behaves as etcd when it is invoked under that name.
         let link = home.path().join("etcd");
         std::os::unix::fs::symlink(&program.path, &link).expect("link the program");
         let log = std::fs::File::create(home.path().join("log")).expect("create a log");
@@ -113,7 +113,7 @@ impl Process {
             .args([format!("--listen-client-urls={client}"), format!("--advertise-client-urls={client}")])
             .args([format!("--listen-peer-urls={peer}"), format!("--initial-advertise-peer-urls={peer}")])
             .arg(format!("--initial-cluster=m0={peer}"))
-            // The shortest lease is one and a half elections: long enough to be revoked before it ends by itself.
+            // The minimum TTL is 1.5 election timeouts: long enough to revoke a lease before it expires.
             .args(["--heartbeat-interval=500", "--election-timeout=5000", "--logger=zap", "--log-level=warn"])
             .args(program.flags)
             .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH)
@@ -133,11 +133,11 @@ impl Process {
         let call = Call::Range(RangeRequest { key: "x".into(), ..RangeRequest::default() });
         let began = Instant::now();
         loop {
-            let answer = clients.call(&call, None).await;
-            if matches!(answer, Answer::Range(_)) {
+            let response = clients.call(&call, None).await;
+            if matches!(response, Response::Range(_)) {
                 return channel;
             }
-            assert!(began.elapsed() < DEADLINE, "{name} does not serve: {answer:?}\n{}", self.log());
+            assert!(began.elapsed() < DEADLINE, "{name} does not serve: {response:?}\n{}", self.log());
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
     }
@@ -156,7 +156,7 @@ impl Drop for Process {
     }
 }
 
-/// In memory where that can be had: what is compared is not how disks are written.
+/// Creates a home, in memory if possible, because disk writes are not compared.
 fn home() -> TempDir {
     let prefix = format!("pintle-test-{}-", std::process::id());
     let memory = Path::new("/dev/shm");

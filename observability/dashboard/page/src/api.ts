@@ -1,10 +1,10 @@
-// Requests to the server that the page came from, and the login that they carry.
+// HTTP and WebSocket requests to the server that served the dashboard, and their authentication.
 //
-// Always holds: the secret is kept for this tab alone and goes into headers only, never into a cookie or an address.
+// Invariant: the token is stored for this tab only, and is sent only in headers, never in a cookie or a URL.
 
 const SECRET = "pintle.secret";
 
-export class Refusal extends Error {
+export class ApiError extends Error {
   constructor(
     readonly code: number,
     message: string,
@@ -22,22 +22,22 @@ export function setSecret(value: string | null) {
 
 type Options = { method?: string; accept?: string; type?: string; body?: unknown; signal?: AbortSignal; bearer?: string };
 
-/** Answers that are no success are thrown. A 401 also ends the login. */
+/** Sends a request, and throws unless it succeeds. A 401 also logs the user out. */
 export async function request(path: string, { method, accept, type, body, signal, bearer }: Options = {}): Promise<Response> {
   const headers = new Headers({ accept: accept ?? "application/json" });
-  const shown = bearer ?? secret();
-  if (shown) headers.set("authorization", `Bearer ${shown}`);
+  const token = bearer ?? secret();
+  if (token) headers.set("authorization", `Bearer ${token}`);
   if (body) headers.set("content-type", type ?? "application/json");
   const response = await fetch(path, { method, headers, signal, body: body ? JSON.stringify(body) : undefined, cache: "no-store" }).catch((error) => {
-    throw signal?.aborted ? error : new Refusal(0, "The server does not answer. If `pintle dashboard` has ended, start it again.");
+    throw signal?.aborted ? error : new ApiError(0, "The server is not responding. If `pintle dashboard` has exited, start it again.");
   });
   if (response.ok) return response;
   if (response.status === 401 && !bearer) dispatchEvent(new Event("pintle:logout"));
-  throw new Refusal(response.status, reason(await response.text().catch(() => "")) || `The server answers ${response.status}.`);
+  throw new ApiError(response.status, reason(await response.text().catch(() => "")) || `The server returned HTTP ${response.status}.`);
 }
 
-/** Characters of an error that is plain text, which may be the whole page of a proxy. */
-const REASON = 500;
+/** The maximum length of a plain-text error, which may be a proxy's whole error page. */
+const MAX_REASON = 500;
 
 /** Kubernetes gives its reason as `message`, Prometheus as `error`, Loki as plain text. */
 function reason(body: string): string | undefined {
@@ -45,7 +45,7 @@ function reason(body: string): string | undefined {
     const { message, error } = JSON.parse(body);
     return message ?? error;
   } catch {
-    return body.trim().slice(0, REASON);
+    return body.trim().slice(0, MAX_REASON);
   }
 }
 
@@ -55,18 +55,18 @@ export const patch = (path: string, body: unknown) => request(path, { method: "P
 
 export type Parameters = Record<string, string | number | boolean | undefined>;
 
-/** The path with the parameters that have a value. */
+/** Appends the parameters that have a value to the path. */
 export function withQuery(path: string, parameters: Parameters): string {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== "" && value !== false);
   return given.length ? `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}` : path;
 }
 
-/** Bytes, each a character, as base64url. */
+/** Encodes a binary string (one byte per character) as base64url. */
 export const base64url = (bytes: string) => btoa(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 
 export function socket(path: string, protocol: string): WebSocket {
-  const shown = secret();
-  const login = shown ? [`base64url.bearer.authorization.k8s.io.${base64url(shown)}`] : [];
+  const token = secret();
+  const login = token ? [`base64url.bearer.authorization.k8s.io.${base64url(token)}`] : [];
   const opened = new WebSocket(location.origin.replace(/^http/, "ws") + path, [protocol, ...login]);
   opened.binaryType = "arraybuffer";
   return opened;

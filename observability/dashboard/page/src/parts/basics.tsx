@@ -1,10 +1,10 @@
-// Small parts that every view uses.
+// Small components that every view uses.
 
 import type { ComponentChildren } from "preact";
 import { useContext } from "preact/hooks";
-import { FIRST_PAGE, Kinds, type Loaded, type Place, amend, objectLink, useJson } from "../hooks";
+import { FIRST_PAGE, Kinds, type Loaded, type Route, updateRoute, objectLink, useJson } from "../hooks";
 import { type List, kindNamed } from "../objects";
-import { type Page, SPANS, spanOf } from "../records";
+import { type Page, SPANS, spanOf } from "../retained";
 
 export type Tone = "good" | "warn" | "bad" | "none";
 
@@ -15,7 +15,7 @@ export const Problem = ({ error }: { error?: Error }) =>
     </p>
   ) : null;
 
-/** What was loaded, under the error of the last attempt. */
+/** Renders a loaded value, below the error of the last attempt. */
 export function Show<T>({ loaded, children }: { loaded: Loaded<T>; children: (value: T) => ComponentChildren }) {
   return (
     <>
@@ -53,8 +53,8 @@ export const Table = ({ titles, children }: { titles: string[]; children: Compon
   </div>
 );
 
-/** A field whose text is a parameter of the address. */
-export const Field = ({ place, name, label, list }: { place: Place; name: string; label: string; list?: string }) => (
+/** A text input that is bound to a URL parameter. */
+export const Field = ({ route, name, label, list }: { route: Route; name: string; label: string; list?: string }) => (
   <input
     type={name === "search" ? "search" : "text"}
     aria-label={label}
@@ -62,27 +62,27 @@ export const Field = ({ place, name, label, list }: { place: Place; name: string
     list={list}
     spellcheck={false}
     autocapitalize="off"
-    value={place.get(name)}
-    onInput={(event) => amend({ [name]: event.currentTarget.value, ...FIRST_PAGE })}
+    value={route.get(name)}
+    onInput={(event) => updateRoute({ [name]: event.currentTarget.value, ...FIRST_PAGE })}
   />
 );
 
-export const SpanField = ({ place }: { place: Place }) => (
-  <select aria-label="Time span" value={spanOf(place).id} onChange={(event) => amend({ span: event.currentTarget.value, ...FIRST_PAGE })}>
+export const SpanField = ({ route }: { route: Route }) => (
+  <select aria-label="Time span" value={spanOf(route).id} onChange={(event) => updateRoute({ span: event.currentTarget.value, ...FIRST_PAGE })}>
     {SPANS.map(({ id, title }) => (
       <option value={id}>{title}</option>
     ))}
   </select>
 );
 
-/** The ways from a page of kept lines. A button that leads nowhere stays, so that the keyboard keeps its place. */
+/** Pagination for retained logs. Disabled buttons stay focusable, so that keyboard focus is not lost. */
 export function Pager({ older, newer }: Omit<Page, "entries">) {
-  const ways = [["Older", older, { before: older }], ["Newer", newer, { after: newer }], ["Newest", newer, {}]] as const;
+  const buttons = [["Older", older, { before: older }], ["Newer", newer, { after: newer }], ["Newest", newer, {}]] as const;
   if (!older && !newer) return null;
   return (
     <span class="pager">
-      {ways.map(([title, exists, to]) => (
-        <button aria-disabled={!exists} onClick={() => exists && amend({ ...FIRST_PAGE, ...to })}>
+      {buttons.map(([title, exists, to]) => (
+        <button aria-disabled={!exists} onClick={() => exists && updateRoute({ ...FIRST_PAGE, ...to })}>
           {title}
         </button>
       ))}
@@ -90,18 +90,18 @@ export function Pager({ older, newer }: Omit<Page, "entries">) {
   );
 }
 
-/** Typed, not chosen: people may use a namespace without the right to list namespaces. */
-export function NamespaceField({ place }: { place: Place }) {
+/** A text input rather than a select, because a user may access a namespace without permission to list them. */
+export function NamespaceField({ route }: { route: Route }) {
   const namespaces = useJson<List>("/api/v1/namespaces?limit=200", 30_000);
   return (
     <>
-      <Field place={place} name="namespace" label="All namespaces" list="namespaces" />
+      <Field route={route} name="namespace" label="All namespaces" list="namespaces" />
       <datalist id="namespaces">{namespaces.value?.items.map(({ metadata }) => <option value={metadata.name} />)}</datalist>
     </>
   );
 }
 
-/** Another object by kind and name: a link, if the server has that kind. */
+/** A reference to another object, rendered as a link if the server has that kind. */
 export function Reference({ to }: { to: { apiVersion?: string; kind: string; namespace?: string; name: string } }) {
   const kind = kindNamed(useContext(Kinds), to.kind, to.apiVersion);
   const text = `${to.kind.toLowerCase()}/${to.name}`;

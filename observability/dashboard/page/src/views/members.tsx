@@ -1,10 +1,10 @@
-// The servers: who leads, how far each one is, the last backup, their charts, and who led before.
+// The servers: the leader, each server's lag, the last backup, their charts, and earlier leaders.
 
 import { useContext } from "preact/hooks";
 import { bytes, count, moment, since, span } from "../format";
-import { type Place, useJson } from "../hooks";
-import { ofServers } from "../measures";
-import { Watch } from "../parts/alerts";
+import { type Route, useJson } from "../hooks";
+import { ofServers } from "../metrics";
+import { AlertsContext } from "../parts/alerts";
 import { Badge, Show, Table } from "../parts/basics";
 import { Charts } from "../parts/charts";
 
@@ -14,26 +14,26 @@ export type Membership = { asked: string; leader: string | null; members: Member
 
 export const useMembers = () => useJson<Membership>("/pintle/v1/members", 2000);
 
-/** What may still fail. */
+/** Summarizes how many more servers may fail, which are unreachable, and their alarms. */
 export function quorum({ members }: Membership) {
   const voters = members.filter((member) => member.isVoter);
   const majority = Math.floor(voters.length / 2) + 1;
   const spare = voters.filter((member) => member.state).length - majority;
   const sentence =
     spare > 0
-      ? `${count(spare, "server")} may fail, and it goes on.`
+      ? `${count(spare, "server")} may fail without losing the quorum.`
       : spare < 0
-        ? `${count(-spare, "more server")} must come back for a majority of ${majority}.`
+        ? `${count(-spare, "more server")} must come back for a quorum of ${majority}.`
         : voters.length === 1
-          ? "It has a single server: if that fails, nothing can be changed."
+          ? "There is only one server: if it fails, nothing can be changed."
           : "If one more server fails, nothing can be changed.";
-  return { sentence, silent: members.filter((member) => !member.state), alarms: members.flatMap((member) => member.state?.errors ?? []) };
+  return { sentence, unreachable: members.filter((member) => !member.state), alarms: members.flatMap((member) => member.state?.errors ?? []) };
 }
 
-export function Members({ place }: { place: Place }) {
-  const watched = useContext(Watch);
+export function Members({ route }: { route: Route }) {
+  const alerts = useContext(AlertsContext);
   const free = (name: string) => {
-    const disk = watched?.servers.find((server) => server.name === name)?.disk;
+    const disk = alerts?.servers.find((server) => server.name === name)?.disk;
     return disk && `${bytes(disk.available)} of ${bytes(disk.size)}`;
   };
   return (
@@ -45,15 +45,15 @@ export function Members({ place }: { place: Place }) {
         const colour = (name: string | null) => (name ? `s${members.findIndex((member) => member.name === name) % 3}` : "nobody");
         return (
           <>
-            <h1>{leader ? `${leader} leads` : "Nobody leads"}</h1>
+            <h1>{leader ? `${leader} is the leader` : "There is no leader"}</h1>
             <p>{quorum(membership).sentence}</p>
-            {watched && <p>{watched.lastBackup ? `The last backup was saved ${since(watched.lastBackup)} ago (${moment(watched.lastBackup)}).` : "No backup is known."}</p>}
+            {alerts && <p>{alerts.lastBackup ? `The last backup was saved ${since(alerts.lastBackup)} ago (${moment(alerts.lastBackup)}).` : "No backup is known."}</p>}
             <Table titles={["Server", "Role", "Term", "Entries behind", "Database", "Free disk", "Address"]}>
               {members.map(({ name, address, isVoter, state }) => (
                 <tr>
                   <td>{name}</td>
                   <td>
-                    <Badge tone={!state ? "bad" : name === leader ? "good" : "none"}>{!state ? "silent" : name === leader ? "leader" : isVoter ? "follower" : "learner"}</Badge>
+                    <Badge tone={!state ? "bad" : name === leader ? "good" : "none"}>{!state ? "unreachable" : name === leader ? "leader" : isVoter ? "follower" : "learner"}</Badge>
                     {state?.errors.map((error) => <Badge tone="bad">{error}</Badge>)}
                   </td>
                   <td>{state?.term}</td>
@@ -64,7 +64,7 @@ export function Members({ place }: { place: Place }) {
                 </tr>
               ))}
             </Table>
-            <Charts place={place} title="Charts" of={ofServers} />
+            <Charts route={route} title="Charts" of={ofServers} />
             <h2>Leaders since {asked} started</h2>
             <div class="ribbon" aria-hidden>
               {terms.map(({ leader }, at) => (
@@ -73,7 +73,7 @@ export function Members({ place }: { place: Place }) {
                 </span>
               ))}
             </div>
-            <Table titles={["Since", "Term", "Leader", "For"]}>
+            <Table titles={["Since", "Term", "Leader", "Duration"]}>
               {terms
                 .map(({ since, term, leader }, at) => (
                   <tr>

@@ -1,4 +1,5 @@
-// How quickly each view is there in a large cluster, and what that costs the server. Run by `make bench-page`, with the number of pods.
+// Measures each view's load time in a large cluster, and the server's memory. `make bench-page` runs it with the number
+// of pods.
 
 import { readFileSync } from "node:fs";
 import { create, dashboard, deployment, kubectl, sleep, status, until, within } from "./browser.js";
@@ -11,7 +12,7 @@ function row(title, times, unit = "ms") {
   console.log(`${title.padEnd(46)} ${times[times.length >> 1].toFixed(0).padStart(7)} ${times.at(-1).toFixed(0).padStart(7)} ${unit}`);
 }
 
-/** Runs in the page: milliseconds from `begin` until a frame is drawn that has `text`. */
+/** Runs in the browser. Returns the milliseconds from `begin` until a frame with `text` is drawn. */
 const drawn = ([text, begin]) =>
   new Promise((resolve) => {
     const look = () => (document.body?.textContent.includes(text) ? requestAnimationFrame(() => resolve(performance.now() - begin)) : requestAnimationFrame(look));
@@ -59,7 +60,7 @@ await within(async (browser) => {
   ];
   const times = views.map(() => []);
   for (let round = 0; round < ROUNDS; round++) {
-    for (const [at, [, place, text]] of views.entries()) times[at].push(await timed(follow(`#/${place}`), text));
+    for (const [at, [, route, text]] of views.entries()) times[at].push(await timed(follow(`#/${route}`), text));
   }
   views.forEach(([title], at) => row(title, times[at]));
   await timed(follow("#/objects?kind=pods"), views[0][2]);
