@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::{API_SERVICES, GROUP, priorities};
 use crate::cache::{Interest, Next, Watcher, layout};
 use crate::context::Ctx;
-use crate::definitions::{DEFINITIONS, controller::catch_up};
+use crate::definitions::DEFINITIONS;
 use crate::registry::{DeleteOptions, WriteOptions, now};
 
 /// Upstream's label for auto-registered APIServices, and its two values.
@@ -59,7 +59,7 @@ async fn follow(ctx: &Ctx, term: u64, is_start: &mut bool) -> Result<(), Status>
     let (Some(kind), options) = (API_SERVICES.kind(), WriteOptions::fenced(term)) else { return Ok(()) };
     let slots = [Some(kind), DEFINITIONS.kind()].map(|kind| kind.and_then(|kind| layout::slot(kind)));
     let [Some(services), Some(definitions)] = slots else { return Ok(()) };
-    catch_up(ctx).await?;
+    ctx.registry.catch_up().await?;
     let watch = |slot| ctx.cache.watch_from_now(slot, Interest::All).1;
     let (services, definitions) = (watch(services), watch(definitions));
     loop {

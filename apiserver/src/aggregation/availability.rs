@@ -24,7 +24,6 @@ use crate::authz::live::{Cached, Live, Res, SERVICES};
 use crate::cache::{Interest, Next, Object, layout};
 use crate::connect::set_condition;
 use crate::context::Ctx;
-use crate::definitions::controller::catch_up;
 use crate::registry::WriteOptions;
 use crate::webhook::Target;
 
@@ -58,7 +57,7 @@ pub(super) async fn run(ctx: &Ctx, term: u64) {
 
 /// Watches APIServices, Services and EndpointSlices until the cache is refilled.
 async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
-    catch_up(ctx).await?;
+    ctx.registry.catch_up().await?;
     let mut watchers = Vec::new();
     for res in [API_SERVICES, SERVICES, SLICES] {
         let Some(slot) = res.kind().and_then(|kind| layout::slot(kind)) else { return Ok(()) };

@@ -19,7 +19,6 @@ use crate::authz::live::{
 };
 use crate::authz::rules::{Rule, uncovered};
 use crate::context::Ctx;
-use crate::limits;
 use crate::node_session::directory;
 use crate::registry::{DeleteOptions, WriteOptions, now};
 use crate::services::repair;
@@ -36,7 +35,7 @@ pub(super) type Done = Result<(), Status>;
 
 /// One full round.
 pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
-    catch_up(ctx).await?;
+    ctx.registry.catch_up().await?;
     let options = WriteOptions::fenced(term);
     for name in objects::NAMESPACES {
         ensure(ctx, NAMESPACES, objects::namespace(name), &options).await?;
@@ -63,20 +62,12 @@ pub(super) async fn everything(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
     flow_control::objects(ctx, &options).await?;
     ensure(ctx, SERVICES, objects::kubernetes_service(&ctx.config), &options).await?;
     service_range(ctx, &options).await?;
-    catch_up(ctx).await?;
+    ctx.registry.catch_up().await?;
     endpoints(ctx, ca_pem, term).await?;
     repair::run(&ctx.store, &ctx.cache, term).await.map_err(|error| status_of(&error))
 }
 
 /// Waits until the cache holds everything written so far.
-async fn catch_up(ctx: &Ctx) -> Done {
-    let revision = ctx.store.read_barrier().await.map_err(|error| status_of(&error))?;
-    match ctx.cache.wait(revision, limits::CACHE_WAIT).await {
-        Ok(_) => Ok(()),
-        Err(behind) => Err(Status::timeout(behind, 1)),
-    }
-}
-
 /// Reconciles the endpoints of `default/kubernetes` with the live servers, and the published ConfigMaps with the member
 /// list.
 pub(super) async fn endpoints(ctx: &Ctx, ca_pem: &str, term: u64) -> Done {
@@ -110,7 +101,7 @@ async fn service_range(ctx: &Ctx, options: &WriteOptions) -> Done {
     let range = objects::service_range(&ctx.config);
     let (kind, name) = (kind_of(SERVICE_RANGES)?, name_of(&range).to_owned());
     ensure(ctx, SERVICE_RANGES, range.clone(), options).await?;
-    catch_up(ctx).await?;
+    ctx.registry.catch_up().await?;
     let Some(stored) = ctx.cache.get(kind, "", &name).map(|stored| stored.tree()) else { return Ok(()) };
     let cidrs = &range["spec"]["cidrs"];
     if cidrs[1].is_string() && stored["spec"]["cidrs"] == json!([cidrs[0]]) {

@@ -27,7 +27,6 @@ use crate::cache::{Interest, Next, layout};
 use crate::context::Ctx;
 use crate::limits;
 use crate::registry::{DeleteOptions, ListOptions, WriteOptions, now};
-use crate::storage::status_of;
 
 /// Poll interval while a deleted CRD's objects wait for their finalizers.
 const CLEANUP_POLL: Duration = Duration::from_millis(500);
@@ -53,7 +52,7 @@ pub(crate) async fn run(ctx: &Ctx, term: u64) {
 async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
     let (Some(kind), options) = (DEFINITIONS.kind(), WriteOptions::fenced(term)) else { return Ok(()) };
     let Some(slot) = layout::slot(kind) else { return Ok(()) };
-    catch_up(ctx).await?;
+    ctx.registry.catch_up().await?;
     let (present, watcher) = ctx.cache.watch_from_now(slot, Interest::All);
     let mut due: BTreeSet<String> = present.objects.iter().map(|object| object.name().to_owned()).collect();
     let (mut failed, mut retry) = (BTreeSet::new(), clock::now());
@@ -73,7 +72,7 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
             failed.append(&mut unsettled);
             retry = clock::now() + RETRY;
             // The failed writes may have committed, and other CRDs' names are checked against them.
-            catch_up(ctx).await?;
+            ctx.registry.catch_up().await?;
         }
         tokio::select! {
             () = watcher.ready() => (),
@@ -99,11 +98,6 @@ async fn follow(ctx: &Ctx, term: u64) -> Result<(), Status> {
             }
         }
     }
-}
-
-/// Waits until the cache has everything that was written before.
-pub(crate) async fn catch_up(ctx: &Ctx) -> Result<(), Status> {
-    reach(ctx, ctx.store.read_barrier().await.map_err(|error| status_of(&error))?).await
 }
 
 async fn reach(ctx: &Ctx, revision: i64) -> Result<(), Status> {

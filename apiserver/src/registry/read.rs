@@ -227,6 +227,12 @@ impl Registry {
         self.get_at(kind, namespace, name, "").await
     }
 
+    /// Waits until the cache has everything that was written before. Controllers call it before they read the cache.
+    pub(crate) async fn catch_up(&self) -> Result<(), Status> {
+        let revision = self.inner.store.read_barrier().await.map_err(|error| status_of(&error))?;
+        self.cache().wait(revision, limits::CACHE_WAIT).await.map(|_| ()).map_err(|behind| Status::timeout(behind, 1))
+    }
+
     /// Waits until the cache has reached the revision that `options` require.
     pub(crate) async fn reach(&self, options: &ListOptions) -> Result<(), Status> {
         let asked = match options.resource_version.as_str() {
