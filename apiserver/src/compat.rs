@@ -14,6 +14,11 @@ pub mod connect {
     pub type Reach = crate::connect::NodeStreams;
 }
 
+pub mod contract {
+    #[deprecated(note = "moved to the crate root")]
+    pub type Hooks = crate::Hooks;
+}
+
 pub mod limits {
     use std::time::Duration;
 

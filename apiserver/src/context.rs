@@ -12,8 +12,8 @@ use crate::aggregation::Aggregation;
 use crate::audit::Audit;
 use crate::authn::outside::Outside;
 use crate::cache::Cache;
-use crate::contract::Hooks;
 use crate::encryption::Encryption;
+use crate::hooks::Hooks;
 use crate::registry::Registry;
 use crate::terms::{PeerServer, ServiceAccountConfig};
 

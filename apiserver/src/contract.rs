@@ -1,5 +1,5 @@
 //! The traits through which request handling calls authentication, authorization, admission, virtual resources and node
-//! streams. All such calls go through [`Hooks`], so that each side can be tested alone.
+//! streams. All such calls go through [`Hooks`](crate::Hooks), so that each side can be tested alone.
 //!
 //! Without hooks, only `system:masters` is authorized (I13).
 
@@ -12,9 +12,9 @@ use pintle_api::status::Status;
 use serde_json::Value;
 
 use crate::admission::reinvocation::Rounds;
-use crate::registry::DeleteOptions;
-use crate::terms::{Decision, Operation, PeerCerts, Request, RequestInfo, Response, UserInfo};
-use crate::webhook;
+#[doc(hidden)]
+pub use crate::compat::contract::*;
+use crate::terms::{Decision, DeleteOptions, Operation, PeerCerts, Request, RequestInfo, Response, UserInfo};
 
 /// An operation on another key that commits atomically with the object, in the same store transaction.
 #[derive(Clone, Debug)]
@@ -176,14 +176,4 @@ pub trait Streams: Send + Sync {
     fn other(&self, request: Request) -> BoxFuture<'_, Option<Response>>;
     /// Starts the background tasks.
     fn start(&self, _group: &pintle_base::task::Group) {}
-}
-
-#[derive(Clone)]
-pub struct Hooks {
-    pub authn: Arc<dyn Authenticate>,
-    pub authz: Arc<dyn Authorize>,
-    pub admission: Arc<dyn Admit>,
-    pub virtuals: Arc<dyn Virtual>,
-    pub streams: Arc<dyn Streams>,
-    pub webhooks: webhook::Client,
 }

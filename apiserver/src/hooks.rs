@@ -1,4 +1,5 @@
-//! Default-deny [`Hooks`].
+//! [`Hooks`]: the implementations of authentication, authorization, admission, virtual resources and node streams.
+//! Through them the registry calls admission without importing it.
 //!
 //! [`closed`] applies until the real hooks from [`crate::bootstrap::hooks`] are installed. It authenticates nobody and
 //! authorizes only `system:masters`, so only in-process callers get in (I13).
@@ -10,9 +11,20 @@ use pintle_api::kinds::Kind;
 use pintle_api::status::Status;
 use serde_json::Value;
 
-use crate::contract::*;
-use crate::terms::*;
+use crate::contract::{Admit, Authenticate, Authorize, Review, Streams, Virtual, VirtualCall};
+use crate::terms::{Decision, MASTERS, PeerCerts, Request, RequestInfo, Response, UserInfo};
 use crate::webhook::{self, Connection};
+
+/// The implementations that the handlers and the registry call. The registry holds them.
+#[derive(Clone)]
+pub struct Hooks {
+    pub authn: Arc<dyn Authenticate>,
+    pub authz: Arc<dyn Authorize>,
+    pub admission: Arc<dyn Admit>,
+    pub virtuals: Arc<dyn Virtual>,
+    pub streams: Arc<dyn Streams>,
+    pub webhooks: webhook::Client,
+}
 
 struct Closed;
 

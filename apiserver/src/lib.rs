@@ -65,7 +65,7 @@ pub mod webhook;
 
 pub use bootstrap::BuildError;
 pub use context::{Config, Ctx};
-pub use contract::Hooks;
+pub use hooks::Hooks;
 pub use server::{ApiServer, Local};
 pub use terms::{RequestInfo, UserInfo};
 

@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::{self, Aggregation};
 use crate::authn::x509::Expiring;
-use crate::bootstrap::BuildError;
+use crate::bootstrap::{self, BuildError};
 use crate::cache::{self, Cache};
 use crate::connect::collecting::Collector;
 use crate::context::{Config, Ctx};
-use crate::contract::Hooks;
 use crate::handlers::{Handler, Identity};
+use crate::hooks::Hooks;
 use crate::metrics::Metrics;
 use crate::mounts::{Mount, Mounts};
 use crate::registry::Registry;
@@ -30,7 +30,7 @@ use crate::request::{self, Query};
 use crate::terms::{Body, Decision, UserInfo};
 use crate::throttle::Throttle;
 use crate::tokens::{Issuer, KeyError};
-use crate::{bootstrap, discovery, edge, limits, usage};
+use crate::{discovery, edge, limits, usage};
 
 /// Cheap to clone; clones are the same server.
 #[derive(Clone)]

@@ -96,6 +96,24 @@ pub enum Operation {
     Connect,
 }
 
+/// The `propagationPolicy` of a delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Propagation {
+    Orphan,
+    Background,
+    Foreground,
+}
+
+/// The options of a delete. The registry parses them, and admission sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeleteOptions {
+    pub grace: Option<i64>,
+    pub uid: Option<String>,
+    pub resource_version: Option<String>,
+    pub propagation: Option<Propagation>,
+    pub dry_run: bool,
+}
+
 /// Another server of the cluster, for requests that must go to the server that holds a node's session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerServer {

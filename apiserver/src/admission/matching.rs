@@ -16,6 +16,7 @@ use super::request::{is_namespace, namespace, operation};
 use super::{ADMISSION, Chain};
 use crate::authz::live::{NAMESPACES, get_or_fresh, text};
 use crate::contract::Review;
+use crate::registry::Registry;
 use crate::terms::Operation;
 
 /// Access to the versions of custom resources, for `matchPolicy: Equivalent`.
@@ -28,6 +29,27 @@ pub(crate) trait Versions: Send + Sync {
     /// # Errors
     /// 500 if a conversion webhook fails.
     fn in_version<'a>(&'a self, kind: &'a Arc<Kind>, object: Value) -> BoxFuture<'a, Result<Value, Status>>;
+}
+
+impl Versions for Registry {
+    fn others(&self, kind: &Arc<Kind>) -> Vec<Arc<Kind>> {
+        let kinds = self.kinds();
+        let same = |other: &&Arc<Kind>| (other.group(), other.resource()) == (kind.group(), kind.resource());
+        kinds.custom().filter(same).filter(|other| *other != kind).cloned().collect()
+    }
+
+    fn in_version<'a>(&'a self, kind: &'a Arc<Kind>, object: Value) -> BoxFuture<'a, Result<Value, Status>> {
+        Box::pin(async move {
+            let served = self.served();
+            let converted = self.convert(served.definition(kind), vec![object], &kind.api_version()).await?.pop();
+            let mut object = converted.ok_or_else(|| Status::internal("an object was lost in its conversion"))?;
+            if let Some(rules) = kind.rules() {
+                rules.prune(&mut object);
+                rules.default(&mut object);
+            }
+            Ok(object)
+        })
+    }
 }
 
 /// Returns true for admission configuration, which bypasses webhooks. Otherwise a webhook that denies everything could

@@ -26,20 +26,19 @@ use pintle_base::task::Group;
 use crate::admission::policies::{self, Policies};
 use crate::admission::webhooks::Webhooks;
 use crate::admission::{Chain as Admission, external_ips};
-use crate::aggregation;
 use crate::authn::Authenticator;
 use crate::authz::Authorizer;
 use crate::authz::live::{Cached, Live};
 use crate::connect::NodeStreams;
 use crate::context::Ctx;
-use crate::contract::Hooks;
 use crate::definitions::controller;
+use crate::hooks::Hooks;
 use crate::node_session::directory::Directory;
 use crate::node_session::{Service, Sessions, absence};
 use crate::reviews::VirtualResources;
 use crate::services::{Ranges, ranges, repair};
 use crate::tokens::{Issuer, KeyError};
-use crate::webhook;
+use crate::{aggregation, webhook};
 
 /// Interval of the endpoint reconciliation: well below the TTL of a dead server's directory entry.
 const ENDPOINTS_INTERVAL: Duration = Duration::from_secs(5);

@@ -33,14 +33,16 @@ use serde_json::Value;
 
 use crate::authz;
 use crate::cache::{self, Cache, Interest, Object, Slot, layout};
-use crate::contract::{Admit, Hooks, Review};
+use crate::contract::{Admit, Review};
 use crate::definitions::{self, Definitions, Served};
+use crate::hooks::Hooks;
 use crate::storage::{Storage, status_of};
 use crate::terms::{Decision, Operation, RequestInfo, UserInfo};
 
+pub use crate::terms::{DeleteOptions, Propagation};
 pub use delete::Deleted;
 pub(crate) use managers::{Changed, Writer};
-pub use options::{DeleteOptions, Propagation, WriteOptions};
+pub use options::WriteOptions;
 pub(crate) use patch::offload;
 pub use patch::{Patch, PatchKind};
 pub use read::{ListOptions, Page, VersionMatch};

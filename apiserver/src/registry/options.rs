@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::limits;
 use crate::request::Query;
-use crate::terms::UserInfo;
+use crate::terms::{DeleteOptions, Propagation, UserInfo};
 
 /// Request header that carries the Raft term a leader's write was made in (I9).
 pub const FENCE_HEADER: &str = "pintle-fence";
@@ -110,22 +110,6 @@ fn default_manager(user: &UserInfo, headers: &HeaderMap) -> String {
 /// combining marks pass.
 fn is_printable(character: char) -> bool {
     matches!(character, '"' | '\'' | '\\') || format!("a{character}").escape_debug().count() == 2
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Propagation {
-    Orphan,
-    Background,
-    Foreground,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DeleteOptions {
-    pub grace: Option<i64>,
-    pub uid: Option<String>,
-    pub resource_version: Option<String>,
-    pub propagation: Option<Propagation>,
-    pub dry_run: bool,
 }
 
 impl DeleteOptions {

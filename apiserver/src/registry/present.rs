@@ -7,9 +7,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use pintle_api::codec;
-use pintle_api::kinds::{Kind, split_api_version};
+use pintle_api::kinds::Kind;
 use pintle_api::status::Status;
 use pintle_api::tree;
 use pintle_base::error::Chain;
@@ -17,9 +16,7 @@ use pintle_base::rng;
 use pintle_custom::{Definition, conversion};
 use serde_json::Value;
 
-use super::{ListOptions, Registry, is_stored_form};
-use crate::admission::matching::Versions;
-use crate::admission::policies::Parameters;
+use super::{Registry, is_stored_form};
 use crate::cache::{Event, Object};
 use crate::limits;
 
@@ -121,7 +118,7 @@ impl Registry {
 
     /// Converts objects to `api_version` with the CRD's conversion webhook, or without one by changing only
     /// `apiVersion`.
-    async fn convert(
+    pub(crate) async fn convert(
         &self,
         definition: Option<&Arc<Definition>>,
         mut objects: Vec<Value>,
@@ -161,45 +158,6 @@ fn at_once(sizes: impl Iterator<Item = usize>) -> usize {
         Some(*sum)
     });
     together.take_while(|sum| *sum <= limits::CONVERSION_BYTES).count().max(1)
-}
-
-impl Versions for Registry {
-    fn others(&self, kind: &Arc<Kind>) -> Vec<Arc<Kind>> {
-        let kinds = self.kinds();
-        let same = |other: &&Arc<Kind>| (other.group(), other.resource()) == (kind.group(), kind.resource());
-        kinds.custom().filter(same).filter(|other| *other != kind).cloned().collect()
-    }
-
-    fn in_version<'a>(&'a self, kind: &'a Arc<Kind>, object: Value) -> BoxFuture<'a, Result<Value, Status>> {
-        Box::pin(async move {
-            let served = self.served();
-            let converted = self.convert(served.definition(kind), vec![object], &kind.api_version()).await?.pop();
-            let mut object = converted.ok_or_else(|| Status::internal("an object was lost in its conversion"))?;
-            if let Some(rules) = kind.rules() {
-                rules.prune(&mut object);
-                rules.default(&mut object);
-            }
-            Ok(object)
-        })
-    }
-}
-
-impl Parameters for Registry {
-    fn kind(&self, api_version: &str, kind: &str) -> Option<Arc<Kind>> {
-        let (group, version) = split_api_version(api_version)?;
-        self.kinds().by_gvk(group, version, kind).filter(|kind| kind.is_stored()).cloned()
-    }
-
-    fn select(&self, kind: Arc<Kind>, options: ListOptions) -> BoxFuture<'_, Result<Vec<Arc<Value>>, Status>> {
-        Box::pin(async move {
-            let objects = self.list(&kind, &options).await?.objects;
-            let tree = |object: &Arc<Object>| match is_stored_form(&kind) {
-                true => object.tree(),
-                false => Arc::new(codec::from_storage(&kind, Value::clone(&object.tree()))),
-            };
-            Ok(objects.iter().map(tree).collect())
-        })
-    }
 }
 
 #[cfg(test)]

@@ -30,11 +30,11 @@ use tower::ServiceExt;
 use super::definitions::define;
 use super::edge::{run, serve_with};
 use super::{Answer, admin, check, eventually, harness, request, send_to, server_with};
-use crate::contract::Hooks;
 use crate::edge::Deadlines;
+use crate::hooks::{self, Hooks};
 use crate::terms::{Body, UserInfo};
 use crate::webhook::{self, Connection};
-use crate::{ApiServer, aggregation, hooks};
+use crate::{ApiServer, aggregation};
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const V2: &str = "accept=application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{admin, ask, check, harness, request, send_as, send_to, server_with};
 use crate::cache::Cache;
-use crate::contract::{Authorize, Hooks};
-use crate::hooks;
+use crate::contract::Authorize;
+use crate::hooks::{self, Hooks};
 use crate::registry::{DeleteOptions, Registry, WriteOptions};
 use crate::terms::{Decision, RequestInfo, UserInfo};
 

@@ -11,15 +11,16 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{DEADLINE, ask, check, eventually, harness, server_with};
-use crate::contract::{Admit, Hooks, Review};
+use crate::contract::{Admit, Review};
 use crate::definitions::{DEFINITIONS as DEFINITION, controller};
 use crate::encode::Form;
+use crate::hooks::{self, Hooks};
+use crate::limits;
 use crate::negotiate::Accepted;
 use crate::registry::{ListOptions, WriteOptions, now};
 use crate::terms::Operation;
 use crate::watch::{self, WatchOptions};
 use crate::webhook::tests::Webhook;
-use crate::{hooks, limits};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const MESSAGE: &[&str] = &["/reason", "/message"];

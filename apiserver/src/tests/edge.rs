@@ -19,9 +19,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::{DEADLINE, admin, harness, server_with, tls};
-use crate::contract::{Authenticate, Hooks};
+use crate::contract::Authenticate;
 use crate::edge::Deadlines;
-use crate::hooks;
+use crate::hooks::{self, Hooks};
 use crate::terms::{Body, PeerCerts, UserInfo};
 
 /// Authenticates every client as the administrator.

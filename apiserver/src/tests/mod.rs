@@ -31,15 +31,15 @@ use pintle_store::{Store, StoreOptions};
 use serde_json::Value;
 use tower::ServiceExt;
 
+use crate::ApiServer;
 use crate::admission::Chain;
 use crate::admission::policies::Policies;
 use crate::authz::Authorizer;
 use crate::authz::live::{Cached, Live};
 use crate::context::Config;
-use crate::contract::Hooks;
+use crate::hooks::{self, Hooks};
 use crate::services::{Ranges, repair};
 use crate::terms::{Body, ServiceAccountConfig, UserInfo};
-use crate::{ApiServer, hooks};
 
 /// Timeout of every wait in a test.
 const DEADLINE: Duration = Duration::from_secs(20);

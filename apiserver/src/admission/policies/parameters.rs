@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use pintle_api::kinds::Kind;
+use pintle_api::codec;
+use pintle_api::kinds::{Kind, split_api_version};
 use pintle_api::selector::{Fields, Labels};
 use pintle_api::status::Status;
 use serde_json::Value;
 
 use crate::authz::live::text;
-use crate::registry::ListOptions;
+use crate::cache::Object;
+use crate::registry::{ListOptions, Registry, is_stored_form};
 
 /// The source of parameter objects.
 pub(crate) trait Parameters: Send + Sync {
@@ -21,6 +23,24 @@ pub(crate) trait Parameters: Send + Sync {
     /// # Errors
     /// 500 if a conversion webhook fails, 504 if this server is too far behind.
     fn select(&self, kind: Arc<Kind>, options: ListOptions) -> BoxFuture<'_, Result<Vec<Arc<Value>>, Status>>;
+}
+
+impl Parameters for Registry {
+    fn kind(&self, api_version: &str, kind: &str) -> Option<Arc<Kind>> {
+        let (group, version) = split_api_version(api_version)?;
+        self.kinds().by_gvk(group, version, kind).filter(|kind| kind.is_stored()).cloned()
+    }
+
+    fn select(&self, kind: Arc<Kind>, options: ListOptions) -> BoxFuture<'_, Result<Vec<Arc<Value>>, Status>> {
+        Box::pin(async move {
+            let objects = self.list(&kind, &options).await?.objects;
+            let tree = |object: &Arc<Object>| match is_stored_form(&kind) {
+                true => object.tree(),
+                false => Arc::new(codec::from_storage(&kind, Value::clone(&object.tree()))),
+            };
+            Ok(objects.iter().map(tree).collect())
+        })
+    }
 }
 
 /// `paramRef` of a binding.
