@@ -35,6 +35,7 @@ pub mod bootstrap;
 pub mod cache;
 mod compat;
 mod compress;
+mod config;
 pub mod connect;
 mod definitions;
 pub mod discovery;
@@ -64,7 +65,8 @@ pub mod watch;
 pub mod webhook;
 
 pub use bootstrap::BuildError;
-pub use context::{Config, Ctx};
+pub use config::Config;
+pub use context::Ctx;
 pub use hooks::Hooks;
 pub use server::{ApiServer, Local};
 pub use terms::{RequestInfo, UserInfo};

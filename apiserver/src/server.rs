@@ -19,8 +19,9 @@ use crate::aggregation::{self, Aggregation};
 use crate::authn::x509::Expiring;
 use crate::bootstrap::{self, BuildError};
 use crate::cache::{self, Cache};
+use crate::config::Config;
 use crate::connect::collecting::Collector;
-use crate::context::{Config, Ctx};
+use crate::context::Ctx;
 use crate::handlers::{Handler, Identity};
 use crate::hooks::Hooks;
 use crate::metrics::Metrics;
@@ -84,7 +85,10 @@ impl ApiServer {
     /// servers.
     pub fn start(&self, group: &Group) {
         self.start_cache(group);
-        group.spawn_until_stopped("aggregation", aggregation::documents::refresh(Arc::clone(&self.handler.ctx)));
+        let ctx = Arc::clone(&self.handler.ctx);
+        group.spawn_until_stopped("aggregation", async move {
+            aggregation::documents::refresh(&ctx.aggregation, &ctx.cache, &ctx.hooks().webhooks).await;
+        });
         let ca_pem = Arc::clone(&self.ca_pem);
         bootstrap::start_with(&self.handler.ctx, Current::new(move || ca_pem.load_full()), group);
     }

@@ -42,7 +42,7 @@ enum Step {
 }
 
 /// Runs until dropped.
-pub(super) async fn run(ctx: &Ctx, term: u64) {
+pub(crate) async fn run(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     let mut is_start = true;
     loop {

@@ -42,7 +42,7 @@ static LOSSES: LazyLock<IntCounterVec> = LazyLock::new(|| {
 type Finding = (&'static str, String);
 
 /// Runs until dropped.
-pub(super) async fn run(ctx: &Ctx, term: u64) {
+pub(crate) async fn run(ctx: &Ctx, term: u64) {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
     loop {
         match follow(ctx, term).await {
@@ -142,7 +142,7 @@ async fn check_availability(ctx: &Ctx, route: &Route) -> (bool, Finding) {
     let url = format!("https://{}{path}", target.authority);
     let (path, url) = (&path, &url);
     let attempt = |_| async move {
-        match client::get(ctx, target, path, "application/json", "", limits::REQUEST_TIMEOUT).await {
+        match client::get(&ctx.hooks().webhooks, target, path, "application/json", "", limits::REQUEST_TIMEOUT).await {
             Ok(response) if response.code.is_success() => Ok(()),
             Ok(response) => Err(format!("bad status from {url}: {}", response.code.as_u16())),
             Err(why) => Err(format!("Get {url:?}: {why}")),

@@ -7,9 +7,8 @@ use http::header::{ACCEPT, HeaderMap, HeaderName, HeaderValue, IF_NONE_MATCH};
 use http::{Method, StatusCode};
 
 use crate::authn::proxied;
-use crate::context::Ctx;
 use crate::terms::{MASTERS, UserInfo};
-use crate::webhook::{BufferedRequest, BufferedResponse, Target};
+use crate::webhook::{BufferedRequest, BufferedResponse, Client, Target};
 
 const USER: &str = "system:kube-aggregator";
 
@@ -18,7 +17,7 @@ const USER: &str = "system:kube-aggregator";
 /// # Errors
 /// If there is no response.
 pub(super) async fn get(
-    ctx: &Ctx,
+    webhooks: &Client,
     target: &Target,
     path: &str,
     accept: &'static str,
@@ -32,7 +31,7 @@ pub(super) async fn get(
     let user = UserInfo { name: USER.into(), groups: vec![MASTERS.into()], ..UserInfo::default() };
     proxied::present_user(&mut headers, &user).map_err(|status| status.message)?;
     let request = BufferedRequest { method: Method::GET, path: path.to_owned(), headers, document: Bytes::new() };
-    ctx.hooks().webhooks.send_request(target, &request, timeout).await
+    webhooks.send_request(target, &request, timeout).await
 }
 
 /// Returns the body of a 200 response.

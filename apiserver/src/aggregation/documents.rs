@@ -19,10 +19,9 @@ use sha2::{Digest, Sha256};
 
 use super::queue::SyncQueue;
 use super::registrations::Route;
-use super::{API_SERVICES, client, limits};
-use crate::cache::{Interest, Next, layout};
-use crate::context::Ctx;
-use crate::webhook::Target;
+use super::{API_SERVICES, Aggregation, client, limits};
+use crate::cache::{Cache, Interest, Next, layout};
+use crate::webhook::{Client, Target};
 
 /// client-go's `Accept` header. A server without aggregated discovery responds with a plain group list.
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
@@ -57,22 +56,22 @@ pub(crate) struct Excerpt {
 }
 
 /// Refreshes the documents until dropped.
-pub(crate) async fn refresh(ctx: Arc<Ctx>) {
+pub(crate) async fn refresh(aggregation: &Aggregation, cache: &Arc<Cache>, webhooks: &Client) {
     loop {
-        follow(&ctx).await;
+        follow(aggregation, cache, webhooks).await;
         clock::sleep(AGAIN).await;
     }
 }
 
 /// Watches the APIServices until the cache is refilled.
-async fn follow(ctx: &Ctx) {
+async fn follow(aggregation: &Aggregation, cache: &Arc<Cache>, webhooks: &Client) {
     let Some(slot) = API_SERVICES.kind().and_then(|kind| layout::slot(kind)) else { return };
-    let (_, watcher) = ctx.cache.watch_from_now(slot, Interest::All);
+    let (_, watcher) = cache.watch_from_now(slot, Interest::All);
     let mut queue = SyncQueue::new(limits::DOCUMENTS_PERIOD);
     let mut known: HashMap<String, Arc<Route>> = HashMap::new();
-    let sync = |name: String| async move { sync(ctx, &name).await }.boxed();
+    let sync = |name: String| async move { sync(aggregation, cache, webhooks, &name).await }.boxed();
     loop {
-        let registrations = ctx.aggregation.registrations(&ctx.cache);
+        let registrations = aggregation.registrations(cache);
         for route in &registrations.routes {
             if known.get(&route.name).is_none_or(|known| known != route) {
                 queue.touch(&route.name);
@@ -80,7 +79,7 @@ async fn follow(ctx: &Ctx) {
         }
         known = registrations.routes.iter().map(|route| (route.name.clone(), Arc::clone(route))).collect();
         queue.retain(|name| known.contains_key(name));
-        ctx.aggregation.change_documents(|all| all.retain(|name, _| known.contains_key(name)));
+        aggregation.change_documents(|all| all.retain(|name, _| known.contains_key(name)));
         tokio::select! {
             () = queue.work(sync) => (),
             () = watcher.ready() => (),
@@ -96,19 +95,19 @@ async fn follow(ctx: &Ctx) {
 }
 
 /// Fetches all documents of one APIService. Returns true if no early retry is needed.
-async fn sync(ctx: &Ctx, name: &str) -> bool {
-    let registrations = ctx.aggregation.registrations(&ctx.cache);
+async fn sync(aggregation: &Aggregation, cache: &Cache, webhooks: &Client, name: &str) -> bool {
+    let registrations = aggregation.registrations(cache);
     let Some(route) = registrations.named(name) else { return true };
-    let old = ctx.aggregation.documents.load().get(name).cloned().unwrap_or_default();
+    let old = aggregation.documents.load().get(name).cloned().unwrap_or_default();
     let target = match &route.target {
         Ok(target) if route.is_available => target,
         // No retry is needed: the APIService changes when the server becomes available.
         _ => {
-            store(ctx, name, Document { is_stale: true, ..Document::clone(&old) });
+            store(aggregation, name, Document { is_stale: true, ..Document::clone(&old) });
             return true;
         }
     };
-    let resources = resources(ctx, target, route).await;
+    let resources = resources(webhooks, target, route).await;
     if let Err(why) = &resources {
         tracing::debug!(name, why, "discovery of an aggregated API server failed");
     }
@@ -117,37 +116,41 @@ async fn sync(ctx: &Ctx, name: &str) -> bool {
         Ok(resources) => Document { resources, is_stale: false, ..Document::clone(&old) },
         Err(_) => Document { is_stale: true, ..Document::clone(&old) },
     };
-    store(ctx, name, new.clone());
+    store(aggregation, name, new.clone());
     if is_ok {
-        let (v3, v2) = futures::join!(v3(ctx, target, route), v2(ctx, target, route, old.v2.as_ref()));
+        let (v3, v2) = futures::join!(v3(webhooks, target, route), v2(webhooks, target, route, old.v2.as_ref()));
         for why in [v3.as_ref().err(), v2.as_ref().err()].into_iter().flatten() {
             tracing::debug!(name, why, "aggregated API server has no OpenAPI document");
         }
-        store(ctx, name, Document { v3: v3.unwrap_or(old.v3.clone()), v2: v2.unwrap_or(old.v2.clone()), ..new });
+        store(
+            aggregation,
+            name,
+            Document { v3: v3.unwrap_or(old.v3.clone()), v2: v2.unwrap_or(old.v2.clone()), ..new },
+        );
     }
     is_ok
 }
 
-fn store(ctx: &Ctx, name: &str, document: Document) {
-    ctx.aggregation.change_documents(|all| {
+fn store(aggregation: &Aggregation, name: &str, document: Document) {
+    aggregation.change_documents(|all| {
         if all.get(name).is_none_or(|old| **old != document) {
             all.insert(name.to_owned(), Arc::new(document));
         }
     });
 }
 
-async fn get(ctx: &Ctx, target: &Target, path: &str, accept: &'static str) -> Result<Value, String> {
-    let response = client::get(ctx, target, path, accept, "", limits::REQUEST_TIMEOUT).await?;
+async fn get(webhooks: &Client, target: &Target, path: &str, accept: &'static str) -> Result<Value, String> {
+    let response = client::get(webhooks, target, path, accept, "", limits::REQUEST_TIMEOUT).await?;
     serde_json::from_slice(&client::document(response)?).map_err(|error| error.to_string())
 }
 
 /// The resources of the version, from the aggregated document or, where there is none, the plain one.
-async fn resources(ctx: &Ctx, target: &Target, route: &Route) -> Result<Vec<Value>, String> {
-    let aggregated = get(ctx, target, "/apis", DISCOVERY).await;
+async fn resources(webhooks: &Client, target: &Target, route: &Route) -> Result<Vec<Value>, String> {
+    let aggregated = get(webhooks, target, "/apis", DISCOVERY).await;
     if let Some(document) = aggregated.ok().filter(|document| document["kind"] == "APIGroupDiscoveryList") {
         return Ok(of_groups(&document, &route.group, &route.version));
     }
-    let list = get(ctx, target, &format!("/apis/{}/{}", route.group, route.version), JSON).await?;
+    let list = get(webhooks, target, &format!("/apis/{}/{}", route.group, route.version), JSON).await?;
     match &list["kind"] {
         kind if kind == "APIResourceList" => Ok(of_list(&list)),
         kind => Err(format!("{kind} instead of an APIResourceList")),
@@ -220,8 +223,8 @@ fn read(told: &Value, key: &str) -> Option<Value> {
 }
 
 /// Returns the URL of the OpenAPI v3 document. It must be the path that is proxied to this server.
-async fn v3(ctx: &Ctx, target: &Target, route: &Route) -> Result<Option<String>, String> {
-    let index = get(ctx, target, "/openapi/v3", JSON).await?;
+async fn v3(webhooks: &Client, target: &Target, route: &Route) -> Result<Option<String>, String> {
+    let index = get(webhooks, target, "/openapi/v3", JSON).await?;
     let path = format!("apis/{}/{}", route.group, route.version);
     let url = index["paths"][&path]["serverRelativeURL"].as_str().unwrap_or_default();
     let rest = url.strip_prefix(&format!("/openapi/v3/{path}"));
@@ -230,9 +233,14 @@ async fn v3(ctx: &Ctx, target: &Target, route: &Route) -> Result<Option<String>,
 }
 
 /// Fetches the group version's part of the OpenAPI v2 document.
-async fn v2(ctx: &Ctx, target: &Target, route: &Route, old: Option<&Excerpt>) -> Result<Option<Excerpt>, String> {
+async fn v2(
+    webhooks: &Client,
+    target: &Target,
+    route: &Route,
+    old: Option<&Excerpt>,
+) -> Result<Option<Excerpt>, String> {
     let known = old.map(|old| old.theirs.as_str()).unwrap_or_default();
-    let response = client::get(ctx, target, "/openapi/v2", JSON, known, limits::OPENAPI_TIMEOUT).await?;
+    let response = client::get(webhooks, target, "/openapi/v2", JSON, known, limits::OPENAPI_TIMEOUT).await?;
     if response.code == StatusCode::NOT_MODIFIED {
         return Ok(old.cloned());
     }

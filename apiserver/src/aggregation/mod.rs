@@ -8,8 +8,8 @@
 //! Invariants: the core group and `apiregistration.k8s.io` are always local, whatever an APIService says. Only requests
 //! for a group wait for that group's server.
 
-mod autoregister;
-mod availability;
+pub(crate) mod autoregister;
+pub(crate) mod availability;
 pub(crate) mod catalog;
 mod client;
 pub(crate) mod documents;
@@ -26,7 +26,6 @@ use parking_lot::Mutex;
 
 use crate::authz::live::Res;
 use crate::cache::Cache;
-use crate::context::Ctx;
 use crate::terms::RequestInfo;
 use catalog::Catalog;
 use documents::Documents;
@@ -85,9 +84,4 @@ impl Aggregation {
     pub(crate) fn catalog(&self, cache: &Cache) -> Catalog {
         Catalog { registrations: self.registrations(cache), documents: self.documents.load_full() }
     }
-}
-
-/// Runs the leader's controllers until dropped.
-pub(crate) async fn run(ctx: &Ctx, term: u64) {
-    futures::join!(autoregister::run(ctx, term), availability::run(ctx, term));
 }

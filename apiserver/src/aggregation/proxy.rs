@@ -9,10 +9,10 @@ use pintle_api::status::Status;
 use super::limits;
 use super::registrations::Route;
 use crate::connect::proxy;
-use crate::context::Ctx;
 use crate::limits::BODY_BYTES;
 use crate::negotiate;
 use crate::terms::{Request, Response, UserInfo};
+use crate::webhook::Client;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const CONTENT_TYPE_OPTIONS: HeaderName = HeaderName::from_static("x-content-type-options");
@@ -24,13 +24,13 @@ pub(crate) fn is_stream(request: &Request) -> bool {
 }
 
 /// Proxies a request that has been authorized for `user`.
-pub(crate) async fn serve(ctx: &Ctx, route: &Route, user: &UserInfo, request: Request) -> Response {
+pub(crate) async fn serve(webhooks: &Client, route: &Route, user: &UserInfo, request: Request) -> Response {
     let target = match &route.target {
         _ if !route.is_available => return plain(StatusCode::SERVICE_UNAVAILABLE, "service unavailable"),
         Err(why) => return plain(StatusCode::INTERNAL_SERVER_ERROR, why),
         Ok(target) => target,
     };
-    let connection = match ctx.hooks().webhooks.dial(target, limits::DIAL_TIMEOUT).await {
+    let connection = match webhooks.dial(target, limits::DIAL_TIMEOUT).await {
         Ok(connection) => connection,
         Err(why) => {
             tracing::info!(name = route.name, why, "aggregated API server cannot be reached");

@@ -17,6 +17,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join;
 use pintle_base::backoff::Backoff;
 use pintle_base::clock;
 use pintle_base::current::Current;
@@ -26,6 +27,7 @@ use pintle_base::task::Group;
 use crate::admission::policies::{self, Policies};
 use crate::admission::webhooks::Webhooks;
 use crate::admission::{Chain as Admission, external_ips};
+use crate::aggregation::{autoregister, availability};
 use crate::authn::Authenticator;
 use crate::authz::Authorizer;
 use crate::authz::live::{Cached, Live};
@@ -38,7 +40,7 @@ use crate::node_session::{Service, Sessions, absence};
 use crate::reviews::VirtualResources;
 use crate::services::{Ranges, ranges, repair};
 use crate::tokens::{Issuer, KeyError};
-use crate::{aggregation, webhook};
+use crate::webhook;
 
 /// Interval of the endpoint reconciliation: well below the TTL of a dead server's directory entry.
 const ENDPOINTS_INTERVAL: Duration = Duration::from_secs(5);
@@ -144,7 +146,7 @@ async fn lead(ctx: Arc<Ctx>, ca_pem: Current<String>) {
                 () = absence::run(&ctx, now.term) => (),
                 () = controller::run(&ctx, now.term) => (),
                 () = policies::run(&ctx, now.term) => (),
-                () = aggregation::run(&ctx, now.term) => (),
+                _ = join(autoregister::run(&ctx, now.term), availability::run(&ctx, now.term)) => (),
             }
         } else if leadership.changed().await.is_err() {
             return;

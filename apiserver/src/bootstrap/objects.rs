@@ -4,7 +4,7 @@ use pintle_api::ingress;
 use serde_json::{Value, json};
 
 use crate::authn::proxied::SERVER_NAME;
-use crate::context::Config;
+use crate::config::Config;
 
 pub(super) const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 

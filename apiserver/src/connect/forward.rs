@@ -22,7 +22,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::authn::proxied;
-use crate::context::Config;
+use crate::config::Config;
 use crate::limits;
 use crate::terms::{Body, PeerServer, Request, Response, UserInfo};
 

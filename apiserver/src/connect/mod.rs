@@ -32,14 +32,14 @@ use serde_json::{Value, json};
 use crate::authz::live::{Live, items, text};
 use crate::authz::rules::Action;
 use crate::authz::{self, Authorizer};
-use crate::context::Config;
+use crate::config::Config;
 use crate::contract::Streams;
 use crate::node_session::directory::{Directory, Read};
 use crate::node_session::{self, AgentStream, OpenError, Sessions};
 use crate::request::Query;
-use crate::terms::{Body, Request, RequestInfo, Response, UserInfo};
+use crate::terms::{self, Body, Request, RequestInfo, Response, UserInfo};
 use crate::tokens::{Issuer, discovery};
-use crate::{limits, negotiate, terms};
+use crate::{limits, negotiate};
 
 #[doc(hidden)]
 pub use crate::compat::connect::*;

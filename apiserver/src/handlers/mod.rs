@@ -250,7 +250,7 @@ impl Handler {
     /// Proxies the request to the aggregated API server that `route` names.
     async fn proxy_aggregated(&self, route: &Route, call: Call) -> Response {
         let user = call.user.clone();
-        aggregation::proxy::serve(&self.ctx, route, &user, call.into_request()).await
+        aggregation::proxy::serve(&self.ctx.hooks().webhooks, route, &user, call.into_request()).await
     }
 
     async fn non_resource(self: &Arc<Self>, call: Call) -> Result<Response, Status> {

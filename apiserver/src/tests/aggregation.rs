@@ -128,8 +128,13 @@ fn world() -> &'static World {
         let harness = harness();
         let _entered = harness.runtime.enter();
         let (ctx, term) = (Arc::clone(server.ctx()), harness.store.leadership().borrow().term);
-        harness.group.spawn_until_stopped("learn", aggregation::documents::refresh(Arc::clone(&ctx)));
-        harness.group.spawn_until_stopped("lead", async move { aggregation::run(&ctx, term).await });
+        let shared = Arc::clone(&ctx);
+        harness.group.spawn_until_stopped("learn", async move {
+            aggregation::documents::refresh(&shared.aggregation, &shared.cache, &shared.hooks().webhooks).await;
+        });
+        harness.group.spawn_until_stopped("lead", async move {
+            futures::join!(aggregation::autoregister::run(&ctx, term), aggregation::availability::run(&ctx, term));
+        });
         World { server, hooks, names, pki }
     })
 }

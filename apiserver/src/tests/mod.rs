@@ -36,7 +36,7 @@ use crate::admission::Chain;
 use crate::admission::policies::Policies;
 use crate::authz::Authorizer;
 use crate::authz::live::{Cached, Live};
-use crate::context::Config;
+use crate::config::Config;
 use crate::hooks::{self, Hooks};
 use crate::services::{Ranges, repair};
 use crate::terms::{Body, ServiceAccountConfig, UserInfo};

@@ -28,8 +28,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
 use tower::ServiceExt;
 
+use crate::config::Config;
 use crate::connect::spdy::tests::Client as SpdyClient;
-use crate::context::Config;
 use crate::edge::{ClientCertificates, Tls};
 use crate::terms::{Body, MASTERS, PeerServer, ServiceAccountConfig, UserInfo};
 use crate::{ApiServer, tokens};
