@@ -19,6 +19,9 @@ pub const ANONYMOUS: &str = "system:anonymous";
 /// The group in the servers' own certificates. They may act on behalf of users that they have authenticated.
 pub const SERVERS: &str = "system:pintle:servers";
 
+/// The path prefix of the agents' gRPC service.
+pub(crate) const NODE_SERVICE_PREFIX: &str = "/pintle.node.v1.Node/";
+
 /// An authenticated user, or `system:anonymous`. It is in a request's extensions after authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserInfo {

@@ -29,7 +29,6 @@ use pintle_base::task::Group;
 use pintle_base::{clock, rng};
 use serde_json::Value;
 
-use crate::connect::collecting;
 use crate::held;
 use crate::settings::{FileError, Text};
 use crate::terms::{Body, PeerAddr, PeerCerts, Request, RequestInfo, Response, UserInfo};
@@ -120,7 +119,7 @@ impl Audit {
 
     /// Starts the record of a request, if auditing is enabled.
     pub(crate) fn begin(&self, request: &Request) -> Option<Arc<Record>> {
-        let inner = Arc::clone(self.inner.as_ref().filter(|_| !collecting::is_own(request))?);
+        let inner = Arc::clone(self.inner.as_ref()?);
         let headers = request.headers();
         let chosen = headers.get(AUDIT_ID).and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
         let id = chosen.map_or_else(rng::uuid, |id| id.chars().take(ID_BYTES).collect());

@@ -14,7 +14,7 @@ use pintle_api::selector::Fields;
 use super::live::{CLAIMS, INGRESS_CLASSES, INGRESSES, Live, PODS, SERVICES, VOLUMES, items, name_of, text};
 use super::references::{self, Reference};
 use super::rules::Action;
-use crate::terms::UserInfo;
+use crate::terms::{NODE_SERVICE_PREFIX, UserInfo};
 
 pub(crate) const NODES_GROUP: &str = "system:nodes";
 pub(crate) const NODE_USER_PREFIX: &str = "system:node:";
@@ -106,7 +106,7 @@ pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
 /// True if the table allows `action` to the agent of `node`.
 pub(crate) fn allows(live: &dyn Live, node: &str, action: &Action<'_>) -> bool {
     if let Some(path) = action.path {
-        return path.starts_with(crate::node_session::PATH_PREFIX);
+        return path.starts_with(NODE_SERVICE_PREFIX);
     }
     let rows = TABLE.iter().filter(|(group, entry, verbs, _)| {
         *group == action.group && names(entry, action) && verbs.contains(&action.verb)

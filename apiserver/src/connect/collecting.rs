@@ -10,14 +10,10 @@ use http::Method;
 use http_body_util::{BodyExt, Limited};
 use pintle_api::status::Status;
 
-use super::forward::{self, Idle};
-use crate::authn::{proxied, x509};
+use super::forward::{self, COLLECTOR, Idle};
 use crate::handlers::{Handler, Identity};
 use crate::request::{self, Query};
 use crate::terms::{Body, Request, Response, UserInfo};
-
-/// The collector's user name. It needs no escaping in a header.
-const USER: &str = "pintle-collector";
 
 /// Cheap to clone. Callers set deadlines.
 #[derive(Clone)]
@@ -67,7 +63,7 @@ impl Collector {
 }
 
 fn user() -> UserInfo {
-    UserInfo { name: USER.into(), ..UserInfo::internal() }
+    UserInfo { name: COLLECTOR.into(), ..UserInfo::internal() }
 }
 
 async fn body(response: Response, most: usize) -> Result<Bytes, Status> {
@@ -80,11 +76,4 @@ async fn body(response: Response, most: usize) -> Result<Bytes, Status> {
             Err(Status { code: code.as_u16(), ..Status::service_unavailable(format!("the response status is {code}")) })
         }
     }
-}
-
-/// Returns true if a collector on this or another server made the request. A user of the same name is audited by the
-/// server that first receives their request.
-pub(crate) fn is_own(request: &Request) -> bool {
-    let is_named = request.headers().get(proxied::USER).is_some_and(|name| name == USER);
-    request.extensions().get::<Idle>().is_some() || (is_named && x509::is_of_server(request.extensions()))
 }

@@ -21,7 +21,7 @@ use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::authn::proxied;
+use crate::authn::{proxied, x509};
 use crate::config::Config;
 use crate::limits;
 use crate::terms::{Body, PeerServer, Request, Response, UserInfo};
@@ -32,6 +32,15 @@ const FORWARDED: HeaderName = HeaderName::from_static("pintle-forwarded");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("pintle-forwarded-host");
 /// Connect timeout. It is short because servers are close to each other and a client is waiting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The user name of the metrics and log collector. It needs no escaping in a header.
+pub(crate) const COLLECTOR: &str = "pintle-collector";
+
+/// Returns true if a collector on this or another server made the request. A user of the same name is audited by the
+/// server that first receives their request.
+pub(crate) fn is_from_collector(request: &Request) -> bool {
+    let is_named = request.headers().get(proxied::USER).is_some_and(|name| name == COLLECTOR);
+    request.extensions().get::<Idle>().is_some() || (is_named && x509::is_of_server(request.extensions()))
+}
 
 /// Counts the servers that have forwarded the request.
 pub(super) fn passes(request: &Request) -> usize {
@@ -62,7 +71,7 @@ enum ForwardError {
 }
 
 /// Sends the request to `peer` and returns its response. After a 101, the two connections are spliced together.
-pub(super) async fn pass(
+pub(crate) async fn pass(
     config: &Config,
     peer: &PeerServer,
     user: &UserInfo,
@@ -130,7 +139,7 @@ async fn passed(
 /// Such a request must have no body, and must have its own deadline, because a connection to a dead machine reports no
 /// error.
 #[derive(Clone, Default)]
-pub(super) struct Idle(Arc<Mutex<HashMap<String, Vec<SendRequest<Body>>>>>);
+pub(crate) struct Idle(Arc<Mutex<HashMap<String, Vec<SendRequest<Body>>>>>);
 
 impl Idle {
     async fn exchange(self, config: &Config, peer: &PeerServer, request: Request) -> Result<Response, ForwardError> {

@@ -8,7 +8,7 @@ pub(crate) mod binding;
 mod channels;
 pub mod collecting;
 pub(crate) mod eviction;
-mod forward;
+pub(crate) mod forward;
 mod log;
 mod port_forward;
 pub(crate) mod proxy;
@@ -37,7 +37,7 @@ use crate::contract::Streams;
 use crate::node_session::directory::{Directory, Read};
 use crate::node_session::{self, AgentStream, OpenError, Sessions};
 use crate::request::Query;
-use crate::terms::{self, Body, Request, RequestInfo, Response, UserInfo};
+use crate::terms::{self, Body, NODE_SERVICE_PREFIX, Request, RequestInfo, Response, UserInfo};
 use crate::tokens::{Issuer, discovery};
 use crate::{limits, negotiate};
 
@@ -81,7 +81,7 @@ impl Streams for NodeStreams {
             if path == proxy::service::PATH {
                 return Some(proxy::service::serve(self, request).await);
             }
-            if path.starts_with(node_session::PATH_PREFIX) {
+            if path.starts_with(NODE_SERVICE_PREFIX) {
                 return Some(self.service.call(request).await);
             }
             discovery::document(&self.issuer, path).map(|(media_type, document)| {

@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::registrations::Route;
 use crate::authn::x509::Expiring;
+use crate::connect::forward;
 use crate::context::Ctx;
 use crate::metrics::{Metrics, RequestLabels};
 use crate::mounts::{Access, Mounts};
@@ -105,7 +106,8 @@ impl Handler {
             Err(status) => return negotiate::status_for(&headers, &status),
         };
         let request_labels = RequestLabels::of(&kinds, &info, &query, request.method(), &headers);
-        let record = self.ctx.config.audit.begin(&request);
+        // The collector's requests are not audited, because their events would be collected in turn, without end.
+        let record = if forward::is_from_collector(&request) { None } else { self.ctx.config.audit.begin(&request) };
         let this = Arc::clone(&self);
         // Boxed, because each wrapping future would otherwise hold another copy of its state.
         let work = AssertUnwindSafe(Box::pin(this.respond(request, info.clone(), query, class))).catch_unwind();

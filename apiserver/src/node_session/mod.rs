@@ -24,7 +24,7 @@ use tonic::{Status, Streaming};
 
 use crate::authz::live::NODES;
 use crate::cache::Cache;
-pub(crate) use service::{PATH_PREFIX, Service};
+pub(crate) use service::Service;
 
 /// Returns the heartbeat timing for the number of nodes in `cache`.
 fn pace(cache: &Cache) -> limits::Pace {

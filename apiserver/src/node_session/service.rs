@@ -27,9 +27,6 @@ use crate::authz::node;
 use crate::cache::Cache;
 use crate::terms::{Body, UserInfo};
 
-/// Paths of this service.
-pub(crate) const PATH_PREFIX: &str = "/pintle.node.v1.Node/";
-
 #[derive(Clone)]
 pub(crate) struct Service {
     pub sessions: Sessions,

@@ -25,7 +25,7 @@ use hyper_util::rt::TokioIo;
 use pintle_api::status::Status;
 use pintle_base::error::Chain;
 
-use super::{NodeStreams, StreamRequest, collecting, forward};
+use super::{NodeStreams, StreamRequest, forward};
 use crate::authn::{WEBSOCKET_BEARER, proxied};
 use crate::node_session::directory::Read;
 use crate::request;
@@ -76,7 +76,7 @@ pub(super) async fn serve(
         add_client(&mut request);
     }
     // A collector retries by itself, so it waits neither for a reconnecting agent nor for the leader.
-    let holder = match collecting::is_own(&request) {
+    let holder = match forward::is_from_collector(&request) {
         true => node_streams.holder(&backend.node, call.passes, Read::Local).await,
         false => node_streams.remote_holder(&backend.node, call.passes).await,
     };
