@@ -19,6 +19,11 @@ pub mod contract {
     pub type Hooks = crate::Hooks;
 }
 
+pub mod health {
+    pub use crate::request::probe;
+    pub use crate::skew::GIT_VERSION;
+}
+
 pub mod limits {
     use std::time::Duration;
 

@@ -20,13 +20,12 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::aggregation::catalog::Catalog;
-use crate::compress;
+use crate::call::Call;
 use crate::context::Ctx;
 use crate::definitions::documents;
-use crate::handlers::Call;
 use crate::negotiate::{self, Accepted, Format, JSON, PROTOBUF};
 use crate::terms::{Body, Response};
-use crate::usage;
+use crate::{compress, usage};
 
 /// Cache of the aggregated discovery documents built so far, with their ETags.
 #[derive(Default)]

@@ -33,6 +33,7 @@ pub mod authn;
 pub mod authz;
 pub mod bootstrap;
 pub mod cache;
+mod call;
 mod compat;
 mod compress;
 mod config;

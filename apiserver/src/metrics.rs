@@ -16,11 +16,11 @@ use prometheus::{
 };
 
 use crate::compress::InPieces;
-use crate::health;
 use crate::negotiate;
-use crate::request::Query;
+use crate::request::{self, Query};
+use crate::skew;
 use crate::terms::{RequestInfo, Response};
-use crate::throttle::{Class, Flows};
+use crate::throttle::{Class, Flows, Running};
 
 const DURATIONS: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
@@ -61,28 +61,12 @@ pub struct RequestLabels {
     scope: &'static str,
 }
 
-/// Counts a request as running until dropped.
-pub struct Running(IntGauge);
-
-impl Running {
-    pub fn of(gauge: IntGauge) -> Self {
-        gauge.inc();
-        Self(gauge)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
-}
-
 impl RequestLabels {
     pub fn of(kinds: &Kinds, info: &RequestInfo, query: &Query, method: &Method, headers: &HeaderMap) -> Self {
         let kind = kinds.by_resource(&info.api_group, &info.version, &info.resource).filter(|_| info.is_resource);
         let subresource = match kind {
             Some(kind) => kind.subresource(&info.subresource).map_or("", |known| known.name),
-            None => health::probe(&info.path).unwrap_or(""),
+            None => request::probe(&info.path).unwrap_or(""),
         };
         let dry_run: Vec<&str> = query.all("dryRun").collect();
         Self {
@@ -151,7 +135,7 @@ impl Default for Metrics {
             "Kubernetes version and build of the server.",
             &["major", "minor", "git_version"],
         );
-        build.with_label_values(&["1", "36", health::GIT_VERSION]).set(1);
+        build.with_label_values(&["1", "36", skew::GIT_VERSION]).set(1);
         let revision = IntGauge::new("pintle_watch_cache_revision", "Revision of the watch cache.");
         let sizes = exponential_buckets(1000.0, 10.0, 7).expect("growing");
         let flows = Flows::default();

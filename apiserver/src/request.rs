@@ -242,6 +242,12 @@ fn selected_name(kinds: &Kinds, info: &RequestInfo) -> Option<String> {
     segment.then(|| name.to_owned())
 }
 
+/// Returns the probe endpoint that `path` belongs to, if any.
+pub fn probe(path: &str) -> Option<&'static str> {
+    let first = path.trim_start_matches('/').split('/').next().unwrap_or("");
+    ["/healthz", "/livez", "/readyz"].into_iter().find(|probe| &probe[1..] == first)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

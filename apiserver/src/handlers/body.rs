@@ -10,13 +10,11 @@ use pintle_api::status::Status;
 use pintle_base::clock;
 use serde_json::Value;
 
-use super::Call;
-use crate::audit;
-use crate::limits;
-use crate::negotiate;
+use crate::call::Call;
 use crate::request::Query;
 use crate::terms::Body;
 use crate::throttle::{self, Share};
+use crate::{audit, limits, negotiate};
 
 /// Reads a request body into memory and charges its size to `share`. An oversized body is drained for a while, because
 /// many clients read the response only after sending everything.

@@ -7,8 +7,9 @@ use pintle_api::kinds::{Kind, Subresource};
 use pintle_api::status::Status;
 use serde_json::{Map, Value};
 
-use super::{Call, Handler};
+use super::Handler;
 use crate::authn::x509;
+use crate::call::Call;
 use crate::registry::WriteOptions;
 use crate::request::Query;
 use crate::terms::Operation;

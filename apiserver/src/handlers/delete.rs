@@ -11,11 +11,11 @@ use pintle_api::strategy::returns_deleted;
 use serde_json::Value;
 
 use super::resource::{ResourcePath, form, options, value_response};
-use super::{Call, Handler, body};
-use crate::audit;
-use crate::negotiate;
+use super::{Handler, body};
+use crate::call::Call;
 use crate::registry::{DeleteOptions, Deleted, ListOptions, Page};
 use crate::terms::Response;
+use crate::{audit, negotiate};
 
 pub(super) async fn one(handler: &Arc<Handler>, call: &Call, resource_path: &ResourcePath) -> Result<Response, Status> {
     let (form, options) = (form(call, &resource_path.kind)?, options(call)?);

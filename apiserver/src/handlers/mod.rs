@@ -22,14 +22,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Method};
-use parking_lot::Mutex;
+use http::Method;
 use pintle_api::status::Status;
 use pintle_base::clock;
 use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::registrations::Route;
 use crate::authn::x509::Expiring;
+use crate::call::Call;
 use crate::connect::forward;
 use crate::context::Ctx;
 use crate::metrics::{Metrics, RequestLabels};
@@ -51,31 +51,6 @@ pub struct Handler {
     pub expiring: Expiring,
     /// Cancelled when the server drains: watches end, readiness fails.
     pub stop: CancellationToken,
-}
-
-/// An authenticated and authorized request.
-pub(crate) struct Call {
-    pub user: UserInfo,
-    pub info: RequestInfo,
-    pub query: Query,
-    pub parts: http::request::Parts,
-    /// The body, until a handler takes it. The lock only makes `Call` shareable across awaits.
-    body: Mutex<Body>,
-}
-
-impl Call {
-    pub fn headers(&self) -> &HeaderMap {
-        &self.parts.headers
-    }
-
-    pub fn take_body(&self) -> Body {
-        std::mem::replace(&mut *self.body.lock(), Body::empty())
-    }
-
-    /// Rebuilds the HTTP request, for streaming handlers.
-    fn into_request(self) -> Request {
-        Request::from_parts(self.parts, self.body.into_inner())
-    }
 }
 
 impl Handler {
@@ -212,7 +187,7 @@ impl Handler {
             Class::Read | Class::LongRunning => (body, None),
         };
         // Health probes bypass the limits: an overloaded server must report its health, not 429.
-        let permit = if health::probe(&info.path).is_some() { None } else { Some(self.throttle.enter(class, &user)?) };
+        let permit = if request::probe(&info.path).is_some() { None } else { Some(self.throttle.enter(class, &user)?) };
         let route = self.ctx.aggregation.route(&self.ctx.cache, &info);
         let _seat = match class {
             // Aggregated requests take no seat, however long they last. Neither do mounts, whose own API calls take
@@ -224,7 +199,7 @@ impl Handler {
         };
         parts.extensions.insert(user.clone());
         parts.extensions.insert(info.clone());
-        let call = Call { user, info, query, parts, body: Mutex::new(body) };
+        let call = Call::new(user, info, query, parts, body);
         let is_aggregated = route.is_some();
         let response = match (route, mount) {
             (Some(route), _) => Box::pin(self.proxy_aggregated(&route, call)).await,
@@ -266,7 +241,12 @@ impl Handler {
             };
         }
         if health::owns(&path) {
-            return if read_only { health::serve(self, &path, &call).await } else { Err(Status::method_not_allowed()) };
+            let server = health::Server { ctx: &self.ctx, metrics: &self.metrics, stop: &self.stop };
+            return if read_only {
+                health::serve(&server, &path, &call).await
+            } else {
+                Err(Status::method_not_allowed())
+            };
         }
         let other = self.ctx.hooks().streams.other(call.into_request()).await;
         other.ok_or_else(Status::no_such_path)

@@ -12,8 +12,8 @@ use pintle_api::table::Include;
 use serde_json::Value;
 
 use super::window::Window;
-use super::{Call, Handler, body, connection, delete, scale};
-use crate::audit;
+use super::{Handler, body, connection, delete, scale};
+use crate::call::Call;
 use crate::contract::VirtualCall;
 use crate::encode::Form;
 use crate::health::components;
@@ -21,7 +21,7 @@ use crate::negotiate::{self, Accepted, Format};
 use crate::registry::{self, ListOptions, Patch, PatchKind, Target, WriteOptions, Written};
 use crate::request::Query;
 use crate::terms::{Body, Operation, Response};
-use crate::watch;
+use crate::{audit, watch};
 
 /// The kind, namespace and name that a request addresses, validated against the served kinds.
 pub(super) struct ResourcePath {

@@ -13,7 +13,8 @@ use pintle_api::tree;
 use serde_json::{Value, json};
 
 use super::resource::{ResourcePath, options, patch_body, value_response};
-use super::{Call, Handler, body};
+use super::{Handler, body};
+use crate::call::Call;
 use crate::registry::{Changed, Old, PatchKind, Target, Writer, at_once, offload};
 use crate::terms::Response;
 

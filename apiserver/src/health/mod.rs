@@ -6,29 +6,35 @@
 pub(crate) mod components;
 
 use std::fmt::Write as _;
-use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode};
 use pintle_api::kinds::KINDS;
 use pintle_api::status::Status;
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
 use crate::cache::layout;
-use crate::handlers::{Call, Handler};
+use crate::call::Call;
+use crate::context::Ctx;
+use crate::metrics::Metrics;
 use crate::negotiate;
+use crate::skew;
 use crate::terms::Response;
 
-pub const GIT_VERSION: &str = concat!("v1.36.0+pintle.", env!("CARGO_PKG_VERSION"));
+#[doc(hidden)]
+pub use crate::compat::health::*;
+
+/// The parts of a server that these endpoints report on.
+pub(crate) struct Server<'a> {
+    pub ctx: &'a Ctx,
+    pub metrics: &'a Metrics,
+    /// Cancelled when the server drains.
+    pub stop: &'a CancellationToken,
+}
 
 pub fn owns(path: &str) -> bool {
     let first = path.trim_start_matches('/').split('/').next().unwrap_or("");
     matches!(first, "healthz" | "livez" | "readyz" | "version" | "metrics")
-}
-
-/// Returns the probe endpoint that `path` belongs to, if any.
-pub fn probe(path: &str) -> Option<&'static str> {
-    let first = path.trim_start_matches('/').split('/').next().unwrap_or("");
-    ["/healthz", "/livez", "/readyz"].into_iter().find(|probe| &probe[1..] == first)
 }
 
 /// The component that a check tests.
@@ -93,12 +99,12 @@ static CHECKS: &[Check] = &[
     ready("shutdown", About::Draining),
 ];
 
-pub(crate) async fn serve(handler: &Arc<Handler>, path: &str, call: &Call) -> Result<Response, Status> {
+pub(crate) async fn serve(server: &Server<'_>, path: &str, call: &Call) -> Result<Response, Status> {
     match path {
         "/version" => Ok(negotiate::json_response(StatusCode::OK, &version())),
-        "/metrics" => Ok(metrics(handler)),
-        "/metrics/slis" => Ok(metrics_response(handler.metrics.checks())),
-        _ => health(handler, path, call).await,
+        "/metrics" => Ok(metrics(server)),
+        "/metrics/slis" => Ok(metrics_response(server.metrics.checks())),
+        _ => health(server, path, call).await,
     }
 }
 
@@ -106,7 +112,7 @@ fn version() -> serde_json::Value {
     json!({
         "major": "1",
         "minor": "36",
-        "gitVersion": GIT_VERSION,
+        "gitVersion": skew::GIT_VERSION,
         "gitCommit": option_env!("PINTLE_COMMIT").unwrap_or("unknown"),
         "gitTreeState": "clean",
         "buildDate": option_env!("PINTLE_BUILD_DATE").unwrap_or("1970-01-01T00:00:00Z"),
@@ -124,29 +130,29 @@ fn architecture() -> &'static str {
     }
 }
 
-fn metrics(handler: &Handler) -> Response {
-    let cache = &handler.ctx.cache;
+fn metrics(server: &Server<'_>) -> Response {
+    let cache = &server.ctx.cache;
     let objects = KINDS
         .iter()
         .filter(|kind| layout::slot(kind).and_then(layout::stored_kind) == Some(*kind))
         .map(|kind| (pintle_api::status::qualified(kind.group(), kind.resource()), cache.count(kind)));
-    let registrations = handler.ctx.aggregation.registrations(cache);
-    metrics_response(handler.metrics.text(objects, registrations.availability(), cache.revision()))
+    let registrations = server.ctx.aggregation.registrations(cache);
+    metrics_response(server.metrics.text(objects, registrations.availability(), cache.revision()))
 }
 
 fn metrics_response(text: String) -> Response {
     negotiate::bytes_response(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
 }
 
-async fn health(handler: &Handler, path: &str, call: &Call) -> Result<Response, Status> {
+async fn health(server: &Server<'_>, path: &str, call: &Call) -> Result<Response, Status> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
     let (group, only) = (parts.next().unwrap_or(""), parts.next());
     let mut excluded: Vec<&str> = call.query.all("exclude").collect();
     let mut report = String::new();
     let (mut asked, mut failed) = (0, false);
     let ready = group == "readyz";
-    let mut verdicts = Verdicts { handler, ready, store: None };
-    let plugins = handler.ctx.config.encryption.plugins();
+    let mut verdicts = Verdicts { server, ready, store: None };
+    let plugins = server.ctx.config.encryption.plugins();
     let asked_for = |check: &&Check| (ready || !check.ready_only) && (check.about != About::Keys || plugins.is_some());
     for check in CHECKS.iter().filter(asked_for) {
         let name = check.name;
@@ -160,7 +166,7 @@ async fn health(handler: &Handler, path: &str, call: &Call) -> Result<Response, 
             continue;
         }
         let verdict = verdicts.of(check.about).await;
-        handler.metrics.checked(name, group, verdict.is_ok());
+        server.metrics.checked(name, group, verdict.is_ok());
         match verdict {
             Ok(()) => {
                 let _ = writeln!(report, "[+]{name} ok");
@@ -192,7 +198,7 @@ async fn health(handler: &Handler, path: &str, call: &Call) -> Result<Response, 
 
 /// Check results for one request, so that the store is queried only once.
 struct Verdicts<'a> {
-    handler: &'a Handler,
+    server: &'a Server<'a>,
     ready: bool,
     store: Option<Result<(), String>>,
 }
@@ -205,22 +211,22 @@ impl Verdicts<'_> {
         }
         match about {
             About::Process => Ok(()),
-            About::Cache if self.handler.ctx.cache.is_ready() => Ok(()),
+            About::Cache if self.server.ctx.cache.is_ready() => Ok(()),
             About::Cache => Err("the watch cache is being filled".to_owned()),
-            About::Keys => self.handler.ctx.config.encryption.plugins().unwrap_or(Ok(())),
-            About::Draining if self.handler.stop.is_cancelled() => Err("the server is shutting down".to_owned()),
+            About::Keys => self.server.ctx.config.encryption.plugins().unwrap_or(Ok(())),
+            About::Draining if self.server.stop.is_cancelled() => Err("the server is shutting down".to_owned()),
             About::Draining => Ok(()),
             About::Store => match &self.store {
                 Some(known) => known.clone(),
-                None => self.store.insert(store(self.handler).await).clone(),
+                None => self.store.insert(store(self.server).await).clone(),
             },
         }
     }
 }
 
 /// Succeeds if a linearizable read is possible.
-async fn store(handler: &Handler) -> Result<(), String> {
-    let barrier = pintle_base::clock::timeout(crate::limits::CACHE_WAIT, handler.ctx.store.read_barrier()).await;
+async fn store(server: &Server<'_>) -> Result<(), String> {
+    let barrier = pintle_base::clock::timeout(crate::limits::CACHE_WAIT, server.ctx.store.read_barrier()).await;
     match barrier {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),

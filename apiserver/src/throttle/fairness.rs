@@ -17,14 +17,13 @@ use pintle_base::clock;
 use tokio::sync::Notify;
 
 use super::levels::{Entry, Levels};
-use super::metrics::Flows;
+use super::metrics::{Flows, Running};
 use super::schemas::{MatchedUids, Schemas};
 use super::too_many;
 use crate::authz::SERVERS;
 use crate::authz::live::Res;
 use crate::cache::Cache;
 use crate::limits;
-use crate::metrics::Running;
 use crate::terms::{RequestInfo, UserInfo};
 
 pub(crate) const SCHEMAS: Res = Res("flowcontrol.apiserver.k8s.io", "flowschemas");

@@ -3,12 +3,27 @@
 use std::sync::Arc;
 
 use prometheus::core::Collector;
-use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts};
+use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts};
 
 use super::levels::Limits;
-use crate::metrics::Running;
 
 const FLOW: [&str; 2] = ["priority_level", "flow_schema"];
+
+/// Counts a request as running until dropped.
+pub struct Running(IntGauge);
+
+impl Running {
+    pub fn of(gauge: IntGauge) -> Self {
+        gauge.inc();
+        Self(gauge)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
 
 /// Cheap to clone; clones share the metrics.
 #[derive(Clone)]

@@ -23,7 +23,7 @@ use crate::limits;
 use crate::request::Query;
 use crate::terms::{RequestInfo, Response, UserInfo};
 use fairness::Fairness;
-pub use metrics::Flows;
+pub use metrics::{Flows, Running};
 pub(crate) use schemas::MatchedUids;
 pub(crate) use shares::Share;
 use shares::Shares;

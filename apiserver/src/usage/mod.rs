@@ -17,8 +17,8 @@ use pintle_api::status::Status;
 use serde_json::{Value, json};
 
 use crate::cache::Object;
+use crate::call::Call;
 use crate::context::Ctx;
-use crate::handlers::Call;
 use crate::negotiate;
 use crate::registry::ListOptions;
 use crate::terms::{RequestInfo, Response};
